@@ -15,4 +15,4 @@ def test_sorted_in_steps_is_sorted(rows: dict[bytes, int], at_once: int, begins_
     given_rows = sorted(rows.items()) if begins_in_order else list(rows.items())
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(frozen, "KEYS_SORTED_AT_ONCE", at_once)
-        assert list(frozen._in_order(given_rows)) == sorted(rows.items())
+        assert list(frozen.in_order(given_rows)) == sorted(rows.items())
