@@ -1,0 +1,82 @@
+"""The verdict on a history: each answer fits its revision and its time, and each revision has one cause."""
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+
+from raftd.shared.kv_pb2 import Event
+from tests.histories.leases import Leases
+from tests.histories.model import KEY_REQUESTS, Execution, reports_change, without_headers
+from tests.histories.records import Call, History, one_line
+from tests.histories.revisions import BrokenSequence, Revisions
+from tests.histories.sightings import Sightings
+from tests.histories.unanswered import DELETED, Unanswered, values_written
+from tests.histories.watches import watch_problem
+
+PROBLEMS_MAX = 20
+"""Beyond so many problems, revisions without a cause are not described."""
+
+
+@dataclass(slots=True)
+class Verdict:
+    """`problems` is empty if the store kept its word. The others count revisions by their cause."""
+
+    problems: list[str] = field(default_factory=list)
+    answered_writes: int = 0
+    unanswered_writes: int = 0
+    ended_leases: int = 0
+
+
+def check(history: History, events: Iterable[Event]) -> Verdict:
+    """Judge a history by all events of the store, in their order."""
+    try:
+        revisions = Revisions(events)
+    except BrokenSequence as error:
+        return Verdict([str(error)])
+    sightings = Sightings(history, revisions.last)
+    verdict = Verdict()
+    writers: dict[int, Call] = {}
+    for call in history.calls:
+        if call.response is None or not isinstance(call.request, KEY_REQUESTS):
+            continue
+        if problem := _answer_problem(call, revisions, sightings):
+            verdict.problems.append(f"{problem}: {call}")
+        if reports_change(call.response):
+            other = writers.setdefault(call.response.header.revision, call)
+            if other is not call:
+                verdict.problems.append(f"two writes have one revision: {other}; {call}")
+    leases, unanswered = Leases(history, revisions, sightings), Unanswered(history, revisions, sightings)
+    for revision, changes in revisions.changes.items():
+        if revision in writers:
+            verdict.answered_writes += 1
+        elif leases.explain(revision):
+            verdict.ended_leases += 1
+        elif unanswered.explain(revision):
+            verdict.unanswered_writes += 1
+        elif len(verdict.problems) < PROBLEMS_MAX:
+            verdict.problems.append(f"revision {revision} has no cause: {_described(changes, history)}")
+    verdict.problems += leases.problems()
+    verdict.problems += filter(None, (watch_problem(watch, revisions) for watch in history.watches))
+    return verdict
+
+
+def _answer_problem(call: Call, revisions: Revisions, sightings: Sightings) -> str | None:
+    revision, wrote = call.response.header.revision, reports_change(call.response)
+    found = revision - 1 if wrote else revision
+    if found not in revisions.keys or revision > revisions.last:
+        return f"lost, the store ends at revision {revisions.last}"
+    execution = Execution(call.request, revisions, found)
+    if execution.response != without_headers(call.response):
+        return f"wrong answer, {one_line(execution.response)} is right"
+    if wrote and execution.events != revisions.changes[revision]:
+        return f"lost, its revision has {', '.join(map(one_line, revisions.changes[revision]))}"
+    known_at = sightings.known_at(found + 1)
+    if known_at < call.begun and not getattr(call.request, "serializable", False):
+        return f"stale, revision {found + 1} was known at {known_at:.4f}"
+    return None
+
+
+def _described(changes: list[Event], history: History) -> str:
+    """Return the events, and the calls that have their values: these were refused, or executed twice."""
+    values = {event.kv.value for event in changes} - {DELETED}
+    calls = [call for call in history.calls if values.intersection(values_written(call.request))]
+    return "; ".join([*map(one_line, changes), *map(str, calls)])

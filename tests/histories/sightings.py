@@ -1,0 +1,28 @@
+"""When each revision was first known to a client. This ties the order of revisions to real time."""
+
+import math
+
+from tests.histories.model import KEY_REQUESTS
+from tests.histories.records import History
+
+
+class Sightings:
+    """A revision is known once an answer or an event has shown it, or a later one."""
+
+    def __init__(self, history: History, last_revision: int) -> None:
+        self._known_at: dict[int, float] = {}
+        for call in history.calls:
+            if call.response is not None and isinstance(call.request, KEY_REQUESTS):
+                self._note(call.response.header.revision, call.ended)
+        for watch in history.watches:
+            for delivery in watch.deliveries:
+                for event in delivery.events:
+                    self._note(event.kv.mod_revision, delivery.at)
+        for revision in reversed(range(last_revision)):
+            self._note(revision, self.known_at(revision + 1))
+
+    def known_at(self, revision: int) -> float:
+        return self._known_at.get(revision, math.inf)
+
+    def _note(self, revision: int, time: float) -> None:
+        self._known_at[revision] = min(time, self.known_at(revision))
