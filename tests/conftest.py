@@ -19,7 +19,7 @@ RUN = "RUN_OF_TESTS"
 EXIT_BOUND_S = 10.0
 EXAMPLES_PER_MINUTE = 200
 KILLS_PER_MINUTE = 10
-COUNTED = ("simulation", "search", "decoders")
+COUNTED = ("simulation", "whole path", "search", "decoders")
 """What tests count under these names is added up at the end."""
 
 # In the background of a script Ctrl-C is ignored, and by whatever a test starts there as well.

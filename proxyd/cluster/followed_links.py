@@ -33,13 +33,13 @@ class FollowedLinks:
         async with trio.open_nursery() as nursery:
             while True:
                 present = self._endpoints.links.keys()
-                for address in self._links.keys() - present:
+                for address in sorted(self._links.keys() - present):
                     self._links.pop(address).close()
-                for address in present - self._links.keys():
+                for address in sorted(present - self._links.keys()):
                     link = self._links[address] = NodeLink(address, self._dial)
                     nursery.start_soon(link.run)
                 was_silent = silent
                 silent = {view.address for view in self._table.live_nodes() if view.silent}
-                for address in (silent - was_silent) & self._links.keys():
+                for address in sorted((silent - was_silent) & self._links.keys()):
                     self._links[address].give_up_reads()
                 await self._table.wait_change()

@@ -37,7 +37,7 @@ class LeaderLink:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.pipeline.run)
             while True:
-                for address in self._addresses() - self._kept:
+                for address in sorted(self._addresses() - self._kept):
                     self._kept.add(address)
                     nursery.start_soon(self._keep_stream, address)
                 await self._table.wait_change()

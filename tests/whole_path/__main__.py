@@ -1,0 +1,89 @@
+"""The command line, which `tests.whole_path` describes. Status 1: a history fails or a bug is missed."""
+
+import argparse
+import json
+import math
+import sys
+import time
+from collections import Counter
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+
+from tests.whole_path.bugs import BUGS
+from tests.whole_path.generation import script_of
+from tests.whole_path.play import play
+from tests.whole_path.script import Script
+from tests.whole_path.shrinking import shrink
+from tests.whole_path.story import Report
+
+Play = Callable[[Script], Report]
+
+
+def _seeds(text: str) -> range:
+    first, end = text.split(":")
+    return range(int(first), int(end))
+
+
+def _options() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="python -m tests.whole_path")
+    parser.add_argument("--seeds", type=_seeds, default="0:1000", metavar="FIRST:END")
+    parser.add_argument("--seconds", type=float, default=math.inf, help="begin no history after this time")
+    parser.add_argument("--seed", type=int, help="print the story of this seed")
+    parser.add_argument("--replay", type=Path, metavar="FILE", help="print the story of this script")
+    parser.add_argument("--shrink", action="store_true", help="shrink that story, if it fails")
+    parser.add_argument("--log", action="store_true", help="with the servers' logs")
+    parser.add_argument("--bug", choices=BUGS, metavar="NAME", help="put this bug back")
+    parser.add_argument("--bugs", nargs="*", metavar="NAME", help="search the seeds for these bugs, or all")
+    return parser.parse_args()
+
+
+def _tell(script: Script, run: Play, *, shrinks: bool) -> bool:
+    """Print the story. True if it has no problem."""
+    report = run(script)
+    if shrinks and (first := report.problem):
+        report = run(shrink(script, lambda it: bool(found := run(it).problem) and found.kind == first.kind))
+    print(report)
+    return report.problem is None
+
+
+def _campaign(seeds: range, seconds: float, run: Play) -> bool:
+    """Print what has happened in all histories, as JSON; or the story of the first that fails."""
+    counts, end = Counter[str](), time.monotonic() + seconds
+    for seed in seeds:
+        report = run(script_of(seed))
+        if report.problem:
+            print(f"# seed {seed} fails: {report.problem.kind}. Shrunk, and ready for --replay:", flush=True)
+            _tell(script_of(seed), run, shrinks=True)
+            return False
+        counts.update(report.counts)
+        if time.monotonic() > end:
+            break
+    print(json.dumps(counts, indent=1, sort_keys=True))
+    return True
+
+
+def _catch(bug: str, seeds: range) -> bool:
+    """Print the first seed that fails with the bug, and only with it."""
+    for script in map(script_of, seeds):
+        if (problem := play(script, BUGS[bug].put_back).problem) and not play(script).problem:
+            print(f"{bug}: seed {script.seed}: {problem.kind}", flush=True)
+            return True
+    print(f"{bug}: MISSED", flush=True)
+    return False
+
+
+def main() -> bool:
+    options = _options()
+    if options.bugs is not None:
+        return not [bug for bug in options.bugs or BUGS if not _catch(bug, options.seeds)]
+    run = partial(play, prepare=BUGS[options.bug].put_back if options.bug else tuple, with_log=options.log)
+    if options.replay:
+        return _tell(Script.parse(options.replay.read_text()), run, shrinks=options.shrink)
+    if options.seed is not None:
+        return _tell(script_of(options.seed), run, shrinks=options.shrink)
+    return _campaign(options.seeds, options.seconds, run)
+
+
+if __name__ == "__main__":
+    sys.exit(0 if main() else 1)

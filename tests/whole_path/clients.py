@@ -1,0 +1,198 @@
+"""What clients do. They note each call and each event in one history."""
+
+import itertools
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from functools import partial
+
+import trio
+from google.protobuf.message import Message
+
+from clientctl.errors import Compacted, KeyValueError, NotDone
+from clientctl.requests import compare, txn_request
+from raftd.shared import errors
+from raftd.shared import rpc_pb2 as rpc
+from tests.histories.records import Delivery, History, Outcome, Watch, one_line
+from tests.whole_path.actor import RETRY_S, Actor
+from tests.whole_path.addresses import endpoint_of
+from tests.whole_path.cluster import Cluster
+from tests.whole_path.connections import Library, Plain
+from tests.whole_path.vocabulary import PROXIES, means
+
+TIMEOUT_S = 3.0
+RENEWAL_S = 0.4
+
+
+@dataclass
+class Knowledge:
+    """What all clients share."""
+
+    history: History = field(default_factory=History)
+    revision: int = 1
+    """The highest in any answer."""
+    compacted: int = 0
+    """The highest revision at which somebody has tried to compact."""
+    leases: dict[int, int] = field(default_factory=dict)
+    """The latest ID of each lease of the script."""
+    numbers: Iterator[int] = field(default_factory=partial(itertools.count, 100))
+    """For values and IDs, each of which is used once."""
+
+
+def _range(keys: str) -> dict[str, bytes]:
+    first, _, end = keys.encode().partition(b"..")
+    return {"key": first, "range_end": end}
+
+
+class Client(Actor):
+    def __init__(self, name: str, cluster: Cluster, known: Knowledge) -> None:
+        kind, _, first = name.partition("-at-")
+        servers = PROXIES if first in PROXIES else cluster.possible_nodes
+        endpoints = [endpoint_of(server) for server in sorted(servers, key=first.__ne__)]
+        super().__init__(name, cluster, partial(Library if kind == "clientctl" else Plain.to, endpoints))
+        self._known = known
+
+    @means("puts {key}", 5)
+    async def put(self, key: str) -> Message | None:
+        return await self._call(self._put(key))
+
+    @means("puts {key} and gives up after {ms} ms", 2)
+    async def put_impatiently(self, key: str, ms: int) -> None:
+        await self._call(self._put(key), ms / 1000)
+
+    @means("puts {key} {count} times at once")
+    async def put_many(self, key: str, count: int) -> None:
+        async with trio.open_nursery() as nursery:
+            for _ in range(count):
+                nursery.start_soon(self.put, key)
+
+    @means("replaces {key}", 3)
+    async def replace(self, key: str) -> None:
+        await self._call(self._put(key, prev_kv=True))
+
+    @means("updates {key} {count} times if unchanged", 2)
+    async def update(self, key: str, count: int) -> None:
+        revision = 0
+        for _ in range(count):
+            unchanged, get = compare(key, "mod", "=", revision), rpc.RangeRequest(**_range(key))
+            if not (response := await self._call(txn_request([unchanged], [self._put(key), get], [get]))):
+                return
+            revision = sum(pair.mod_revision for pair in response.responses[-1].response_range.kvs)
+
+    @means("moves {key} to {other_key}", 2)
+    async def move(self, key: str, other_key: str) -> None:
+        steps = [rpc.DeleteRangeRequest(**_range(key), prev_kv=True), self._put(other_key)]
+        await self._call(txn_request([compare(key, "version", ">", 0)], steps, []))
+
+    @means("puts {key} and reads {keys} in one transaction")
+    async def put_and_get(self, key: str, keys: str) -> None:
+        await self._call(txn_request([], [self._put(key), rpc.RangeRequest(**_range(keys))], []))
+
+    @means("deletes {keys}", 2)
+    async def delete(self, keys: str) -> None:
+        await self._call(rpc.DeleteRangeRequest(**_range(keys)))
+
+    @means("reads {keys}", 6)
+    async def get(self, keys: str) -> Message | None:
+        return await self._call(rpc.RangeRequest(**_range(keys)))
+
+    @means("reads {keys} without asking the leader")
+    async def get_serializable(self, keys: str) -> None:
+        await self._call(rpc.RangeRequest(**_range(keys), serializable=True))
+
+    @means("reads up to {count} of {keys} as of {back} revisions ago")
+    async def get_past(self, count: int, keys: str, back: int) -> None:
+        await self._call(rpc.RangeRequest(**_range(keys), limit=count, revision=self._ago(back)))
+
+    @means("puts and reads {key} until both succeed", 2)
+    async def insist(self, key: str) -> None:
+        while not (await self.put(key) and await self.get(key)):
+            await trio.sleep(RETRY_S)
+
+    @means("compacts all but {back} revisions", 0.7)
+    async def compact(self, back: int) -> None:
+        self._known.compacted = max(self._known.compacted, self._ago(back))
+        if await self._call(rpc.CompactionRequest(revision=self._ago(back))):
+            self.story.count("compactions")
+
+    @means("takes lease {lease} of {ttl} s with a key, and renews it for {seconds} s")
+    async def hold_lease(self, lease: int, ttl: int, seconds: float) -> None:
+        lease_id = self._known.leases[lease] = next(self._known.numbers)
+        end = self.story.now + seconds
+        await self._call(rpc.LeaseGrantRequest(ID=lease_id, TTL=ttl))
+        await self._call(self._put(f"lease{lease_id}", lease=lease_id))
+        while self.story.now + RENEWAL_S < end:
+            await trio.sleep(RENEWAL_S)
+            await self._call(rpc.LeaseKeepAliveRequest(ID=lease_id))
+
+    @means("puts {key} with lease {lease}", 2)
+    async def attach(self, key: str, lease: int) -> None:
+        await self._call(self._put(key, lease=self._lease_id(lease)))
+
+    @means("renews lease {lease}")
+    async def renew(self, lease: int) -> None:
+        await self._call(rpc.LeaseKeepAliveRequest(ID=self._lease_id(lease)))
+
+    @means("revokes lease {lease}", 0.4)
+    async def revoke(self, lease: int) -> None:
+        await self._call(rpc.LeaseRevokeRequest(ID=self._lease_id(lease)))
+
+    @means("watches {keys}")
+    async def watch(self, keys: str) -> None:
+        self.tasks.start_soon(self._watch, rpc.WatchCreateRequest(**_range(keys)))
+
+    @means("watches {keys} from {back} revisions ago")
+    async def watch_past(self, keys: str, back: int) -> None:
+        request = rpc.WatchCreateRequest(**_range(keys), start_revision=self._ago(back), progress_notify=True)
+        self.tasks.start_soon(self._watch, request)
+
+    @means("watches {keys} with previous values for {seconds} s")
+    async def watch_briefly(self, keys: str, seconds: float) -> None:
+        with trio.move_on_after(seconds):
+            await self._watch(rpc.WatchCreateRequest(**_range(keys), prev_kv=True))
+
+    def _put(self, key: str, **options: object) -> rpc.PutRequest:
+        return rpc.PutRequest(key=key.encode(), value=b"v%d" % next(self._known.numbers), **options)
+
+    def _ago(self, back: int) -> int:
+        return max(1, self._known.revision - back)
+
+    def _lease_id(self, lease: int) -> int:
+        return self._known.leases.get(lease, lease)
+
+    async def _call(self, request: Message, timeout_s: float = TIMEOUT_S) -> Message | None:
+        call = self._known.history.begin(self.name, request, self.story.now)
+        try:
+            call.answer(await self.connection.call(request, timeout_s), self.story.now)
+            self._known.revision = max(self._known.revision, call.response.header.revision)
+            result = f"revision {call.response.header.revision}"
+        except KeyValueError as error:
+            outcome = Outcome.NOT_DONE if isinstance(error, NotDone) else Outcome.UNKNOWN
+            lacks_lease = (error.code, error.text) == errors.LEASE_NOT_FOUND
+            call.refuse(self.story.now, Outcome.NO_LEASE if lacks_lease else outcome)
+            result = f"{outcome.value}, {error.text}"
+        self.story.count(f"calls {call.outcome.value}")
+        self.story.tell(f"{self.name}: {one_line(request)} → {result}")
+        return call.response
+
+    async def _watch(self, request: rpc.WatchCreateRequest) -> None:
+        watch = Watch(self.name, request.key, request.range_end, request.start_revision, caught_up=True)
+        self._known.history.watches.append(watch)
+        try:
+            await self.connection.follow(request, partial(self._take, watch))
+        except Compacted as error:
+            self.story.count("watches compacted")
+            due = max((event.kv.mod_revision + 1 for event in watch.events), default=watch.start_revision)
+            if not due < error.compact_revision <= self._known.compacted:
+                self.story.fail("a watch is cancelled for no reason", f"{self.name} at {due}: {error}")
+        finally:
+            watch.caught_up = False
+
+    def _take(self, watch: Watch, response: rpc.WatchResponse) -> None:
+        if response.created:
+            watch.start_revision = watch.start_revision or response.header.revision + 1
+        elif response.events:
+            watch.deliveries.append(Delivery(self.story.now, response.events))
+            self.story.count("events", len(response.events))
+            self.story.tell(f"{self.name} sees revisions {[it.kv.mod_revision for it in response.events]}")
+        else:
+            watch.deliveries.append(Delivery(self.story.now, progress=response.header.revision))

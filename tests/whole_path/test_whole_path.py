@@ -1,0 +1,75 @@
+"""A few histories in every run, and new ones in campaigns. They fork, so they run outside of pytest."""
+
+import json
+import os
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from random import SystemRandom
+
+import pytest
+
+from tests.test_campaigns import SEEDS
+from tests.whole_path.bugs import BUGS
+from tests.whole_path.generation import script_of
+from tests.whole_path.script import Script
+from tests.whole_path.shrinking import shrink
+from tests.whole_path.story import TOLD_EVENTS
+
+ROOT = Path(__file__).parents[2]
+STORIES = Path(__file__).parent / "stories"
+
+Record = Callable[[str, object], None]
+
+
+def simulate(*arguments: object, status: int = 0, hash_seed: str = "random") -> str:
+    command = [sys.executable, "-m", "tests.whole_path", *map(str, arguments)]
+    environment = os.environ | {"PYTHONHASHSEED": hash_seed}
+    done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr) == (status, ""), done.stdout + done.stderr
+    return done.stdout
+
+
+def test_a_story_is_replayed_to_the_byte_under_another_hash_seed(tmp_path: Path) -> None:
+    story = simulate("--replay", STORIES / "tour.txt", hash_seed="1")
+    assert [event for event in TOLD_EVENTS if event not in story] == []
+    (tmp_path / "story").write_text(story)
+    assert simulate("--replay", tmp_path / "story", hash_seed="2") == story
+
+
+def test_a_random_history(record_property: Record) -> None:
+    record_property("whole path", json.loads(simulate("--seeds", "0:1")))
+
+
+def test_a_write_that_is_done_twice_is_noticed() -> None:
+    story = simulate("--replay", STORIES / "lost_answer.txt", "--bug", "outcome-is-applied-twice", status=1)
+    assert "FAILED: revision … has no cause" in story
+
+
+def test_every_bug_can_be_put_back() -> None:
+    assert all(bug.file() for bug in BUGS.values())
+
+
+def test_a_script_shrinks_to_what_its_failure_needs() -> None:
+    script = script_of(0)
+    needed = script.steps[3::20]
+    assert shrink(script, lambda it: set(needed) <= set(it.steps)) == Script(0, (), needed)
+
+
+@pytest.mark.campaign
+def test_new_histories(campaign_seconds: float, record_property: Record) -> None:
+    seeds = f"{SystemRandom().randrange(SEEDS)}:{2 * SEEDS}"
+    record_property("whole path", json.loads(simulate("--seeds", seeds, "--seconds", campaign_seconds)))
+
+
+@pytest.mark.campaign
+def test_a_new_seed_is_one_history() -> None:
+    seed = SystemRandom().randrange(SEEDS)
+    assert simulate("--seed", seed, "--log") == simulate("--seed", seed, "--log")
+
+
+@pytest.mark.campaign
+@pytest.mark.parametrize("bug", BUGS)
+def test_random_histories_catch(bug: str) -> None:
+    simulate("--bugs", bug)

@@ -1,0 +1,57 @@
+"""The sentences of scripts. A method that `@means` one is called with what stands in its blanks."""
+
+import re
+from collections.abc import Callable
+from random import Random
+from typing import Any, NamedTuple
+
+KEYS = ("a", "b", "c", "d")
+NODES = ("leader", "leader", "leader", "follower", "follower", "n1", "n2", "n3", "n4")
+PROXIES = ("p1", "p2")
+BLANKS = {
+    "key": KEYS,
+    "other_key": KEYS,
+    "keys": (*KEYS, "a..c", "b..z", "a..z", "a..z"),
+    "count": (2, 3, 5, 8, 13),
+    "back": (0, 0, 1, 3, 10, 30),
+    "lease": (1, 2, 3),
+    "ttl": (2, 3),
+    "seconds": (0.05, 0.2, 0.4, 0.7, 1.0, 1.5, 2.5, 4.0),
+    "ms": (5, 20, 60, 150, 400),
+    "node": NODES,
+    "others": ("all", "all", "nodes", "nodes", "nodes", "proxies", "clients", "leader", "follower"),
+    "thread": ("store-log", "store-apply", "store-apply", "store-commit", "worker"),
+}
+"""What random scripts fill in. Other scripts may have any value of the same type."""
+_BLANK = re.compile(r"\{(\w+)\}")
+
+
+class Sentence(NamedTuple):
+    pattern: str
+    weight: float
+    """How often random scripts have it, beside the others of its class."""
+    method: Callable[..., Any]
+
+    def draw(self, random: Random) -> str:
+        return _BLANK.sub(lambda blank: str(random.choice(BLANKS[blank[1]])), self.pattern)
+
+
+def means(pattern: str, weight: float = 1) -> Callable[[Any], Any]:
+    def mark(method: Any) -> Any:
+        method.sentence = Sentence(pattern, weight, method)
+        return method
+
+    return mark
+
+
+def sentences(actor: type) -> list[Sentence]:
+    members = (getattr(actor, name) for name in dir(actor))
+    return [member.sentence for member in members if hasattr(member, "sentence")]
+
+
+def understand(actor: type, words: str) -> tuple[Sentence, dict[str, object]]:
+    """Return the sentence and what stands in its blanks. Raises ValueError."""
+    for sentence in sentences(actor):
+        if found := re.fullmatch(_BLANK.sub(r"(?P<\1>\\S+)", sentence.pattern), words):
+            return sentence, {name: type(min(BLANKS[name]))(text) for name, text in found.groupdict().items()}
+    raise ValueError(f"{actor.__name__} has no sentence {words!r}")
