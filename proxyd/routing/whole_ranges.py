@@ -124,7 +124,8 @@ class WholeRanges:
             await self.unsent.wait_below(config.LARGE_REPLIES_BYTES, deadline)
         while trio.current_time() < deadline:
             for view in self._in_turn(connection.node if serializable else 0):
-                link = self._endpoints.links[view.address]
+                if (link := self._endpoints.links.get(view.address)) is None:
+                    continue  # lost while another node was asked
                 remaining_s = caller_deadline - trio.current_time()
                 timeout_s = None if remaining_s == math.inf else max(0.001, remaining_s)
                 metadata = {MIN_REVISION: str(connection.revision)} if serializable else None

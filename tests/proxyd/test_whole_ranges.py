@@ -85,6 +85,22 @@ async def test_followers_take_turns_and_a_node_that_fails_is_passed_over(setting
     assert 1 not in asked, "the leader"
 
 
+async def test_a_node_that_is_lost_while_another_is_asked_is_passed_over(setting):
+    followers = [setting.cluster.nodes[2], setting.cluster.nodes[3]]
+
+    async def lose_both(*_):
+        for node in followers:
+            node.kill()
+        await setting.until(lambda: len(setting.proxy.endpoints.links) == 1)
+        raise Status(errors.UNAVAILABLE, "lost")
+
+    answers(setting, lambda _: b"")
+    for node in followers:
+        node.unary = lose_both
+    assert await setting.proxy.kv.range(WHOLE.SerializeToString(), FakeCall()) == b""
+    assert setting.proxy.counters()["reads_by_leader"] == 1
+
+
 async def test_a_refusal_is_the_clients(setting):
     def refuse(_):
         raise Status(*errors.COMPACTED)
