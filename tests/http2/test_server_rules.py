@@ -3,11 +3,11 @@
 import pytest
 
 from raftd.shared.http2 import frames
-from raftd.shared.http2.connection import FRAME_BYTES
+from raftd.shared.http2.connection import FRAME_BYTES, PONG_HELD_BYTES
 from raftd.shared.http2.events import Broken, Received, Reset
 from raftd.shared.http2.frames import ErrorCode, Setting
 from raftd.shared.http2.header_blocks import encoded
-from raftd.shared.http2.server import Requested
+from raftd.shared.http2.server import BANDWIDTH_PING, Requested
 from tests.http2 import wire
 from tests.http2.wire import ENDED, REQUEST, data, failure, headers, message, resets, sent, server
 
@@ -293,9 +293,30 @@ def test_pings_and_settings_are_acknowledged() -> None:
     connection = server()
     connection.receive(PING + wire.SETTINGS)
     assert sent(connection) == [
-        (frames.SETTINGS, frames.ACK, 0, b""),
         (frames.PING, frames.ACK, 0, b"12345678"),
+        (frames.SETTINGS, frames.ACK, 0, b""),
     ]
+
+
+def pongs(connection):
+    return [frame.payload for frame in sent(connection) if frame.kind == frames.PING]
+
+
+def test_a_ping_for_the_bandwidth_is_answered_when_much_is_sent() -> None:
+    connection, ping = server(), frames.frame(frames.PING, 0, 0, BANDWIDTH_PING)
+    connection.receive(ping + headers(1, flags=ENDED) + headers(3, flags=ENDED))
+    connection.reply(connection.streams[1], b"small")
+    assert pongs(connection) == []
+    connection.reply(connection.streams[3], bytes(PONG_HELD_BYTES))
+    assert pongs(connection) == [BANDWIDTH_PING]
+    connection.receive(ping)
+    assert pongs(connection) == [BANDWIDTH_PING], "after a large reply the client's window may have to grow"
+
+
+def test_a_ping_that_is_held_back_holds_up_no_other() -> None:
+    connection = server()
+    connection.receive(frames.frame(frames.PING, 0, 0, BANDWIDTH_PING) + PING)
+    assert pongs(connection) == [BANDWIDTH_PING, b"12345678"]
 
 
 def test_request_takes_every_form() -> None:

@@ -39,6 +39,8 @@ FRAMES_PER_INTERVAL: Final = 20_000
 """Frames that bring nothing, such as pings, in one interval; then the connection is overdrawn."""
 RESETS_PER_INTERVAL: Final = 5_000
 """Streams that were opened and reset in one interval, by either side; then the connection is overdrawn."""
+PONG_HELD_BYTES: Final = 16 * 1024
+"""An answer to a ping that is held back leaves once so much has been sent: windows begin to matter then."""
 
 
 class Failure(Exception):
@@ -57,9 +59,11 @@ class Connection(Generic[T]):
     def __init__(self, known: KnownBlocks[T], message_bytes_max: int, settings: dict[Setting, int]) -> None:
         self.streams: dict[int, Stream] = {}
         self.outgoing = Outgoing()
-        self.pongs: list[bytes] = []
-        """Answers to pings. Go's client pings after each reply, to measure the bandwidth: what answers them
-        may wait a moment for company."""
+        self._held_pong = b""
+        """The answer to a ping that measures the bandwidth."""
+        self._bytes_since_ping = 0
+        self._sent_bytes = 0
+        """The size of what was sent last."""
         self.message_bytes_max = message_bytes_max
         self._untaken_bytes_max = message_bytes_max + STREAM_WINDOW
         """A stream's window keeps to it, unless messages are compressed."""
@@ -248,7 +252,7 @@ class Connection(Generic[T]):
             if flags & frames.ACK:
                 self._events.append(Ponged())
             else:
-                self.pongs.append(frames.frame(frames.PING, frames.ACK, 0, payload))
+                self._take_ping(payload)
         elif kind == frames.SETTINGS:
             self._take_settings(number, flags, payload)
         elif kind == frames.RST_STREAM:
@@ -266,6 +270,16 @@ class Connection(Generic[T]):
         elif kind == frames.PUSH_PROMISE:
             raise Failure(ErrorCode.PROTOCOL_ERROR, "a push, which nobody has asked for")
         # Frames of unknown kinds are extensions, and skipped.
+
+    def _take_ping(self, payload: bytes) -> None:
+        self.answer_ping()  # answers keep their order
+        self._held_pong, self._bytes_since_ping = frames.frame(frames.PING, frames.ACK, 0, payload), 0
+        if not self._may_hold_pong(payload):
+            self.answer_ping()
+
+    def _may_hold_pong(self, payload: bytes) -> bool:
+        """True if nobody waits for the answer to this ping."""
+        return False
 
     def _take_priority(self, number: int, payload: bytes) -> None:
         """Priorities are not used, only checked."""
@@ -361,10 +375,22 @@ class Connection(Generic[T]):
     def data_to_send(self, bytes_max: float = math.inf) -> bytes:
         """Return what has gathered since the last time. If it is more than `bytes_max`, frames are left in
         `outgoing` for the next time."""
-        if self.pongs:
-            self.outgoing.frames += self.pongs
-            self.pongs.clear()
-        return self.outgoing.take(bytes_max)
+        if not self.outgoing.frames:
+            return b""
+        data = self.outgoing.take(bytes_max)
+        self._sent_bytes = len(data)
+        if self._held_pong:
+            self._bytes_since_ping += len(data)
+            if self._bytes_since_ping >= PONG_HELD_BYTES and not self.outgoing.frames:
+                self.answer_ping()
+                return data + self.outgoing.take(bytes_max)
+        return data
+
+    def answer_ping(self) -> None:
+        """Send the answer to a ping, if one is held back."""
+        if self._held_pong:
+            self.outgoing.frames.append(self._held_pong)
+            self._held_pong = b""
 
     def ping(self) -> None:
         self.outgoing.frames.append(frames.frame(frames.PING, 0, 0, bytes(8)))

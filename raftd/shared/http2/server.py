@@ -3,7 +3,7 @@
 from typing import Any, Final, NamedTuple
 
 from raftd.shared.http2 import frames
-from raftd.shared.http2.connection import Connection, Failure, Stream
+from raftd.shared.http2.connection import PONG_HELD_BYTES, Connection, Failure, Stream
 from raftd.shared.http2.events import Received
 from raftd.shared.http2.frames import ErrorCode, Setting
 from raftd.shared.http2.grpc import ENDED, KNOWN_REQUESTS, STARTED, PlainReader, Request, http_refusal
@@ -16,6 +16,9 @@ _BEFORE_ENDED: Final = frames.header(len(ENDED), frames.HEADERS, frames.END_HEAD
     :5
 ]
 _BEFORE_DATA: Final = bytes((frames.DATA, 0))
+
+BANDWIDTH_PING: Final = bytes((2, 4, 16, 16, 9, 14, 7, 7))
+"""The payload of the pings by which Go's gRPC finds out if its windows are too small."""
 
 _NOT_GRPC: Final = b"this port speaks gRPC only\n"
 
@@ -121,6 +124,12 @@ class ServerConnection(Connection[Request]):
         """End the response."""
         if stream.id in self.streams:
             self._end(stream, frames.frame(frames.DATA, frames.END_STREAM, stream.id))
+
+    def _may_hold_pong(self, payload: bytes) -> bool:
+        # Go's client pings after each reply unless a ping is unanswered. For small replies that doubles the
+        # packets that it sends, and tells it nothing.
+        is_little = self._sent_bytes < PONG_HELD_BYTES and not self.outgoing.unsent_bytes
+        return payload == BANDWIDTH_PING and is_little
 
     def _ended_first(self, stream: Stream) -> None:
         # gRPC's clients then stop sending.

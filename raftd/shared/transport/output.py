@@ -62,12 +62,3 @@ class Output:
         else:
             self._will_send = True
             self._poller.call_soon(self.send)
-
-    def end_wait(self) -> None:
-        """End `wait`. What only answers pings may stay a moment longer, for a reply to take it along."""
-        if self._http2.outgoing.frames:
-            self.send()
-            return
-        self._will_send = False
-        if self._http2.pongs:
-            self._poller.call_later(self.send)

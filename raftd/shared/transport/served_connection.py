@@ -156,9 +156,10 @@ class ServedConnection:
         if self._silent_rounds > _PINGS_MAX:
             self.close()
             return
+        self._http2.answer_ping()
         if self._silent_rounds:
             self._http2.ping()
-            self._output.send()
+        self._output.send()
         self._silent_rounds += 1
 
     def close(self) -> None:
@@ -194,10 +195,7 @@ class ServedConnection:
                 self._finish_if_idle()
             elif kind is Broken:
                 self._server.refused(f"not HTTP/2: {event.text}", self._peer)
-        if self._unary_calls:
-            self._output.end_wait()
-        else:
-            self._output.send()
+        self._output.send()
 
     def _begin(self, event: Requested) -> None:
         stream, request, timeout = event
