@@ -40,6 +40,7 @@ INTERPRETED = {
     "raftd/shared/transport/listening.py": "native classes cannot inherit from OSError",
     "raftd/store/frozen.py": "compiled code does not let other threads in: 0.2 s while many rows are sorted",
     "raftd/store/jobs.py": "mypyc has no generic dataclasses",
+    "raftd/store/overlay.py": "compiled code does not let other threads in while many rows are merged",
 }
 
 

@@ -29,9 +29,10 @@ GETS_TOGETHER: Final = 32
 PAGES_TOGETHER: Final = 16
 """Ranges of at most PAGE_KEYS keys that a thread reads in one go: to change threads costs as much as one."""
 PAGE_KEYS: Final = 500
-READS_HERE: Final = 16
-"""So many small reads, each of up to GETS_TOGETHER gets or PAGE_KEYS keys, are executed without a change of
-threads."""
+PAGE_COST_KEYS: Final = 100
+"""A page of fewer keys takes about as long as one of so many."""
+KEYS_READ_HERE: Final = 16 * PAGE_KEYS
+"""Small reads of so many keys together are executed without a change of threads."""
 KEYS_COUNTED_HERE: Final = 200_000
 """With more keys ranges are read by another thread: to count those behind a page may take milliseconds."""
 MAX_CONCURRENT_SCANS: Final = 2

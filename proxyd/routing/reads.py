@@ -14,7 +14,7 @@ import random
 from collections import OrderedDict, deque
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from functools import partial
+from functools import lru_cache, partial
 from typing import Final, cast
 
 import trio
@@ -34,9 +34,8 @@ from raftd.shared.session_stream.messages import ReadResult
 SERIALIZABLE_TAG: Final = b"\x38"
 """The tag of `RangeRequest.serializable`: without it in the bytes, a request need not be parsed."""
 
-_REVISION_BYTES_MAX: Final = 15
-"""A reply begins with the node's part of the header, whose length is its second byte. The revision may follow
-in a part of its own, which ends at most so many bytes after that length."""
+_HEADER_TAG: Final = 0x0A  # field 1, length-delimited: `header` of every etcd response
+_HEADERS_REMEMBERED: Final = 16
 
 
 @dataclass(slots=True, eq=False)
@@ -51,9 +50,8 @@ class Connection:
     number: int = field(default_factory=partial(next, itertools.count(1)))
 
     def saw(self, replies: Iterable[bytes]) -> None:
-        """Note serialized etcd replies of one node that go to the client. Most have the same header: one of
-        them will do."""
-        for reply in {reply[: reply[1] + _REVISION_BYTES_MAX]: reply for reply in replies if reply}.values():
+        """Note serialized etcd replies that go to the client."""
+        for reply in replies:
             self.revision = max(self.revision, revision_of(reply))
 
 
@@ -370,7 +368,16 @@ def _end(reader: Reader, reads: Iterable[WaitingRead], error: errors.Error) -> N
 
 def revision_of(reply: bytes) -> int:
     """Return the revision in the header of a serialized etcd reply; the header is field 1 of all of them."""
+    end = 0
+    # Nodes put it first, in one or two short parts.
+    while end + 1 < len(reply) and reply[end] == _HEADER_TAG:
+        end += 2 + reply[end + 1]
+    return _revision_in(reply[:end])
+
+
+@lru_cache(maxsize=_HEADERS_REMEMBERED)
+def _revision_in(header: bytes) -> int:
     try:
-        return rpc_pb2.CompactionResponse.FromString(reply).header.revision
+        return rpc_pb2.CompactionResponse.FromString(header).header.revision
     except DecodeError:
         return 0

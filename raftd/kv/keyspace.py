@@ -147,19 +147,21 @@ def _bounds(
     return low, node + end[depth] + (_LINK + b"\x00" if depth + 1 < len(end) else b"")
 
 
-def count(reader: Reader, start: bytes, end: bytes | None) -> int | None:
+def count(reader: Reader, start: bytes, end: bytes | None, has_links: bool) -> int | None:
     """Return the number of live keys with start ≤ key < end (None: no end). None if there are so many links
     that a walk is as quick."""
     if end is not None and end <= start:
         return 0
+    if not has_links:
+        return reader.count_between(KEYS, *bounds(start, end))
     total = links = 0
     nodes: list[tuple[bytes, int, list[bytes] | None, list[bytes] | None]]
     nodes = [(_ROOT, 0, _chunks(start), None if end is None else _chunks(end))]
     while nodes:
         node, depth, low, high = nodes.pop()
-        bounds = _bounds(node, depth, low, high)
-        total += reader.count_between(KEYS, *bounds)
-        for link, child in reader.scan(LINKS, *bounds):
+        rows = _bounds(node, depth, low, high)
+        total += reader.count_between(KEYS, *rows)
+        for link, child in reader.scan(LINKS, *rows):
             links += 1
             if links > LINKS_COUNTED_MAX:
                 return None

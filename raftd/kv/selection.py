@@ -82,7 +82,7 @@ class Selection:
             return len(self._single)
         found = self._known_count
         if found is None and self._changed is not None:
-            found = keyspace.count(self._view.reader, *self._keys)
+            found = keyspace.count(self._view.reader, *self._keys, self._view.has_links)
             if found is not None:
                 found += sum((it.place_then != NO_PLACE) - it.is_there for it in self._changed.values())
         if found is None:

@@ -8,7 +8,8 @@ from typing import Any, Generic, TypeVar
 
 import trio
 
-from raftd.kv.transaction import Reader
+from raftd import config
+from raftd.kv.transaction import BlockReader, Reader
 from raftd.shared.http2.parts import Serialized
 from raftd.store import AppliedView, ReadTransaction
 
@@ -45,6 +46,8 @@ class Read(Generic[R]):
     scan: bool = False
     is_page: bool = False
     """True if a scan surely looks at few keys."""
+    cost_keys: int = config.PAGE_KEYS
+    """If it is small, it takes about as long as reading so many keys."""
     run_early: Callable[[Reader], R | None] | None = None
     run_applied: Callable[[AppliedView], R] | None = None
     min_revision: int = 0
@@ -56,7 +59,7 @@ class Read(Generic[R]):
     confirms_only: bool = False
     has_begun: bool = False
     """Set when a thread has taken the read: from then on its deadline does not count."""
-    run_large: Callable[[ReadTransaction], R] | None = None
+    run_large: Callable[[BlockReader], R] | None = None
     internal: bool = False
 
     @property

@@ -317,7 +317,7 @@ class Reads:
             for read in reads
             if read.is_small and read.min_applied_index <= self._durable_applied_index and read.has_room()
         ]
-        if not small or len(small) > config.READS_HERE:
+        if not small or sum([read.cost_keys for read in small]) > config.KEYS_READ_HERE:
             return reads
         batch = ReadBatch(small)
         with suppress(Exception):
@@ -384,8 +384,8 @@ class Reads:
         for read, outcome in zip(reads, batch.outcomes, strict=False):
             if outcome is LARGE:
                 assert read.run_large is not None, read
-                read.run, read.run_large = read.run_large, None
-                read.run_applied, read.deadline = None, math.inf
+                read.run = read.run_applied = read.run_large
+                read.run_large, read.deadline = None, math.inf
                 self._large.put([read])
             elif outcome is not None:
                 self.served += 0 if read.internal else read.count

@@ -207,6 +207,8 @@ def range_read(state_machine: StateMachine, serialized: bytes, user: str, parts:
         linearizable,
     )
     read.is_page = 0 < request.limit <= config.PAGE_KEYS and request.revision <= 0 and is_by_key(request)
+    if read.is_page:
+        read.cost_keys = max(request.limit, config.PAGE_COST_KEYS)
     if parts > 1 and (run_whole := read.run_large) is not None:
         read.run_large = lambda reader: (
             state_machine.borders(reader, request, parts, user) or run_whole(reader)

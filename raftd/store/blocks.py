@@ -107,6 +107,17 @@ def count_between(rows: "lmdb.Cursor", blocks: "lmdb.Cursor", start: bytes, end:
     return sum(counts) + count_by_one(rows, start, keys[0])
 
 
+def bounds_around(blocks: "lmdb.Cursor", key: bytes) -> tuple[bytes, bytes | None] | None:
+    """Return the first key of the block in which this key belongs, and that of the next block if there is
+    one. Return None if there are no blocks yet: an earlier release has written the table."""
+    if not blocks.set_range(max(key, FIRST)):
+        return (bytes(blocks.key()), None) if blocks.last() else None
+    found = bytes(blocks.key())
+    if found == max(key, FIRST):
+        return found, bytes(blocks.key()) if blocks.next() else None
+    return bytes(blocks.key()) if blocks.prev() else FIRST, found
+
+
 def starts_between(blocks: "lmdb.Cursor", start: bytes, end: bytes | None) -> list[bytes]:
     """Return the first keys of the blocks that begin with start < key < end."""
     if not blocks.set_range(start + b"\0"):

@@ -22,6 +22,7 @@ import lmdb
 from raftd.kv.transaction import COUNTED
 from raftd.shared.process.histogram import Histogram
 from raftd.store.address_space import map_size_within
+from raftd.store.block_cache import BlockCache
 from raftd.store.errors import Damaged, StoreRefused
 from raftd.store.extent import Extent
 from raftd.store.limits import (
@@ -113,6 +114,14 @@ class Environment:
         self.handles: Mapping[str, _Database] = {}
         self.blocks: Mapping[str, _Database] = {}
         """For each counted table the one that has its blocks (`raftd.store.blocks`)."""
+        self._block_caches: dict[str, BlockCache] = {}
+
+    def block_cache(self, table: str, commit: int) -> BlockCache:
+        """Return the cache for the readers of a commit. Only that of the newest one is kept."""
+        cache = self._block_caches.get(table)
+        if cache is None or cache.commit < commit:
+            cache = self._block_caches[table] = BlockCache(commit)
+        return cache if cache.commit == commit else BlockCache(commit)
 
     def open_tables(self, transaction: "lmdb.Transaction[bytes]") -> None:
         """Open all tables and create missing ones. They last if this write transaction is committed."""

@@ -101,6 +101,9 @@ MAX_ROWS_PER_BLOCK = 512
 """Rows of a counted table that are counted together. To count a range, up to so many are walked at each of
 its ends: some 0.05 ms."""
 
+MAX_CACHED_BLOCKS = 128
+"""Decoded blocks that ranges share: some 10 MB with usual keys, 50 MB with the longest."""
+
 ROWS_OPENED_FIRST = 128
 """Rows of a counted table, which are small, that a scan opens first. In other tables it begins with one."""
 ROWS_OPENED_TOGETHER = 256

@@ -19,6 +19,7 @@ from raftd.store.limits import (
     MAX_CACHED_RECORDS,
     MAX_INSERTED_IN_ORDER,
 )
+from raftd.store.overlay import Overlays
 
 NOT_KNOWN: Final = object()
 
@@ -43,6 +44,7 @@ class Memtable:
         "frozen",
         "inserted",
         "known",
+        "overlays",
     )
 
     def __init__(self) -> None:
@@ -53,6 +55,7 @@ class Memtable:
         """CRCs of LMDB's records of rows that were read since the last `freeze`, for the thread that writes
         them."""
         self.frozen: list[Frozen] = []
+        self.overlays = Overlays()
         self._forgotten = 0
         """So many of `frozen`, from the oldest on, have changed rows that `known` may lack."""
         self._order: list[bytes] | None = None
@@ -158,18 +161,15 @@ class Memtable:
             self.known, self._forgotten = {}, len(self.frozen)
         return frozen
 
-    def view(self) -> "Memtable":
-        """Return the same rows for another thread. None may have changed since the last `freeze`."""
-        view = Memtable()
-        # `take_up` lets go of the rows of its own objects.
-        view.frozen = [Frozen(it.inserted, it.changed, {}) for it in self.frozen]
-        view._forgotten = len(view.frozen)
-        return view
+    def frozen_copy(self) -> list[Frozen]:
+        """Return the frozen rows for another thread: `take_up` empties the objects in `frozen`."""
+        return [Frozen(it.inserted, it.changed, {}) for it in self.frozen]
 
     def take_up(self, frozen: Frozen) -> None:
         """Note that the oldest of `frozen` is committed."""
         assert self.frozen[0] is frozen
         del self.frozen[0]
+        self.overlays = Overlays()
         self._forgotten = max(0, self._forgotten - 1)
         self._order = None
         self._looks = 0

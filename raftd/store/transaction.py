@@ -4,19 +4,22 @@ Both satisfy the protocols of `raftd.kv.transaction`. The store's own tables hav
 read as they are, by `get_record` and `scan_records`.
 """
 
+import sys
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from heapq import merge
-from itertools import compress, islice, repeat, takewhile
+from itertools import compress, filterfalse, islice, repeat, takewhile
 from operator import is_, itemgetter
-from typing import TYPE_CHECKING, Any, Self
+from typing import Any, Self
 
 import lmdb
 
-from raftd.kv.transaction import COUNTED, MAX_KEY_BYTES, in_columns
-from raftd.store.blocks import count_between, count_by_one, starts_between
+from raftd.kv.transaction import COUNTED, MAX_KEY_BYTES, in_columns, next_rows
+from raftd.store.block_cache import Block
+from raftd.store.blocks import bounds_around, count_between, count_by_one, starts_between
 from raftd.store.environment import META, Environment
-from raftd.store.frozen import TableChanges, in_order
+from raftd.store.frozen import TableChanges
 from raftd.store.limits import (
     BYTES_OPENED_TOGETHER,
     MAX_CACHED_RECORD_BYTES,
@@ -26,22 +29,24 @@ from raftd.store.limits import (
     ROWS_PER_PART,
 )
 from raftd.store.memtable import NOT_KNOWN, Memtable
+from raftd.store.overlay import Overlay
 from raftd.store.rows import all_opened, columns, crc_of, opened, opened_and_crcs
 from raftd.store.state import STATE_KEY, applied_index_of
 
-if TYPE_CHECKING:
-    from lmdb import _Database
-
 
 class _Tables:
-    """Reads that both kinds of transaction share."""
+    """Reads of the last commit, which all kinds of transaction share."""
 
-    __slots__ = ("_get", "_handles", "lmdb")
+    __slots__ = ("_environment", "_get", "_handles", "lmdb")
 
-    def __init__(self, transaction: "lmdb.Transaction[bytes]", handles: "Mapping[str, _Database]") -> None:
-        self.lmdb = transaction
-        self._handles = handles
-        self._get = transaction.get
+    def __init__(self, environment: Environment) -> None:
+        self.lmdb: lmdb.Transaction[bytes] = environment.lmdb.begin()
+        self._environment = environment
+        self._handles = environment.handles
+        self._get = self.lmdb.get
+
+    def close(self) -> None:
+        self.lmdb.abort()
 
     def get(self, table: str, key: bytes) -> Any:
         """Raises CorruptRecord."""
@@ -101,10 +106,9 @@ class _Tables:
         entries: int = self.lmdb.stat(self._handles[table])["entries"]
         return entries
 
-    def _count_committed(
-        self, table: str, its_blocks: "_Database | None", start: bytes, end: bytes | None
-    ) -> int:
+    def _count_committed(self, table: str, start: bytes, end: bytes | None) -> int:
         """Count the rows of the last commit, by blocks if the table has them."""
+        its_blocks = self._environment.blocks.get(table)
         with self.lmdb.cursor(self._handles[table]) as rows:
             if its_blocks is None:
                 return count_by_one(rows, start, end)
@@ -126,31 +130,74 @@ class _Tables:
                 yield from takewhile(lambda row: start <= row[0] and (end is None or row[0] < end), rows)
 
 
-class ReadTransaction(_Tables):
+class _Snapshot(_Tables):
+    """Ranges of the last commit, through the cache of its blocks. All methods raise CorruptRecord."""
+
+    __slots__ = ()
+
+    def scan_columns(
+        self, table: str, start: bytes, end: bytes | None
+    ) -> Iterator[tuple[Sequence[bytes], Sequence[Any]]]:
+        at: bytes | None = start
+        while at is not None:
+            block = self._block_of(table, at)
+            if block is None:
+                yield from self._columns(table, at, end)
+                return
+            first, past = block.rows_before(at), block.rows_before(end)
+            if first < past:
+                yield block.keys[first:past], block.values[first:past]
+            at = block.next_start(end)
+
+    def count_between(self, table: str, start: bytes, end: bytes | None) -> int:
+        block = self._block_of(table, start)
+        if block is None:
+            return self._count_committed(table, start, end)
+        count = max(0, block.rows_before(end) - block.rows_before(start))
+        next_start = block.next_start(end)
+        if next_start is None:
+            return count
+        cache = self._environment.block_cache(table, self.lmdb.id())
+        behind = cache.counts.get((next_start, end))
+        if behind is None:
+            behind = cache.counts[next_start, end] = self._count_committed(table, next_start, end)
+            cache.make_room()
+        return count + behind
+
+    def block_starts(self, table: str, start: bytes, end: bytes | None) -> Sequence[bytes]:
+        with self.lmdb.cursor(self._environment.blocks[table]) as blocks:
+            return starts_between(blocks, start, end)
+
+    def _block_of(self, table: str, key: bytes) -> Block | None:
+        """Return the block in which a key belongs; None if the table has no blocks."""
+        its_blocks = self._environment.blocks.get(table)
+        if its_blocks is None:
+            return None
+        with self.lmdb.cursor(its_blocks) as blocks:
+            bounds = bounds_around(blocks, key)
+        if bounds is None:
+            return None
+        start, end = bounds
+        cache = self._environment.block_cache(table, self.lmdb.id())
+        block = cache.blocks.get(start)
+        if block is None:
+            keys, values = next_rows(self._columns(table, start, end), sys.maxsize)
+            block = cache.blocks[start] = Block(keys, values, end)
+            cache.make_room()
+        return block
+
+
+class ReadTransaction(_Snapshot):
     """A snapshot of the last commit, unchanged however long it is held; so hold it briefly (hazard 66).
 
     A context manager, made by `Store.read()`, for the thread that entered it.
     """
 
-    __slots__ = ("_blocks",)
+    __slots__ = ()
 
-    def __init__(self, environment: Environment) -> None:
-        super().__init__(environment.lmdb.begin(), environment.handles)
-        self._blocks = environment.blocks
-
-    def count_between(self, table: str, start: bytes, end: bytes | None) -> int:
-        """Raises CorruptRecord."""
-        return self._count_committed(table, self._blocks.get(table), start, end)
-
-    def block_starts(self, table: str, start: bytes, end: bytes | None) -> Sequence[bytes]:
-        with self.lmdb.cursor(self._blocks[table]) as blocks:
-            return starts_between(blocks, start, end)
-
-    def scan_columns(
-        self, table: str, start: bytes, end: bytes | None
-    ) -> Iterator[tuple[Sequence[bytes], Sequence[Any]]]:
-        """Raises CorruptRecord."""
-        return self._columns(table, start, end)
+    def count_in_blocks(self, table: str) -> int:
+        """Return the number of rows that the blocks of a counted table claim. Raises CorruptRecord."""
+        return self._count_committed(table, b"", None)
 
     @property
     def applied_index(self) -> int:
@@ -164,22 +211,76 @@ class ReadTransaction(_Tables):
         self.lmdb.abort()
 
 
-class _Applied(_Tables):
-    """The tables with entries that are not committed: their rows are in `memtables`, all others in a
-    snapshot."""
+class AppliedView(_Snapshot):
+    """The tables with all entries that were applied when it was made. One thread at a time may read it, and
+    has to close it. All methods raise CorruptRecord."""
 
-    __slots__ = ("_environment", "memtables")
-
-    remembers = False
-    """True if rows that were read stay in the memtables."""
+    __slots__ = ("_frozen", "_made", "_overlays")
 
     def __init__(self, environment: Environment, memtables: Mapping[str, Memtable]) -> None:
-        super().__init__(environment.lmdb.begin(), environment.handles)
-        self._environment = environment
-        self.memtables = memtables
+        """All changes in the memtables are frozen."""
+        super().__init__(environment)
+        self._frozen = {table: memtable.frozen_copy() for table, memtable in memtables.items()}
+        self._overlays = {table: memtable.overlays for table, memtable in memtables.items()}
+        self._made: dict[str, Overlay] = {}
 
-    def close(self) -> None:
-        self.lmdb.abort()
+    def _overlay(self, table: str) -> Overlay:
+        if table not in self._made:
+            lacked = partial(self._lacked_by_commit, table)
+            self._made[table] = self._overlays[table].of(self._frozen[table], self.lmdb.id(), lacked)
+        return self._made[table]
+
+    def _lacked_by_commit(self, table: str, keys: list[bytes]) -> list[bytes]:
+        """Return those of the keys, which are in order, that the last commit does not have."""
+        with self.lmdb.cursor(self._handles[table]) as cursor:
+            if not keys or not cursor.set_range(keys[0]):
+                return keys  # the table grows at its end
+            return list(filterfalse(cursor.set_key, keys))
+
+    def get(self, table: str, key: bytes) -> Any:
+        rows = self._overlay(table).rows
+        return rows[key] if key in rows else super().get(table, key)
+
+    def get_all(self, table: str, keys: Sequence[bytes]) -> list[Any]:
+        rows = self._overlay(table).rows
+        others = list(filterfalse(rows.__contains__, keys))
+        committed = dict(zip(others, super().get_all(table, others), strict=True))
+        return list(map(rows.get, keys, map(committed.get, keys)))
+
+    def count_between(self, table: str, start: bytes, end: bytes | None) -> int:
+        return super().count_between(table, start, end) + self._overlay(table).growth_between(start, end)
+
+    def scan(
+        self, table: str, start: bytes, end: bytes | None = None, reverse: bool = False
+    ) -> Iterator[tuple[bytes, Any]]:
+        overlay, committed = self._overlay(table), super().scan(table, start, end, reverse)
+        return _with_uncommitted(committed, overlay.keys_between(start, end), overlay.rows.get, reverse)
+
+    def scan_columns(
+        self, table: str, start: bytes, end: bytes | None
+    ) -> Iterator[tuple[Sequence[bytes], Sequence[Any]]]:
+        overlay, committed = self._overlay(table), super().scan_columns(table, start, end)
+        return _overlaid(committed, overlay.keys_between(start, end), overlay.rows)
+
+
+class WriteTransaction(_Tables):
+    """The tables with all applied entries, for the one thread that applies.
+
+    Changes are frozen, then written and committed by `Store` on any thread, and taken up; other changes are
+    made meanwhile.
+    """
+
+    __slots__ = ("_handed_over", "changes", "hand_over", "memtables")
+
+    def __init__(self, environment: Environment) -> None:
+        super().__init__(environment)
+        self.memtables = {table: Memtable() for table in environment.tables}
+        self.changes = 0
+        """At least as many as there are changed rows that are not frozen."""
+        self._handed_over = 0
+        """The value of `changes` when the entry began, or when its last part was handed over."""
+        self.hand_over: Callable[[TableChanges], None] | None = None
+        """Takes frozen changes before the next commit."""
 
     def get(self, table: str, key: bytes) -> Any:
         """Raises CorruptRecord."""
@@ -189,7 +290,7 @@ class _Applied(_Tables):
             assert 0 < len(key) <= MAX_KEY_BYTES, _bad_key(table, key)
             record = self.get_record(table, key)
             value = None if record is None else opened(table, key, record)
-            if self.remembers and (record is None or len(record) <= MAX_CACHED_RECORD_BYTES):
+            if record is None or len(record) <= MAX_CACHED_RECORD_BYTES:
                 memtable.known[key] = value
                 memtable.crcs[key] = None if record is None else crc_of(record)
         return value
@@ -227,7 +328,7 @@ class _Applied(_Tables):
     def _count_many(self, table: str, start: bytes, end: bytes | None) -> int:
         """Count the rows of the last commit, and then those that have come and gone since."""
         memtable = self.memtables[table]
-        committed = self._count_committed(table, self._environment.blocks.get(table), start, end)
+        committed = self._count_committed(table, start, end)
         with self.lmdb.cursor(self._handles[table]) as rows:
             changed = sorted(memtable.uncommitted_keys(start, end))
             before = sum(1 for _ in rows.getmulti(changed))
@@ -243,7 +344,7 @@ class _Applied(_Tables):
         read, crcs = opened_and_crcs(table, found, records)
         rows = dict(zip(found, read, strict=True))
         # Missing rows are not remembered: mostly they are inserted next.
-        if self.remembers and max(map(len, records), default=0) <= MAX_CACHED_RECORD_BYTES:
+        if max(map(len, records), default=0) <= MAX_CACHED_RECORD_BYTES:
             memtable.known.update(rows)
             memtable.crcs.update(zip(found, crcs, strict=True))
         return [None if it is NOT_KNOWN else it for it in map(rows.get, keys, values)]
@@ -258,79 +359,13 @@ class _Applied(_Tables):
         records = list(map(self._get, keys, repeat(None), repeat(handle)))
         return list(compress(keys, records)), list(filter(None, records))
 
-
-class AppliedView(_Applied):
-    """The tables with all entries that were applied when it was made. One thread at a time may read it, and
-    has to close it."""
-
-    __slots__ = ("_uncommitted",)
-
-    def __init__(self, environment: Environment, memtables: Mapping[str, Memtable]) -> None:
-        super().__init__(environment, memtables)
-        self._uncommitted: dict[str, dict[bytes, Any]] = {}
-        """Rows by table, in the order of their keys; None for one that is gone."""
-
-    def _changes(self, table: str) -> dict[bytes, Any]:
-        """Return the rows that may have come, gone or changed since the last commit. Several ranges share a
-        view, and this takes time."""
-        if table not in self._uncommitted:
-            rows: dict[bytes, Any] = {}
-            for frozen in self.memtables[table].frozen:
-                rows.update(frozen.inserted)
-                rows.update(frozen.changed)
-            self._uncommitted[table] = dict(in_order(rows.items()))
-        return self._uncommitted[table]
-
-    def scan_columns(
-        self, table: str, start: bytes, end: bytes | None
-    ) -> Iterator[tuple[Sequence[bytes], Sequence[Any]]]:
-        """Raises CorruptRecord."""
-        changes = self._changes(table)
-        between = [key for key in changes if start <= key and (end is None or key < end)]
-        merged = 0
-        for keys, values in self._columns(table, start, end):
-            up_to = bisect_right(between, keys[-1], merged)
-            if up_to == merged:
-                yield keys, values
-                continue
-            rows = dict(zip(keys, values, strict=True))
-            rows.update((key, changes[key]) for key in between[merged:up_to])
-            yield from _living(rows, keys if len(rows) == len(keys) else sorted(rows))
-            merged = up_to
-        while rest := between[merged : merged + ROWS_OPENED_TOGETHER]:
-            yield from _living(changes, rest)
-            merged += len(rest)
-
-
-class WriteTransaction(_Applied):
-    """The tables with all applied entries, for the one thread that applies.
-
-    Changes are frozen, then written and committed by `Store` on any thread, and taken up; other changes are
-    made meanwhile.
-    """
-
-    __slots__ = ("_handed_over", "changes", "hand_over")
-
-    remembers = True
-
-    def __init__(self, environment: Environment) -> None:
-        super().__init__(environment, {table: Memtable() for table in environment.tables})
-        self.changes = 0
-        """At least as many as there are changed rows that are not frozen."""
-        self._handed_over = 0
-        """The value of `changes` when the entry began, or when its last part was handed over."""
-        self.hand_over: Callable[[TableChanges], None] | None = None
-        """Takes frozen changes before the next commit."""
-
     def view(self) -> AppliedView:
         """Return the tables as they are now, for another thread."""
         assert self.hand_over is not None
         if self.changes:
             self.hand_over(self.freeze())
             self._handed_over = self.changes
-        return AppliedView(
-            self._environment, {table: memtable.view() for table, memtable in self.memtables.items()}
-        )
+        return AppliedView(self._environment, self.memtables)
 
     def freeze(self, min_rows: int = 1, forget: bool = False) -> TableChanges:
         """Return all changes since the last call, of tables that have at least `min_rows`."""
@@ -433,6 +468,27 @@ class WriteTransaction(_Applied):
         self._changed(len(rows))
 
 
+def _overlaid(
+    committed: Iterator[tuple[Sequence[bytes], Sequence[Any]]],
+    uncommitted: Sequence[bytes],
+    changes: Mapping[bytes, Any],
+) -> Iterator[tuple[Sequence[bytes], Sequence[Any]]]:
+    """Yield columns of the last commit with those of the changes whose keys are `uncommitted`."""
+    merged = 0
+    for keys, values in committed:
+        up_to = bisect_right(uncommitted, keys[-1], merged)
+        if up_to == merged:
+            yield keys, values
+            continue
+        rows, changed = dict(zip(keys, values, strict=True)), uncommitted[merged:up_to]
+        rows.update(zip(changed, map(changes.get, changed), strict=True))
+        yield from _living(rows, keys if len(rows) == len(keys) else sorted(rows))
+        merged = up_to
+    while rest := uncommitted[merged : merged + ROWS_OPENED_TOGETHER]:
+        yield from _living(changes, rest)
+        merged += len(rest)
+
+
 def _living(
     rows: Mapping[bytes, Any], keys: Sequence[bytes]
 ) -> Iterator[tuple[Sequence[bytes], Sequence[Any]]]:
@@ -461,10 +517,19 @@ def _merged(
     """Yield rows of the last commit as they are now, and between them those with the keys `uncommitted`."""
     if memtable.has_changed_rows:
         committed = _with_changes(committed, memtable)
+    return _with_uncommitted(committed, uncommitted, memtable.value, reverse)
+
+
+def _with_uncommitted(
+    committed: Iterator[tuple[bytes, Any]],
+    uncommitted: Sequence[bytes],
+    value_of: Callable[[bytes], Any],
+    reverse: bool,
+) -> Iterator[tuple[bytes, Any]]:
     if not uncommitted:
         return committed
     keys = uncommitted[::-1] if reverse else uncommitted
-    changed = zip(keys, map(memtable.value, keys), strict=True)
+    changed = zip(keys, map(value_of, keys), strict=True)
     return _latest(merge(changed, committed, key=itemgetter(0), reverse=reverse))
 
 

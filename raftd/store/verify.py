@@ -88,7 +88,7 @@ class _Scrub:
             self._add(CorruptRecord(table, "", what))
         elif expected is not None and (found.hash - expected.hash) % HASH_MODULUS:
             self._add(CorruptRecord(table, "", "the hash over all records does not match"))
-        elif table in COUNTED and (in_blocks := reader.count_between(table, b"", None)) != found.keys:
+        elif table in COUNTED and (in_blocks := reader.count_in_blocks(table)) != found.keys:
             self._add(
                 CorruptRecord(table, "", f"its blocks have {in_blocks} records instead of {found.keys}")
             )

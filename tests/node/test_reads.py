@@ -115,7 +115,7 @@ async def test_ranges_wait_for_no_commit(mock_clock: MockClock) -> None:
         assert not it.data.opened
 
 
-async def test_a_range_with_a_large_reply_waits_for_a_commit(mock_clock: MockClock) -> None:
+async def test_a_range_with_a_large_reply_waits_for_no_commit(mock_clock: MockClock) -> None:
     def refuse(_):
         raise Status(*errors.REPLY_TOO_LARGE)
 
@@ -123,11 +123,10 @@ async def test_a_range_with_a_large_reply_waits_for_a_commit(mock_clock: MockClo
         it.ask("large", refuse, scan=True, run_applied=refuse, run_large=lambda _: b"")
         it.confirm(5)
         assert not it.reads.release(5, 3)
-        await it.put_off(1)
-        assert it.reads.release(5, 3)
-        it.data.applied_index = 5
-        it.reads.release(5, 5)
         await it.all_answered("large")
+        assert it.answers == {"large": b""}
+        assert not it.applied.views
+        assert not it.data.opened
 
 
 async def test_ranges_that_need_a_commit_are_read_apart(mock_clock: MockClock) -> None:

@@ -56,7 +56,7 @@ async def test_nothing_is_read_from_a_disk_there(mock_clock: MockClock) -> None:
 async def test_many_reads_leave_the_loop_to_others(mock_clock: MockClock) -> None:
     async with desk() as it:
         it.reads.is_in_memory = True
-        reads = {f"get {number}": {} for number in range(config.READS_HERE + 1)}
+        reads = {f"get {number}": {} for number in range(config.KEYS_READ_HERE // config.PAGE_KEYS + 1)}
         assert await answered_at_once(it, **reads) == set()
 
 

@@ -5,13 +5,14 @@ from random import Random
 
 import pytest
 
-from raftd.store import blocks, verify
+from raftd.store import block_cache, blocks, verify
 from tests.store.directories import open_member
 
 
 @pytest.fixture(autouse=True)
 def _small_blocks(monkeypatch):
     monkeypatch.setattr(blocks, "MAX_ROWS_PER_BLOCK", 6)
+    monkeypatch.setattr(block_cache, "MAX_CACHED_BLOCKS", 50)
 
 
 def commit(store, change):
@@ -31,7 +32,9 @@ def check(store, random, keys):
             start = b"%04d" % start
             end = b"%04d" % end if isinstance(end, int) else None
             found = reader.count_between("keys", start, end)
-            assert found == sum(start <= key and (end is None or key < end) for key in keys), (start, end)
+            between = sorted(key for key in keys if start <= key and (end is None or key < end))
+            assert found == len(between), (start, end)
+            assert [key for some, _ in reader.scan_columns("keys", start, end) for key in some] == between
         assert reader.count_between("keys", b"", None) == len(keys)
 
 
@@ -57,6 +60,19 @@ def test_a_range_has_as_many_rows_as_are_there(tmp_path, seed):
                 commit(store, change)
                 check(store, random, keys)
             assert verify(store).problems == ()
+
+
+def test_readers_of_different_commits_share_no_blocks(tmp_path):
+    with open_member(tmp_path / "data") as store:
+        commit(store, lambda transaction: [transaction.put("keys", b"%04d" % key, 0) for key in range(300)])
+        with store.read() as old:
+            assert old.count_between("keys", b"", None) == 300
+            commit(store, lambda it: [it.delete("keys", key) for key in (b"0000", b"0299")])
+            with store.read() as new:
+                for reader, count in [(new, 298), (old, 300)] * 2:
+                    assert reader.count_between("keys", b"", None) == count
+                    assert sum(len(keys) for keys, _ in reader.scan_columns("keys", b"", None)) == count
+                assert len(store.data.block_cache("keys", new.lmdb.id()).blocks) == 50
 
 
 def test_a_table_without_blocks_is_counted(tmp_path):

@@ -301,6 +301,7 @@ def test_both_answer_the_same(
         for what, key, other in steps:
             if what == "view":
                 views.append((ours.view(), list(memory.scan("keys", b"", None))))
+                _check_view(ours.view(), views[-1][1])  # later views build on what this one has sorted
             elif what in ("write", "commit", "take_up"):
                 committing.step(what)
             elif what == "insert":
@@ -323,6 +324,9 @@ def _check_view(view, rows):
     keys = [key for key, _ in rows]
     with closing(view):
         assert view.count_between("keys", b"", None) == len(rows)
+        for place, key in enumerate(keys):
+            assert view.count_between("keys", b"", key) == place
+            assert view.count_between("keys", key, None) == len(rows) - place
         assert list(view.scan("keys", b"")) == rows
         assert list(view.scan("keys", b"", None, reverse=True)) == rows[::-1]
         columns = view.scan_columns("keys", b"", None)
