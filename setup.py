@@ -21,6 +21,7 @@ COMPILED = (
     "raftd/node",
     "raftd/peers",
     "raftd/services",
+    "raftd/shared/front",
     "raftd/shared/http2",
     "raftd/shared/session_stream",
     "raftd/shared/transport",

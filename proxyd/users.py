@@ -18,14 +18,14 @@ from proxyd.cluster.dial import Channel, Dial
 from proxyd.proxy import Proxy
 from raftd.shared import auth_pb2, errors
 from raftd.shared.errors import Status
+from raftd.shared.front.watch_rules import METHOD as WATCH_METHOD
+from raftd.shared.front.watch_rules import refuse_watches
 from raftd.shared.process.kept_running import kept_running
 from raftd.shared.token_names import TOKEN_METADATA, named_in, token_in
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Handler, Service, Start
 from raftd.shared.transport.stream import MessageStream
 from raftd.shared.transport.tls.identity import Identity, forwarded
-from raftd.shared.watch_rules import METHOD as WATCH_METHOD
-from raftd.shared.watch_rules import refuse_watches
 
 _USER_GET: Final = auth_pb2.DESCRIPTOR.services_by_name["Auth"].methods_by_name["UserGet"]
 _FOR_EVERYBODY: Final = frozenset({"raftd.table.LeaderTable", "grpc.health.v1.Health"})

@@ -11,7 +11,7 @@ from raftd.shared import auth_pb2 as auth
 from raftd.shared import errors
 from raftd.shared import rpc_pb2 as rpc
 from raftd.shared.errors import Status
-from raftd.shared.watch_rules import MAY_NOT
+from raftd.shared.front.watch_rules import MAY_NOT
 from tests.shared.etcd_certificates import TOOLS, EtcdAuthority
 from tests.test_authentication import WATCH, responses_until, with_users
 from tests.test_etcd_certificates import KEY, programs, serving

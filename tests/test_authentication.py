@@ -21,10 +21,10 @@ from raftd.shared import errors, health_pb2, lock_pb2, session_pb2, table_pb2
 from raftd.shared import rpc_pb2 as rpc
 from raftd.shared.configuration import load
 from raftd.shared.errors import Status
+from raftd.shared.front.watch_rules import MAY_NOT, refusal_text
 from raftd.shared.process.shell import Shell
 from raftd.shared.transport.channel import connect
 from raftd.shared.transport.service import path_of
-from raftd.shared.watch_rules import MAY_NOT, refusal_text
 from tests.authentication import ANSWERS, METHODS, answers
 from tests.clientctl.real_etcd import NEEDS_ETCD, start_etcd, until_it_serves
 from tests.clientctl.test_etcd_auth import STEPS

@@ -16,9 +16,9 @@ from proxyd.watch.feed import ClientWatch, Feed
 from proxyd.watch.hub import Hub
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.front.watch_rules import INVALID_WATCH_ID, MAY_NOT
 from raftd.shared.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 from raftd.shared.transport.stream import MessageStream
-from raftd.shared.watch_rules import INVALID_WATCH_ID, MAY_NOT
 
 
 async def catch_up(hub: Hub, watch: ClientWatch, feed: Feed, *, asks_first: bool = False) -> None:

@@ -18,10 +18,10 @@ from proxyd.watch.feed import ClientWatch, Feed, Kept, KeyRange
 from proxyd.watch.upstream import LOST_TEXT, Sources, Upstream
 from raftd.shared import errors, limits
 from raftd.shared.errors import Status
+from raftd.shared.front.send_pacing import SendPacing
+from raftd.shared.front.watch_rules import METHOD
 from raftd.shared.rpc_pb2 import RangeRequest
-from raftd.shared.transport.send_pacing import SendPacing
 from raftd.shared.transport.server import log_unexpected
-from raftd.shared.watch_rules import METHOD
 
 _ANY_READ = b""
 """A transaction that does nothing: every user may make it."""

@@ -21,14 +21,14 @@ from proxyd.watch.feed import ClientWatch, Feed, KeyRange
 from proxyd.watch.hub import Hub
 from raftd.shared import errors, limits, rpc_pb2
 from raftd.shared.errors import Status
+from raftd.shared.front.send_pacing import send_at_once, sent_together
+from raftd.shared.front.watch_rules import INVALID_WATCH_ID, WatchIds, control_response, reason_to_refuse
 from raftd.shared.http2.parts import Serialized, joined
 from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.rpc_pb2 import ResponseHeader, WatchCreateRequest, WatchRequest
 from raftd.shared.transport.call import Call
-from raftd.shared.transport.send_pacing import send_at_once, sent_together
 from raftd.shared.transport.service import Service
 from raftd.shared.transport.stream import ServedStream, StreamEnded, ends_its_call
-from raftd.shared.watch_rules import INVALID_WATCH_ID, WatchIds, control_response, reason_to_refuse
 
 TOO_MANY_TEXT = "proxyd: too many watches"
 STALLED_TEXT = f"proxyd: the client took no events for {config.WATCH_STALLED_S:.0f} s"

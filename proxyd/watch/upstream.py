@@ -18,10 +18,10 @@ from proxyd.watch.events import Fragments
 from proxyd.watch.feed import Feed
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.front.watch_rules import INVALID_WATCH_ID, MAY_NOT
 from raftd.shared.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 from raftd.shared.transport.open_calls import STOPPING_TEXT
 from raftd.shared.transport.stream import MessageStream, StreamEnded
-from raftd.shared.watch_rules import INVALID_WATCH_ID, MAY_NOT
 
 LOST_TEXT = (
     f"proxyd: {config.WATCH_LOST_NODES_MAX} nodes were lost just after they had taken up this watch, "

@@ -46,6 +46,7 @@ from raftd.services.writes import Writes
 from raftd.shared import limits, peer_pb2
 from raftd.shared.errors import Status
 from raftd.shared.events import any_of
+from raftd.shared.front.send_pacing import SendPacing
 from raftd.shared.gateway.application import Gateway
 from raftd.shared.gateway.client_port import ClientPort
 from raftd.shared.gateway.routes import routes
@@ -55,7 +56,6 @@ from raftd.shared.process.kept_running import kept_running
 from raftd.shared.process.monitoring import Monitoring
 from raftd.shared.process.shell import Shell
 from raftd.shared.transport.options import RECEIVE_BYTES
-from raftd.shared.transport.send_pacing import SendPacing
 from raftd.shared.transport.server import serve
 from raftd.shared.transport.service import Service
 from raftd.snapshots.defragmenting import Defragmenter

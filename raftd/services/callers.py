@@ -22,12 +22,12 @@ from raftd.node.reads import Read, answered
 from raftd.services.tokens import TOKEN_S, user_of
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.front.watch_rules import METHOD as WATCH_METHOD
+from raftd.shared.front.watch_rules import refuse_watches
 from raftd.shared.limits import REQUEST_TIMEOUT_S
 from raftd.shared.token_names import token_in
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Handler, Service
-from raftd.shared.watch_rules import METHOD as WATCH_METHOD
-from raftd.shared.watch_rules import refuse_watches
 
 TOKENS_REMEMBERED: Final = 16_384
 CHANGED_TEXT: Final = "raftd: users or roles have changed: make the call again"

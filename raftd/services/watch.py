@@ -21,12 +21,18 @@ from raftd.services.header import Headers
 from raftd.services.requests import parse
 from raftd.shared import errors, limits, rpc_pb2
 from raftd.shared.errors import Status
+from raftd.shared.front.send_pacing import SendPacing, send_at_once
+from raftd.shared.front.watch_rules import (
+    INVALID_WATCH_ID,
+    MAY_NOT,
+    WatchIds,
+    control_response,
+    reason_to_refuse,
+)
 from raftd.shared.http2.parts import Serialized
 from raftd.shared.transport.call import Call
-from raftd.shared.transport.send_pacing import SendPacing, send_at_once
 from raftd.shared.transport.service import Service
 from raftd.shared.transport.stream import ServedStream, StreamEnded, ends_its_call
-from raftd.shared.watch_rules import INVALID_WATCH_ID, MAY_NOT, WatchIds, control_response, reason_to_refuse
 from raftd.watch.feed import Feed
 from raftd.watch.hub import Outbox, Watcher
 from raftd.watch.ranges import NO_END, KeyRange, key_range

@@ -15,8 +15,8 @@ from raftd.kv.events import Change, Compacted, Wanted, changes_of, read_changes
 from raftd.kv.state import State
 from raftd.kv.transaction import Reader
 from raftd.shared import rpc_pb2
+from raftd.shared.front.watch_rules import METHOD
 from raftd.shared.log import get_logger
-from raftd.shared.watch_rules import METHOD
 from raftd.store import CONCERNS_ALL_DATA
 from raftd.watch.hub import Batch, Hub
 

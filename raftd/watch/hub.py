@@ -16,10 +16,10 @@ from dataclasses import dataclass
 from typing import Final
 
 from raftd.kv.events import Change, Wanted
+from raftd.shared.front.send_pacing import sent_together
+from raftd.shared.front.watch_rules import INVALID_WATCH_ID, control_response
 from raftd.shared.http2.parts import Serialized
 from raftd.shared.rpc_pb2 import ResponseHeader
-from raftd.shared.transport.send_pacing import sent_together
-from raftd.shared.watch_rules import INVALID_WATCH_ID, control_response
 from raftd.watch.messages import event_field, events_response
 from raftd.watch.ranges import Group, KeyRange, RangeIndex
 

@@ -14,10 +14,10 @@ from google.protobuf.message import Message
 from clientctl.requests import compare, delete_request, put_request, range_request, txn_request
 from raftd.shared import rpc_pb2
 from raftd.shared.errors import UNAVAILABLE, Status
+from raftd.shared.front.watch_rules import INVALID_WATCH_ID
 from raftd.shared.rpc_pb2 import RangeResponse, TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse
 from raftd.shared.transport.channel import connect
 from raftd.shared.transport.stream import MessageStream, StreamEnded
-from raftd.shared.watch_rules import INVALID_WATCH_ID
 from tests.node.serving import BOUND_S
 
 KV = rpc_pb2.DESCRIPTOR.services_by_name["KV"].methods_by_name

@@ -16,10 +16,10 @@ from raftd.services.header import Headers
 from raftd.services.watch import STALLED_TEXT, Watch, WatchStream
 from raftd.shared import errors, kv_pb2, limits, rpc_pb2
 from raftd.shared.errors import Status
+from raftd.shared.front.send_pacing import SendPacing, send_at_once
+from raftd.shared.front.watch_rules import DUPLICATE_ID_TEXT, EMPTY_RANGE_TEXT
 from raftd.shared.session_stream.messages import Kind
-from raftd.shared.transport.send_pacing import SendPacing, send_at_once
 from raftd.shared.transport.stream import InMemoryStream, in_memory_pair
-from raftd.shared.watch_rules import DUPLICATE_ID_TEXT, EMPTY_RANGE_TEXT
 from raftd.watch.applied import AppliedEvents
 from raftd.watch.feed import Feed
 from raftd.watch.hub import Batch, CatchUp, Hub, Outbox, Watcher
@@ -483,7 +483,7 @@ async def test_turns_let_the_other_side_catch_up() -> None:
 
 
 async def test_what_is_sent_at_once_is_bounded_too(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftd.shared.transport.send_pacing.WATCH_SENDS_AT_ONCE", 2)
+    monkeypatch.setattr("raftd.shared.front.send_pacing.WATCH_SENDS_AT_ONCE", 2)
     pacing = SendPacing(1, trio.lowlevel.checkpoint)
     ours, theirs = in_memory_pair()
     async with trio.open_nursery() as nursery:

@@ -7,8 +7,8 @@ import trio
 import trio.testing
 
 from raftd.shared.errors import Status
+from raftd.shared.front.send_pacing import sent_together
 from raftd.shared.limits import WATCH_SEND_BYTES
-from raftd.shared.transport.send_pacing import sent_together
 from raftd.shared.transport.stream import MessageStream, StreamEnded, in_memory_pair
 
 
