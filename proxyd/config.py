@@ -112,14 +112,11 @@ reason, and the next node would be lost too."""
 # Leases (proxyd.routing.keep_alives).
 MAX_KEEP_ALIVES: Final = 100_000
 """Leases for which the leader is being asked; more are refused."""
-KEEP_ALIVES_TOGETHER: Final = 1_024
-"""So many are sent to the leader at once, and answered to a client at once."""
 KEEP_ALIVE_LATE_S: Final = 0.5
 """A keepalive that is not answered so soon gets a task, which waits for its time limit."""
 
 # Services (proxyd.services.leader_table, proxyd.services.health_page).
 MAX_TABLE_WATCHERS: Final = 1_024
-MAX_HEALTH_WATCHERS: Final = 1_024
 HEALTH_TIMEOUT_S: Final = 2.0
 """Time for the questions behind one answer of /health."""
 

@@ -97,7 +97,7 @@ class ProxyMonitoring:
         about = "Clients' watches, which share those at the nodes."
         yield gauge("etcd_grpc_proxy_watchers_coalescing_total", about, hub.watches)
         yield gauge("proxyd_watched_ranges", "Distinct ranges watched at the nodes.", hub.feeds)
-        yield gauge("proxyd_watch_outbox_bytes", "Events that wait for clients.", hub.outbox_bytes)
+        yield gauge("proxyd_watch_outbox_bytes", "Events that wait for clients.", hub.backlog.size_bytes)
         yield counter("proxyd_watch_catch_ups_total", "Watches that fetched the past.", hub.catch_ups)
         resumptions = hub.upstream.resumptions
         yield counter("proxyd_watch_resumptions_total", "Moves of all watches to another node.", resumptions)

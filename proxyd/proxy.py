@@ -17,23 +17,26 @@ from proxyd.cluster.leader_table import LeaderTable
 from proxyd.routing.keep_alives import KeepAlives
 from proxyd.routing.reads import Connections, Reads
 from proxyd.routing.unary_calls import Nodes
+from proxyd.routing.unary_reads import UnaryReads
 from proxyd.routing.whole_ranges import WholeRanges
 from proxyd.routing.writes import Writes
 from proxyd.security import Security
 from proxyd.services.alarms import Alarms
 from proxyd.services.auth import Auth
+from proxyd.services.backend import ClusterBackend
 from proxyd.services.durations import Durations
-from proxyd.services.health import Health
 from proxyd.services.health_page import HealthPage
 from proxyd.services.keys import KeysService
-from proxyd.services.kv import KV
 from proxyd.services.leader_table import TableService
-from proxyd.services.lease import Lease
 from proxyd.services.locks import Locks
 from proxyd.services.maintenance import ClusterServices
 from proxyd.services.session_stream import Relay
+from proxyd.services.starts import Starts
 from proxyd.watch.hub import Hub
 from proxyd.watch.stream import Watch
+from raftd.shared.front.health import Health
+from raftd.shared.front.kv import KV
+from raftd.shared.front.lease import Lease
 from raftd.shared.gateway.application import Gateway
 from raftd.shared.gateway.routes import routes
 from raftd.shared.limits import WATCH_NOTIFY_S
@@ -69,29 +72,33 @@ class Proxy:
         self.reads = Reads(self.table, links.links)
         connections = Connections()
         self.writes = Writes(self.table, self.leader_link.pipeline, connections)
-        self.whole_ranges = WholeRanges(self.table, links, self.reads, connections)
+        self.whole_ranges = WholeRanges(self.table, links, self.reads)
         self.reads.fetch = self.whole_ranges.fetch
         self.read_durations, self.write_durations = durations = Durations(), Durations()
         self.nodes = Nodes(self.table, links, forwards=security is not None and security.forwards)
-        self.kv = KV(
-            self.table, self.reads, self.writes, connections, self.whole_ranges, self.nodes, *durations
+        self.keep_alives = KeepAlives(self.table, self.nodes)
+        self.backend = ClusterBackend(
+            self.table, self.reads, self.writes, connections, self.whole_ranges, self.nodes, self.keep_alives
         )
+        starts = Starts(
+            UnaryReads(self.table, self.reads, connections), self.writes, self.keep_alives, *durations
+        )
+        self.kv = KV(self.backend, starts.kv)
+        self.lease = Lease(self.backend, starts.lease)
         self.keys = KeysService(self.kv)
         self._security = security
         warnings = list if security is None else security.warnings
         self.cluster = ClusterServices(self.table, links, self.nodes, warnings)
         self.alarms = Alarms(self.cluster)
-        self.keep_alives = KeepAlives(self.table, self.nodes)
-        self.lease = Lease(self.table, self.writes, self.nodes, self.keep_alives)
         self.locks = Locks(self.nodes)
         self.auth = Auth(self.nodes)
-        self.health = Health(self.table)
         self.relay = Relay(self.table, self.leader_link.pipeline, self.reads, *durations)
         self.hub: Hub = Hub(
             self.table, self.reads, links.links, notify_s if shared is None else shared.hub.notify_s
         )
         self.watch = Watch(self.hub, self.table)
         self.table_service = TableService(self.table, self.id, self.counters)
+        self.health = Health(self.table, self._checked_services())
 
     async def run(self) -> None:
         """Run until cancelled. A proxy has nothing that an error could endanger."""
@@ -106,11 +113,14 @@ class Proxy:
 
     def services(self) -> list[Service]:
         """Return the services. Methods without a handler answer that they are not implemented."""
+        return [*self._checked_services(), self.health.service()]
+
+    def _checked_services(self) -> list[Service]:
+        """Return those for whose health clients may ask."""
         return [
             self.kv.service(),
             self.keys.service(),
             *self.cluster.services(),
-            self.health.service(),
             self.relay.service(),
             self.table_service.service(),
             self.watch.service(),

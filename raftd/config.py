@@ -111,8 +111,6 @@ MAX_TERMS_REMEMBERED: Final = 1_000
 
 # Services (raftd.services).
 TRANSFER_RETRY_S: Final = 0.1
-CHECKED_AT_ONCE_BYTES: Final = 8 * KIB
-"""A larger request is checked on a worker thread: it may have hundreds of operations, at 10 µs each."""
 MAX_STREAM_READS: Final = 16_384
 """Unanswered reads of one session stream; above it nothing more is taken from the stream."""
 

@@ -42,8 +42,15 @@ from raftd.shared.transport.stream import MessageStream, StreamEnded, ends_its_c
 from tests.node.serving import BOUND_S, Process
 
 PACKAGES = {
-    "raftd": ("raftd.services", "raftd.watch", "raftd.kv.ranges", "raftd.kv.selection", "raftd.kv.events"),
-    "proxyd": ("proxyd.services", "proxyd.routing", "proxyd.watch"),
+    "raftd": (
+        "raftd.shared.front",
+        "raftd.services",
+        "raftd.watch",
+        "raftd.kv.ranges",
+        "raftd.kv.selection",
+        "raftd.kv.events",
+    ),
+    "proxyd": ("raftd.shared.front", "proxyd.services", "proxyd.routing", "proxyd.watch"),
 }
 
 

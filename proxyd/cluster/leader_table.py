@@ -142,6 +142,11 @@ class LeaderTable:
     def election_timeout_s(self) -> float:
         return self.election_timeout_ms / 1000
 
+    @property
+    def has_leader(self) -> bool:
+        """True if a leader is known."""
+        return self.leader is not None
+
     async def wait_change(self) -> None:
         """Wait until the leader, a node's presence or health, or the members change.
 
@@ -182,11 +187,6 @@ class LeaderTable:
                 if other is None or view.heard_at > other.heard_at:
                     nodes[view.member_id] = view
         return [nodes[member_id] for member_id in sorted(nodes)]
-
-    def healthy_followers(self, now: float) -> list[NodeView]:
-        """Return those of `live_nodes` that are to serve reads: the leader's time is left for writes."""
-        leader_id = None if self.leader is None else self.leader.member_id
-        return [it for it in self.live_nodes() if it.member_id != leader_id and self.healthy(it, now)]
 
     def view_of(self, member_id: int) -> NodeView | None:
         """Return the last word of a node, also if it does not answer any more; None if it never did."""

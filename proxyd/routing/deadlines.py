@@ -7,6 +7,7 @@ import trio
 
 from proxyd.cluster.leader_table import LeaderTable
 from raftd.shared import errors, limits
+from raftd.shared.front import backend
 
 
 def waiting_deadline(table: LeaderTable, deadline: float, now: float | None = None) -> float:
@@ -35,5 +36,5 @@ def why_in_vain(table: LeaderTable) -> errors.Error:
 def check_leader_wanted(table: LeaderTable, metadata: Mapping[str, str]) -> None:
     """Raise an error instead of waiting for a leader, if the client asks for that by metadata `hasleader:
     true`."""
-    if table.leader is None and not table.no_endpoint and metadata.get("hasleader") == "true":
-        raise errors.Status(*errors.NO_LEADER, outcome=errors.NOT_DONE_OUTCOME)
+    if not table.no_endpoint:  # or else the client is told that
+        backend.check_leader_wanted(table, metadata)

@@ -1,7 +1,7 @@
 """Sends the keepalives of all clients on one stream to the leader, and on a new one when the leader changes.
 
 Repeating a keepalive does no harm, and several for one lease are as good as one: those that wait to be sent
-become one request. `proxyd.services.lease` serves the clients' streams.
+become one request. `raftd.shared.front.lease` serves the clients' streams.
 """
 
 from collections.abc import Sequence
@@ -15,7 +15,7 @@ from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.node_link import NodeLink
 from proxyd.routing.deadlines import why_in_vain
 from proxyd.routing.unary_calls import Nodes
-from raftd.shared import errors, rpc_pb2
+from raftd.shared import errors, limits, rpc_pb2
 from raftd.shared.errors import Status
 from raftd.shared.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse
 from raftd.shared.transport.call import Call
@@ -220,7 +220,7 @@ class KeepAlives:
                     await self._work.wait()
                     continue
                 requests: list[LeaseKeepAliveRequest] = []
-                for lease in leases[: config.KEEP_ALIVES_TOGETHER]:
+                for lease in leases[: limits.KEEP_ALIVES_TOGETHER]:
                     question = self._unsent.pop(lease)
                     if question.waiting > 0:  # else all have given up
                         self._sent[lease] = question

@@ -22,6 +22,7 @@ from google.protobuf.message import DecodeError
 
 from clientctl.session_stream.reads import FinishReads, WaitingRead
 from proxyd import config
+from proxyd.cluster.choice import NodeChoice
 from proxyd.cluster.leader_table import LeaderTable, NodeView
 from proxyd.cluster.node_link import NodeLink
 from proxyd.routing.deadlines import why_in_vain
@@ -124,9 +125,7 @@ class Reads:
         self._waiting: dict[Reader, list[_Batch]] = {}
         self._waiting_reads = 0
         self._arrived = trio.Event()
-        self._turn = 0
-        self._rotation: list[NodeView] = []
-        self._rotation_version = -1
+        self._choice = NodeChoice(table, links)
         self.fetch: Callable[[bytes, Connection, bool, bool], Awaitable[Serialized]] | None = None
         """Makes a read by a call of its own: request, connection, whether it is a transaction, and whether it
         is serializable. For replies that are too large to share a stream."""
@@ -317,49 +316,12 @@ class Reads:
             replace(batch, reads=reads, refused_by=frozenset(), answer_bytes=answer_bytes)
         )
 
-    # Choice of the node.
-
     def _choose(self, batch: _Batch) -> NodeView | None:
         """Return the node for these reads, or None if they have to wait."""
-        leader = self._table.leader
-        if leader is None and not batch.serializable:
+        if self._table.leader is None and not batch.serializable:
             return None
-        if not batch.serializable and not batch.refused_by and (view := self._next_follower()):
-            return view
-        usable = [
-            view
-            for view in self._table.live_nodes()
-            if view.member_id not in batch.refused_by and self._connected(view.address)
-        ]
-        now = trio.current_time()
-        healthy = [view for view in usable if self._table.healthy(view, now)]
-        if batch.serializable:
-            for view in healthy:
-                if view.member_id == batch.reader.connection.node:
-                    return view
-        followers = [view for view in healthy if leader is None or view.member_id != leader.member_id]
-        candidates = followers or healthy or usable
-        if not candidates:
-            return None
-        self._turn += 1
-        return candidates[self._turn % len(candidates)]
-
-    def _next_follower(self) -> NodeView | None:
-        """Return the next healthy follower, at the cost of a list index: the list changes only when the table
-        does."""
-        if self._rotation_version != self._table.version:
-            self._rotation_version = self._table.version
-            self._rotation = self._table.healthy_followers(trio.current_time())
-        for _ in self._rotation:
-            self._turn += 1
-            view = self._rotation[self._turn % len(self._rotation)]
-            if self._connected(view.address):
-                return view
-        return None
-
-    def _connected(self, address: str) -> bool:
-        link = self._links.get(address)
-        return link is not None and link.connected
+        nodes = self._choice.in_turn(batch.reader.connection.node if batch.serializable else 0)
+        return next((view for view in nodes if view.member_id not in batch.refused_by), None)
 
 
 def _end(reader: Reader, reads: Iterable[WaitingRead], error: errors.Error) -> None:

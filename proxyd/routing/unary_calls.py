@@ -12,6 +12,7 @@ import trio
 from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import Message
 
+from proxyd.cluster.choice import NodeChoice
 from proxyd.cluster.leader_table import LeaderTable, NodeView
 from proxyd.cluster.node_link import HasLinks, NodeLink, redial_pause_s
 from proxyd.routing.deadlines import check_leader_wanted, waiting_deadline, why_in_vain
@@ -31,7 +32,7 @@ class Nodes:
     def __init__(self, table: LeaderTable, endpoints: HasLinks, *, forwards: bool = False) -> None:
         self._table = table
         self._endpoints = endpoints
-        self._turn = 0
+        self._choice = NodeChoice(table, endpoints.links)
         self._forwards = forwards
 
     async def ask_leader(self, method: MethodDescriptor, request: bytes, call: Call) -> bytes:
@@ -41,13 +42,13 @@ class Nodes:
 
     async def ask_any(self, method: MethodDescriptor, request: bytes, call: Call) -> bytes:
         """Make a call that every node can answer, at a healthy one if there is any."""
-        return await self._ask(method, request, call, self._round_robin)
+        return await self._ask(method, request, call, self._choice.in_turn)
 
     async def ask_as(
         self, method: MethodDescriptor, request: bytes, metadata: Mapping[str, str], deadline: float
     ) -> bytes:
         """As `ask_any`, with this metadata."""
-        return await self._answer(method, request, metadata, deadline, self._round_robin)
+        return await self._answer(method, request, metadata, deadline, self._choice.in_turn)
 
     async def call_leader(
         self, method: MethodDescriptor, request: bytes, call: Call, *, again: bool
@@ -80,7 +81,7 @@ class Nodes:
     ) -> AsyncIterator[MessageStream]:
         """Open a stream to a healthy node, waiting for one."""
         deadline = waiting_deadline(self._table, call.deadline)
-        while not (links := [link for link in self._links(self._round_robin()) if link.connected]):
+        while not (links := self._links(self._choice.in_turn())):
             if trio.current_time() >= deadline:
                 raise Status(*why_in_vain(self._table))
             await self.wait_change()
@@ -158,11 +159,3 @@ class Nodes:
         # While a leader is known only that node is asked: another node's answer would be taken for the
         # leader's.
         return [view for view in nodes if view.member_id == leader.member_id]
-
-    def _round_robin(self) -> list[NodeView]:
-        now = trio.current_time()
-        nodes = sorted(self._table.live_nodes(), key=lambda view: not self._table.healthy(view, now))
-        healthy = sum(self._table.healthy(view, now) for view in nodes)
-        self._turn += 1
-        start = self._turn % healthy if healthy else 0
-        return nodes[start:healthy] + nodes[:start] + nodes[healthy:]

@@ -1,10 +1,11 @@
-"""Sends the linearizable reads of unary calls to nodes, many in one message.
+"""Sends the reads of unary calls to nodes, many linearizable ones in one message.
 
 A message costs a node ten times as much as one more read in it. So reads that arrive together share a
 message, and while enough messages are unanswered, reads gather for the next one.
 """
 
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 
 from clientctl.session_stream.reads import WaitingRead
 from proxyd import config
@@ -93,14 +94,27 @@ class UnaryReads:
         self._unanswered = 0
         """Messages without any result yet."""
 
-    def start(self, request: bytes, call: Call, *, txn: bool) -> bool:
+    def start(self, request: bytes, call: Call, *, txn: bool, serializable: bool) -> bool:
         """Begin a read without a task. Return False if no leader is known."""
         if self._table.leader is None:
             return False
+        if serializable:  # it goes to the node of its own connection
+            self._send_alone(request, call, txn)
+            return True
         self._gathered.append((call, request, txn))
         if len(self._gathered) == 1:
             self._poller.call_soon(self._send_if_few)
         return True
+
+    def _send_alone(self, request: bytes, call: Call, txn: bool) -> None:
+        def finish(results: Sequence[ReadResult]) -> None:
+            ((_, code, text, body),) = results
+            call.finish(body if code == errors.OK else Status(code, text))
+
+        reader = Reader(self._connections.of(call.peer), finish, call.fail)
+        call.withdraw = partial(self._reads.withdraw, reader)
+        read = (0, request, txn, 0, waiting_deadline(self._table, call.deadline))
+        self._reads.start(reader, [read], serializable=True)
 
     def _send_if_few(self) -> None:
         """Send what has gathered. If many messages are unanswered, the next answer or a timer sends it."""

@@ -14,30 +14,35 @@ from typing import Final
 import trio
 
 from proxyd import config
+from proxyd.cluster.choice import NodeChoice
 from proxyd.cluster.leader_table import LeaderTable, NodeView
 from proxyd.cluster.node_link import HasLinks
-from proxyd.routing.deadlines import check_leader_wanted, waiting_deadline, why_in_vain
+from proxyd.routing.deadlines import waiting_deadline, why_in_vain
 from proxyd.routing.divided_ranges import PARTS_MAX, borders_of, joined_replies, parts_of
-from proxyd.routing.reads import Connection, Connections, Reads
+from proxyd.routing.reads import Connection, Reads
 from raftd.shared import errors, rpc_pb2
 from raftd.shared.errors import Status
 from raftd.shared.http2.parts import Serialized, beginning
 from raftd.shared.limits import MIN_REVISION, RANGE_PARTS
-from raftd.shared.transport.service import Caller
 from raftd.shared.transport.unsent import Unsent
 
+_Read = rpc_pb2.RangeRequest | rpc_pb2.TxnRequest
 _KV: Final = rpc_pb2.DESCRIPTOR.services_by_name["KV"]
 _RANGE, _TXN = _KV.methods_by_name["Range"], _KV.methods_by_name["Txn"]
 
 
-def may_have_many(request: rpc_pb2.RangeRequest) -> bool:
+def may_have_many(request: _Read) -> bool:
     """True if the reply may have many keys."""
+    if isinstance(request, rpc_pb2.TxnRequest):
+        return any(map(may_have_many, _reads_in(request)))
     is_bounded = 0 < request.limit <= config.KEYS_OF_A_SMALL_RANGE
     return bool(request.range_end) and not (request.count_only or is_bounded)
 
 
-def is_whole_range(request: rpc_pb2.RangeRequest) -> bool:
+def is_whole_range(request: _Read) -> bool:
     """True if the reply may have many keys, or many may have to be looked at for a few."""
+    if isinstance(request, rpc_pb2.TxnRequest):
+        return any(map(is_whole_range, _reads_in(request)))
     looks_at_all = (
         request.revision > 0
         or request.sort_target != rpc_pb2.RangeRequest.KEY
@@ -49,36 +54,20 @@ def is_whole_range(request: rpc_pb2.RangeRequest) -> bool:
     return may_have_many(request) or bool(request.range_end and looks_at_all)
 
 
-def has_range(request: rpc_pb2.TxnRequest, is_such: Callable[[rpc_pb2.RangeRequest], bool]) -> bool:
-    """True if one of these two functions holds for a range of a transaction that changes nothing."""
+def _reads_in(request: rpc_pb2.TxnRequest) -> list[_Read]:
     operations = (*request.success, *request.failure)
-    return any(
-        has_range(it.request_txn, is_such) if it.HasField("request_txn") else is_such(it.request_range)
-        for it in operations
-    )
+    return [it.request_txn if it.HasField("request_txn") else it.request_range for it in operations]
 
 
 class WholeRanges:
     """`unsent` counts what clients have to take: while it is too much, the next range waits."""
 
-    def __init__(
-        self, table: LeaderTable, endpoints: HasLinks, reads: Reads, connections: Connections
-    ) -> None:
+    def __init__(self, table: LeaderTable, endpoints: HasLinks, reads: Reads) -> None:
         self._table = table
         self._endpoints = endpoints
         self._reads = reads
-        self._connections = connections
-        self._turn = 0
+        self._choice = NodeChoice(table, endpoints.links)
         self.unsent = Unsent()
-
-    async def read(
-        self, request: bytes, call: Caller, *, txn: bool = False, serializable: bool = False, has_many: bool
-    ) -> Serialized:
-        """Return the reply to a RangeRequest, or with `txn` to a TxnRequest. One that cannot have many keys
-        waits for no client. Raises Status."""
-        check_leader_wanted(self._table, call.metadata)
-        connection = self._connections.of(call.peer)
-        return await self.fetch(request, connection, txn, serializable, call.deadline, has_many=has_many)
 
     async def fetch(
         self,
@@ -90,10 +79,10 @@ class WholeRanges:
         *,
         has_many: bool = True,
     ) -> Serialized:
-        """The same for a client's connection. Once a node has begun, it may take as long as the caller
-        likes."""
+        """Return the reply to a RangeRequest, or with `txn` to a TxnRequest. One that cannot have many keys
+        waits for no client. Once a node has begun, it may take as long as the caller likes. Raises Status."""
         fetch = partial(self._fetch, connection, txn, serializable, caller_deadline, has_many)
-        followers = len(self._table.healthy_followers(trio.current_time()))
+        followers = len(self._choice.best())
         parts = 1 if txn or serializable else min(followers, PARTS_MAX)
         reply = await fetch(request, parts)
         borders = borders_of(reply) if parts > 1 else None
@@ -123,9 +112,10 @@ class WholeRanges:
         if has_many:
             await self.unsent.wait_below(config.LARGE_REPLIES_BYTES, deadline)
         while trio.current_time() < deadline:
-            for view in self._in_turn(connection.node if serializable else 0):
-                if (link := self._endpoints.links.get(view.address)) is None:
-                    continue  # lost while another node was asked
+            for view in self._choice.in_turn(connection.node if serializable else 0):
+                link = self._endpoints.links.get(view.address)
+                if link is None:  # it was lost while the node before was asked
+                    continue
                 remaining_s = caller_deadline - trio.current_time()
                 timeout_s = None if remaining_s == math.inf else max(0.001, remaining_s)
                 metadata = {MIN_REVISION: str(connection.revision)} if serializable else None
@@ -159,30 +149,6 @@ class WholeRanges:
         else:
             self._reads.by_followers += 1
         connection.saw((beginning(reply),))
-
-    def _in_turn(self, preferred: int) -> list[NodeView]:
-        """Return the nodes that are connected: the preferred one first if it is healthy, then healthy
-        followers, another one at each call."""
-        now = trio.current_time()
-        leader_id = None if self._table.leader is None else self._table.leader.member_id
-        nodes = [
-            view
-            for view in self._table.live_nodes()
-            if view.address in self._endpoints.links and self._endpoints.links[view.address].connected
-        ]
-
-        def rank(view: NodeView) -> tuple[bool, bool, bool]:
-            return (
-                not self._table.healthy(view, now),
-                view.member_id != preferred,
-                view.member_id == leader_id,
-            )
-
-        nodes.sort(key=rank)
-        alike = sum(rank(view) == rank(nodes[0]) for view in nodes)
-        self._turn += 1
-        start = self._turn % max(1, alike)
-        return nodes[start:alike] + nodes[:start] + nodes[alike:]
 
 
 async def _all_of(reads: Sequence[Callable[[], Awaitable[Serialized]]]) -> list[Serialized]:

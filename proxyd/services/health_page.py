@@ -8,9 +8,9 @@ import trio
 from proxyd import config
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.services.alarms import Alarms
-from proxyd.services.kv import KV
 from raftd.shared import errors, rpc_pb2
 from raftd.shared.errors import Status
+from raftd.shared.front.kv import KV
 from raftd.shared.gateway.calls import HttpCall
 from raftd.shared.gateway.encoding import compact
 

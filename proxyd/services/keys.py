@@ -8,9 +8,9 @@ from typing import Any
 from clientctl.folders import folders
 from clientctl.history import Differences, deletion, differences, take_back
 from clientctl.keys import Keys
-from proxyd.services.kv import KV
 from raftd.shared import errors, keys_pb2
 from raftd.shared.errors import Status
+from raftd.shared.front.kv import KV
 from raftd.shared.rpc_pb2 import RangeRequest, RangeResponse, TxnRequest, TxnResponse
 from raftd.shared.transport.service import Service
 

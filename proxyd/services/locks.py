@@ -7,12 +7,11 @@ told when the connection is lost.
 
 from typing import Any, Final
 
-from google.protobuf.message import DecodeError
-
 from proxyd.routing.unary_calls import Nodes
 from raftd.shared import election_pb2, errors, lock_pb2
 from raftd.shared.election_pb2 import CampaignRequest, LeaderRequest, LeaderResponse
 from raftd.shared.errors import Status
+from raftd.shared.front.parsing import parse
 from raftd.shared.lock_pb2 import LockRequest
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Handler, Service
@@ -45,7 +44,7 @@ class Locks:
 
     def _carry(self, method: Any) -> Handler:
         async def carry(request: bytes, call: Call) -> bytes:
-            again = method.name not in _NAMES_LEASE or _has_lease(_NAMES_LEASE[method.name], request)
+            again = method.name not in _NAMES_LEASE or parse(_NAMES_LEASE[method.name], request).lease != 0
             return await self._nodes.call_leader(method, request, call, again=again)
 
         return carry
@@ -70,10 +69,3 @@ class Locks:
                 if status.code != errors.UNAVAILABLE:
                     raise
             await self._nodes.wait_change()
-
-
-def _has_lease(kind: Any, request: bytes) -> bool:
-    try:
-        return bool(kind.FromString(request).lease)
-    except DecodeError as error:
-        raise Status(errors.INTERNAL, f"malformed {kind.__name__}: {error}") from error

@@ -6,7 +6,6 @@ the stream ends, pending commands are dropped here, and the client repeats them 
 """
 
 from collections.abc import Sequence
-from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -22,10 +21,10 @@ from proxyd.cluster.leader_table import LeaderTable
 from proxyd.routing.deadlines import waiting_deadline, why_in_vain
 from proxyd.routing.reads import SERIALIZABLE_TAG, Connection, Reader, Reads
 from proxyd.services.durations import Durations, StreamSample
-from raftd.shared import errors, limits, rpc_pb2, session_pb2
+from raftd.shared import errors, rpc_pb2, session_pb2
 from raftd.shared.errors import Status
+from raftd.shared.front.session_stream import SessionFront
 from raftd.shared.limits import REQUEST_BYTES_MAX
-from raftd.shared.session_pb2 import Request
 from raftd.shared.session_stream.messages import (
     Batch,
     Command,
@@ -35,14 +34,12 @@ from raftd.shared.session_stream.messages import (
     ReadResult,
     Result,
     Written,
-    batches_of,
-    reads_of,
 )
-from raftd.shared.session_stream.replies import MemoryBudget, Replies
+from raftd.shared.session_stream.replies import MemoryBudget
 from raftd.shared.transactions import is_serializable
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
-from raftd.shared.transport.stream import ServedStream, StreamEnded, ends_its_call
+from raftd.shared.transport.stream import ServedStream, ends_its_call
 
 _NO_REGISTRATION: Final = (
     errors.INVALID_ARGUMENT,
@@ -94,7 +91,7 @@ class Relay:
                 nursery.start_soon(stream.drain)
 
 
-class RelayedStream:
+class RelayedStream(SessionFront):
     """One client's stream.
 
     Invariants: `_sessions` has the number of pending commands of each session that has any, and `_commands`
@@ -102,11 +99,10 @@ class RelayedStream:
     """
 
     def __init__(self, relay: Relay, stream: ServedStream, number: int) -> None:
+        super().__init__(stream, relay.memory_budget, config.MAX_COMMANDS_AT_ONCE)
         self._relay = relay
         self._number = number
         self._table, self._pipeline, self._router = relay.table, relay.pipeline, relay.reads
-        self._stream = stream
-        self._replies = Replies(stream, relay.memory_budget, self._make_room)
         self._reader = Reader(
             Connection(), self._finish_reads, stream.fail, self._has_room, takes_parts=False
         )
@@ -116,7 +112,6 @@ class RelayedStream:
         self._reads = 0
         self._read_sample = StreamSample(relay.read_durations)
         self._command_sample = StreamSample(relay.write_durations)
-        self._room = trio.Event()
         self._receiving = trio.CancelScope()
         self._ended = trio.Event()
 
@@ -140,34 +135,16 @@ class RelayedStream:
         self._receiving.cancel()
         await self._ended.wait()
 
-    async def _receive(self) -> None:
-        with suppress(StreamEnded):
-            while True:
-                requests = await self._stream.pass_all(self._take_at_once)
-                for request in requests:
-                    await self._take(request)
-                    if request is not requests[-1]:
-                        await trio.lowlevel.checkpoint()
-
     async def _finish_pending(self) -> None:
         while self._under_way() or self._replies.size_bytes:
             self._room = trio.Event()
             await self._room.wait()
 
-    async def _wait_for_room(self) -> None:
-        """Wait while too much of this client is pending. Its stream is not read meanwhile, so that flow
-        control pushes back on this client alone."""
-        while self._is_full():
-            self._room = trio.Event()
-            await self._room.wait()
-
     def _is_full(self) -> bool:
-        return (
-            self._under_way() >= config.MAX_STREAM_PENDING
-            or self._reads >= config.MAX_STREAM_READS
-            or bool(self._reader.held)
-            or not self._has_room()
-        )
+        return super()._is_full() or self._under_way() >= config.MAX_STREAM_PENDING or bool(self._reader.held)
+
+    def _room_for_reads(self) -> int:
+        return config.MAX_STREAM_READS - self._reads
 
     @ends_its_call
     def _has_room(self) -> bool:
@@ -176,7 +153,7 @@ class RelayedStream:
     def _make_room(self) -> None:
         if self._reader.held:
             self._router.go_on(self._reader, self._replies.room_bytes)
-        self._room.set()
+        super()._make_room()
 
     def _under_way(self) -> int:
         return self._commands + len(self._registrations) + self._reads
@@ -197,42 +174,14 @@ class RelayedStream:
 
     # Requests.
 
-    def _take_at_once(self, requests: Sequence[Request]) -> Sequence[Request] | None:
-        """Take a message of few reads or of one batch, as most are, if there is room for it. Leave all others
-        to `_take`."""
-        request = requests[0]
-        if len(requests) > 1 or (request.reads and request.batches) or self._is_full():
-            return requests
-        if request.reads:
-            reads = reads_of(request)
-            if len(reads) > config.MAX_STREAM_READS - self._reads:
-                return requests
-            self._take_reads(reads)
-            return None
-        batches = batches_of(request)
-        if len(batches) != 1 or not batches[0].session or len(batches[0].kinds) > config.MAX_COMMANDS_AT_ONCE:
-            return requests
-        self._take_commands(batches[0])
-        return None
+    def _start_commands(self, batch: Batch) -> bool:
+        if batch.session:
+            self._relay_commands(batch)
+        else:
+            self._take_registrations(batch.commands)
+        return True
 
-    async def _take(self, request: Request) -> None:
-        reads = reads_of(request)
-        while reads:
-            await self._wait_for_room()
-            room = config.MAX_STREAM_READS - self._reads
-            self._take_reads(reads[:room])
-            reads = reads[room:]
-        for number, batch in enumerate(batches_of(request), start=1):
-            if number % limits.BATCHES_AT_ONCE == 0:
-                await trio.lowlevel.checkpoint()
-            for part in batch.in_parts(config.MAX_COMMANDS_AT_ONCE):
-                await self._wait_for_room()
-                if batch.session:
-                    self._take_commands(part)
-                else:
-                    self._take_registrations(part.commands)
-
-    def _take_commands(self, batch: Batch) -> None:
+    def _relay_commands(self, batch: Batch) -> None:
         """Take commands of one batch, which stay together on their way to the leader."""
         session, first_outstanding, numbers, kinds, requests, remaining_ms = self._without_large(batch)
         size = sum(map(len, requests)) + COMMAND_BYTES_OVERHEAD * len(requests)
@@ -282,7 +231,7 @@ class RelayedStream:
     def _refuse(self, session: int, number: int, error: errors.Error) -> None:
         self._reply([Result(session, number, *error, outcome=Outcome.NOT_DONE)])
 
-    def _take_reads(self, reads: Sequence[Read]) -> None:
+    def _start_reads(self, reads: Sequence[Read]) -> bool:
         deadlines = {ms: self._deadline(ms) for ms in {read[4] for read in reads}}
         linearizable: list[WaitingRead] = []
         serializable: list[WaitingRead] = []
@@ -293,6 +242,7 @@ class RelayedStream:
         self._reads += len(reads)
         self._router.start(self._reader, linearizable, serializable=False)
         self._router.start(self._reader, serializable, serializable=True)
+        return True
 
     def _deadline(self, remaining_ms: int) -> float:
         deadline = trio.current_time() + remaining_ms / 1000 if remaining_ms else float("inf")

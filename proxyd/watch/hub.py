@@ -18,14 +18,14 @@ from proxyd.watch.feed import ClientWatch, Feed, Kept, KeyRange
 from proxyd.watch.upstream import LOST_TEXT, Sources, Upstream
 from raftd.shared import errors, limits
 from raftd.shared.errors import Status
+from raftd.shared.front.outbox import Backlog
 from raftd.shared.front.send_pacing import SendPacing
 from raftd.shared.front.watch_rules import METHOD
 from raftd.shared.rpc_pb2 import RangeRequest
 from raftd.shared.transport.server import log_unexpected
 
 _ANY_READ = b""
-"""A transaction that does nothing: every user may make it."""
-"""Any read will do: its reply's header has the revision."""
+"""A transaction that does nothing: every user may make it, and its reply's header has the revision."""
 
 
 class Asker(Protocol):
@@ -53,7 +53,7 @@ class Hub:
         self.upstream = Upstream(self.sources, self._compacted, self._failed, self._progressed)
         self.pacing = SendPacing(limits.WATCH_SENDS_PER_TURN, trio.lowlevel.checkpoint)
         self.catch_up_limit = trio.CapacityLimiter(config.MAX_CATCH_UPS)
-        self.outbox_bytes = 0
+        self.backlog = Backlog()
         """Bytes that wait for all clients' streams."""
         self.watches = 0
         self.catch_ups = 0

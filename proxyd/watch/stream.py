@@ -1,16 +1,12 @@
-"""etcd's Watch service for clients of the proxy: the protocol of one stream, around the hub.
+"""The watches of a proxy's clients: joins each stream of the front to the ranges that all of them share.
 
-One task takes requests, another writes the messages in the outbox; a watch that has to catch up has a task of
-its own. Messages are handled as bytes, because one event may go to very many streams.
+A watch that has to catch up has a task of its own.
 """
 
 import math
-from collections import deque
 from collections.abc import Sequence
-from contextlib import suppress
 
 import trio
-from google.protobuf.message import DecodeError
 
 from proxyd import config
 from proxyd.cluster.leader_table import LeaderTable
@@ -21,123 +17,84 @@ from proxyd.watch.feed import ClientWatch, Feed, KeyRange
 from proxyd.watch.hub import Hub
 from raftd.shared import errors, limits, rpc_pb2
 from raftd.shared.errors import Status
-from raftd.shared.front.send_pacing import send_at_once, sent_together
-from raftd.shared.front.watch_rules import INVALID_WATCH_ID, WatchIds, control_response, reason_to_refuse
+from raftd.shared.front.outbox import Outbox
+from raftd.shared.front.watch import WatchFront
+from raftd.shared.front.watch_rules import INVALID_WATCH_ID, control_response
 from raftd.shared.http2.parts import Serialized, joined
 from raftd.shared.limits import REQUEST_BYTES_MAX
-from raftd.shared.rpc_pb2 import ResponseHeader, WatchCreateRequest, WatchRequest
+from raftd.shared.rpc_pb2 import ResponseHeader, WatchCreateRequest
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
-from raftd.shared.transport.stream import ServedStream, StreamEnded, ends_its_call
+from raftd.shared.transport.stream import ServedStream, ends_its_call
 
 TOO_MANY_TEXT = "proxyd: too many watches"
 STALLED_TEXT = f"proxyd: the client took no events for {config.WATCH_STALLED_S:.0f} s"
 
 
-class WatchStream:
+class WatchStream(WatchFront):
     """One client's stream and its watches. Each watch is in one of three states: on a feed, on its way there
-    (`scope` is set), or paused because the client reads too slowly (in `_paused`).
-
-    `_shown_revision` is the revision of the last header; no later message has an older one (hazard 40).
-    """
+    (`scope` is set), or paused because the client reads too slowly (in `_paused`)."""
 
     def __init__(self, hub: Hub, table: LeaderTable, stream: ServedStream) -> None:
+        super().__init__(stream, table, table.election_timeout_s, hub.pacing)
         self._hub = hub
         self._table = table
-        self._stream = stream
         self._watches: dict[int, ClientWatch] = {}
-        self._ids = WatchIds()
         self._paused: dict[ClientWatch, None] = {}
-        self._shown_revision = 0
         self._owed_progress = 0
         """Answers that the client has asked for; two at most: one for what the node is being asked, and one
         for all later requests."""
         self._owes_notifications = False
-        self._outbox: deque[Serialized] = deque()
-        self._outbox_bytes = 0
-        self._filled = trio.Event()
-        self._room = trio.Event()
-        self._nursery: trio.Nursery
+        self._outbox = Outbox(self._ring, self._send_at_once, hub.backlog)
+        self._present = _Present(hub)
 
     async def serve(self) -> None:
         """Serve until the client leaves. Raises Status."""
         check_leader_wanted(self._table, self._stream.metadata)
         self._hub.streams[self] = None
         try:
-            async with trio.open_nursery() as self._nursery:
-                self._nursery.start_soon(self._write)
-                if self._stream.metadata.get("hasleader") == "true":
-                    self._nursery.start_soon(self._end_without_leader)
-                # The end of requests ends no watch, as in etcd; the client leaves by ending the call.
-                with suppress(StreamEnded):
-                    while True:
-                        await self._take_all(await self._stream.receive_all())
+            await self._serve(self._outbox, self._watches)
         finally:
             self._hub.leave(self)
-            self._hub.outbox_bytes -= self._outbox_bytes
+            self._outbox.clear()
             for watch in list(self._watches.values()):
                 self._end(watch)
 
-    async def _end_without_leader(self) -> None:
-        while True:
-            while self._table.leader is not None:
-                await self._table.wait_change()
-            with trio.move_on_after(3 * self._table.election_timeout_s):
-                while self._table.leader is None:
-                    await self._table.wait_change()
-            if self._table.leader is None:
-                raise Status(*errors.NO_LEADER)
-
     # Requests.
 
-    async def _take_all(self, messages: Sequence[bytes]) -> None:
-        present = _Present(self._hub)
-        for message in messages:
-            # A client that sends requests faster than it takes the answers has to wait.
-            while not self.has_room:
-                self._room = trio.Event()
-                await self._room.wait()
-            request = _parse(message)
-            match request.WhichOneof("request_union"):
-                case "create_request":
-                    create = request.create_request
-                    refusal = self._reason_to_refuse(create)
-                    now = 0
-                    is_ahead = False
-                    if not refusal and create.start_revision:
-                        await present.look_for_compaction(create.start_revision, create.key or b"\0")
-                        is_ahead = await present.is_before(create.start_revision)
-                    elif not refusal:
-                        now = await present.revision()
-                    self._create(create, now, refusal, is_ahead=is_ahead)
-                case "cancel_request":
-                    watch = self._watches.get(request.cancel_request.watch_id)
-                    if watch is not None:  # etcd passes over an unknown id, and clients rely on it
-                        self._cancel(watch)
-                case "progress_request":
-                    self._owed_progress = min(self._owed_progress + 1, 2)
-                    self._ask_if_synced()
+    def _requests_arrived(self) -> None:
+        self._present = _Present(self._hub)
+
+    async def _look_at_store(self, request: WatchCreateRequest) -> None:
+        if request.start_revision > 0:
+            await self._present.look_for_compaction(request.start_revision, request.key or b"\0")
+        if not request.start_revision or self._is_ahead(request):
+            await self._present.look_for_revision()
+
+    def _is_ahead(self, request: WatchCreateRequest) -> bool:
+        """True if the watch is to begin after the next revision, as far as that is known."""
+        return request.start_revision > self._hub.known_revision + 1
+
+    async def _ask_progress(self) -> None:
+        self._owed_progress = min(self._owed_progress + 1, 2)
+        self._ask_if_synced()
+
+    def _cancel_watch(self, watch_id: int) -> None:
+        self._cancel(self._watches[watch_id])
 
     def _reason_to_refuse(self, request: WatchCreateRequest) -> str:
         if request.ByteSize() > REQUEST_BYTES_MAX:
             return errors.REQUEST_TOO_LARGE[1]  # it shares a stream to the node with all other watches
-        refusal = reason_to_refuse(request, self._watches)
-        return refusal or ("" if self._hub.has_room(_key_range(request)) else TOO_MANY_TEXT)
+        return "" if self._hub.has_room(_key_range(request)) else TOO_MANY_TEXT
 
-    def _create(self, request: WatchCreateRequest, now: int, refusal: str, *, is_ahead: bool) -> None:
-        """`is_ahead`: the watch is to begin with a revision that is not the next one."""
-        header = self._header(max(now, self._hub.known_revision if request.start_revision else 0))
-        if refusal:
-            self._put(
-                control_response(header, INVALID_WATCH_ID, created=True, canceled=True, cancel_reason=refusal)
-            )
-            return
+    def _create(self, watch_id: int, request: WatchCreateRequest) -> None:
+        header = self._present_header() if request.start_revision else self._header(self._present.revision)
         watch = ClientWatch(
             self,
-            self._ids.choose(request.watch_id, self._watches),
+            watch_id,
             _key_range(request),
             # A watch from now on begins after the revision that the client has last heard of.
-            request.start_revision or self._shown_revision + 1,
+            request.start_revision or self._outbox.shown_revision + 1,
             no_put=WatchCreateRequest.NOPUT in request.filters,
             no_delete=WatchCreateRequest.NODELETE in request.filters,
             prev_kv=request.prev_kv,
@@ -146,8 +103,8 @@ class WatchStream:
         )
         self._watches[watch.id] = watch
         self._hub.watches += 1
-        self._put(control_response(header, watch.id, created=True))
-        self._attach(watch, asks_first=is_ahead)
+        self._outbox.put(control_response(header, watch.id, created=True))
+        self._attach(watch, asks_first=self._is_ahead(request))
 
     def _attach(self, watch: ClientWatch, *, asks_first: bool = False) -> None:
         """With `asks_first` a node decides whether the watch may wait for its revision."""
@@ -168,7 +125,7 @@ class WatchStream:
     def _cancel(self, watch: ClientWatch, *, compact_revision: int = 0, reason: str = "") -> None:
         """End a watch and tell the client."""
         self._end(watch)
-        self._put(
+        self._outbox.put(
             control_response(
                 self._header(0),
                 watch.id,
@@ -191,25 +148,27 @@ class WatchStream:
 
     @property
     def has_room(self) -> bool:
-        if self._outbox_bytes >= config.WATCH_OUTBOX_BYTES:
+        if self._outbox.size_bytes >= config.WATCH_OUTBOX_BYTES:
             return False
-        return not self._outbox or self._hub.outbox_bytes < config.WATCH_ALL_OUTBOXES_BYTES
+        return not len(self._outbox) or self._hub.backlog.size_bytes < config.WATCH_ALL_OUTBOXES_BYTES
 
     def has_room_for(self, size_bytes: int) -> bool:
         return (
-            self._outbox_bytes + size_bytes <= config.WATCH_OUTBOX_BYTES
-            and self._hub.outbox_bytes + size_bytes <= config.WATCH_ALL_OUTBOXES_BYTES
+            self._outbox.size_bytes + size_bytes <= config.WATCH_OUTBOX_BYTES
+            and self._hub.backlog.size_bytes + size_bytes <= config.WATCH_ALL_OUTBOXES_BYTES
         )
 
     @ends_its_call
     def put_events(self, watch: ClientWatch, encoded: Sequence[bytes], last: int) -> None:
         fragment_bytes = limits.WATCH_FRAGMENT_BYTES if watch.fragment else None
-        self._put(*events_responses(self._encoded_header(last), watch.encoded_id, encoded, fragment_bytes))
+        self._outbox.put(
+            *events_responses(self._encoded_header(last), watch.encoded_id, encoded, fragment_bytes)
+        )
 
     @ends_its_call
     def put_to_all(self, watches: Sequence[ClientWatch], encoded: Sequence[bytes], last: int) -> None:
         header = self._encoded_header(last)
-        self._put(*[joined((header, watch.encoded_id, *encoded)) for watch in watches])
+        self._outbox.put(*[joined((header, watch.encoded_id, *encoded)) for watch in watches])
 
     def paused(self, watch: ClientWatch) -> None:
         self._paused[watch] = None
@@ -239,14 +198,14 @@ class WatchStream:
 
     @ends_its_call
     def progressed(self, revision: int) -> int:
-        if revision < self._shown_revision:
-            return self._shown_revision  # the node that answered is behind what the client has seen
+        if revision < self._outbox.shown_revision:
+            return self._outbox.shown_revision  # the node that answered is behind what the client has seen
         if self._owes_notifications:
             self._owes_notifications = False
             for watch in self._watches.values():
                 if watch.progress_notify and watch.is_told and watch.next_revision <= revision + 1:
                     if watch.is_quiet:
-                        self._put(control_response(self._header(revision), watch.id))
+                        self._outbox.put(control_response(self._header(revision), watch.id))
                     watch.is_quiet = True
         if not self._owed_progress or not self._is_synced:
             return 0
@@ -256,72 +215,38 @@ class WatchStream:
         if wanted > revision:
             return wanted  # a watch waits for its first revision
         self._owed_progress -= 1
-        self._put(control_response(self._header(revision), INVALID_WATCH_ID))
+        self._outbox.put(control_response(self._header(revision), INVALID_WATCH_ID))
         return revision if self._owed_progress else 0
 
     # Responses.
 
     def _header(self, revision: int) -> ResponseHeader:
-        self._shown_revision = max(self._shown_revision, revision)
-        leader = self._table.leader
-        return ResponseHeader(
-            cluster_id=self._table.cluster_id,
-            member_id=leader.member_id if leader is not None else 0,
-            revision=self._shown_revision,
-            raft_term=self._table.term,
-        )
+        return rpc_pb2.WatchResponse.FromString(self._encoded_header(revision)).header
 
     def _encoded_header(self, revision: int) -> bytes:
-        self._shown_revision = max(self._shown_revision, revision)
         leader = self._table.leader
         return encoded_header(
             self._table.cluster_id,
             leader.member_id if leader is not None else 0,
-            self._shown_revision,
+            self._outbox.show(revision),
             self._table.term,
         )
 
-    def _put(self, *messages: Serialized) -> None:
-        is_alone = len(messages) == 1 and not self._outbox
-        if is_alone and send_at_once(self._stream, self._hub.pacing, messages[0]):
-            return
-        self._outbox += messages
-        size_bytes = sum(map(len, messages))
-        self._outbox_bytes += size_bytes
-        self._hub.outbox_bytes += size_bytes
-        self._filled.set()
+    def _present_header(self) -> ResponseHeader:
+        return self._header(self._hub.known_revision)
 
-    async def _write(self) -> None:
-        with suppress(StreamEnded):
-            while True:
-                await self._filled.wait()
-                self._filled = trio.Event()
-                while self._outbox:
-                    messages = sent_together(self._outbox)
-                    await self._send(messages)
-                    for _ in messages:
-                        self._outbox.popleft()
-                    self._sent(sum(map(len, messages)))
-        self._nursery.cancel_scope.cancel()  # the client has left
-
-    def _sent(self, size_bytes: int) -> None:
-        self._outbox_bytes -= size_bytes
-        self._hub.outbox_bytes -= size_bytes
-        if self._outbox_bytes <= config.WATCH_OUTBOX_BYTES // 2:
-            self._room.set()
+    def _sent(self) -> None:
+        if self._outbox.size_bytes <= config.WATCH_OUTBOX_BYTES // 2:
             self._resume_paused()
 
     async def _send(self, messages: Sequence[Serialized]) -> None:
-        """Send messages. A client that takes nothing loses its paused watches, and after as long again its
-        stream."""
-        await self._hub.pacing.next()
-        with trio.move_on_after(config.WATCH_STALLED_S):
-            return await self._stream.send_all(messages)
+        """A client that takes nothing loses its paused watches, and after as long again its stream."""
+        if await self._is_sent_within(messages, config.WATCH_STALLED_S):
+            return
         for watch in list(self._paused):
             self._cancel(watch, reason=STALLED_TEXT)
-        with trio.move_on_after(config.WATCH_STALLED_S):
-            return await self._stream.send_all(messages)
-        raise Status(errors.RESOURCE_EXHAUSTED, STALLED_TEXT)
+        if not await self._is_sent_within(messages, config.WATCH_STALLED_S):
+            raise Status(errors.RESOURCE_EXHAUSTED, STALLED_TEXT)
 
     def _resume_paused(self) -> None:
         paused, self._paused = self._paused, {}
@@ -336,31 +261,18 @@ class _Present:
 
     def __init__(self, hub: Hub) -> None:
         self._hub = hub
-        self._revision: int | None = None
+        self.revision = 0
         self._oldest_there = math.inf
         """The oldest revision that was found not compacted."""
 
-    async def revision(self) -> int:
-        """The store's revision, not older than the requests."""
-        if self._revision is None:
-            self._revision = await self._hub.current_revision()
-        return self._revision
-
-    async def is_before(self, revision: int) -> bool:
-        """True if the store has not reached the revision before this one."""
-        return revision > self._hub.known_revision + 1 and revision > await self.revision() + 1
+    async def look_for_revision(self) -> None:
+        """Set `revision` to the store's, not older than the requests."""
+        self.revision = self.revision or await self._hub.current_revision()
 
     async def look_for_compaction(self, revision: int, key: bytes) -> None:
         """Let the hub know whether `revision` has been compacted, be it a moment ago."""
         if revision < self._oldest_there and await self._hub.has_all_since(revision, key):
             self._oldest_there = float(revision)
-
-
-def _parse(message: bytes) -> WatchRequest:
-    try:
-        return WatchRequest.FromString(message)
-    except DecodeError as error:
-        raise Status(errors.INTERNAL, f"malformed WatchRequest: {error}") from error
 
 
 def _key_range(request: WatchCreateRequest) -> KeyRange:

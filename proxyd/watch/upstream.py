@@ -11,6 +11,7 @@ from contextlib import suppress
 import trio
 
 from proxyd import config
+from proxyd.cluster.choice import NodeChoice, Rank
 from proxyd.cluster.dial import WATCH
 from proxyd.cluster.leader_table import LeaderTable, NodeView
 from proxyd.cluster.node_link import NodeLink, redial_pause_s
@@ -35,22 +36,19 @@ class Sources:
     def __init__(self, table: LeaderTable, links: Mapping[str, NodeLink]) -> None:
         self._table = table
         self._links = links
+        self._choice = NodeChoice(table, links)
 
     def choose(self, besides: str = "") -> NodeView | None:
         """Return one of the best nodes, but not that at the address `besides` unless there is no other."""
-        views = self._connected()
-        if not views:
-            return None
-        others = [view for view in views if view.address != besides]
-        best = min(self._rank(view) for view in others or views)
-        return random.choice([view for view in others or views if self._rank(view) == best])
+        best = self._choice.best(besides)
+        return random.choice(best) if best else None  # many proxies must not all choose the same
 
     def is_outdone(self, address: str) -> bool:
         """True if another node would serve better than the one at this address."""
-        views = self._connected()
-        mine = [self._rank(view) for view in views if view.address == address]
-        best = min((self._rank(view) for view in views if view.address != address), default=3)
-        return best < (mine[0] if mine else 3)
+        ranks = {view.address: rank for view, rank in self._choice.ranks().items()}
+        own = ranks.pop(address, None)
+        # To move all watches is not worth a node that may stand still as well.
+        return any(own is None or rank < min(own, Rank.CUT_OFF) for rank in ranks.values())
 
     async def wait_change(self) -> None:
         await self._table.wait_change()
@@ -74,7 +72,8 @@ class Sources:
             except (StreamEnded, OSError):
                 pass  # the node has ended the stream, or was never reached: the caller chooses the next
             nursery.cancel_scope.cancel()
-        return is_lost
+        # The table may hear of the loss before this stream does.
+        return is_lost or not (view.live or view.leaving)
 
     async def _leave_when_outdone(self, address: str, scope: trio.CancelScope, patience_s: float) -> None:
         is_over = False
@@ -86,24 +85,6 @@ class Sources:
                     await self._table.wait_change()
             is_over = waiting.cancelled_caught
         scope.cancel()
-
-    def _connected(self) -> list[NodeView]:
-        return [
-            view
-            for view in self._table.live_nodes()
-            if view.address in self._links and self._links[view.address].connected
-        ]
-
-    def _rank(self, view: NodeView) -> int:
-        leader = self._table.leader
-        if not self._table.healthy(view, trio.current_time()):
-            return 2
-        if leader is None:
-            return 0
-        if view.member_id == leader.member_id:
-            return 1
-        # A node that does not hear the leader may stand still for long, even if it answers quickly.
-        return 0 if view.leader == leader.member_id else 2
 
 
 class Upstream:
@@ -180,6 +161,10 @@ class Upstream:
             served, began_at = self._served, trio.current_time()
             if await self._sources.use(view, self._drive, self._patience_s):
                 self._note_loss(view.address)
+                if any(feed.expected and feed.lost_nodes for feed in self._feeds):
+                    # A catch-up of the same range may have been the end of another node at the same moment.
+                    await trio.sleep(redial_pause_s())
+                    self._end_blamed()
             if self._served > served or trio.current_time() - began_at > config.WATCH_PATIENCE_S:
                 self._patience_s = 0.0
             else:
@@ -214,10 +199,14 @@ class Upstream:
             feed.confirmed = feed.is_served = False
 
     def _note_loss(self, address: str) -> None:
-        """End the feeds with which too many nodes were lost: the next one must not follow them."""
         for feed, _ in list(self._by_id.values()):
             if not feed.is_served:
                 feed.lost_nodes.add(address)
+        self._end_blamed()
+
+    def _end_blamed(self) -> None:
+        """End the feeds with which too many nodes were lost: the next one must not follow them."""
+        for feed in list(self._feeds):
             if feed.is_blamed:
                 self._failed(feed, Status(errors.UNAVAILABLE, LOST_TEXT))
 
@@ -315,10 +304,12 @@ class Upstream:
         if reason != MAY_NOT:
             return False
         # The node answers in the order of the requests.
-        refused = next((it for it in self._by_id.items() if not it[1][0].confirmed), None)
+        refused = next(
+            ((number, feed) for number, (feed, _) in self._by_id.items() if not feed.confirmed), None
+        )
         if refused is None:
             return False
-        watch_id, (feed, _) = refused
+        watch_id, feed = refused
         self._stop(feed)
         del self._to_cancel[watch_id]
         self._failed(feed, Status(errors.PERMISSION_DENIED, MAY_NOT))

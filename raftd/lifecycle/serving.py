@@ -27,15 +27,13 @@ from raftd.peers.service import PeerService
 from raftd.security import Security
 from raftd.services.alarm import AlarmCalls
 from raftd.services.auth import Auth
+from raftd.services.backend import NodeBackend
 from raftd.services.callers import Callers
 from raftd.services.cluster import Cluster
 from raftd.services.election import Election
 from raftd.services.header import Headers
-from raftd.services.health import Health
 from raftd.services.key_queue import KeyQueues
-from raftd.services.kv import KV
 from raftd.services.leader_table import LeaderTable
-from raftd.services.lease import Lease
 from raftd.services.lease_times import LeaseTimes
 from raftd.services.lock import Lock
 from raftd.services.maintenance import Maintenance
@@ -46,6 +44,9 @@ from raftd.services.writes import Writes
 from raftd.shared import limits, peer_pb2
 from raftd.shared.errors import Status
 from raftd.shared.events import any_of
+from raftd.shared.front.health import Health
+from raftd.shared.front.kv import KV
+from raftd.shared.front.lease import Lease
 from raftd.shared.front.send_pacing import SendPacing
 from raftd.shared.gateway.application import Gateway
 from raftd.shared.gateway.client_port import ClientPort
@@ -264,17 +265,18 @@ class Server:
         state_machine = self._state_machine
         unary = Unary(node, self._writes, headers)
         queues = KeyQueues(unary, state_machine, self._feed)
+        backend = NodeBackend(
+            unary,
+            self._writes,
+            self._renewals,
+            self._questions,
+            state_machine,
+            headers,
+            lambda: node.revision,
+        )
         services = [
-            KV(unary, state_machine).service(),
-            Lease(
-                unary,
-                self._writes,
-                self._renewals,
-                self._questions,
-                state_machine,
-                headers,
-                lambda: node.revision,
-            ).service(),
+            KV(backend).service(),
+            Lease(backend).service(),
             Lock(queues).service(),
             Election(queues).service(),
             Watch(
@@ -304,7 +306,7 @@ class Server:
         callers = Callers(node, state_machine)
         services.append(Auth(node, callers, unary, self._writes, headers).service())
         services = [callers.guarded(service) for service in services]
-        return [*services, Health(node, frozenset(service.name for service in services)).service()]
+        return [*services, Health(node, services, lambda: node.leaving).service()]
 
     def _counters(self) -> dict[str, int]:
         return {

@@ -258,6 +258,15 @@ class Node:
         return self.soft_state.role is Role.LEADER
 
     @property
+    def has_leader(self) -> bool:
+        """True if a leader is known."""
+        return self.soft_state.leader is not None
+
+    async def wait_change(self) -> None:
+        """Wait until role, term, leader or `leaving` may have changed."""
+        await self.soft_state_changed.wait()
+
+    @property
     def knows_users(self) -> bool:
         """True if all members can read log entries that tell who has sent them. Where there are users the log
         has them already, and nobody waits for a member that is down."""

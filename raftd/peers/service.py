@@ -14,10 +14,11 @@ from raftd.node.proposals import Refusal
 from raftd.peers.bootstrap import Introductions
 from raftd.peers.links import PeerLinks, Plane
 from raftd.services.cluster import Cluster
-from raftd.services.requests import check_command, off_trio_if_large
+from raftd.services.requests import check_command
 from raftd.services.writes import Writes
 from raftd.shared import errors, peer_pb2
 from raftd.shared.errors import NOT_DONE_OUTCOME, Status
+from raftd.shared.front.parsing import off_trio_if_large
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
 from raftd.snapshots.sending import CopySender

@@ -23,7 +23,7 @@ from raftd.shared.errors import Status
 from raftd.shared.session_stream.messages import Kind
 from raftd.shared.transport.call import Call
 from raftd.watch.feed import Feed
-from raftd.watch.hub import Outbox, Watcher
+from raftd.watch.hub import Watcher, WatchersOutbox
 from raftd.watch.ranges import key_range
 
 _Range = rpc_pb2.RangeRequest
@@ -172,7 +172,7 @@ class KeyQueues:
         return rpc_pb2.TxnResponse.FromString(reply)
 
     async def range(self, request: rpc_pb2.RangeRequest, deadline: float, user: str) -> rpc_pb2.RangeResponse:
-        read = range_read(self._state_machine, request.SerializeToString(), user)
+        read = range_read(self._state_machine, request, user)
         return rpc_pb2.RangeResponse.FromString(bytes(await self.unary.read_any(read, deadline)))
 
     @asynccontextmanager
@@ -195,7 +195,7 @@ class Events:
     def __init__(self, feed: Feed) -> None:
         self._feed = feed
         self._filled = trio.Event()
-        self.outbox = Outbox(lambda: self._filled.set())
+        self.outbox = WatchersOutbox(lambda: self._filled.set())
 
     async def receive(self) -> rpc_pb2.WatchResponse:
         """Return the next response of any kind. After one with `canceled`, as when revisions are compacted,

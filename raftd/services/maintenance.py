@@ -11,13 +11,13 @@ from raftd.node.reads import Read
 from raftd.services.alarm import AlarmCalls
 from raftd.services.downgrade import refusal
 from raftd.services.header import Headers
-from raftd.services.requests import parse
 from raftd.services.snapshots import Snapshots
 from raftd.services.unary import Unary
 from raftd.services.writes import Writes
 from raftd.shared import errors, rpc_pb2
 from raftd.shared.errors import Status
 from raftd.shared.etcd_version import ETCD_VERSION
+from raftd.shared.front.parsing import parse
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
 from raftd.store import Store

@@ -5,10 +5,7 @@ and the session stream use the same functions.
 import math
 import random
 from collections.abc import Callable, Mapping, Sequence
-from typing import Final, ParamSpec, TypeVar
-
-import trio
-from google.protobuf.message import DecodeError, Message
+from typing import Final
 
 from raftd import config
 from raftd.kv import StateMachine
@@ -27,6 +24,7 @@ from raftd.kv.transaction import Reader
 from raftd.node.reads import Read
 from raftd.shared import errors, rpc_pb2
 from raftd.shared.errors import Status
+from raftd.shared.front.parsing import parse
 from raftd.shared.http2.parts import Parts, Serialized
 from raftd.shared.session_stream.messages import Batch, Kind, Outcome, Result
 from raftd.shared.session_stream.messages import Read as ReadRequest
@@ -34,30 +32,6 @@ from raftd.shared.session_stream.plain_requests import plain_get, plain_put
 from raftd.shared.transactions import has_put, is_read_only, is_serializable
 
 _PUT: Final = int(Kind.PUT)
-_Request = TypeVar("_Request", bound=Message)
-_Checked = TypeVar("_Checked")
-_P = ParamSpec("_P")
-
-
-async def off_trio_if_large(
-    requests: Sequence[bytes], check: Callable[_P, _Checked], *args: _P.args, **kwargs: _P.kwargs
-) -> _Checked:
-    """Return `check(*args, **kwargs)`. If one of `requests` is large, a worker thread computes it: to check a
-    transaction of 32,000 operations takes 0.3 s, in which a leader would send no heartbeat.
-    """
-    if max(map(len, requests), default=0) <= config.CHECKED_AT_ONCE_BYTES:
-        return check(*args, **kwargs)
-    return await trio.to_thread.run_sync(lambda: check(*args, **kwargs))
-
-
-def parse(request_type: type[_Request], serialized: bytes) -> _Request:
-    """Parse a serialized message. Raises Status if the bytes are no such message."""
-    request = request_type()
-    try:
-        request.ParseFromString(serialized)
-    except DecodeError as error:
-        raise Status(errors.INTERNAL, f"malformed {request_type.__name__}: {error}") from error
-    return request
 
 
 def check_command(kind: int, serialized: bytes, limits: Limits = ADMITTED) -> None:
@@ -189,10 +163,18 @@ def completed(kind: int, serialized: bytes) -> bytes:
     return serialized
 
 
-def range_read(state_machine: StateMachine, serialized: bytes, user: str, parts: int = 1) -> Read[Serialized]:
+def read_of(state_machine: StateMachine, serialized: bytes, is_txn: bool, user: str) -> Read[Serialized]:
+    """Return the read that answers a request on a session stream. Raises Status."""
+    if is_txn:
+        return txn_read(state_machine, parse(rpc_pb2.TxnRequest, serialized), user)
+    return range_read(state_machine, parse(rpc_pb2.RangeRequest, serialized), user)
+
+
+def range_read(
+    state_machine: StateMachine, request: rpc_pb2.RangeRequest, user: str, parts: int = 1
+) -> Read[Serialized]:
     """Return the read that answers a user's RangeRequest; the caller sets `done` and `deadline`. Instead of a
     large reply it gives the borders of so many `parts`, if the range can be divided. Raises Status."""
-    request = parse(rpc_pb2.RangeRequest, serialized)
     check_range(request)
     linearizable = not request.serializable
     if not request.range_end:
@@ -217,22 +199,11 @@ def range_read(state_machine: StateMachine, serialized: bytes, user: str, parts:
 
 
 def txn_read(
-    state_machine: StateMachine, serialized: bytes, user: str, limits: Limits = ADMITTED
+    state_machine: StateMachine, request: rpc_pb2.TxnRequest, user: str, limits: Limits = ADMITTED
 ) -> Read[Serialized]:
     """Return the read that answers a user's TxnRequest that changes nothing. Raises Status."""
-    read = txn_read_if_read_only(state_machine, serialized, user, limits)
-    if read is None:
-        raise Status(errors.INVALID_ARGUMENT, "a transaction that writes is not a read")
-    return read
-
-
-def txn_read_if_read_only(
-    state_machine: StateMachine, serialized: bytes, user: str, limits: Limits = ADMITTED
-) -> Read[Serialized] | None:
-    """Return the read that answers a user's TxnRequest, or None if the transaction writes. Raises Status."""
-    request = parse(rpc_pb2.TxnRequest, serialized)
     if not is_read_only(request):
-        return None
+        raise Status(errors.INVALID_ARGUMENT, "a transaction that writes is not a read")
     check_txn(request, limits)
     linearizable = not is_serializable(request)
     return _scan(

@@ -5,7 +5,7 @@ repeats them at the leader, under the same numbers.
 """
 
 import math
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any, cast
 
@@ -23,17 +23,17 @@ from raftd.services.requests import (
     Get,
     ReadGroup,
     check_batch,
-    off_trio_if_large,
     plain_gets,
     plain_puts,
-    range_read,
-    txn_read,
+    read_of,
     without_changes,
     without_new_data,
 )
 from raftd.services.writes import Writes
 from raftd.shared import limits, session_pb2
 from raftd.shared.errors import OK, Status
+from raftd.shared.front.parsing import off_trio_if_large
+from raftd.shared.front.session_stream import SessionFront
 from raftd.shared.http2.parts import Serialized
 from raftd.shared.limits import SMALL_REPLIES
 from raftd.shared.session_stream.messages import (
@@ -41,14 +41,12 @@ from raftd.shared.session_stream.messages import (
     Outcome,
     ReadResult,
     Result,
-    batches_of,
-    reads_of,
 )
 from raftd.shared.session_stream.messages import Read as ReadRequest
-from raftd.shared.session_stream.replies import MemoryBudget, Replies
+from raftd.shared.session_stream.replies import MemoryBudget
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
-from raftd.shared.transport.stream import ServedStream, StreamEnded, ends_its_call
+from raftd.shared.transport.stream import ServedStream, ends_its_call
 
 
 class SessionStreams:
@@ -81,7 +79,7 @@ class SessionStreams:
         await SessionStream(self, call).serve()
 
 
-class SessionStream:
+class SessionStream(SessionFront):
     """One client's stream.
 
     `_epoch` counts how often the pending commands were given back with `not_leader`. Results of an earlier
@@ -89,15 +87,13 @@ class SessionStream:
     """
 
     def __init__(self, service: SessionStreams, stream: ServedStream) -> None:
+        super().__init__(stream, service.memory_budget, config.MAX_ENTRY_COMMANDS)
         self._service = service
         self._node = service.node
-        self._stream = stream
         self._user = stream.user
         self._wants_small_replies = stream.metadata.get(SMALL_REPLIES) == "true"
-        self._replies = Replies(stream, service.memory_budget, self._make_room)
         self._is_end_of_turn_awaited = False
         """True while the node is going to call `_end_turn`."""
-        self._room = trio.Event()
         self._epoch = 0
         self._pending_commands = 0
         self._reads: set[Read[Any]] = set()
@@ -112,12 +108,8 @@ class SessionStream:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._replies.run)
                 nursery.start_soon(self._watch_leadership)
-                try:
-                    while True:
-                        for request in await self._stream.pass_all(self._take_at_once):
-                            await self._take(request)
-                except StreamEnded:
-                    nursery.cancel_scope.cancel()
+                await self._receive()
+                nursery.cancel_scope.cancel()
         finally:
             for read in self._reads:
                 read.abandoned = True
@@ -126,65 +118,31 @@ class SessionStream:
 
     # Requests.
 
-    def _take_at_once(self, requests: Sequence[session_pb2.Request]) -> Sequence[session_pb2.Request] | None:
-        """Take a message of plain gets or of one batch of small commands, as most are, if there is room for
-        it. Leave all others to `_take`."""
-        request = requests[0]
-        if len(requests) > 1 or self._replies.room_bytes < 0 or (request.reads and request.batches):
-            return requests
-        if request.reads:
-            gets, others = plain_gets(reads_of(request))
-            if others or self._pending_reads + sum(map(len, gets.values())) > config.MAX_STREAM_READS:
-                return requests
-            self._read(list(self._gets(gets)))
-            return None
-        node, batches = self._node, batches_of(request)
-        if len(batches) != 1 or not node.leads or node.lacks_space or node.is_corrupt:
-            return requests
-        (batch,) = batches
-        if len(batch.kinds) > config.MAX_ENTRY_COMMANDS:
-            return requests
+    def _room_for_reads(self) -> int:
+        return config.MAX_STREAM_READS - self._pending_reads
+
+    def _start_commands(self, batch: Batch) -> bool:
+        if not self._node.leads:
+            self._give_back()
+            return True
+        if self._has_alarm():
+            return False
         group = plain_puts(batch)
         if group is None:
-            if max(map(len, batch.requests), default=0) > config.CHECKED_AT_ONCE_BYTES:
-                return requests
+            if max(map(len, batch.requests), default=0) > limits.CHECKED_AT_ONCE_BYTES:
+                return False
             group = self._checked(*check_batch(batch, self._service.writes.limits))
         self._submit(group)
-        return None
+        return True
 
-    async def _take(self, request: session_pb2.Request) -> None:
-        """Hand the reads and commands of one message to the node, part by part: a client that sends more than
-        it takes back has to wait, and a message of very many commands does not hold up other work.
-        """
-        reads = reads_of(request)
-        while reads:
-            await self._wait_for_room()
-            room = config.MAX_STREAM_READS - self._pending_reads
-            await self._take_reads(reads[:room])
-            reads = reads[room:]
-        for number, batch in enumerate(batches_of(request), start=1):
-            parts = batch.in_parts(config.MAX_ENTRY_COMMANDS)
-            for part in parts:
-                if part is not parts[0] or number % limits.BATCHES_AT_ONCE == 0:
-                    await trio.lowlevel.checkpoint()
-                await self._wait_for_room()
-                if self._node.leads:
-                    group = plain_puts(part)
-                    if group is None:
-                        group = await self._check(part)
-                    has_alarm = self._node.lacks_space or self._node.is_corrupt
-                    self._submit(await self._allowed(group) if has_alarm else group)
-                else:
-                    self._give_back()
+    async def _take_commands(self, batch: Batch) -> None:
+        if not self._start_commands(batch):
+            bounds = self._service.writes.limits
+            group = self._checked(*await off_trio_if_large(batch.requests, check_batch, batch, bounds))
+            self._submit(await self._allowed(group) if self._has_alarm() else group)
 
-    async def _wait_for_room(self) -> None:
-        while self._pending_reads >= config.MAX_STREAM_READS or self._replies.room_bytes < 0:
-            await self._room.wait()
-
-    async def _check(self, batch: Batch) -> Group:
-        """Return the valid commands of a batch; the others are refused."""
-        bounds = self._service.writes.limits
-        return self._checked(*await off_trio_if_large(batch.requests, check_batch, batch, bounds))
+    def _has_alarm(self) -> bool:
+        return self._node.lacks_space or self._node.is_corrupt
 
     def _checked(self, group: Group, refused: Sequence[Result]) -> Group:
         if refused:
@@ -194,10 +152,7 @@ class SessionStream:
     async def _allowed(self, group: Group) -> Group:
         """Return the commands that may be done in spite of the alarms; the others are refused."""
         select = without_changes if self._node.is_corrupt else without_new_data
-        group, refused = await off_trio_if_large(group.requests, select, group)
-        if refused:
-            self._reply(refused)
-        return group
+        return self._checked(*await off_trio_if_large(group.requests, select, group))
 
     def _submit(self, group: Group) -> None:
         """Submit commands, in as many parts as the bounds of a log entry demand."""
@@ -208,15 +163,48 @@ class SessionStream:
             done = partial(self._finish, self._epoch, part)
             self._node.submit(Submission(part, size_bytes, done, self._user))
 
-    async def _take_reads(self, requests: Sequence[ReadRequest]) -> None:
-        gets, others = plain_gets(requests)
-        reads: list[Read[Any]] = list(self._gets(gets))
-        for request in others:
-            if (read := await self._checked_read(request)) is not None:
-                reads.append(read)
-        self._read(reads)
+    def _start_reads(self, reads: Sequence[ReadRequest]) -> bool:
+        gets, others = plain_gets(reads)
+        if sum([len(request) for _, request, _, _, _, _ in others]) > limits.CHECKED_AT_ONCE_BYTES:
+            return False
+        self._read(gets, others, self._checked_reads(others))
+        return True
 
-    def _read(self, reads: Sequence[Read[Any]]) -> None:
+    async def _take_reads(self, reads: Sequence[ReadRequest]) -> None:
+        gets, others = plain_gets(reads)
+        requests = [request for _, request, _, _, _, _ in others]
+        self._read(gets, others, await off_trio_if_large(requests, self._checked_reads, others))
+
+    def _checked_reads(self, requests: Sequence[ReadRequest]) -> list[Read[Serialized] | Status]:
+        """Return the read for each request, or why it is refused. Any thread may call this."""
+        checked: list[Read[Serialized] | Status] = []
+        for _, serialized, is_txn, _, _, _ in requests:
+            try:
+                checked.append(read_of(self._service.state_machine, serialized, is_txn, self._user))
+            except Status as refused:
+                checked.append(refused)
+        return checked
+
+    def _read(
+        self,
+        gets: Mapping[ReadGroup, Sequence[Get]],
+        others: Sequence[ReadRequest],
+        checked: Sequence[Read[Serialized] | Status],
+    ) -> None:
+        reads: list[Read[Any]] = list(self._gets(gets))
+        for (read_id, _, _, min_revision, remaining_ms, asker), read in zip(others, checked, strict=True):
+            if isinstance(read, Status):
+                self._replies.add_read_results([ReadResult(read_id, read.code, read.text)])
+                self._schedule()
+                continue
+            if self._wants_small_replies:
+                read.run_large = None
+            read.deadline = self._deadline(remaining_ms)
+            read.min_revision = min_revision
+            read.has_room = self._has_room_for_reads
+            read.asker = self, asker
+            read.done = partial(self._finish_read, read_id, read)
+            reads.append(read)
         self._reads.update(reads)
         self._pending_reads += sum([read.count for read in reads])
         self._node.read(*reads)
@@ -240,27 +228,6 @@ class SessionStream:
                 )
                 read.done = partial(self._finish_reads, ids, read)
                 yield read
-
-    async def _checked_read(self, request: ReadRequest) -> Read[Any] | None:
-        """Return the read for a request, or None if it has been refused."""
-        read_id, serialized, txn, min_revision, remaining_ms, asker = request
-        prepare: Callable[..., Read[Any]] = txn_read if txn else range_read
-        try:
-            read = await off_trio_if_large(
-                (serialized,), prepare, self._service.state_machine, serialized, self._user
-            )
-        except Status as refused:
-            self._replies.add_read_results([ReadResult(read_id, refused.code, refused.text)])
-            self._schedule()
-            return None
-        if self._wants_small_replies:
-            read.run_large = None
-        read.deadline = self._deadline(remaining_ms)
-        read.min_revision = min_revision
-        read.has_room = self._has_room_for_reads
-        read.asker = self, asker
-        read.done = partial(self._finish_read, read_id, read)
-        return read
 
     def _deadline(self, remaining_ms: int) -> float:
         caller_s = remaining_ms / 1000 if remaining_ms else math.inf
@@ -357,8 +324,7 @@ class SessionStream:
         if self._holds_reads and self._replies.room_bytes >= 0:
             self._holds_reads = False
             self._node.reads.go_on()
-        room, self._room = self._room, trio.Event()
-        room.set()
+        super()._make_room()
 
     async def _watch_leadership(self) -> None:
         while True:

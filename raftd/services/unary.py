@@ -8,10 +8,12 @@ from raftd.kv.policy import Access
 from raftd.node.node import Node
 from raftd.node.reads import R, Read, answered
 from raftd.services.header import Headers
-from raftd.services.requests import check_command, completed, off_trio_if_large
+from raftd.services.requests import check_command, completed
 from raftd.services.writes import Writes
 from raftd.shared import errors, rpc_pb2
 from raftd.shared.errors import Status
+from raftd.shared.front.backend import check_leader_wanted
+from raftd.shared.front.parsing import off_trio_if_large
 from raftd.shared.http2.parts import Serialized
 from raftd.shared.session_stream.messages import Kind
 from raftd.shared.transport.call import Call
@@ -73,5 +75,4 @@ class Unary:
     def check_leader_wanted(self, call: Call) -> None:
         """Raise an error instead of waiting for a leader, if the client asks for that by metadata `hasleader:
         true`."""
-        if call.metadata.get("hasleader") == "true" and self._node.soft_state.leader is None:
-            raise Status(*errors.NO_LEADER, outcome=errors.NOT_DONE_OUTCOME)
+        check_leader_wanted(self._node, call.metadata)

@@ -1,13 +1,7 @@
-"""etcd's Watch service on a node, leader or not: the stream protocol around the hub.
-
-One task takes requests, another writes the messages that the hub has put into the stream's outbox;
-`SendPacing` sets the pace of all writers together. Messages are handled as bytes, because one event goes to
-very many streams.
-"""
+"""The watches of a node's clients, leader or not: joins each stream of the front to the hub."""
 
 import random
 from collections.abc import Sequence
-from contextlib import suppress
 
 import trio
 
@@ -18,23 +12,20 @@ from raftd.kv.transaction import Reader
 from raftd.node.node import Node
 from raftd.node.reads import Read, answered
 from raftd.services.header import Headers
-from raftd.services.requests import parse
 from raftd.shared import errors, limits, rpc_pb2
 from raftd.shared.errors import Status
-from raftd.shared.front.send_pacing import SendPacing, send_at_once
+from raftd.shared.front.backend import check_leader_wanted
+from raftd.shared.front.send_pacing import SendPacing
+from raftd.shared.front.watch import WatchFront
 from raftd.shared.front.watch_rules import (
-    INVALID_WATCH_ID,
     MAY_NOT,
-    WatchIds,
-    control_response,
-    reason_to_refuse,
 )
 from raftd.shared.http2.parts import Serialized
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
-from raftd.shared.transport.stream import ServedStream, StreamEnded, ends_its_call
+from raftd.shared.transport.stream import ServedStream
 from raftd.watch.feed import Feed
-from raftd.watch.hub import Outbox, Watcher
+from raftd.watch.hub import Watcher, WatchersOutbox
 from raftd.watch.ranges import NO_END, KeyRange, key_range
 
 _Create = rpc_pb2.WatchCreateRequest
@@ -61,8 +52,7 @@ class Watch:
         self.feed = feed
         self.pacing = pacing
         self.headers = headers
-        self.leaderless_s = 3 * election_timeout_ms / 1000
-        """A stream with metadata `hasleader: true` is ended after so long without a leader, as in etcd."""
+        self.election_timeout_s = election_timeout_ms / 1000
         self._progress_s = progress_s
         self.is_restored = is_restored
         """True if the cluster began with a backup. Who then watches from a revision that it has not reached
@@ -115,84 +105,55 @@ class Watch:
             return 0
 
 
-class WatchStream:
+class WatchStream(WatchFront):
     """One client's stream and its watchers."""
 
     def __init__(self, service: Watch, stream: ServedStream) -> None:
+        super().__init__(stream, service.node, service.election_timeout_s, service.pacing)
         self._service = service
         self._hub = service.feed.hub
-        self._stream = stream
-        self._filled = trio.Event()
-        self._room = trio.Event()
-        self._is_sending = False
-        """True while the writer has messages that are not sent."""
-        self._outbox = Outbox(lambda: self._filled.set(), self._send_at_once)
-        self._ids = WatchIds()
+        self._outbox = WatchersOutbox(self._ring, self._send_at_once)
+        self._is_present: bool | None = None
+        self._latest_revision: int | None = None
+        self._is_notifying = False
         stream.rights_changed = self._end_forbidden
 
     async def serve(self) -> None:
         """Serve until the client leaves. Raises Status."""
-        wants_leader = self._stream.metadata.get("hasleader") == "true"
-        if wants_leader and self._service.node.soft_state.leader is None:
-            raise Status(*errors.NO_LEADER)
+        check_leader_wanted(self._service.node, self._stream.metadata)
         try:
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._write, nursery.cancel_scope)
-                if wants_leader:
-                    nursery.start_soon(self._watch_for_a_leader)
-                # A client that ends its side goes on seeing events, as in etcd; it leaves by ending the call.
-                with suppress(StreamEnded):
-                    while True:
-                        await self._take_all(await self._stream.receive_all())
+            await self._serve(self._outbox, self._outbox.watchers)
         finally:
             self._hub.leave(self._outbox)
 
     # Requests.
 
-    async def _take_all(self, messages: Sequence[bytes]) -> None:
-        is_asked = is_present = False
-        latest: int | None = None
-        for message in messages:
-            # A client that sends requests faster than it takes the answers has to wait.
-            while self._outbox.size_bytes >= config.WATCH_OUTBOX_BYTES:
-                await self._room.wait()
-            await trio.lowlevel.checkpoint()
-            request = parse(rpc_pb2.WatchRequest, message)
-            match request.WhichOneof("request_union"):
-                case "create_request":
-                    if not is_asked:  # once for all requests that arrived together
-                        is_present = await self._service.reach_present()
-                        is_asked = True
-                    self._create(request.create_request, knows_all=is_present)
-                case "cancel_request":
-                    watcher = self._outbox.watchers.get(request.cancel_request.watch_id)
-                    if watcher is not None:  # etcd passes over an unknown id, and clients rely on it
-                        self._hub.cancel(watcher)
-                case "progress_request":
-                    # Who has read something here or elsewhere waits for a watch that has come as far.
-                    if latest is None:
-                        latest = await self._service.latest_revision()
-                    self._hub.ask_progress(self._outbox, latest)
+    def _requests_arrived(self) -> None:
+        self._is_present = self._latest_revision = None
 
-    def _create(self, request: rpc_pb2.WatchCreateRequest, *, knows_all: bool) -> None:
-        watchers = self._outbox.watchers
-        refusal = reason_to_refuse(request, watchers)
-        if not refusal and len(watchers) >= config.MAX_STREAM_WATCHES:
-            refusal = TOO_MANY_TEXT
-        if not refusal and not self._may_watch(key_range(request.key, request.range_end)):
-            refusal = MAY_NOT
-        if refusal:
-            revision = max(self._outbox.shown_revision, self._service.node.revision)
-            self._outbox.shown_revision = revision
-            header = rpc_pb2.ResponseHeader(revision=revision)
-            self._outbox.put(
-                control_response(header, INVALID_WATCH_ID, created=True, canceled=True, cancel_reason=refusal)
-            )
-            return
+    async def _look_at_store(self, request: rpc_pb2.WatchCreateRequest) -> None:
+        if self._is_present is None:
+            self._is_present = await self._service.reach_present()
+
+    async def _ask_progress(self) -> None:
+        # Who has read something here or elsewhere waits for a watch that has come as far.
+        if self._latest_revision is None:
+            self._latest_revision = await self._service.latest_revision()
+        self._hub.ask_progress(self._outbox, self._latest_revision)
+
+    def _cancel_watch(self, watch_id: int) -> None:
+        self._hub.cancel(self._outbox.watchers[watch_id])
+
+    def _reason_to_refuse(self, request: rpc_pb2.WatchCreateRequest) -> str:
+        if len(self._outbox.watchers) >= config.MAX_STREAM_WATCHES:
+            return TOO_MANY_TEXT
+        return "" if self._may_watch(key_range(request.key, request.range_end)) else MAY_NOT
+
+    def _create(self, watch_id: int, request: rpc_pb2.WatchCreateRequest) -> None:
         next_revision = self._service.node.revision + 1
         watcher = Watcher(
             self._outbox,
-            self._ids.choose(request.watch_id, watchers),
+            watch_id,
             key_range(request.key, request.range_end),
             request.start_revision or next_revision,
             no_put=_Create.NOPUT in request.filters,
@@ -202,8 +163,11 @@ class WatchStream:
             progress_notify=request.progress_notify,
         )
         self._hub.add(watcher)
-        if self._service.is_restored and knows_all and request.start_revision > next_revision:
+        if self._service.is_restored and self._is_present and request.start_revision > next_revision:
             self._hub.cancel(watcher, compact_revision=next_revision)
+        if request.progress_notify and not self._is_notifying:
+            self._is_notifying = True
+            self._nursery.start_soon(self._notify_progress)
 
     def _may_watch(self, keys: KeyRange) -> bool:
         policy, (start, end) = self._service.node.policy, keys
@@ -219,56 +183,27 @@ class WatchStream:
 
     # Responses.
 
-    async def _write(self, serving: trio.CancelScope) -> None:
-        """Write the messages in the outbox until the client has left; then end `serving`."""
-        progress_at = self._service.next_progress_at()
-        with suppress(StreamEnded):
-            while True:
-                while len(self._outbox):
-                    await self._service.pacing.next()
-                    self._is_sending = True
-                    await self._send(self._outbox.take_together())
-                    self._is_sending = False
-                self._make_room()
-                with trio.move_on_at(progress_at) as waiting:
-                    await self._filled.wait()
-                self._filled = trio.Event()
-                if waiting.cancelled_caught:
-                    progress_at = self._service.next_progress_at()
-                    self._hub.notify_progress(self._outbox)
-        serving.cancel()
+    @property
+    def has_room(self) -> bool:
+        return self._outbox.size_bytes < config.WATCH_OUTBOX_BYTES
 
-    @ends_its_call
-    def _send_at_once(self, body: Serialized) -> bool:
-        service = self._service
-        return not self._is_sending and send_at_once(
-            self._stream, service.pacing, service.headers.complete_any(body)
-        )
+    def _present_header(self) -> rpc_pb2.ResponseHeader:
+        return rpc_pb2.ResponseHeader(revision=self._outbox.show(self._service.node.revision))
 
-    async def _send(self, bodies: Sequence[Serialized]) -> None:
-        complete = self._service.headers.complete_any
-        with trio.move_on_after(config.WATCH_STALLED_S) as sending:
-            await self._stream.send_all([complete(body) for body in bodies])
-        if sending.cancelled_caught:
-            raise Status(errors.RESOURCE_EXHAUSTED, STALLED_TEXT)
-        if self._outbox.size_bytes < config.WATCH_OUTBOX_BYTES // 2:
-            self._make_room()
+    def _completed(self, message: Serialized) -> Serialized:
+        return self._service.headers.complete_any(message)
 
-    def _make_room(self) -> None:
-        room, self._room = self._room, trio.Event()
-        room.set()
-        if any(watcher.group is None for watcher in self._outbox.watchers.values()):
-            self._service.feed.room_made()
-
-    async def _watch_for_a_leader(self) -> None:
-        node = self._service.node
+    async def _notify_progress(self) -> None:
         while True:
-            changed = node.soft_state_changed
-            if node.soft_state.leader is not None:
-                await changed.wait()
-                continue
-            with trio.move_on_after(self._service.leaderless_s):
-                while node.soft_state.leader is None:
-                    await node.soft_state_changed.wait()
-            if node.soft_state.leader is None:
-                raise Status(*errors.NO_LEADER)
+            await trio.sleep_until(self._service.next_progress_at())
+            if self.has_room:
+                self._hub.notify_progress(self._outbox)
+
+    async def _send(self, messages: Sequence[Serialized]) -> None:
+        if not await self._is_sent_within(messages, config.WATCH_STALLED_S):
+            raise Status(errors.RESOURCE_EXHAUSTED, STALLED_TEXT)
+
+    def _sent(self) -> None:
+        is_half_empty = self._outbox.size_bytes < config.WATCH_OUTBOX_BYTES // 2
+        if is_half_empty and any(watcher.group is None for watcher in self._outbox.watchers.values()):
+            self._service.feed.room_made()

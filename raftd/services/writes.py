@@ -14,10 +14,11 @@ from raftd.kv.limits import ADMITTED, Limits
 from raftd.node.node import Node
 from raftd.node.proposals import Refusal, only_result, refusal_status, submission_of
 from raftd.peers.links import PeerLinks
-from raftd.services.requests import adds_data, off_trio_if_large
+from raftd.services.requests import adds_data
 from raftd.shared import errors, limits, peer_pb2
 from raftd.shared.answer import Answer
 from raftd.shared.errors import NOT_DONE_OUTCOME, UNKNOWN_OUTCOME, Status
+from raftd.shared.front.parsing import off_trio_if_large
 
 
 class Writes:

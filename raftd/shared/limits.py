@@ -42,6 +42,14 @@ SMALL_REPLIES: Final = "raftd-small-replies"
 """Metadata of a session stream, "true" from proxies: reads with large replies are refused there, because they
 would hold up the others, and are asked for by calls of their own."""
 
+CHECKED_AT_ONCE_BYTES: Final = 8 * KIB
+"""A larger request is checked on a worker thread: it may have hundreds of operations, at 10 µs each."""
+
+KEEP_ALIVES_TOGETHER: Final = 1_024
+"""So many keepalives of a stream are sent to the leader at once, and answered at once."""
+
+MAX_HEALTH_WATCHERS: Final = 1_024
+
 BATCHES_AT_ONCE: Final = 64
 """Batches of one message on a session stream that are handled before other tasks get their turn."""
 
@@ -51,6 +59,8 @@ TABLE_HEARTBEAT_S: Final = 0.1
 WATCH_FRAGMENT_BYTES: Final = 512 * KIB
 """Events in one message, where a client asked for fragments, as proxies do: one with very many small events
 takes them some 15 ms. etcd's messages are up to three times as large."""
+WATCH_LEADERLESS_TIMEOUTS: Final = 3
+"""A watch stream that wants a leader ends after so many election timeouts without one, as in etcd."""
 WATCH_NOTIFY_S: Final = 600.0
 """Time between notifications of progress to idle watches that asked for them, unless
 --watch-progress-notify-interval says another one; as in etcd."""

@@ -1,6 +1,6 @@
 """Questions about transactions that clients, proxies and nodes ask alike."""
 
-from raftd.shared.rpc_pb2 import TxnRequest
+from raftd.shared.rpc_pb2 import RangeRequest, TxnRequest
 
 
 def is_read_only(request: TxnRequest) -> bool:
@@ -26,8 +26,10 @@ def has_put(request: TxnRequest) -> bool:
     return False
 
 
-def is_serializable(request: TxnRequest) -> bool:
-    """True if one node may answer a read-only transaction from its own state: when each of its operations is
-    a range that says so, as in etcd. A transaction that only compares cannot say so, and is linearizable."""
+def is_serializable(request: RangeRequest | TxnRequest) -> bool:
+    """True if one node may answer a read from its own state. Each operation of a transaction must be a range
+    that says so, as in etcd. A transaction that only compares cannot say so, and is linearizable."""
+    if isinstance(request, RangeRequest):
+        return request.serializable
     operations = [*request.success, *request.failure]
     return bool(operations) and all(operation.request_range.serializable for operation in operations)

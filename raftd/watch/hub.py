@@ -10,13 +10,12 @@ Synchronous and without a clock: `raftd.watch.feed` reads the store, `raftd.serv
 outboxes to the clients. What takes long is a generator, which yields wherever other work may go on.
 """
 
-from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from raftd.kv.events import Change, Wanted
-from raftd.shared.front.send_pacing import sent_together
+from raftd.shared.front.outbox import Outbox
 from raftd.shared.front.watch_rules import INVALID_WATCH_ID, control_response
 from raftd.shared.http2.parts import Serialized
 from raftd.shared.rpc_pb2 import ResponseHeader
@@ -53,52 +52,16 @@ CHANGES_PER_TURN: Final = 2048
 """Changes that are handled before other tasks get their turn: some 3 ms."""
 
 
-class Outbox:
-    """Messages that wait for a stream's writer. `ring` is called when the first one arrives. `send_at_once`
-    sends a message if nothing waits, and returns False if it cannot."""
-
-    __slots__ = (
-        "_messages",
-        "_ring",
-        "_send_at_once",
-        "asked_progress",
-        "shown_revision",
-        "size_bytes",
-        "watchers",
-    )
+class WatchersOutbox(Outbox):
+    """The outbox of a stream, with the watchers that fill it."""
 
     def __init__(
         self, ring: Callable[[], None], send_at_once: Callable[[Serialized], bool] = lambda message: False
     ) -> None:
-        self._messages: deque[Serialized] = deque()
-        self._ring = ring
-        self._send_at_once = send_at_once
-        self.size_bytes = 0
-        self.shown_revision = 0
-        """The revision of the last header; no later message of this stream has an older one (hazard 40)."""
+        super().__init__(ring, send_at_once)
         self.asked_progress: int | None = None
         """The revision that the client's last progress request must be answered with, at least."""
         self.watchers: dict[int, Watcher] = {}
-
-    def __len__(self) -> int:
-        return len(self._messages)
-
-    def put(self, message: Serialized) -> None:
-        if not self._messages and self._send_at_once(message):
-            return
-        self._messages.append(message)
-        self.size_bytes += len(message)
-        if len(self._messages) == 1:
-            self._ring()
-
-    def take(self) -> Serialized:
-        message = self._messages.popleft()
-        self.size_bytes -= len(message)
-        return message
-
-    def take_together(self) -> list[Serialized]:
-        """Take as many messages as are sent together."""
-        return [self.take() for _ in sent_together(self._messages)]
 
 
 class Watcher:
@@ -122,7 +85,7 @@ class Watcher:
 
     def __init__(
         self,
-        outbox: Outbox,
+        outbox: WatchersOutbox,
         watch_id: int,
         key_range: KeyRange,
         next_revision: int,
@@ -186,7 +149,7 @@ class Hub:
         self._alone: dict[Watcher, None] = {}
         """Lagging watchers that are served one by one, because something went wrong when they were served
         together."""
-        self._asking: dict[Outbox, None] = {}
+        self._asking: dict[WatchersOutbox, None] = {}
         self.is_watched = False
         """True if there is a watcher, or a stream that has asked for progress. Otherwise `revision` may be
         behind."""
@@ -206,7 +169,7 @@ class Hub:
         self.prev_kv_count += watcher.prev_kv
         outbox = watcher.outbox
         outbox.watchers[watcher.id] = watcher
-        outbox.shown_revision = max(outbox.shown_revision, self._answered_revision())
+        outbox.show(self._answered_revision())
         outbox.put(control_response(ResponseHeader(revision=outbox.shown_revision), watcher.id, created=True))
         if watcher.next_revision > self.revision:
             self._sync(watcher)
@@ -218,7 +181,7 @@ class Hub:
         """End a watch and tell its client."""
         self.remove(watcher)
         outbox = watcher.outbox
-        outbox.shown_revision = max(outbox.shown_revision, self._answered_revision())
+        outbox.show(self._answered_revision())
         outbox.put(
             control_response(
                 ResponseHeader(revision=outbox.shown_revision),
@@ -239,7 +202,7 @@ class Hub:
         self._alone.pop(watcher, None)
         self._end_if_over()
 
-    def leave(self, outbox: Outbox) -> None:
+    def leave(self, outbox: WatchersOutbox) -> None:
         """End a stream and all its watches."""
         self._asking.pop(outbox, None)
         for watcher in list(outbox.watchers.values()):
@@ -433,7 +396,7 @@ class Hub:
 
     def _send(self, watcher: Watcher, parts: Sequence[bytes], last: int) -> None:
         outbox = watcher.outbox
-        outbox.shown_revision = max(outbox.shown_revision, last)
+        outbox.show(last)
         for number, part in enumerate(parts, 1):
             more = number < len(parts)
             outbox.put(events_response(outbox.shown_revision, watcher.id, part, more=more))
@@ -442,7 +405,7 @@ class Hub:
 
     # Progress
 
-    def ask_progress(self, outbox: Outbox, revision: int = 0) -> None:
+    def ask_progress(self, outbox: WatchersOutbox, revision: int = 0) -> None:
         """Answer a stream's request at once, or when all its watchers have been shown all that there is now,
         up to `revision` at least."""
         self._begin()
@@ -450,7 +413,7 @@ class Hub:
         self._asking[outbox] = None
         self._answer_asking()
 
-    def notify_progress(self, outbox: Outbox) -> None:
+    def notify_progress(self, outbox: WatchersOutbox) -> None:
         """Notify each watcher that asked for periodic progress and has seen no event since the last time."""
         for watcher in outbox.watchers.values():
             if watcher.progress_notify and watcher.has_all_through(self.complete_revision):

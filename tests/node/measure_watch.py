@@ -24,7 +24,7 @@ import trio
 from raftd.shared import kv_pb2, rpc_pb2, table_pb2
 from raftd.shared.transport.channel import Channel, connect
 from raftd.watch.feed import LIMITS
-from raftd.watch.hub import Batch, Change, Hub, Outbox, Watcher
+from raftd.watch.hub import Batch, Change, Hub, Watcher, WatchersOutbox
 from raftd.watch.ranges import key_range
 
 KV = rpc_pb2.DESCRIPTOR.services_by_name["KV"].methods_by_name
@@ -41,7 +41,7 @@ TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 
 def measure_hub(title: str, watchers: int, range_of: Callable[[int], tuple[bytes, bytes]]) -> None:
     hub = Hub(1, LIMITS, lambda: 1, lambda: -1)
-    outboxes = [Outbox(lambda: None) for _ in range(max(1, watchers // 10))]
+    outboxes = [WatchersOutbox(lambda: None) for _ in range(max(1, watchers // 10))]
     tracemalloc.start()
     before, _ = tracemalloc.get_traced_memory()
     for number in range(watchers):
@@ -72,7 +72,7 @@ def measure_hub(title: str, watchers: int, range_of: Callable[[int], tuple[bytes
     )
 
 
-def drain(outbox: Outbox) -> int:
+def drain(outbox: WatchersOutbox) -> int:
     taken = 0
     while len(outbox):
         outbox.take()

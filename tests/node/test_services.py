@@ -106,7 +106,7 @@ async def test_a_large_transaction_is_checked_off_the_trio_thread(tmp_path, monk
         check.check_txn(request, limits)
 
     monkeypatch.setattr("raftd.services.requests.check_txn", check_txn)
-    monkeypatch.setattr(config, "CHECKED_AT_ONCE_BYTES", 512)
+    monkeypatch.setattr(limits, "CHECKED_AT_ONCE_BYTES", 512)
     reads = rpc_pb2.TxnRequest(
         success=[rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=b"k")) for _ in range(128)]
     )

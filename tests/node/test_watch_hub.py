@@ -7,7 +7,7 @@ import pytest
 
 from raftd.kv.events import Wanted
 from raftd.shared import kv_pb2, rpc_pb2
-from raftd.watch.hub import Batch, Change, Hub, Limits, Outbox, Watcher
+from raftd.watch.hub import Batch, Change, Hub, Limits, Watcher, WatchersOutbox
 from raftd.watch.ranges import key_range
 
 LIMITS = Limits(outbox_bytes=400, fragment_bytes=100, slice_watchers=2, catch_up_watchers=3)
@@ -71,7 +71,7 @@ class Client:
     def __init__(self, bench: Bench) -> None:
         self.bench = bench
         self.rings = 0
-        self.outbox = Outbox(self.ring)
+        self.outbox = WatchersOutbox(self.ring)
         self.replies: list[rpc_pb2.WatchResponse] = []
 
     def ring(self) -> None:

@@ -22,7 +22,7 @@ from raftd.shared.session_stream.messages import Kind
 from raftd.shared.transport.stream import InMemoryStream, in_memory_pair
 from raftd.watch.applied import AppliedEvents
 from raftd.watch.feed import Feed
-from raftd.watch.hub import Batch, CatchUp, Hub, Outbox, Watcher
+from raftd.watch.hub import Batch, CatchUp, Hub, Watcher, WatchersOutbox
 from raftd.watch.ranges import key_range
 from tests.node.harness import Nodes, running_nodes, submit
 
@@ -246,7 +246,7 @@ async def test_a_watch_that_begins_too_early_takes_nothing_from_those_beside_it(
             await put(nodes, b"k")
         await compact(nodes, 5)
         feed = Feed(node, nodes.stores[node.raft.node_id])
-        outbox = Outbox(lambda: None)
+        outbox = WatchersOutbox(lambda: None)
         for watch_id, start in enumerate((3, 5, 6)):
             feed.hub.add(Watcher(outbox, watch_id, key_range(b"k", b""), start))
         nodes.start_soon(feed.run)
@@ -273,7 +273,7 @@ async def test_a_compaction_takes_nothing_from_who_keeps_up(
     async with running_nodes(tmp_path) as nodes:
         node = await nodes.leader()
         feed = Feed(node, nodes.stores[node.raft.node_id])
-        outbox = Outbox(lambda: None)
+        outbox = WatchersOutbox(lambda: None)
         feed.hub.add(Watcher(outbox, 0, key_range(b"k", b""), 2, prev_kv=True))
         done = 1
         for revision in compactions:

@@ -208,5 +208,5 @@ async def test_time_to_live_and_leases_are_the_leaders_word(
         for node in setting.cluster.nodes.values():
             word = f"{name} of {node.member_id}".encode()
             node.unary_replies[name] = lambda request, word=word: word
-    assert await setting.proxy.lease.time_to_live(b"", call()) == b"LeaseTimeToLive of 1"
-    assert await setting.proxy.lease.leases(b"", call()) == b"LeaseLeases of 1"
+    assert await setting.proxy.backend.time_to_live(b"", call()) == b"LeaseTimeToLive of 1"
+    assert await setting.proxy.backend.leases(b"", call()) == b"LeaseLeases of 1"

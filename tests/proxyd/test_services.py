@@ -92,6 +92,19 @@ async def test_health_is_serving_while_a_leader_is_known(autojump_clock: MockClo
     assert raised.value.code == errors.NOT_FOUND
 
 
+async def test_a_slow_health_watcher_is_told_the_last_status(
+    autojump_clock: MockClock, setting: Setting
+) -> None:
+    ours, theirs = in_memory_pair(message_limit=1)
+    setting.start(setting.proxy.health.watch, HealthCheckRequest(), theirs)
+    for leader, term in ((1, 1), (0, 1), (2, 2)):
+        setting.cluster.elect(leader, term=term)
+        await trio.sleep(1)
+    with trio.fail_after(1):
+        seen = [(await ours.receive_all())[0].status for _ in range(3)]
+    assert seen == [HealthCheckResponse.SERVING, HealthCheckResponse.NOT_SERVING, HealthCheckResponse.SERVING]
+
+
 async def test_health_watchers_are_told_of_each_transition(
     autojump_clock: MockClock, setting: Setting
 ) -> None:

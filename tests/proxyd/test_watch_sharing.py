@@ -407,9 +407,10 @@ async def test_a_node_is_left_when_another_one_has_been_better_for_a_while(
     assert trio.current_time() - began_at == pytest.approx(patience_s, abs=0.1)
 
 
+@pytest.mark.parametrize("order_of_tasks", range(4))  # the seed follows from a test's name
 @pytest.mark.parametrize("from_the_past", [False, True])
 async def test_a_watch_is_not_carried_from_node_to_node_if_each_is_lost(
-    autojump_clock: MockClock, setting: Setting, from_the_past: bool
+    autojump_clock: MockClock, setting: Setting, from_the_past: bool, order_of_tasks: int
 ) -> None:
     """One node is lost before anybody knows, a second one proves it, the third stays. Others' watches go
     on."""

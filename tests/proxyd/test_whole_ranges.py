@@ -60,7 +60,7 @@ async def test_a_reply_passes_as_it_is_and_its_revision_is_noted(setting):
     answers(setting, lambda _: reply)
     call = FakeCall(peer="ipv4:127.0.0.1:5")
     assert await setting.proxy.kv.range(WHOLE.SerializeToString(), call) is reply
-    assert setting.proxy.whole_ranges._connections.of(call.peer).revision == 77
+    assert setting.proxy.backend._connections.of(call.peer).revision == 77
     assert setting.proxy.counters()["reads_by_followers"] == 1
 
 
@@ -135,7 +135,7 @@ async def test_a_serializable_range_does_not_go_back_in_time(setting):
         node.unary_replies["Range"] = lambda _, member_id=member_id: told.append(member_id) or b""
     request = RangeRequest(key=b"a", range_end=b"b", serializable=True).SerializeToString()
     call = FakeCall(peer="ipv4:127.0.0.1:5")
-    setting.proxy.whole_ranges._connections.of(call.peer).revision = 88
+    setting.proxy.backend._connections.of(call.peer).revision = 88
     for _ in range(5):
         await setting.proxy.kv.range(request, call)
     assert len(set(told)) == 1
@@ -163,7 +163,7 @@ async def test_a_reply_that_is_too_large_for_the_stream_comes_by_a_call_of_its_o
     assert service.starts["Range"](request.SerializeToString(), call)
     await call.ended.wait()
     assert call.answer is whole
-    assert setting.proxy.whole_ranges._connections.of(call.peer).revision == 99
+    assert setting.proxy.backend._connections.of(call.peer).revision == 99
 
 
 def read_in_parts(setting, refusal=None):

@@ -4,14 +4,13 @@ One event may go to ten thousand streams. Each costs tens of microseconds; serve
 the heartbeats and everything else for half a second. Every watch stream's writer uses this module.
 """
 
-from collections import deque
 from collections.abc import Awaitable, Callable
 
 import trio
 
 from raftd.shared.errors import Status
 from raftd.shared.http2.parts import Serialized
-from raftd.shared.limits import WATCH_SEND_BYTES, WATCH_SENDS_AT_ONCE
+from raftd.shared.limits import WATCH_SENDS_AT_ONCE
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 
 
@@ -65,15 +64,3 @@ def send_at_once(stream: MessageStream, pacing: SendPacing, message: Serialized)
         return stream.takes_now() and pacing.may_send_at_once() and stream.offer(message)
     except (StreamEnded, Status):
         return False
-
-
-def sent_together(waiting: deque[Serialized]) -> list[Serialized]:
-    """Return the first of the messages that wait for a stream, as many as are sent together, at least one."""
-    together: list[Serialized] = []
-    size_bytes = 0
-    for message in waiting:
-        size_bytes += len(message)
-        if together and size_bytes > WATCH_SEND_BYTES:
-            break
-        together.append(message)
-    return together

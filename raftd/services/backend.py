@@ -1,29 +1,33 @@
-"""etcd's Lease service on a node, leader or not.
+"""A node's answers to the unary calls of the front, leader or not.
 
-Grant and revoke are commands in the log. The leader alone knows the time that a lease has left, so keepalives
-and questions for that time go to the leader.
+Requests are checked before they cost a log entry. A write becomes a command without a session: a stock client
+that is connected to a node repeats writes by itself, at least once, as with etcd. Keepalives and questions
+for a lease's time go to the leader.
 """
 
 from collections.abc import Callable
+from typing import Final
 
-from raftd import config
 from raftd.kv import StateMachine
 from raftd.kv.lessor import UNKNOWN_LEASE_TTL_S
 from raftd.node.reads import Read
 from raftd.services.header import Headers
 from raftd.services.lease_times import LeaseTimes
-from raftd.services.requests import parse
+from raftd.services.requests import range_read, txn_read
 from raftd.services.unary import Unary
 from raftd.services.writes import Writes
 from raftd.shared import rpc_pb2
+from raftd.shared.front.parsing import off_trio_if_large, parse
+from raftd.shared.http2.parts import Serialized
+from raftd.shared.limits import MIN_REVISION, RANGE_PARTS
 from raftd.shared.session_stream.messages import Kind
 from raftd.shared.transport.call import Call
-from raftd.shared.transport.service import Service
-from raftd.shared.transport.stream import StreamEnded
+
+DIGITS_MAX: Final = 19
 
 
-class Lease:
-    """Handlers of etcdserverpb.Lease. Calls that are one write or one read are served raw."""
+class NodeBackend:
+    """See `raftd.shared.front.backend.Backend`."""
 
     def __init__(
         self,
@@ -43,52 +47,41 @@ class Lease:
         self._headers = headers
         self._applied_revision = applied_revision
 
-    def service(self) -> Service:
-        return Service(
-            rpc_pb2.DESCRIPTOR.services_by_name["Lease"],
-            {
-                "LeaseGrant": self.grant,
-                "LeaseRevoke": self.revoke,
-                "LeaseKeepAlive": self.keep_alive,
-                "LeaseTimeToLive": self.time_to_live,
-                "LeaseLeases": self.leases,
-            },
-            raw={"LeaseGrant", "LeaseRevoke", "LeaseLeases"},
-        )
-
-    async def grant(self, request: bytes, call: Call) -> bytes:
+    async def write(self, kind: Kind, request: bytes, call: Call) -> bytes:
         self._unary.check_leader_wanted(call)
-        return await self._unary.write(Kind.LEASE_GRANT, request, call.deadline, call.user)
+        return await self._unary.write(kind, request, call.deadline, call.user)
 
-    async def revoke(self, request: bytes, call: Call) -> bytes:
+    async def read(
+        self, request: bytes, parsed: rpc_pb2.RangeRequest | rpc_pb2.TxnRequest, call: Call
+    ) -> Serialized:
         self._unary.check_leader_wanted(call)
-        return await self._unary.write(Kind.LEASE_REVOKE, request, call.deadline, call.user)
+        machine = self._state_machine
+        if isinstance(parsed, rpc_pb2.RangeRequest):
+            read = range_read(machine, parsed, call.user, _number(call, RANGE_PARTS))
+        else:
+            read = await off_trio_if_large(
+                (request,), txn_read, machine, parsed, call.user, self._unary.limits
+            )
+        read.asker = call.peer
+        read.min_revision = _number(call, MIN_REVISION)
+        return await self._unary.read_any(read, call.deadline)
 
-    async def keep_alive(self, call: Call) -> None:
-        """Answer keepalives until the client ends its side. A lease that does not exist is answered with a
-        TTL of 0."""
-        try:
-            while True:
-                requests = await call.receive_all()
-                for start in range(0, len(requests), config.MAX_LEASE_BATCH):
-                    await self._renew(requests[start : start + config.MAX_LEASE_BATCH], call)
-        except StreamEnded:
-            return
-
-    async def _renew(self, requests: list[rpc_pb2.LeaseKeepAliveRequest], call: Call) -> None:
+    async def renew(self, leases: list[int], call: Call) -> list[rpc_pb2.LeaseKeepAliveResponse]:
         # The revision is taken first: a lease that was alive at a revision must not be reported alive at a
         # later one.
         header = self._headers.header(self._applied_revision())
         deadline = self._writes.deadline(call.deadline)
-        ttls = await self._renewals.ask([request.ID for request in requests], deadline)
-        await call.send_all(
-            [
-                rpc_pb2.LeaseKeepAliveResponse(header=header, ID=request.ID, TTL=ttl)
-                for request, ttl in zip(requests, ttls, strict=True)
-            ]
-        )
+        ttls = await self._renewals.ask(leases, deadline)
+        return [
+            rpc_pb2.LeaseKeepAliveResponse(header=header, ID=lease, TTL=ttl)
+            for lease, ttl in zip(leases, ttls, strict=True)
+        ]
 
-    async def time_to_live(
+    async def time_to_live(self, request: bytes, call: Call) -> bytes:
+        reply = await self._time_to_live(parse(rpc_pb2.LeaseTimeToLiveRequest, request), call)
+        return reply.SerializeToString()
+
+    async def _time_to_live(
         self, request: rpc_pb2.LeaseTimeToLiveRequest, call: Call
     ) -> rpc_pb2.LeaseTimeToLiveResponse:
         self._unary.check_leader_wanted(call)
@@ -116,3 +109,9 @@ class Lease:
             scan=True,
         )
         return await self._unary.read(read, call.deadline)
+
+
+def _number(call: Call, name: str) -> int:
+    """Return a number in the metadata of a proxy's call; 0 for other callers."""
+    named = call.metadata.get(name, "")
+    return int(named) if named.isdecimal() and len(named) <= DIGITS_MAX else 0

@@ -1,0 +1,85 @@
+"""A proxy's answers to the unary calls of the front: each is passed on, and its wait is bounded.
+
+Writes are commands in proxyd's sessions, so they are executed exactly once. Nodes check the requests and word
+the errors.
+"""
+
+from collections.abc import Sequence
+from typing import Final
+
+from proxyd.cluster.leader_table import LeaderTable
+from proxyd.routing.deadlines import check_leader_wanted, waiting_deadline
+from proxyd.routing.keep_alives import KeepAlives
+from proxyd.routing.reads import Connections, Reads
+from proxyd.routing.unary_calls import Nodes
+from proxyd.routing.whole_ranges import WholeRanges, is_whole_range, may_have_many
+from proxyd.routing.writes import Writes
+from raftd.shared import errors, rpc_pb2
+from raftd.shared.errors import Status
+from raftd.shared.http2.parts import Serialized
+from raftd.shared.limits import REQUEST_BYTES_MAX
+from raftd.shared.session_stream.messages import Kind
+from raftd.shared.transactions import is_serializable
+from raftd.shared.transport.call import Call
+
+_KV: Final = rpc_pb2.DESCRIPTOR.services_by_name["KV"].methods_by_name
+_LEASE: Final = rpc_pb2.DESCRIPTOR.services_by_name["Lease"].methods_by_name
+_MAY_BE_LARGE: Final = {Kind.PUT: _KV["Put"], Kind.DELETE_RANGE: _KV["DeleteRange"], Kind.TXN: _KV["Txn"]}
+
+
+class ClusterBackend:
+    """See `raftd.shared.front.backend.Backend`."""
+
+    def __init__(
+        self,
+        table: LeaderTable,
+        reads: Reads,
+        writes: Writes,
+        connections: Connections,
+        whole_ranges: WholeRanges,
+        nodes: Nodes,
+        keep_alives: KeepAlives,
+    ) -> None:
+        self._table = table
+        self._reads = reads
+        self._writes = writes
+        self._connections = connections
+        self._whole_ranges = whole_ranges
+        self._nodes = nodes
+        self._keep_alives = keep_alives
+
+    async def write(self, kind: Kind, request: bytes, call: Call) -> bytes:
+        if len(request) > REQUEST_BYTES_MAX and kind in _MAY_BE_LARGE:
+            # It cannot share a stream. The leader says if it takes it, and without a session the outcome is
+            # unknown if the connection is lost.
+            return await self._nodes.call_leader(_MAY_BE_LARGE[kind], request, call, again=False)
+        reply = await self._writes.serve(kind, request, call)
+        if kind is Kind.COMPACT:  # the leader table would tell of it a little after this reply
+            self._table.compacted(rpc_pb2.CompactionRequest.FromString(request).revision)
+        return reply
+
+    async def read(
+        self, request: bytes, parsed: rpc_pb2.RangeRequest | rpc_pb2.TxnRequest, call: Call
+    ) -> Serialized:
+        check_leader_wanted(self._table, call.metadata)
+        connection = self._connections.of(call.peer)
+        txn, serializable = isinstance(parsed, rpc_pb2.TxnRequest), is_serializable(parsed)
+        if is_whole_range(parsed):
+            return await self._whole_ranges.fetch(
+                request, connection, txn, serializable, call.deadline, has_many=may_have_many(parsed)
+            )
+        deadline = waiting_deadline(self._table, call.deadline)
+        result = await self._reads.execute(request, deadline, connection, txn=txn, serializable=serializable)
+        if result.code != errors.OK:
+            raise Status(result.code, result.text)
+        return result.body
+
+    async def renew(self, leases: list[int], call: Call) -> Sequence[rpc_pb2.LeaseKeepAliveResponse]:
+        check_leader_wanted(self._table, call.metadata)
+        return await self._keep_alives.renew(leases, waiting_deadline(self._table, call.deadline))
+
+    async def time_to_live(self, request: bytes, call: Call) -> bytes:
+        return await self._nodes.ask_leader(_LEASE["LeaseTimeToLive"], request, call)
+
+    async def leases(self, request: bytes, call: Call) -> bytes:
+        return await self._nodes.ask_leader(_LEASE["LeaseLeases"], request, call)

@@ -1,0 +1,44 @@
+"""etcd's Lease service. Grant and revoke are commands in the log; the leader alone counts the time."""
+
+from collections.abc import Mapping
+from contextlib import suppress
+
+from raftd.shared import limits, rpc_pb2
+from raftd.shared.front.backend import Backend
+from raftd.shared.session_stream.messages import Kind
+from raftd.shared.transport.call import Call
+from raftd.shared.transport.service import Handler, Service, Start
+from raftd.shared.transport.stream import StreamEnded
+
+
+class Lease:
+    """Handlers of etcdserverpb.Lease; `starts` are tried before them."""
+
+    def __init__(self, backend: Backend, starts: Mapping[str, Start] | None = None) -> None:
+        self._backend = backend
+        self._starts = starts
+
+    def service(self) -> Service:
+        unary: dict[str, Handler] = {
+            "LeaseGrant": self.grant,
+            "LeaseRevoke": self.revoke,
+            "LeaseTimeToLive": self._backend.time_to_live,
+            "LeaseLeases": self._backend.leases,
+        }
+        handlers = {**unary, "LeaseKeepAlive": self.keep_alive}
+        return Service(rpc_pb2.DESCRIPTOR.services_by_name["Lease"], handlers, raw=unary, starts=self._starts)
+
+    async def grant(self, request: bytes, call: Call) -> bytes:
+        return await self._backend.write(Kind.LEASE_GRANT, request, call)
+
+    async def revoke(self, request: bytes, call: Call) -> bytes:
+        return await self._backend.write(Kind.LEASE_REVOKE, request, call)
+
+    async def keep_alive(self, call: Call) -> None:
+        """Answer in the order of the requests, until the client ends its side."""
+        with suppress(StreamEnded):
+            while True:
+                leases = [request.ID for request in await call.receive_all()]
+                for start in range(0, len(leases), limits.KEEP_ALIVES_TOGETHER):
+                    together = leases[start : start + limits.KEEP_ALIVES_TOGETHER]
+                    await call.send_all(await self._backend.renew(together, call))
