@@ -31,10 +31,13 @@ COMPILED = (
 INTERPRETED = {
     "proxyd/routing/unary_calls.py": "mypyc has no asynchronous generators",
     "raftd/core/messages.py": "msgspec reads the types of the fields",
+    "raftd/kv/command.py": "msgspec reads the types of the fields",
+    "raftd/kv/decided.py": "msgspec reads the types of the fields",
     "raftd/kv/transaction.py": "protocols cannot inherit from compiled ones",
     "raftd/kv/unfinished.py": "mypyc has no abstract dataclasses",
     "raftd/node/read_queue.py": "mypyc has no generic dataclasses",
     "raftd/services/key_queue.py": "mypyc has no asynchronous generators",
+    "raftd/shared/session_stream/messages.py": "msgspec reads the types of the fields",
     "raftd/shared/transport/channel.py": "mypyc has no asynchronous generators",
     "raftd/shared/transport/http1.py": "h11 gives bytearrays that it calls bytes",
     "raftd/shared/transport/interrupts.py": "Trio marks the bytecode of functions",

@@ -1,6 +1,9 @@
 """Rules for the modules that setup.py compiles, so that they do the same there."""
 
 import ast
+import importlib
+import inspect
+import typing
 from pathlib import Path
 
 ROOT = Path(__file__).parent.parent
@@ -48,6 +51,31 @@ def test_generator_expressions_are_read_at_once():
     assert len(modules) > 150
     found = [(path.name, line) for path in modules for line in lazy_expressions(ast.parse(path.read_text()))]
     assert not found
+
+
+def named_tuples(thing):
+    """Yield the NamedTuples that a module's variable is, holds or decodes."""
+    if inspect.isclass(thing) and hasattr(thing, "_fields"):
+        yield thing
+    elif type(thing).__name__ == "Decoder":
+        yield from named_tuples(thing.type)
+    else:
+        for part in thing if type(thing) is tuple else typing.get_args(thing):
+            yield from named_tuples(part)
+
+
+def test_what_msgspec_checks_keeps_its_types():
+    """The compiler makes `tuple` of `tuple[bytes, ...]`, and drops bounds: a node would let anything into its
+    log."""
+    users = [path for path in (ROOT / "raftd").rglob("*.py") if "import msgspec" in path.read_text()]
+    checked = set()
+    for path in users:
+        module = importlib.import_module(".".join(path.relative_to(ROOT).with_suffix("").parts))
+        for thing in vars(module).values():
+            is_only_imported = inspect.isclass(thing) and thing.__module__ != module.__name__
+            checked.update(() if is_only_imported else named_tuples(thing))
+    assert {"Batch", "Decided", "AppendEntries"} <= {kind.__name__ for kind in checked}
+    assert not {Path(inspect.getfile(kind)) for kind in checked} & set(compiled_modules())
 
 
 def test_lazy_expressions_are_found():

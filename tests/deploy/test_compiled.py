@@ -5,7 +5,11 @@ import sys
 import pytest
 import trio
 
+from clientctl.connection.link import SESSION_STREAM
 from clientctl.requests import compare, put_request
+from raftd.shared.errors import Status
+from raftd.shared.session_stream.messages import Batch, Command, Kind, encode_request
+from raftd.shared.transport.channel import connect
 from tests.deploy.stack import DEPLOY
 from tests.processes.cluster import BOUND_S, run, running_cluster
 
@@ -33,8 +37,19 @@ async def test_a_compiled_cluster_serves_puts_gets_watches_transactions_and_user
         assert "(compiled)" in (await run(str(programs / program), "--version")).stdout
     with trio.fail_after(BOUND_S):
         async with running_cluster(tmp_path, python=str(programs / "python")) as cluster:
+            await malformed_batches(cluster.address(await cluster.leader()))
             await keys(cluster)
             await users(str(programs / "clientctl"), cluster.address("p1"))
+
+
+async def malformed_batches(address):
+    """In the log they would end every node, and again at each start."""
+    good = Batch.of(1, 0, [Command(1, Kind.PUT, put_request("k", "0").SerializeToString())])
+    for batch in (good._replace(session=-1), good._replace(sequences=(1.5,)), good._replace(requests=("k",))):
+        async with connect(address) as channel, channel.stream(SESSION_STREAM) as stream:
+            await stream.send(encode_request([batch]))
+            with pytest.raises(Status, match="cannot be decoded"):
+                await stream.receive_all()
 
 
 async def keys(cluster):
