@@ -16,6 +16,7 @@ from clientctl.connection.pipeline_driver import PipelineDriver
 from clientctl.connection.shared_link import SharedLink
 from clientctl.errors import KeyValueError, error_of_read, error_of_result
 from clientctl.session_stream.pipeline import Pipeline
+from clientctl.session_stream.reads import WaitingRead
 from clientctl.session_stream.session import Session, how_many_fit
 from raftd.shared import errors
 from raftd.shared.limits import REQUEST_BYTES_MAX
@@ -68,7 +69,7 @@ class Operations:
         if not self._driver.lacks_sessions:
             self._driver.wake()
             txn = isinstance(request, TxnRequest)
-            if _is_serializable(request):
+            if is_serializable(request):
                 min_revision = max(min_revision, self._seen_revision)
             result = await self._pipeline.read(
                 request.SerializeToString(), deadline, txn=txn, min_revision=min_revision
@@ -107,7 +108,7 @@ class Operations:
         if code == errors.OK and outcome == Outcome.DECIDED:
             ended(body)
         else:
-            error = error_of_result(Result._make(result))
+            error = error_of_result(result)
             assert error is not None, result
             ended(self._explained(error))
 
@@ -128,7 +129,10 @@ class Operations:
                     ended(self._explained(error))
 
         if count:
-            wanted = [(number, reads[number][0], False, 0, deadline) for number in range(count)]
+            wanted = [
+                WaitingRead(number, request, False, 0, deadline)
+                for number, (request, _) in enumerate(reads[:count])
+            ]
             self._pipeline.take_reads(wanted, finish)
         return count
 
@@ -145,10 +149,6 @@ class Operations:
 
     def _explained(self, error: KeyValueError) -> KeyValueError:
         return _explained(error, self._driver.why_no_answer())
-
-
-def _is_serializable(request: RangeRequest | TxnRequest) -> bool:
-    return is_serializable(request) if isinstance(request, TxnRequest) else request.serializable
 
 
 def _fits_alone(operation: Begun) -> bool:

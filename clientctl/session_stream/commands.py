@@ -18,7 +18,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import chain, groupby, islice
-from operator import itemgetter
+from operator import attrgetter, itemgetter
 from typing import Final
 
 from clientctl.config import COMMAND_BYTES_OVERHEAD, PipelineLimits
@@ -30,7 +30,7 @@ from raftd.shared.session_stream.messages import Batch, Kind, Outcome, Result, W
 Waiting = tuple[int, int, bytes, float]
 """A command without a result: number, kind, serialized request, deadline (inf for none)."""
 Results = Sequence[Result] | Written
-"""Results as plain tuples with the fields of `Result`, or the results of several puts as one `Written`."""
+"""Results one by one, or those of several puts as one `Written`."""
 Finish = Callable[[Results], None]
 """Takes results of one session. An empty `Written` means that no more will come, because another `finish` has
 replaced this one."""
@@ -38,8 +38,7 @@ Ended = tuple[Finish, Results]
 """Results to deliver once the state here is consistent again, because `Finish` may add commands at once."""
 
 _DECIDED: Final = int(Outcome.DECIDED)
-# A field of `Result`.
-_SESSION: Final = itemgetter(0)
+_SESSION: Final = attrgetter("session")
 # The fields of `Waiting`.
 _NUMBER: Final = itemgetter(0)
 _DEADLINE: Final = itemgetter(3)
@@ -149,8 +148,7 @@ class PendingCommands:
 
     def _finish_registrations(self, results: Results) -> None:
         for result in each_of(results):
-            _, number, _, _, _, _ = result
-            self._registering.pop(number)(result)
+            self._registering.pop(result.sequence)(result)
 
     def withdraw(self, session_id: int, number: int) -> None:
         """Forget a command whose caller has left. It is not sent, or not sent again."""
@@ -350,7 +348,7 @@ class PendingCommands:
 
 
 def each_of(results: Results) -> Sequence[Result]:
-    """Return the results one by one, as plain tuples with the fields of `Result`."""
+    """Return the results one by one."""
     return results.results() if isinstance(results, Written) else results
 
 

@@ -7,10 +7,9 @@ come from outside: `clientctl.connection.pipeline_driver` opens them to an endpo
 
 import math
 import random
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from itertools import repeat
 from typing import TypeVar, cast
 
 import outcome
@@ -157,13 +156,11 @@ class Pipeline:
 
     # Reads
 
-    def take_reads(
-        self, reads: Sequence[WaitingRead], finish: FinishReads, askers: Iterable[int] = repeat(0)
-    ) -> int:
+    def take_reads(self, reads: Sequence[WaitingRead], finish: FinishReads) -> int:
         """Add reads, whose results will carry the ids given here. Returns a number by which the last one can
-        be withdrawn. `askers` has one for each, as in `raftd.shared.session_stream.messages.Read`."""
+        be withdrawn."""
         is_alone = len(self) == 0
-        number = self._pending.reads.take(reads, finish, askers)
+        number = self._pending.reads.take(reads, finish)
         self._added(at_once=is_alone)
         return number
 
@@ -185,11 +182,11 @@ class Pipeline:
             return ReadResult(0, *(self.refusal or errors.TIMEOUT))
 
         def begin(finish: Callable[[ReadResult], None]) -> Callable[[], None]:
-            read = (0, request, txn, min_revision, deadline)
+            read = WaitingRead(0, request, txn, min_revision, deadline)
             number = self.take_reads([read], lambda results: finish(results[0]))
             return lambda: self._withdraw_read(number)
 
-        return ReadResult._make(await result_of(begin))
+        return await result_of(begin)
 
     def _withdraw_read(self, number: int) -> None:
         self._pending.reads.withdraw(number)
@@ -276,7 +273,7 @@ class Pipeline:
             elif summary.unavailable:
                 self._work.set()
 
-        def take_lone(replies: Sequence[Reply]) -> Sequence[Reply] | None:
+        def take_single(replies: Sequence[Reply]) -> Sequence[Reply] | None:
             if len(replies) > 1:
                 return replies
             take(replies[0])
@@ -284,7 +281,7 @@ class Pipeline:
 
         try:
             while not ends:
-                for reply in await stream.pass_all(take_lone):
+                for reply in await stream.pass_all(take_single):
                     take(reply)
                     if ends:
                         break

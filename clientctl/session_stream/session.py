@@ -145,9 +145,7 @@ class Session:
                 refusal := await self._enter_window(registration, size, deadline)
             ):
                 return refusal
-            result = Result._make(
-                await result_of(partial(self._begin, registration, kind, request, deadline))
-            )
+            result: Result = await result_of(partial(self._begin, registration, kind, request, deadline))
             if result.outcome != Outcome.SESSION_EXPIRED:
                 return result
         return _not_done(errors.UNAVAILABLE, "clientctl: the session expired again and again")
@@ -155,8 +153,8 @@ class Session:
     def begin_all(self, commands: Sequence[Wanted]) -> list[Callable[[], None]]:
         """Begin as many commands as there is room for, from the first on, and send them together.
 
-        For each of them, a task of the pipeline calls `finish` once, with a plain tuple that has the fields
-        of `Result`. If its outcome is SESSION_EXPIRED, the caller passes the command to `execute`. Returns a
+        For each of them, a task of the pipeline calls `finish` once, with the result.
+        If its outcome is SESSION_EXPIRED, the caller passes the command to `execute`. Returns a
         function for each command that withdraws it: its `finish` is then not called any more.
         """
         registration = self._registration
@@ -209,9 +207,9 @@ class Session:
 
     def _finish(self, registration: _Registration, ended: Results) -> None:
         results = each_of(ended)
-        waiters = registration.numbering.settle([number for _, number, _, _, _, _ in results])
+        waiters = registration.numbering.settle([result.sequence for result in results])
         self._window_bytes -= sum([size for _, size in waiters])
-        if self._registration is registration and _EXPIRED in [outcome for _, _, _, _, _, outcome in results]:
+        if self._registration is registration and _EXPIRED in [result.outcome for result in results]:
             self._registration = None
         for (finish, _), result in zip(waiters, results, strict=True):
             finish(result)
@@ -283,8 +281,7 @@ class Session:
             return attempt
         return self._attempt
 
-    def _finish_registration(self, registered: Result) -> None:
-        result = Result._make(registered)
+    def _finish_registration(self, result: Result) -> None:
         attempt, self._attempt = self._attempt, None
         assert attempt is not None, "no registration is under way"
         if result.outcome == Outcome.DECIDED and result.code == errors.OK:

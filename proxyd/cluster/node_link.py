@@ -6,7 +6,7 @@ another node. Writes have a stream of their own (`proxyd.cluster.leader_link`).
 """
 
 import random
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Protocol
 
@@ -54,13 +54,12 @@ class NodeLink:
         """Bytes of answers to reads, counted like `MessageStream.received_bytes`."""
         return 0 if self._stream is None else self._stream.received_bytes
 
-    def offer_reads(self, reads: Sequence[WaitingRead], finish: FinishReads, askers: Iterable[int]) -> bool:
-        """Take reads, whose results go to `finish`. Return False if too much is pending here. `askers` has
-        one for each, with the meaning of `raftd.shared.session_stream.messages.Read`."""
-        size = sum([len(request) for _, request, _, _, _ in reads]) + COMMAND_BYTES_OVERHEAD * len(reads)
+    def offer_reads(self, reads: Sequence[WaitingRead], finish: FinishReads) -> bool:
+        """Take reads, whose results go to `finish`. Return False if too much is pending here."""
+        size = sum([len(read.request) for read in reads]) + COMMAND_BYTES_OVERHEAD * len(reads)
         if not self._pipeline.has_room(size, len(reads)):
             return False
-        self._pipeline.take_reads(reads, finish, askers)
+        self._pipeline.take_reads(reads, finish)
         return True
 
     async def unary(

@@ -24,7 +24,7 @@ from raftd.shared.transport.stream import MessageStream, StreamEnded
 KEEP_ALIVE = rpc_pb2.DESCRIPTOR.services_by_name["Lease"].methods_by_name["LeaseKeepAlive"]
 
 
-class _Asker(Protocol):
+class _Waiter(Protocol):
     def answered(self, reply: LeaseKeepAliveResponse) -> None:
         """Take the answer to one of its questions."""
 
@@ -84,22 +84,22 @@ class _Question:
     """A question about one lease. The answer is for all who asked before the question was sent. `waiting` is
     the number of those who have not given up."""
 
-    __slots__ = ("_askers", "_earlier", "reply", "waiting")
+    __slots__ = ("_earlier", "_waiters", "reply", "waiting")
 
     def __init__(self) -> None:
         self.waiting = 0
         self.reply: LeaseKeepAliveResponse | None = None
-        self._askers: list[_Asker] = []
+        self._waiters: list[_Waiter] = []
         self._earlier: _Question | None = None
 
-    def add(self, asker: _Asker) -> None:
+    def add(self, waiter: _Waiter) -> None:
         self.waiting += 1
-        self._askers.append(asker)
+        self._waiters.append(waiter)
 
     def settle(self, reply: LeaseKeepAliveResponse) -> None:
         self.reply = reply
-        for asker in self._askers:
-            asker.answered(reply)
+        for waiter in self._waiters:
+            waiter.answered(reply)
         if self._earlier is not None:
             self._earlier.settle(reply)
 
@@ -133,15 +133,15 @@ class KeepAlives:
     async def renew(self, leases: Sequence[int], deadline: float) -> list[LeaseKeepAliveResponse]:
         """Return the leader's answer for each lease. Raises Status if one has not come in time, or if too
         much is pending. `deadline` is on Trio's clock, and finite."""
-        asker = _Task(len(leases))
+        waiter = _Task(len(leases))
         questions: list[_Question] = []
         try:
             for lease in leases:
                 question = self._question(lease)
-                question.add(asker)
+                question.add(waiter)
                 questions.append(question)
             with trio.move_on_at(deadline):
-                await asker.wait()
+                await waiter.wait()
         finally:
             for question in questions:
                 question.waiting -= 1

@@ -77,13 +77,9 @@ class Reader:
     takes_parts: bool = True
     """False if a large reply must come as bytes."""
 
-    def askers(self, reads: Sequence[WaitingRead]) -> Iterable[int]:
-        """Return by whose turn a node answers each read."""
-        return itertools.repeat(self.connection.number)
-
     def saw(self, results: Iterable[ReadResult]) -> None:
         """Note what goes to the client."""
-        self.connection.saw([body for _, _, _, body in results])
+        self.connection.saw([result.body for result in results])
 
 
 @dataclass(slots=True, eq=False)
@@ -142,10 +138,10 @@ class Reads:
         """Send reads to nodes, or keep them until there is one. Too many reads are refused (hazard 95), and
         those that are too large to share a stream with others. All are serializable or none is; deadlines are
         finite."""
-        large = [read for read in reads if len(read[1]) > REQUEST_BYTES_MAX]
+        large = [read for read in reads if len(read.request) > REQUEST_BYTES_MAX]
         if large:
             _end(reader, large, errors.REQUEST_TOO_LARGE)
-            reads = [read for read in reads if len(read[1]) <= REQUEST_BYTES_MAX]
+            reads = [read for read in reads if len(read.request) <= REQUEST_BYTES_MAX]
         for first in range(0, len(reads), config.MAX_READS_TOGETHER):
             self._start(_Batch(reader, reads[first : first + config.MAX_READS_TOGETHER], serializable))
 
@@ -167,14 +163,16 @@ class Reads:
             answered.set()
 
         reader = Reader(connection, finish, lambda error: finish([error]))
-        self.start(reader, [(0, request, txn, 0, deadline)], serializable=serializable)
+        self.start(
+            reader, [WaitingRead(0, request, txn, 0, deadline, connection.number)], serializable=serializable
+        )
         try:
             await answered.wait()
         finally:
             self.withdraw(reader)
         if isinstance(answers[0], Exception):
             raise answers[0]
-        return ReadResult._make(answers[0])
+        return answers[0]
 
     def go_on(self, reader: Reader, room_bytes: int) -> None:
         """Send held reads again, because the reader has room for so many bytes."""
@@ -196,7 +194,7 @@ class Reads:
                 self._arrived = trio.Event()
                 while self._waiting:
                     batches = itertools.chain.from_iterable(self._waiting.values())
-                    nearest = min(deadline for batch in batches for _, _, _, _, deadline in batch.reads)
+                    nearest = min(read.deadline for batch in batches for read in batch.reads)
                     pause_s = config.READ_RETRY_S * random.uniform(*config.REDIAL_JITTER)
                     await trio.sleep_until(min(nearest, trio.current_time() + pause_s))
                     self._retry()
@@ -221,10 +219,10 @@ class Reads:
 
     def _begin(self, batch: _Batch) -> None:
         now = trio.current_time()
-        late = [read for read in batch.reads if read[4] <= now]
+        late = [read for read in batch.reads if read.deadline <= now]
         if late:
             _end(batch.reader, late, why_in_vain(self._table))
-            batch = replace(batch, reads=[read for read in batch.reads if read[4] > now])
+            batch = replace(batch, reads=[read for read in batch.reads if read.deadline > now])
         if not batch.reads:
             return
         if (view := self._choose(batch)) is None:
@@ -245,12 +243,10 @@ class Reads:
         if batch.serializable:
             connection = batch.reader.connection
             connection.node = view.member_id
-            reads = [
-                (read_id, request, txn, max(min_revision, connection.revision), deadline)
-                for read_id, request, txn, min_revision, deadline in reads
-            ]
+            for read in reads:
+                read.min_revision = max(read.min_revision, connection.revision)
         answered = partial(self._answered, batch, view.member_id)
-        is_sent = self._links[view.address].offer_reads(reads, answered, batch.reader.askers(reads))
+        is_sent = self._links[view.address].offer_reads(reads, answered)
         if is_sent:
             batch.reader.expected_bytes += batch.answer_bytes * len(reads)
         return is_sent
@@ -266,21 +262,9 @@ class Reads:
 
     def _take(self, batch: _Batch, member_id: int, results: Sequence[ReadResult]) -> None:
         reader = batch.reader
-        large = {read_id for read_id, code, text, _ in results if (code, text) == errors.REPLY_TOO_LARGE}
-        if large and self._tasks is not None and self.fetch is not None:
-            results = [result for result in results if result[0] not in large]
-            for read in batch.reads:
-                if read[0] in large:
-                    self._tasks.start_soon(self._read_alone, reader, read, batch.serializable)
-        refused = {read_id for read_id, code, _, _ in results if code == errors.UNAVAILABLE}
-        if refused:
-            now = trio.current_time()
-            moved = [read for read in batch.reads if read[0] in refused and read[4] > now]
-            refused = {read[0] for read in moved}
-            results = [result for result in results if result[0] not in refused]
-            self.moved += len(moved)
-            self._start(replace(batch, reads=moved, refused_by=batch.refused_by | {member_id}))
-        bodies = [body for _, code, _, body in results if code == errors.OK]
+        if any(result.code != errors.OK for result in results):
+            results = self._final_results(batch, member_id, results)
+        bodies = [result.body for result in results if result.code == errors.OK]
         if bodies and not reader.has_room():
             self._hold(batch, results)
             return
@@ -292,16 +276,33 @@ class Reads:
         if results:
             reader.finish(results)
 
+    def _final_results(
+        self, batch: _Batch, member_id: int, results: Sequence[ReadResult]
+    ) -> list[ReadResult]:
+        """Ask again for what another node, or a call of its own, may answer. Return the other results."""
+        large: set[int] = set()
+        if self._tasks is not None and self.fetch is not None:
+            large = {it.id for it in results if (it.code, it.text) == errors.REPLY_TOO_LARGE}
+            for read in batch.reads:
+                if read.id in large:
+                    self._tasks.start_soon(self._read_alone, batch.reader, read, batch.serializable)
+        refused = {it.id for it in results if it.code == errors.UNAVAILABLE}
+        now = trio.current_time()
+        moved = [read for read in batch.reads if read.id in refused and read.deadline > now]
+        self.moved += len(moved)
+        self._start(replace(batch, reads=moved, refused_by=batch.refused_by | {member_id}))
+        asked_again = large | {read.id for read in moved}
+        return [result for result in results if result.id not in asked_again]
+
     async def _read_alone(self, reader: Reader, read: WaitingRead, serializable: bool) -> None:
         """Make a read whose reply is too large for the stream."""
         assert self.fetch is not None
-        read_id, request, txn, _, _ = read
         try:
-            reply = await self.fetch(request, reader.connection, txn, serializable)
-            reader.saw([ReadResult(read_id, body=beginning(reply))])
-            result = ReadResult(read_id, body=cast(bytes, reply if reader.takes_parts else bytes(reply)))
+            reply = await self.fetch(read.request, reader.connection, read.txn, serializable)
+            reader.saw([ReadResult(read.id, body=beginning(reply))])
+            result = ReadResult(read.id, body=cast(bytes, reply if reader.takes_parts else bytes(reply)))
         except Status as status:
-            result = ReadResult(read_id, status.code, status.text)
+            result = ReadResult(read.id, status.code, status.text)
         except Exception as error:
             reader.fail(error)
             return
@@ -309,9 +310,9 @@ class Reads:
             reader.finish([result])
 
     def _hold(self, batch: _Batch, results: Sequence[ReadResult]) -> None:
-        answered = {read_id for read_id, _, _, _ in results}
-        reads = [read for read in batch.reads if read[0] in answered]
-        answer_bytes = sum(len(body) for _, _, _, body in results) // len(results) + 1
+        answered = {result.id for result in results}
+        reads = [read for read in batch.reads if read.id in answered]
+        answer_bytes = sum(len(result.body) for result in results) // len(results) + 1
         batch.reader.held.append(
             replace(batch, reads=reads, refused_by=frozenset(), answer_bytes=answer_bytes)
         )
@@ -325,7 +326,7 @@ class Reads:
 
 
 def _end(reader: Reader, reads: Iterable[WaitingRead], error: errors.Error) -> None:
-    reader.finish([ReadResult(read[0], *error) for read in reads])
+    reader.finish([ReadResult(read.id, *error) for read in reads])
 
 
 def revision_of(reply: bytes) -> int:

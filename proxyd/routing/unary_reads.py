@@ -7,6 +7,8 @@ message, and while enough messages are unanswered, reads gather for the next one
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 
+import trio
+
 from clientctl.session_stream.reads import WaitingRead
 from proxyd import config
 from proxyd.cluster.leader_table import LeaderTable
@@ -36,14 +38,9 @@ class _Callers(Reader):
         self._is_answered = False
         self._missing = len(calls)
 
-    def askers(self, reads: Sequence[WaitingRead]) -> Iterable[int]:
-        """Return 0 for connections with few reads: a node reads all keys of one asker together."""
-        connections = [self._connections[place] for place, _, _, _, _ in reads]
-        return [it.number if it.reads > config.READS_OF_A_BUSY_CLIENT else 0 for it in connections]
-
     def saw(self, results: Iterable[ReadResult]) -> None:
-        for place, _, _, body in results:
-            self._connections[place].saw((body,))
+        for result in results:
+            self._connections[result.id].saw((result.body,))
 
     def _finish(self, results: Sequence[ReadResult]) -> None:
         for place, code, text, body in results:
@@ -113,7 +110,8 @@ class UnaryReads:
 
         reader = Reader(self._connections.of(call.peer), finish, call.fail)
         call.withdraw = partial(self._reads.withdraw, reader)
-        read = (0, request, txn, 0, waiting_deadline(self._table, call.deadline))
+        deadline = waiting_deadline(self._table, call.deadline)
+        read = WaitingRead(0, request, txn, 0, deadline, reader.connection.number)
         self._reads.start(reader, [read], serializable=True)
 
     def _send_if_few(self) -> None:
@@ -143,8 +141,10 @@ class UnaryReads:
             connection.reads += 1
         callers = _Callers(calls, connections, self._answered)
         self._unanswered += 1
-        reads = [
-            (place, request, txn, 0, waiting_deadline(self._table, call.deadline))
-            for place, (call, request, txn) in enumerate(gathered)
-        ]
+        now, reads = trio.current_time(), []
+        for place, (call, request, txn) in enumerate(gathered):
+            connection, deadline = connections[place], waiting_deadline(self._table, call.deadline, now)
+            # Those with few reads count as one client, whose keys a node reads together.
+            client = connection.number if connection.reads > config.READS_OF_A_BUSY_CLIENT else 0
+            reads.append(WaitingRead(place, request, txn, 0, deadline, client))
         self._reads.start(callers, reads, serializable=False)

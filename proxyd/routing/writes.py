@@ -156,7 +156,7 @@ class Writes:
         window.under_way -= 1
         call.withdraw = None
         try:
-            self._answer(call, message, Result._make(answer))
+            self._answer(call, message, answer)
         except Exception as error:
             call.fail(error)
 

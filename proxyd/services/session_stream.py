@@ -224,21 +224,21 @@ class RelayedStream(SessionFront):
 
     @ends_its_call
     def _finish_registration(self, correlation: int, result: Result) -> None:
-        _, number, code, text, body, outcome = result
-        self._registrations.discard(number)
-        self._finish([Result(0, correlation, code, text, body, outcome)])
+        self._registrations.discard(result.sequence)
+        self._finish([result._replace(sequence=correlation)])
 
     def _refuse(self, session: int, number: int, error: errors.Error) -> None:
         self._reply([Result(session, number, *error, outcome=Outcome.NOT_DONE)])
 
     def _start_reads(self, reads: Sequence[Read]) -> bool:
-        deadlines = {ms: self._deadline(ms) for ms in {read[4] for read in reads}}
+        deadlines = {ms: self._deadline(ms) for ms in {read.remaining_ms for read in reads}}
+        client = self._reader.connection.number
         linearizable: list[WaitingRead] = []
         serializable: list[WaitingRead] = []
         for read_id, request, txn, min_revision, remaining_ms, _ in reads:
             its_kind = serializable if _serializable(request, txn) else linearizable
-            its_kind.append((read_id, request, txn, min_revision, deadlines[remaining_ms]))
-        self._read_sample.begins(0, reads[-1][0], alone=not self._reads)
+            its_kind.append(WaitingRead(read_id, request, txn, min_revision, deadlines[remaining_ms], client))
+        self._read_sample.begins(0, reads[-1].id, alone=not self._reads)
         self._reads += len(reads)
         self._router.start(self._reader, linearizable, serializable=False)
         self._router.start(self._reader, serializable, serializable=True)
@@ -253,13 +253,13 @@ class RelayedStream(SessionFront):
     @ends_its_call
     def _finish_reads(self, results: Sequence[ReadResult]) -> None:
         self._reads -= len(results)
-        self._read_sample.answered(0, [result[0] for result in results])
+        self._read_sample.answered(0, [result.id for result in results])
         self._replies.add_read_results(results)
         self._send()
 
     @ends_its_call
     def _finish(self, results: Results) -> None:
-        session = results.session if isinstance(results, Written) else results[0][0]
+        session = results.session if isinstance(results, Written) else results[0].session
         self._count(session)
         if isinstance(results, Written) and not results.sequences:
             # The client has gone on with its session on another stream.
@@ -273,10 +273,10 @@ class RelayedStream(SessionFront):
             self._replies.add_written(results)
             self._send()
             return
-        self._command_sample.answered(session, [result[1] for result in results])
-        if session and results[-1][4]:
-            self._reader.connection.saw([results[-1][4]])
-        if any(outcome == Outcome.NOT_DONE for _, _, _, _, _, outcome in results):
+        self._command_sample.answered(session, [result.sequence for result in results])
+        if session and results[-1].body:
+            self._reader.connection.saw([results[-1].body])
+        if any(result.outcome == Outcome.NOT_DONE for result in results):
             results = [self._explained(result) for result in results]
         self._reply(results)
 

@@ -28,7 +28,7 @@ _ANY_READ = b""
 """A transaction that does nothing: every user may make it, and its reply's header has the revision."""
 
 
-class Asker(Protocol):
+class ProgressWaiter(Protocol):
     """A client's stream that has asked for progress."""
 
     def progressed(self, revision: int) -> int:
@@ -57,7 +57,7 @@ class Hub:
         """Bytes that wait for all clients' streams."""
         self.watches = 0
         self.catch_ups = 0
-        self.streams: dict[Asker, None] = {}
+        self.streams: dict[ProgressWaiter, None] = {}
         self._table = table
         self.notify_s = notify_s
         self._reads = reads
@@ -66,10 +66,10 @@ class Hub:
         self._heard_revision = 0
         self._heard_compacted_revision = 0
         self._reached_revision = 0
-        self._asking: dict[Asker, None] = {}
-        self._asked_now: dict[Asker, int] = {}
+        self._asking: dict[ProgressWaiter, None] = {}
+        self._asked_now: dict[ProgressWaiter, int] = {}
         """Those for whom the node is being asked, each with the number of the question."""
-        self._asking_later: dict[Asker, int] = {}
+        self._asking_later: dict[ProgressWaiter, int] = {}
         """Those to be told when the store has reached a revision that is yet to come."""
         self._asked = trio.Event()
         self._answered = trio.Event()
@@ -215,28 +215,28 @@ class Hub:
 
     # Progress.
 
-    def ask_progress(self, asker: Asker) -> None:
-        """Have `asker.progressed` called with an answer that was asked for after this call."""
-        self._asking[asker] = None
+    def ask_progress(self, waiter: ProgressWaiter) -> None:
+        """Have `waiter.progressed` called with an answer that was asked for after this call."""
+        self._asking[waiter] = None
         self._asked.set()
 
-    def leave(self, asker: Asker) -> None:
+    def leave(self, waiter: ProgressWaiter) -> None:
         """Forget a stream that has ended."""
-        self._asking.pop(asker, None)
-        self._asked_now.pop(asker, None)
-        self._asking_later.pop(asker, None)
-        self.streams.pop(asker, None)
+        self._asking.pop(waiter, None)
+        self._asked_now.pop(waiter, None)
+        self._asking_later.pop(waiter, None)
+        self.streams.pop(waiter, None)
 
     def _progressed(self, revision: int, question: int) -> None:
         self.heard(revision)
         self._reached_revision = max(self._reached_revision, revision)
-        for asker in [asker for asker, asked in self._asked_now.items() if asked <= question]:
-            del self._asked_now[asker]
-            if wanted := asker.progressed(revision):
-                self._asking_later[asker] = wanted
-        for asker in [it for it, wanted in self._asking_later.items() if wanted <= self.known_revision]:
-            del self._asking_later[asker]
-            self._asking[asker] = None
+        for waiter in [waiter for waiter, asked in self._asked_now.items() if asked <= question]:
+            del self._asked_now[waiter]
+            if wanted := waiter.progressed(revision):
+                self._asking_later[waiter] = wanted
+        for waiter in [it for it, wanted in self._asking_later.items() if wanted <= self.known_revision]:
+            del self._asking_later[waiter]
+            self._asking[waiter] = None
         self._answered.set()
 
     async def _ask_progress(self) -> None:

@@ -80,7 +80,6 @@ THE FILES, IN READING ORDER
     proposal.py   what becomes of a proposal
     validity.py   what no correct node sends
     status.py     what a node tells about itself
-    facts.py      the same, one by one
     raft.py       the whole: which role, which handler, which transition
 
 Who changes what: roles change their own state, the log and the outbox; only `Raft` changes the role. A

@@ -391,7 +391,7 @@ class Leader:
             self._replica.send(request.follower, refusal)
 
     def abandon_reads(self) -> None:
-        """Give up all reads, because this node no longer leads: their askers must ask again elsewhere."""
+        """Give up all reads, because this node no longer leads: their clients must ask again elsewhere."""
         for request in self._rounds.abandon():
             self._fail_read(request)
 

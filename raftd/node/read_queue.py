@@ -26,7 +26,7 @@ class Read(Generic[R]):
     `min_revision` (read-your-writes) and `min_applied_index`, which also covers writes without a revision. A
     caller that has left sets `abandoned`. `has_room` is asked before the read runs; if it returns False, the
     read waits until `Reads.go_on`, so that a client that takes no answers does not fill the memory. Reads of
-    different values of `asker` take turns. With `confirms_only` nothing is read: `done` gets b"" when the
+    different values of `client` take turns. With `confirms_only` nothing is read: `done` gets b"" when the
     round has ended, which proves that whoever led when the read arrived was still the leader. `internal`
     reads come from this process and are not counted.
 
@@ -55,7 +55,7 @@ class Read(Generic[R]):
     deadline: float = math.inf
     abandoned: bool = False
     has_room: Callable[[], bool] = lambda: True
-    asker: Hashable = None
+    client: Hashable = None
     confirms_only: bool = False
     has_begun: bool = False
     """Set when a thread has taken the read: from then on its deadline does not count."""
@@ -69,10 +69,10 @@ class Read(Generic[R]):
 
 
 class ReadQueue:
-    """Reads whose state is there, until a task takes them to a thread. Askers take turns, one read each, so
-    that an asker with many reads holds up nobody but itself.
+    """Reads whose state is there, until a task takes them to a thread. Clients take turns, one read each, so
+    that a client with many reads holds up nobody but itself.
 
-    Invariant: `_waiting` holds the askers in the order of their turns, and none without reads.
+    Invariant: `_waiting` holds the clients in the order of their turns, and none without reads.
     """
 
     def __init__(self) -> None:
@@ -81,20 +81,20 @@ class ReadQueue:
 
     def put(self, reads: Sequence[Read[Any]]) -> None:
         for read in reads:
-            self._of(read.asker).append(read)
+            self._of(read.client).append(read)
         if reads:
             self._arrival.unpark(count=len(reads))
 
     def put_back(self, reads: Sequence[Read[Any]]) -> None:
         """Put reads back to the front that were taken and not executed."""
         for read in reversed(reads):
-            self._of(read.asker).appendleft(read)
-            self._waiting.move_to_end(read.asker, last=False)
+            self._of(read.client).appendleft(read)
+            self._waiting.move_to_end(read.client, last=False)
 
-    def _of(self, asker: Hashable) -> deque[Read[Any]]:
-        reads = self._waiting.get(asker)
+    def _of(self, client: Hashable) -> deque[Read[Any]]:
+        reads = self._waiting.get(client)
         if reads is None:
-            reads = self._waiting[asker] = deque()
+            reads = self._waiting[client] = deque()
         return reads
 
     async def take(self, limit: int) -> list[Read[Any]]:
@@ -104,9 +104,9 @@ class ReadQueue:
         taken: list[Read[Any]] = []
         count = 0
         while self._waiting and count < limit:
-            asker, reads = self._waiting.popitem(last=False)
+            client, reads = self._waiting.popitem(last=False)
             taken.append(reads.popleft())
             count += taken[-1].count
             if reads:
-                self._waiting[asker] = reads
+                self._waiting[client] = reads
         return taken

@@ -62,7 +62,7 @@ class NodeBackend:
             read = await off_trio_if_large(
                 (request,), txn_read, machine, parsed, call.user, self._unary.limits
             )
-        read.asker = call.peer
+        read.client = call.peer
         read.min_revision = _number(call, MIN_REVISION)
         return await self._unary.read_any(read, call.deadline)
 

@@ -73,7 +73,7 @@ def plain_puts(batch: Batch) -> Group | None:
 Get = tuple[int, bytes, int]
 """The id of a get, its key, and `remaining_ms`."""
 ReadGroup = tuple[bool, int, int]
-"""The properties that gets must share to be read together: `serializable`, `min_revision` and their asker."""
+"""What gets must share to be read together: `serializable`, `min_revision` and their client."""
 
 
 def plain_gets(
@@ -83,12 +83,12 @@ def plain_gets(
     gets: dict[ReadGroup, list[Get]] = {}
     others = []
     for request in requests:
-        read_id, serialized, txn, min_revision, remaining_ms, asker = request
+        read_id, serialized, txn, min_revision, remaining_ms, client = request
         if txn or (get := plain_get(serialized)) is None:
             others.append(request)
         else:
             key, is_serializable = get
-            gets.setdefault((is_serializable, min_revision, asker), []).append((read_id, key, remaining_ms))
+            gets.setdefault((is_serializable, min_revision, client), []).append((read_id, key, remaining_ms))
     return gets, others
 
 

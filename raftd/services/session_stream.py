@@ -7,7 +7,7 @@ repeats them at the leader, under the same numbers.
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
-from typing import Any, cast
+from typing import Any
 
 import trio
 
@@ -41,6 +41,7 @@ from raftd.shared.session_stream.messages import (
     Outcome,
     ReadResult,
     Result,
+    named,
 )
 from raftd.shared.session_stream.messages import Read as ReadRequest
 from raftd.shared.session_stream.replies import MemoryBudget
@@ -165,22 +166,22 @@ class SessionStream(SessionFront):
 
     def _start_reads(self, reads: Sequence[ReadRequest]) -> bool:
         gets, others = plain_gets(reads)
-        if sum([len(request) for _, request, _, _, _, _ in others]) > limits.CHECKED_AT_ONCE_BYTES:
+        if sum([len(read.request) for read in others]) > limits.CHECKED_AT_ONCE_BYTES:
             return False
         self._read(gets, others, self._checked_reads(others))
         return True
 
     async def _take_reads(self, reads: Sequence[ReadRequest]) -> None:
         gets, others = plain_gets(reads)
-        requests = [request for _, request, _, _, _, _ in others]
+        requests = [read.request for read in others]
         self._read(gets, others, await off_trio_if_large(requests, self._checked_reads, others))
 
     def _checked_reads(self, requests: Sequence[ReadRequest]) -> list[Read[Serialized] | Status]:
         """Return the read for each request, or why it is refused. Any thread may call this."""
         checked: list[Read[Serialized] | Status] = []
-        for _, serialized, is_txn, _, _, _ in requests:
+        for request in requests:
             try:
-                checked.append(read_of(self._service.state_machine, serialized, is_txn, self._user))
+                checked.append(read_of(self._service.state_machine, request.request, request.txn, self._user))
             except Status as refused:
                 checked.append(refused)
         return checked
@@ -192,7 +193,7 @@ class SessionStream(SessionFront):
         checked: Sequence[Read[Serialized] | Status],
     ) -> None:
         reads: list[Read[Any]] = list(self._gets(gets))
-        for (read_id, _, _, min_revision, remaining_ms, asker), read in zip(others, checked, strict=True):
+        for (read_id, _, _, min_revision, remaining_ms, client), read in zip(others, checked, strict=True):
             if isinstance(read, Status):
                 self._replies.add_read_results([ReadResult(read_id, read.code, read.text)])
                 self._schedule()
@@ -202,7 +203,7 @@ class SessionStream(SessionFront):
             read.deadline = self._deadline(remaining_ms)
             read.min_revision = min_revision
             read.has_room = self._has_room_for_reads
-            read.asker = self, asker
+            read.client = self, client
             read.done = partial(self._finish_read, read_id, read)
             reads.append(read)
         self._reads.update(reads)
@@ -212,7 +213,7 @@ class SessionStream(SessionFront):
     def _gets(self, gets: Mapping[ReadGroup, Sequence[Get]]) -> Iterator[Read[list[bytes]]]:
         """Yield one read for many gets, so that each costs no more than its key and its reply. The latest
         deadline counts for all of them: each caller watches its own."""
-        for (is_serializable, min_revision, asker), its_gets in gets.items():
+        for (is_serializable, min_revision, client), its_gets in gets.items():
             for first in range(0, len(its_gets), config.GETS_TOGETHER):
                 ids, keys, remaining_ms = zip(*its_gets[first : first + config.GETS_TOGETHER], strict=True)
                 run = partial(self._service.state_machine.get_all, keys=keys, user=self._user)
@@ -222,7 +223,7 @@ class SessionStream(SessionFront):
                     linearizable=not is_serializable,
                     run_early=run,
                     has_room=self._has_room_for_reads,
-                    asker=(self, asker),
+                    client=(self, client),
                     min_revision=min_revision,
                     deadline=self._deadline(max(remaining_ms) if all(remaining_ms) else 0),
                 )
@@ -260,9 +261,9 @@ class SessionStream(SessionFront):
                 (session, sequence, code, text, prefix + body if code == OK else body, outcome)
                 for session, sequence, code, text, body, outcome in answer
             ]
-            self._reply(cast(list[Result], results))
+            self._reply(named(Result, results))
         else:
-            self._reply(cast(Sequence[Result], answer))
+            self._reply(named(Result, answer))
 
     def _reply(self, results: Sequence[Result]) -> None:
         self._replies.add_results(results)
@@ -281,9 +282,8 @@ class SessionStream(SessionFront):
             results = [ReadResult(read_id, refused.code, refused.text) for read_id in ids]
         else:
             prefix = self._service.headers.prefix
-            results = [
-                ReadResult(read_id, body=prefix + body) for read_id, body in zip(ids, answer, strict=True)
-            ]
+            rows = [(read_id, OK, "", prefix + body) for read_id, body in zip(ids, answer, strict=True)]
+            results = named(ReadResult, rows)
         self._replies.add_read_results(results)
         self._schedule()
 

@@ -36,7 +36,7 @@ class Request(_message.Message):
     for each kind; empty for none.
     """
     reads: _builtins.bytes
-    """[[id, request, txn, min_revision, remaining_ms, asker], ...]; empty for none."""
+    """[[id, request, txn, min_revision, remaining_ms, client], ...]; empty for none."""
     def __init__(
         self,
         *,

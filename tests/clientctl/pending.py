@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from clientctl.config import PipelineLimits
 from clientctl.session_stream.commands import Finish, each_of
 from clientctl.session_stream.pending import PendingOperations
+from clientctl.session_stream.reads import WaitingRead
 from raftd.shared.session_pb2 import Reply, Request
 from raftd.shared.session_stream.messages import Kind, Outcome, ReadResult, Result, encode_reply
 from tests.session_messages import asked
@@ -47,7 +48,7 @@ def add_read(
     def finish(found: Sequence[ReadResult]) -> None:
         results.extend(ReadResult._make(result) for result in found)
 
-    pending.reads.take([(read_id, request, txn, min_revision, deadline)], finish)
+    pending.reads.take([WaitingRead(read_id, request, txn, min_revision, deadline)], finish)
 
 
 def answer(outcome: Outcome, code: int, sequence: int = 1) -> Reply:

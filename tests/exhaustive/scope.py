@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from typing import ClassVar
 
 from raftd.core.config import RaftConfig
-from raftd.core.facts import Facts
+from raftd.core.raft import Raft
 from raftd.core.ready import Role
 
 
@@ -46,6 +46,6 @@ class Scope:
     def config(self, node_id: int) -> RaftConfig:
         return RaftConfig(node_id=node_id, voters=self.voters, fast_election_ticks=(1, 1), **self.TICKS)
 
-    def allows_campaign(self, core: Facts) -> bool:
+    def allows_campaign(self, core: Raft) -> bool:
         """True if the next election is within the scope."""
         return core.role is Role.LEADER or core.term < self.first_term + self.terms

@@ -66,7 +66,7 @@ async def test_a_batch_is_bounded_in_bytes(mock_clock: MockClock, monkeypatch: p
 async def test_who_asks_much_waits_for_himself(
     mock_clock: MockClock, monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
-    """Hazard 95: askers take turns, also where the bytes of one end a batch."""
+    """Hazard 95: clients take turns, also where the bytes of one end a batch."""
     monkeypatch.setattr(config, "MAX_READ_BATCH_BYTES", 0)
     monkeypatch.setattr(config, "MAX_CONCURRENT_SCANS", 1)  # or threads would overtake one another
     order: list[str] = []
@@ -78,8 +78,8 @@ async def test_who_asks_much_waits_for_himself(
     options: dict[str, Any] = {"linearizable": False, "scan": kind == "scan"}
     names = [f"heavy {number}" for number in range(many)]
     async with desk() as it:
-        reads = [it.read(name, run(name), asker="heavy", **options) for name in names]
-        it.reads.add([*reads, it.read("light", run("light"), asker="light", **options)])
+        reads = [it.read(name, run(name), client="heavy", **options) for name in names]
+        it.reads.add([*reads, it.read("light", run("light"), client="light", **options)])
         await it.all_answered(*names, "light")
     assert order.index("light") <= 2
     assert [name for name in order if name != "light"] == names

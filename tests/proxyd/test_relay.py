@@ -164,13 +164,13 @@ async def test_reads_of_a_stream_go_to_followers_and_keep_their_ids(
     assert nodes == {2, 3}
 
 
-@pytest.mark.parametrize(("reads_of_a_busy_client", "askers_known"), [(0, 5), (16, 4)])
+@pytest.mark.parametrize(("reads_of_a_busy_client", "clients_known"), [(0, 5), (16, 4)])
 async def test_nodes_are_told_which_client_asks(
     autojump_clock: MockClock,
     setting: Setting,
     monkeypatch: pytest.MonkeyPatch,
     reads_of_a_busy_client: int,
-    askers_known: int,
+    clients_known: int,
 ) -> None:
     """So that one who asks much does not starve the others there. Callers who ask little count as one."""
     monkeypatch.setattr(config, "READS_OF_A_BUSY_CLIENT", reads_of_a_busy_client)
@@ -181,9 +181,9 @@ async def test_nodes_are_told_which_client_asks(
         await client.until(lambda: len(client.reads) == 2)  # noqa: B023
     for peer in ("ipv4:127.0.0.1:1", "ipv4:127.0.0.1:2"):
         await setting.get(b"k", peer=peer)
-    askers = [read.asker for node in setting.cluster.nodes.values() for read in node.reads]
-    assert len(askers) == 8
-    assert len(set(askers)) == askers_known
+    clients = [read.client for node in setting.cluster.nodes.values() for read in node.reads]
+    assert len(clients) == 8
+    assert len(set(clients)) == clients_known
 
 
 async def test_a_client_that_asks_much_leaves_room_at_the_nodes(

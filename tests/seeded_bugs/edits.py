@@ -139,8 +139,8 @@ EDITS = (
         40,
         "a read through another node may show an older state",
         "proxyd/routing/reads.py",
-        "max(min_revision, connection.revision)",
-        "min_revision",
+        "max(read.min_revision, connection.revision)",
+        "read.min_revision",
         "tests/proxyd/test_reads.py",
     ),
     Edit(

@@ -1,12 +1,13 @@
-"""The content of session streams (`proto/session.proto`) as plain tuples, which are packed and unpacked in C.
+"""The content of session streams (`proto/session.proto`) as tuples, which are packed and unpacked in C.
 
 Both ends of a session stream use this module. Messages from the network are checked here for form, as the
 fields below are annotated; their receiver checks what they mean.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from itertools import repeat
 from types import GenericAlias
-from typing import Annotated, Any, Final, NamedTuple, cast, get_type_hints
+from typing import Annotated, Any, Final, NamedTuple, TypeVar, get_type_hints
 
 import msgspec
 
@@ -18,6 +19,12 @@ from raftd.shared.session_stream.kinds import Outcome as Outcome
 from raftd.shared.session_stream.plain_requests import headers_only
 
 Number = Annotated[int, msgspec.Meta(ge=0)]
+_Row = TypeVar("_Row", bound=tuple[Any, ...])
+
+
+def named(kind: type[_Row], rows: Iterable[tuple[Any, ...]]) -> list[_Row]:
+    """Return rows that have all fields of a NamedTuple as such, in half the time of calls of the class."""
+    return list(map(tuple.__new__, repeat(kind), rows))
 
 
 class Command(NamedTuple):
@@ -51,7 +58,7 @@ class Batch(NamedTuple):
     @property
     def commands(self) -> list[Command]:
         columns = zip(self.sequences, self.kinds, self.requests, self.remaining_ms, strict=True)
-        return [Command(*command) for command in columns]
+        return named(Command, columns)
 
     def between(self, start: int, end: int) -> "Batch":
         """Return some of the commands, by their places."""
@@ -74,8 +81,8 @@ class Read(NamedTuple):
     min_revision: Number = 0
     """Serve only from a state of at least this revision (read-your-writes)."""
     remaining_ms: Number = 0
-    asker: Number = 0
-    """The sender's number for the client that asks. Askers take turns, so that one with many reads holds up
+    client: Number = 0
+    """The sender's number for the client that asks. Clients take turns, so that one with many reads holds up
     only itself."""
 
 
@@ -112,14 +119,14 @@ class Written(NamedTuple):
         return self.first_revision + len(self.sequences) - 1
 
     def results(self) -> list[Result]:
-        """Return the results one by one, as plain tuples with the fields of `Result`."""
+        """Return the results one by one."""
         bodies = headers_only(self.first_revision, len(self.sequences))
         session, header, ok, decided = self.session, self.header, int(OK), int(Outcome.DECIDED)
         results = [
             (session, sequence, ok, "", header + body, decided)
             for sequence, body in zip(self.sequences, bodies, strict=True)
         ]
-        return cast(list[Result], results)
+        return named(Result, results)
 
 
 class ReadResult(NamedTuple):
@@ -174,7 +181,7 @@ def batches_of(request: Request) -> list[Batch]:
     encoded = _unpacked(_batches, request.batches)
     if len(encoded) > BATCHES_MAX:
         raise _malformed()
-    batches = [Batch._make(batch) for batch in encoded]
+    batches = named(Batch, encoded)
     for _, _, sequences, kinds, requests, remaining_ms in batches:
         if not len(sequences) == len(kinds) == len(requests) == len(remaining_ms):
             raise _malformed()
@@ -182,24 +189,20 @@ def batches_of(request: Request) -> list[Batch]:
 
 
 def reads_of(request: Request) -> list[Read]:
-    """Return the reads of a message as plain tuples with the fields of `Read`: unpack them, do not name their
-    fields. Raises Status if the message is malformed."""
-    return _unpacked(_reads, request.reads)
+    """Raises Status if the message is malformed, as do the next three."""
+    return named(Read, _unpacked(_reads, request.reads))
 
 
 def results_of(reply: Reply) -> list[Result]:
-    """Return plain tuples with the fields of `Result`. Raises Status."""
-    return _unpacked(_results, reply.results)
+    return named(Result, _unpacked(_results, reply.results))
 
 
 def written_of(reply: Reply) -> list[Written]:
-    """Raises Status."""
-    return [Written._make(each) for each in _unpacked(_written, reply.written)]
+    return named(Written, _unpacked(_written, reply.written))
 
 
 def read_results_of(reply: Reply) -> list[ReadResult]:
-    """Return plain tuples with the fields of `ReadResult`. Raises Status."""
-    return _unpacked(_read_results, reply.read_results)
+    return named(ReadResult, _unpacked(_read_results, reply.read_results))
 
 
 def _packed(rows: Sequence[tuple[Any, ...]]) -> bytes:
