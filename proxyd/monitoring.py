@@ -93,11 +93,15 @@ class ProxyMonitoring:
         yield gauge("proxyd_commands_pending", "Commands that the leader has not answered.", pending)
 
     def _watches(self) -> Iterator[Metric]:
-        hub = self._proxy.hub
+        shared_watches = self._proxy.shared_watches
         about = "Clients' watches, which share those at the nodes."
-        yield gauge("etcd_grpc_proxy_watchers_coalescing_total", about, hub.watches)
-        yield gauge("proxyd_watched_ranges", "Distinct ranges watched at the nodes.", hub.feeds)
-        yield gauge("proxyd_watch_outbox_bytes", "Events that wait for clients.", hub.backlog.size_bytes)
-        yield counter("proxyd_watch_catch_ups_total", "Watches that fetched the past.", hub.catch_ups)
-        resumptions = hub.upstream.resumptions
+        yield gauge("etcd_grpc_proxy_watchers_coalescing_total", about, shared_watches.watches)
+        yield gauge("proxyd_watched_ranges", "Distinct ranges watched at the nodes.", shared_watches.feeds)
+        yield gauge(
+            "proxyd_watch_outbox_bytes", "Events that wait for clients.", shared_watches.backlog.size_bytes
+        )
+        yield counter(
+            "proxyd_watch_catch_ups_total", "Watches that fetched the past.", shared_watches.catch_ups
+        )
+        resumptions = shared_watches.upstream.resumptions
         yield counter("proxyd_watch_resumptions_total", "Moves of all watches to another node.", resumptions)

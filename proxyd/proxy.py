@@ -15,10 +15,10 @@ from proxyd.cluster.followed_links import FollowedLinks
 from proxyd.cluster.leader_link import LeaderLink
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.routing.keep_alives import KeepAlives
-from proxyd.routing.reads import Connections, Reads
+from proxyd.routing.large_ranges import LargeRanges
+from proxyd.routing.reads import ConnectionStates, Reads
 from proxyd.routing.unary_calls import Nodes
 from proxyd.routing.unary_reads import UnaryReads
-from proxyd.routing.whole_ranges import WholeRanges
 from proxyd.routing.writes import Writes
 from proxyd.security import Security
 from proxyd.services.alarms import Alarms
@@ -32,7 +32,7 @@ from proxyd.services.locks import Locks
 from proxyd.services.maintenance import ClusterServices
 from proxyd.services.session_stream import Relay
 from proxyd.services.starts import Starts
-from proxyd.watch.hub import Hub
+from proxyd.watch.shared_watches import SharedWatches
 from proxyd.watch.stream import Watch
 from raftd.shared.front.health import Health
 from raftd.shared.front.kv import KV
@@ -70,15 +70,15 @@ class Proxy:
         self._links = links
         self.leader_link = LeaderLink(self.table, dial)
         self.reads = Reads(self.table, links.links)
-        connections = Connections()
+        connections = ConnectionStates()
         self.writes = Writes(self.table, self.leader_link.pipeline, connections)
-        self.whole_ranges = WholeRanges(self.table, links, self.reads)
-        self.reads.fetch = self.whole_ranges.fetch
+        self.large_ranges = LargeRanges(self.table, links, self.reads)
+        self.reads.fetch = self.large_ranges.fetch
         self.read_durations, self.write_durations = durations = Durations(), Durations()
         self.nodes = Nodes(self.table, links, forwards=security is not None and security.forwards)
         self.keep_alives = KeepAlives(self.table, self.nodes)
         self.backend = ClusterBackend(
-            self.table, self.reads, self.writes, connections, self.whole_ranges, self.nodes, self.keep_alives
+            self.table, self.reads, self.writes, connections, self.large_ranges, self.nodes, self.keep_alives
         )
         starts = Starts(
             UnaryReads(self.table, self.reads, connections), self.writes, self.keep_alives, *durations
@@ -93,16 +93,26 @@ class Proxy:
         self.locks = Locks(self.nodes)
         self.auth = Auth(self.nodes)
         self.relay = Relay(self.table, self.leader_link.pipeline, self.reads, *durations)
-        self.hub: Hub = Hub(
-            self.table, self.reads, links.links, notify_s if shared is None else shared.hub.notify_s
+        self.shared_watches: SharedWatches = SharedWatches(
+            self.table,
+            self.reads,
+            links.links,
+            notify_s if shared is None else shared.shared_watches.notify_s,
         )
-        self.watch = Watch(self.hub, self.table)
+        self.watch = Watch(self.shared_watches, self.table)
         self.table_service = TableService(self.table, self.id, self.counters)
         self.health = Health(self.table, self._checked_services())
 
     async def run(self) -> None:
         """Run until cancelled. A proxy has nothing that an error could endanger."""
-        parts = (self._links, self.leader_link, self.writes, self.reads, self.hub, self.keep_alives)
+        parts = (
+            self._links,
+            self.leader_link,
+            self.writes,
+            self.reads,
+            self.shared_watches,
+            self.keep_alives,
+        )
         async with trio.open_nursery() as nursery:
             for part in parts:
                 nursery.start_soon(kept_running, part.run)
@@ -142,9 +152,9 @@ class Proxy:
             "writes": self.writes.executed,
             "commands_relayed": self.relay.relayed,
             "leader_changes": self.table.leader_changes,
-            "watches": self.hub.watches,
-            "watched_ranges": self.hub.feeds,
-            "watch_catch_ups": self.hub.catch_ups,
-            "watch_resumptions": self.hub.upstream.resumptions,
+            "watches": self.shared_watches.watches,
+            "watched_ranges": self.shared_watches.feeds,
+            "watch_catch_ups": self.shared_watches.catch_ups,
+            "watch_resumptions": self.shared_watches.upstream.resumptions,
             **({} if self._security is None else self._security.counters()),
         }

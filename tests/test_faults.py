@@ -206,7 +206,7 @@ CALLS: Mapping[str, Callable[[Channel], Awaitable[None]]] = {
 
 SERVES_ALL = {
     # What these do is the same for all clients, and depends on no request.
-    "raftd.watch.feed.Feed._entry_applied",
+    "raftd.watch.publisher.Publisher._entry_applied",
     "raftd.watch.hub.Hub.next_catch_up",
     "raftd.watch.hub.Hub.catch_up_failed",
     "raftd.watch.hub.Hub.publish_singly",
@@ -222,11 +222,11 @@ SERVES_ALL = {
     "proxyd.routing.unary_reads.UnaryReads._send_if_few",
     "proxyd.routing.unary_reads.UnaryReads._send",
     # These clean up after a call. What one of them leaves behind stays.
-    "proxyd.watch.hub.Hub.not_expected",
-    "proxyd.watch.hub.Hub.detach",
-    "proxyd.watch.hub.Hub.leave",
-    "proxyd.watch.hub.Hub._drop",
-    "proxyd.watch.hub.Hub._drop_if_unwanted",
+    "proxyd.watch.shared_watches.SharedWatches.not_expected",
+    "proxyd.watch.shared_watches.SharedWatches.detach",
+    "proxyd.watch.shared_watches.SharedWatches.leave",
+    "proxyd.watch.shared_watches.SharedWatches._drop",
+    "proxyd.watch.shared_watches.SharedWatches._drop_if_unwanted",
     "proxyd.watch.feed.Feed.leave",
     "proxyd.watch.stream.WatchStream._end",
     "proxyd.watch.upstream.Upstream.remove",

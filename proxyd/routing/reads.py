@@ -40,7 +40,7 @@ _HEADERS_REMEMBERED: Final = 16
 
 
 @dataclass(slots=True, eq=False)
-class Connection:
+class ConnectionState:
     """The node of one client connection, and the highest revision that it has seen. At the nodes connections
     take turns, by `number`."""
 
@@ -67,7 +67,7 @@ class Reader:
     `expected_bytes` are those of answers that were dropped once and are expected again.
     """
 
-    connection: Connection
+    connection: ConnectionState
     finish: FinishReads
     fail: Callable[[Exception], None]
     has_room: Callable[[], bool] = lambda: True
@@ -94,16 +94,16 @@ class _Batch:
     """The length of an answer to one of them, if they were dropped once."""
 
 
-class Connections:
+class ConnectionStates:
     """The connections of unary callers by peer address, up to a bound."""
 
     def __init__(self) -> None:
-        self._by_peer: OrderedDict[str, Connection] = OrderedDict()
+        self._by_peer: OrderedDict[str, ConnectionState] = OrderedDict()
 
-    def of(self, peer: str) -> Connection:
+    def of(self, peer: str) -> ConnectionState:
         connection = self._by_peer.get(peer)
         if connection is None:
-            connection = self._by_peer[peer] = Connection()
+            connection = self._by_peer[peer] = ConnectionState()
             if len(self._by_peer) > config.MAX_CONNECTIONS_REMEMBERED:
                 self._by_peer.popitem(last=False)
         else:
@@ -122,7 +122,7 @@ class Reads:
         self._waiting_reads = 0
         self._arrived = trio.Event()
         self._choice = NodeChoice(table, links)
-        self.fetch: Callable[[bytes, Connection, bool, bool], Awaitable[Serialized]] | None = None
+        self.fetch: Callable[[bytes, ConnectionState, bool, bool], Awaitable[Serialized]] | None = None
         """Makes a read by a call of its own: request, connection, whether it is a transaction, and whether it
         is serializable. For replies that are too large to share a stream."""
         self._tasks: trio.Nursery | None = None
@@ -149,7 +149,7 @@ class Reads:
         self,
         request: bytes,
         deadline: float,
-        connection: Connection,
+        connection: ConnectionState,
         *,
         txn: bool = False,
         serializable: bool = False,

@@ -13,7 +13,7 @@ from clientctl.session_stream.reads import WaitingRead
 from proxyd import config
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.routing.deadlines import waiting_deadline
-from proxyd.routing.reads import Connection, Connections, Reader, Reads
+from proxyd.routing.reads import ConnectionState, ConnectionStates, Reader, Reads
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.log import get_logger
@@ -28,9 +28,9 @@ class _Callers(Reader):
     __slots__ = ("_answered", "_calls", "_connections", "_is_answered", "_missing")
 
     def __init__(
-        self, calls: list[Call], connections: list[Connection], answered: Callable[[], None]
+        self, calls: list[Call], connections: list[ConnectionState], answered: Callable[[], None]
     ) -> None:
-        super().__init__(Connection(), self._finish, self._fail)
+        super().__init__(ConnectionState(), self._finish, self._fail)
         self._calls = calls
         self._connections = connections
         self._answered = answered
@@ -82,7 +82,7 @@ def _nobody(results: Sequence[ReadResult]) -> None:
 class UnaryReads:
     """Gathers reads and sends them. The result of a call that has been cancelled is dropped."""
 
-    def __init__(self, table: LeaderTable, reads: Reads, connections: Connections) -> None:
+    def __init__(self, table: LeaderTable, reads: Reads, connections: ConnectionStates) -> None:
         self._table = table
         self._reads = reads
         self._connections = connections

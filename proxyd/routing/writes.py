@@ -16,7 +16,7 @@ from clientctl.session_stream.session import Session
 from proxyd import config
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.routing.deadlines import check_leader_wanted, waiting_deadline, why_in_vain
-from proxyd.routing.reads import Connections, revision_of
+from proxyd.routing.reads import ConnectionStates, revision_of
 from raftd.shared import errors
 from raftd.shared.errors import NOT_DONE_OUTCOME, UNKNOWN_OUTCOME, Status
 from raftd.shared.limits import REQUEST_BYTES_MAX
@@ -52,7 +52,7 @@ class Writes:
         self,
         table: LeaderTable,
         pipeline: Pipeline,
-        connections: Connections,
+        connections: ConnectionStates,
     ) -> None:
         self._table = table
         self._pipeline = pipeline

@@ -10,9 +10,9 @@ from typing import Final
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.routing.deadlines import check_leader_wanted, waiting_deadline
 from proxyd.routing.keep_alives import KeepAlives
-from proxyd.routing.reads import Connections, Reads
+from proxyd.routing.large_ranges import LargeRanges, may_have_many, may_take_long
+from proxyd.routing.reads import ConnectionStates, Reads
 from proxyd.routing.unary_calls import Nodes
-from proxyd.routing.whole_ranges import WholeRanges, is_whole_range, may_have_many
 from proxyd.routing.writes import Writes
 from raftd.shared import errors, rpc_pb2
 from raftd.shared.errors import Status
@@ -35,8 +35,8 @@ class ClusterBackend:
         table: LeaderTable,
         reads: Reads,
         writes: Writes,
-        connections: Connections,
-        whole_ranges: WholeRanges,
+        connections: ConnectionStates,
+        large_ranges: LargeRanges,
         nodes: Nodes,
         keep_alives: KeepAlives,
     ) -> None:
@@ -44,7 +44,7 @@ class ClusterBackend:
         self._reads = reads
         self._writes = writes
         self._connections = connections
-        self._whole_ranges = whole_ranges
+        self._large_ranges = large_ranges
         self._nodes = nodes
         self._keep_alives = keep_alives
 
@@ -64,8 +64,8 @@ class ClusterBackend:
         check_leader_wanted(self._table, call.metadata)
         connection = self._connections.of(call.peer)
         txn, serializable = isinstance(parsed, rpc_pb2.TxnRequest), is_serializable(parsed)
-        if is_whole_range(parsed):
-            return await self._whole_ranges.fetch(
+        if may_take_long(parsed):
+            return await self._large_ranges.fetch(
                 request, connection, txn, serializable, call.deadline, has_many=may_have_many(parsed)
             )
         deadline = waiting_deadline(self._table, call.deadline)

@@ -19,7 +19,7 @@ from clientctl.session_stream.reads import WaitingRead
 from proxyd import config
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.routing.deadlines import waiting_deadline, why_in_vain
-from proxyd.routing.reads import SERIALIZABLE_TAG, Connection, Reader, Reads
+from proxyd.routing.reads import SERIALIZABLE_TAG, ConnectionState, Reader, Reads
 from proxyd.services.durations import Durations, StreamSample
 from raftd.shared import errors, rpc_pb2, session_pb2
 from raftd.shared.errors import Status
@@ -104,7 +104,7 @@ class RelayedStream(SessionFront):
         self._number = number
         self._table, self._pipeline, self._router = relay.table, relay.pipeline, relay.reads
         self._reader = Reader(
-            Connection(), self._finish_reads, stream.fail, self._has_room, takes_parts=False
+            ConnectionState(), self._finish_reads, stream.fail, self._has_room, takes_parts=False
         )
         self._sessions: dict[int, int] = {}
         self._commands = 0

@@ -6,8 +6,8 @@ A start returns False for a call that has to wait for something; then the front'
 from functools import partial
 
 from proxyd.routing.keep_alives import KeepAlives
+from proxyd.routing.large_ranges import may_take_long
 from proxyd.routing.unary_reads import UnaryReads
-from proxyd.routing.whole_ranges import is_whole_range
 from proxyd.routing.writes import Writes
 from proxyd.services.durations import Durations
 from raftd.shared import rpc_pb2
@@ -65,6 +65,6 @@ class Starts:
         return self._read(request, read, call)
 
     def _read(self, request: bytes, parsed: rpc_pb2.RangeRequest | rpc_pb2.TxnRequest, call: Call) -> bool:
-        return not is_whole_range(parsed) and self._unary_reads.start(
+        return not may_take_long(parsed) and self._unary_reads.start(
             request, call, txn=isinstance(parsed, rpc_pb2.TxnRequest), serializable=is_serializable(parsed)
         )

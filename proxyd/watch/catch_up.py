@@ -13,7 +13,7 @@ from proxyd import config
 from proxyd.cluster.node_link import redial_pause_s
 from proxyd.watch.events import Fragments
 from proxyd.watch.feed import ClientWatch, Feed
-from proxyd.watch.hub import Hub
+from proxyd.watch.shared_watches import SharedWatches
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.front.watch_rules import INVALID_WATCH_ID, MAY_NOT
@@ -21,33 +21,35 @@ from raftd.shared.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 from raftd.shared.transport.stream import MessageStream
 
 
-async def catch_up(hub: Hub, watch: ClientWatch, feed: Feed, *, asks_first: bool = False) -> None:
+async def catch_up(
+    shared_watches: SharedWatches, watch: ClientWatch, feed: Feed, *, asks_first: bool = False
+) -> None:
     """Run until the watch has joined the feed, is paused or is over. Survives the loss of nodes. With
     `asks_first` a node must have taken the watch before it joins."""
     try:
-        async with hub.catch_up_limit:
-            hub.catch_ups += 1
-            await _CatchUp(hub, watch, feed).run(asks_first=asks_first)
+        async with shared_watches.catch_up_limit:
+            shared_watches.catch_ups += 1
+            await _CatchUp(shared_watches, watch, feed).run(asks_first=asks_first)
     finally:
-        hub.not_expected(feed)
+        shared_watches.not_expected(feed)
 
 
 class _CatchUp:
-    def __init__(self, hub: Hub, watch: ClientWatch, feed: Feed) -> None:
-        self._hub = hub
+    def __init__(self, shared_watches: SharedWatches, watch: ClientWatch, feed: Feed) -> None:
+        self._shared = shared_watches
         self._watch = watch
         self._feed = feed
         self._done = False
         self._awaits_progress = False
 
     async def run(self, *, asks_first: bool) -> None:
-        sources = self._hub.sources
+        sources = self._shared.sources
         if not asks_first:
             self._join_if_reached()  # it may have waited for its turn
         failed = ""
         while not self._done:
             if self._feed.is_blamed:
-                self._watch.sink.failed(self._watch, self._hub.give_up(self._feed))
+                self._watch.sink.failed(self._watch, self._shared.give_up(self._feed))
                 return
             view = sources.choose(besides=failed)
             if view is None or view.address == failed:
@@ -127,6 +129,6 @@ class _CatchUp:
         return True
 
     def _join_if_reached(self) -> None:
-        if self._hub.has_reached(self._watch, self._feed):
+        if self._shared.has_reached(self._watch, self._feed):
             self._feed.join(self._watch)
             self._done = True

@@ -14,7 +14,7 @@ from proxyd.routing.deadlines import check_leader_wanted
 from proxyd.watch.catch_up import catch_up
 from proxyd.watch.events import encoded_header, events_responses
 from proxyd.watch.feed import ClientWatch, Feed, KeyRange
-from proxyd.watch.hub import Hub
+from proxyd.watch.shared_watches import SharedWatches
 from raftd.shared import errors, limits, rpc_pb2
 from raftd.shared.errors import Status
 from raftd.shared.front.outbox import Outbox
@@ -35,9 +35,9 @@ class WatchStream(WatchFront):
     """One client's stream and its watches. Each watch is in one of three states: on a feed, on its way there
     (`scope` is set), or paused because the client reads too slowly (in `_paused`)."""
 
-    def __init__(self, hub: Hub, table: LeaderTable, stream: ServedStream) -> None:
-        super().__init__(stream, table, table.election_timeout_s, hub.pacing)
-        self._hub = hub
+    def __init__(self, shared_watches: SharedWatches, table: LeaderTable, stream: ServedStream) -> None:
+        super().__init__(stream, table, table.election_timeout_s, shared_watches.pacing)
+        self._shared = shared_watches
         self._table = table
         self._watches: dict[int, ClientWatch] = {}
         self._paused: dict[ClientWatch, None] = {}
@@ -45,17 +45,17 @@ class WatchStream(WatchFront):
         """Answers that the client has asked for; two at most: one for what the node is being asked, and one
         for all later requests."""
         self._owes_notifications = False
-        self._outbox = Outbox(self._ring, self._send_at_once, hub.backlog)
-        self._present = _Present(hub)
+        self._outbox = Outbox(self._ring, self._send_at_once, shared_watches.backlog)
+        self._present = _Present(shared_watches)
 
     async def serve(self) -> None:
         """Serve until the client leaves. Raises Status."""
         check_leader_wanted(self._table, self._stream.metadata)
-        self._hub.streams[self] = None
+        self._shared.streams[self] = None
         try:
             await self._serve(self._outbox, self._watches)
         finally:
-            self._hub.leave(self)
+            self._shared.leave(self)
             self._outbox.clear()
             for watch in list(self._watches.values()):
                 self._end(watch)
@@ -63,7 +63,7 @@ class WatchStream(WatchFront):
     # Requests.
 
     def _requests_arrived(self) -> None:
-        self._present = _Present(self._hub)
+        self._present = _Present(self._shared)
 
     async def _look_at_store(self, request: WatchCreateRequest) -> None:
         if request.start_revision > 0:
@@ -73,7 +73,7 @@ class WatchStream(WatchFront):
 
     def _is_ahead(self, request: WatchCreateRequest) -> bool:
         """True if the watch is to begin after the next revision, as far as that is known."""
-        return request.start_revision > self._hub.known_revision + 1
+        return request.start_revision > self._shared.known_revision + 1
 
     async def _ask_progress(self) -> None:
         self._owed_progress = min(self._owed_progress + 1, 2)
@@ -85,7 +85,7 @@ class WatchStream(WatchFront):
     def _reason_to_refuse(self, request: WatchCreateRequest) -> str:
         if request.ByteSize() > REQUEST_BYTES_MAX:
             return errors.REQUEST_TOO_LARGE[1]  # it shares a stream to the node with all other watches
-        return "" if self._hub.has_room(_key_range(request)) else TOO_MANY_TEXT
+        return "" if self._shared.has_room(_key_range(request)) else TOO_MANY_TEXT
 
     def _create(self, watch_id: int, request: WatchCreateRequest) -> None:
         header = self._present_header() if request.start_revision else self._header(self._present.revision)
@@ -102,13 +102,13 @@ class WatchStream(WatchFront):
             progress_notify=request.progress_notify,
         )
         self._watches[watch.id] = watch
-        self._hub.watches += 1
+        self._shared.watches += 1
         self._outbox.put(control_response(header, watch.id, created=True))
         self._attach(watch, asks_first=self._is_ahead(request))
 
     def _attach(self, watch: ClientWatch, *, asks_first: bool = False) -> None:
         """With `asks_first` a node decides whether the watch may wait for its revision."""
-        feed = self._hub.attach(watch, asks_first=asks_first)
+        feed = self._shared.attach(watch, asks_first=asks_first)
         if feed is not None:
             watch.scope = trio.CancelScope()
             self._nursery.start_soon(self._catch_up, watch, watch.scope, feed, asks_first)
@@ -117,7 +117,7 @@ class WatchStream(WatchFront):
         self, watch: ClientWatch, scope: trio.CancelScope, feed: Feed, asks_first: bool
     ) -> None:
         with scope:
-            await catch_up(self._hub, watch, feed, asks_first=asks_first)
+            await catch_up(self._shared, watch, feed, asks_first=asks_first)
         if watch.scope is scope:
             watch.scope = None
             self._ask_if_synced()
@@ -138,9 +138,9 @@ class WatchStream(WatchFront):
 
     def _end(self, watch: ClientWatch) -> None:
         del self._watches[watch.id]
-        self._hub.watches -= 1
+        self._shared.watches -= 1
         self._paused.pop(watch, None)
-        self._hub.detach(watch)
+        self._shared.detach(watch)
         if watch.scope is not None:
             watch.scope.cancel()
 
@@ -150,12 +150,12 @@ class WatchStream(WatchFront):
     def has_room(self) -> bool:
         if self._outbox.size_bytes >= config.WATCH_OUTBOX_BYTES:
             return False
-        return not len(self._outbox) or self._hub.backlog.size_bytes < config.WATCH_ALL_OUTBOXES_BYTES
+        return not len(self._outbox) or self._shared.backlog.size_bytes < config.WATCH_ALL_OUTBOXES_BYTES
 
     def has_room_for(self, size_bytes: int) -> bool:
         return (
             self._outbox.size_bytes + size_bytes <= config.WATCH_OUTBOX_BYTES
-            and self._hub.backlog.size_bytes + size_bytes <= config.WATCH_ALL_OUTBOXES_BYTES
+            and self._shared.backlog.size_bytes + size_bytes <= config.WATCH_ALL_OUTBOXES_BYTES
         )
 
     @ends_its_call
@@ -185,7 +185,7 @@ class WatchStream(WatchFront):
 
     def _ask_if_synced(self) -> None:
         if self._owed_progress and self._is_synced:
-            self._hub.ask_progress(self)
+            self._shared.ask_progress(self)
 
     @property
     def _is_synced(self) -> bool:
@@ -233,7 +233,7 @@ class WatchStream(WatchFront):
         )
 
     def _present_header(self) -> ResponseHeader:
-        return self._header(self._hub.known_revision)
+        return self._header(self._shared.known_revision)
 
     def _sent(self) -> None:
         if self._outbox.size_bytes <= config.WATCH_OUTBOX_BYTES // 2:
@@ -259,19 +259,19 @@ class WatchStream(WatchFront):
 class _Present:
     """The store as it is for requests that have arrived together: each question is asked once for all."""
 
-    def __init__(self, hub: Hub) -> None:
-        self._hub = hub
+    def __init__(self, shared_watches: SharedWatches) -> None:
+        self._shared = shared_watches
         self.revision = 0
         self._oldest_there = math.inf
         """The oldest revision that was found not compacted."""
 
     async def look_for_revision(self) -> None:
         """Set `revision` to the store's, not older than the requests."""
-        self.revision = self.revision or await self._hub.current_revision()
+        self.revision = self.revision or await self._shared.current_revision()
 
     async def look_for_compaction(self, revision: int, key: bytes) -> None:
-        """Let the hub know whether `revision` has been compacted, be it a moment ago."""
-        if revision < self._oldest_there and await self._hub.has_all_since(revision, key):
+        """Let the shared watches know whether `revision` has been compacted, be it a moment ago."""
+        if revision < self._oldest_there and await self._shared.has_all_since(revision, key):
             self._oldest_there = float(revision)
 
 
@@ -282,12 +282,12 @@ def _key_range(request: WatchCreateRequest) -> KeyRange:
 class Watch:
     """Handler of etcdserverpb.Watch."""
 
-    def __init__(self, hub: Hub, table: LeaderTable) -> None:
-        self._hub = hub
+    def __init__(self, shared_watches: SharedWatches, table: LeaderTable) -> None:
+        self._shared = shared_watches
         self._table = table
 
     def service(self) -> Service:
         return Service(rpc_pb2.DESCRIPTOR.services_by_name["Watch"], {"Watch": self.watch}, raw={"Watch"})
 
     async def watch(self, call: Call) -> None:
-        await WatchStream(self._hub, self._table, call).serve()
+        await WatchStream(self._shared, self._table, call).serve()

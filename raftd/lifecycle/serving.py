@@ -63,7 +63,7 @@ from raftd.snapshots.defragmenting import Defragmenter
 from raftd.snapshots.fetching import SnapshotFetcher
 from raftd.snapshots.sending import CopySender
 from raftd.store import ClusterIdentity, Recovered, Store, StoreRefused, concerns_all_data
-from raftd.watch.feed import Feed
+from raftd.watch.publisher import Publisher
 
 log = get_logger()
 
@@ -114,17 +114,8 @@ class Server:
         self._state_machine = StateMachine()
         self.roster = _roster(store, recovered)
         cluster = self.roster.cluster
-        self._links = PeerLinks(
-            Identity(node_id, cluster.cluster_id),
-            {},
-            receive=lambda sender, messages: self.node.receive(sender, messages),
-            broken=lambda peer: self.node.stream_broken(peer),
-            restored=lambda peer: self.node.stream_restored(peer),
-            dial=security.dial,
-            admit=lambda peer: self.node.raft.admit(peer),
-            configured={name: address_of(url) for name, url in configuration.members.items()},
-        )
-        self.node = Node(
+        self._links = self._peer_links(Identity(node_id, cluster.cluster_id))
+        self.node: Node = Node(
             _raft_config(configuration, node_id, cluster),
             recovered,
             store,
@@ -141,7 +132,7 @@ class Server:
         self._leases = Leases(self.node, configuration.election_timeout_ms)
         self._renewals = LeaseTimes(self.node, self._links, self._leases, renew=True)
         self._questions = LeaseTimes(self.node, self._links, self._leases, renew=False)
-        self._feed = Feed(self.node, store)
+        self._publisher = Publisher(self.node, store)
         self._copies = CopySender(self.node, store)
         self._fetcher = SnapshotFetcher(store, self._links)
         self.node.needs_snapshot = self._fetcher.need
@@ -150,13 +141,26 @@ class Server:
         interval_s = configuration.corrupt_check_s
         self._comparison = Comparison(self.node, self._links, self._alarms, self._fetcher, interval_s)
         self._changes.lack_space = self._alarms.raised
+        hub = self._publisher.hub
         self.metrics = NodeMetrics(
-            self.node, store, self._links, self._feed.hub, security, self.roster, self._fetcher, self._alarms
+            self.node, store, self._links, hub, security, self.roster, self._fetcher, self._alarms
         )
         self._pacing = SendPacing(limits.WATCH_SENDS_PER_TURN, trio.lowlevel.checkpoint)
         self._headers = Headers(self.node, cluster.cluster_id, node_id)
         self._members = Cluster(
             self.node, self.roster, self._links, self._changes, self._writes, self._headers
+        )
+
+    def _peer_links(self, identity: Identity) -> PeerLinks:
+        return PeerLinks(
+            identity,
+            {},
+            receive=lambda sender, messages: self.node.receive(sender, messages),
+            broken=lambda peer: self.node.stream_broken(peer),
+            restored=lambda peer: self.node.stream_restored(peer),
+            dial=self._security.dial,
+            admit=lambda peer: self.node.raft.admit(peer),
+            configured={name: address_of(url) for name, url in self._config.members.items()},
         )
 
     def _space_alarm(self) -> SpaceAlarm:
@@ -172,7 +176,7 @@ class Server:
             nursery.start_soon(self._links.run)
             duties = (self._compactor, self._leases, self._changes, self._alarms, self._comparison)
             for part in (
-                *(*duties, self._renewals, self._questions, self._feed, self._pacing),
+                *(*duties, self._renewals, self._questions, self._publisher, self._pacing),
                 *(self._copies, self._fetcher, self._defragmenter),
             ):
                 nursery.start_soon(kept_running, part.run, concerns_all_data)
@@ -264,7 +268,7 @@ class Server:
         headers = self._headers
         state_machine = self._state_machine
         unary = Unary(node, self._writes, headers)
-        queues = KeyQueues(unary, state_machine, self._feed)
+        queues = KeyQueues(unary, state_machine, self._publisher)
         backend = NodeBackend(
             unary,
             self._writes,
@@ -281,7 +285,7 @@ class Server:
             Election(queues).service(),
             Watch(
                 node,
-                self._feed,
+                self._publisher,
                 self._pacing,
                 headers,
                 self._config.election_timeout_ms,

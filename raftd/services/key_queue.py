@@ -22,8 +22,8 @@ from raftd.shared import errors, kv_pb2, rpc_pb2
 from raftd.shared.errors import Status
 from raftd.shared.session_stream.messages import Kind
 from raftd.shared.transport.call import Call
-from raftd.watch.feed import Feed
 from raftd.watch.hub import Watcher, WatchersOutbox
+from raftd.watch.publisher import Publisher
 from raftd.watch.ranges import key_range
 
 _Range = rpc_pb2.RangeRequest
@@ -53,10 +53,10 @@ def keys_of(name: bytes) -> tuple[bytes, bytes]:
 class KeyQueues:
     """The queues of a node. All calls raise Status."""
 
-    def __init__(self, unary: Unary, state_machine: StateMachine, feed: Feed) -> None:
+    def __init__(self, unary: Unary, state_machine: StateMachine, publisher: Publisher) -> None:
         self.unary = unary
         self._state_machine = state_machine
-        self._feed = feed
+        self._publisher = publisher
 
     async def lease(self, lease: int, call: Call) -> int:
         """Return the caller's lease, or a new one that nobody renews."""
@@ -180,20 +180,22 @@ class KeyQueues:
         self, ranges: Sequence[tuple[bytes, bytes]], start_revision: int
     ) -> "AsyncIterator[Events]":
         """Watch ranges within this process: keys, each with the end of its range."""
-        events = Events(self._feed)
+        events = Events(self._publisher)
         try:
             for number, (key, range_end) in enumerate(ranges):
-                self._feed.hub.add(Watcher(events.outbox, number, key_range(key, range_end), start_revision))
+                self._publisher.hub.add(
+                    Watcher(events.outbox, number, key_range(key, range_end), start_revision)
+                )
             yield events
         finally:
-            self._feed.hub.leave(events.outbox)
+            self._publisher.hub.leave(events.outbox)
 
 
 class Events:
     """The events of one watch, for one task."""
 
-    def __init__(self, feed: Feed) -> None:
-        self._feed = feed
+    def __init__(self, publisher: Publisher) -> None:
+        self._publisher = publisher
         self._filled = trio.Event()
         self.outbox = WatchersOutbox(lambda: self._filled.set())
 
@@ -201,7 +203,7 @@ class Events:
         """Return the next response of any kind. After one with `canceled`, as when revisions are compacted,
         there are no more. Raises Status if the watch has failed."""
         while not len(self.outbox):
-            self._feed.room_made()
+            self._publisher.room_made()
             self._filled = trio.Event()
             await self._filled.wait()
         reply = rpc_pb2.WatchResponse.FromString(bytes(self.outbox.take()))

@@ -24,8 +24,8 @@ from raftd.shared.http2.parts import Serialized
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
 from raftd.shared.transport.stream import ServedStream
-from raftd.watch.feed import Feed
 from raftd.watch.hub import Watcher, WatchersOutbox
+from raftd.watch.publisher import Publisher
 from raftd.watch.ranges import NO_END, KeyRange, key_range
 
 _Create = rpc_pb2.WatchCreateRequest
@@ -40,7 +40,7 @@ class Watch:
     def __init__(
         self,
         node: Node,
-        feed: Feed,
+        publisher: Publisher,
         pacing: SendPacing,
         headers: Headers,
         election_timeout_ms: int,
@@ -49,7 +49,7 @@ class Watch:
         progress_s: float = limits.WATCH_NOTIFY_S,
     ) -> None:
         self.node = node
-        self.feed = feed
+        self.publisher = publisher
         self.pacing = pacing
         self.headers = headers
         self.election_timeout_s = election_timeout_ms / 1000
@@ -111,7 +111,7 @@ class WatchStream(WatchFront):
     def __init__(self, service: Watch, stream: ServedStream) -> None:
         super().__init__(stream, service.node, service.election_timeout_s, service.pacing)
         self._service = service
-        self._hub = service.feed.hub
+        self._hub = service.publisher.hub
         self._outbox = WatchersOutbox(self._ring, self._send_at_once)
         self._is_present: bool | None = None
         self._latest_revision: int | None = None
@@ -206,4 +206,4 @@ class WatchStream(WatchFront):
     def _sent(self) -> None:
         is_half_empty = self._outbox.size_bytes < config.WATCH_OUTBOX_BYTES // 2
         if is_half_empty and any(watcher.group is None for watcher in self._outbox.watchers.values()):
-            self._service.feed.room_made()
+            self._service.publisher.room_made()

@@ -6,7 +6,7 @@ asked for the past, or its outbox was full) is served from the history in the st
 others. Because what is delivered depends on `next_revision` alone, nothing is lost, doubled or out of order,
 wherever the two ways meet (hazard 41).
 
-Synchronous and without a clock: `raftd.watch.feed` reads the store, `raftd.services.watch` writes the
+Synchronous and without a clock: `raftd.watch.publisher` reads the store, `raftd.services.watch` writes the
 outboxes to the clients. What takes long is a generator, which yields wherever other work may go on.
 """
 

@@ -23,8 +23,8 @@ import trio
 
 from raftd.shared import kv_pb2, rpc_pb2, table_pb2
 from raftd.shared.transport.channel import Channel, connect
-from raftd.watch.feed import LIMITS
 from raftd.watch.hub import Batch, Change, Hub, Watcher, WatchersOutbox
+from raftd.watch.publisher import LIMITS
 from raftd.watch.ranges import key_range
 
 KV = rpc_pb2.DESCRIPTOR.services_by_name["KV"].methods_by_name

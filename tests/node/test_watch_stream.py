@@ -21,8 +21,8 @@ from raftd.shared.front.watch_rules import DUPLICATE_ID_TEXT, EMPTY_RANGE_TEXT
 from raftd.shared.session_stream.messages import Kind
 from raftd.shared.transport.stream import InMemoryStream, in_memory_pair
 from raftd.watch.applied import AppliedEvents
-from raftd.watch.feed import Feed
 from raftd.watch.hub import Batch, CatchUp, Hub, Watcher, WatchersOutbox
+from raftd.watch.publisher import Publisher
 from raftd.watch.ranges import key_range
 from tests.node.harness import Nodes, running_nodes, submit
 
@@ -97,13 +97,13 @@ class Client:
 @asynccontextmanager
 async def watching(nodes: Nodes, node: Node, **options: Any) -> AsyncIterator[Watch]:
     """The Watch service of one of the nodes."""
-    feed = Feed(node, nodes.stores[node.raft.node_id])
+    publisher = Publisher(node, nodes.stores[node.raft.node_id])
     pacing = SendPacing(limits.WATCH_SENDS_PER_TURN, trio.lowlevel.checkpoint)
     headers = Headers(node, CLUSTER_ID, node.raft.node_id)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(feed.run)
+        nursery.start_soon(publisher.run)
         nursery.start_soon(pacing.run)
-        yield Watch(node, feed, pacing, headers, ELECTION_TIMEOUT_MS, **options)
+        yield Watch(node, publisher, pacing, headers, ELECTION_TIMEOUT_MS, **options)
         nursery.cancel_scope.cancel()
 
 
@@ -153,14 +153,14 @@ async def test_all_leave_and_others_come_while_events_are_being_read(
 ) -> None:
     """The events are then for nobody: the first watchers are gone, the others begin later."""
     is_reading, may_go_on = trio.Event(), trio.Event()
-    read = Feed._read
+    read = Publisher._read
 
-    async def read_slowly(feed: Feed, *arguments: Any) -> Batch:
+    async def read_slowly(publisher: Publisher, *arguments: Any) -> Batch:
         is_reading.set()
         await may_go_on.wait()
-        return await read(feed, *arguments)
+        return await read(publisher, *arguments)
 
-    monkeypatch.setattr(Feed, "_read", read_slowly)
+    monkeypatch.setattr(Publisher, "_read", read_slowly)
     monkeypatch.setattr(AppliedEvents, "take", lambda *_: None)
     async with one_client(tmp_path) as (nodes, client):
         assert (await client.create(b"a")).created
@@ -245,12 +245,12 @@ async def test_a_watch_that_begins_too_early_takes_nothing_from_those_beside_it(
         for _ in range(6):
             await put(nodes, b"k")
         await compact(nodes, 5)
-        feed = Feed(node, nodes.stores[node.raft.node_id])
+        publisher = Publisher(node, nodes.stores[node.raft.node_id])
         outbox = WatchersOutbox(lambda: None)
         for watch_id, start in enumerate((3, 5, 6)):
-            feed.hub.add(Watcher(outbox, watch_id, key_range(b"k", b""), start))
-        nodes.start_soon(feed.run)
-        await nodes.until(lambda: feed.hub.counts == (2, 0))
+            publisher.hub.add(Watcher(outbox, watch_id, key_range(b"k", b""), start))
+        nodes.start_soon(publisher.run)
+        await nodes.until(lambda: publisher.hub.counts == (2, 0))
         replies = [rpc_pb2.WatchResponse.FromString(outbox.take()) for _ in range(len(outbox))]
         assert [reply.watch_id for reply in replies if reply.canceled] == [0]
         events = {reply.watch_id: [it.kv.mod_revision for it in reply.events] for reply in replies}
@@ -272,17 +272,17 @@ async def test_a_compaction_takes_nothing_from_who_keeps_up(
         monkeypatch.setattr(config, bound, 0)
     async with running_nodes(tmp_path) as nodes:
         node = await nodes.leader()
-        feed = Feed(node, nodes.stores[node.raft.node_id])
+        publisher = Publisher(node, nodes.stores[node.raft.node_id])
         outbox = WatchersOutbox(lambda: None)
-        feed.hub.add(Watcher(outbox, 0, key_range(b"k", b""), 2, prev_kv=True))
+        publisher.hub.add(Watcher(outbox, 0, key_range(b"k", b""), 2, prev_kv=True))
         done = 1
         for revision in compactions:
             for _ in range(done, revision):
                 done = await put(nodes, b"k", b"%d" % (done + 1))
             await compact(nodes, revision)
         await put(nodes, b"k")
-        nodes.start_soon(feed.run)
-        await nodes.until(lambda: feed.hub.complete_revision == 8)
+        nodes.start_soon(publisher.run)
+        await nodes.until(lambda: publisher.hub.complete_revision == 8)
         replies = [rpc_pb2.WatchResponse.FromString(outbox.take()) for _ in range(len(outbox))]
         events = [event for reply in replies for event in reply.events]
         assert [event.kv.mod_revision for event in events] == [2, 3, 4, 5, 6, 7, 8]
@@ -325,7 +325,7 @@ async def test_a_watcher_of_the_past_reaches_the_others_while_puts_go_on(
                 await nodes.until(lambda: len(written) > 50)
                 await late.create(b"k", start_revision=2, prev_kv=True)
                 seen = await late.events(50)
-                await nodes.until(lambda: service.feed.hub.counts == (2, 0))
+                await nodes.until(lambda: service.publisher.hub.counts == (2, 0))
                 stopped.set()
             while len(seen) < len(written):
                 seen += await late.events(1)
@@ -434,13 +434,13 @@ async def test_a_client_that_takes_nothing_is_left(tmp_path: Path, autojump_cloc
             async def put_and_show() -> None:
                 """Those that are committed together could come in one message."""
                 revision = await put(nodes, b"k")
-                await nodes.until(lambda: service.feed.hub.complete_revision >= revision)
+                await nodes.until(lambda: service.publisher.hub.complete_revision >= revision)
 
             nursery.start_soon(serve)
             await client.create(b"k")
             for _ in range(5):
                 await put_and_show()
-        assert service.feed.hub.counts == (0, 0)
+        assert service.publisher.hub.counts == (0, 0)
 
 
 async def test_periodic_progress(tmp_path: Path, autojump_clock: MockClock) -> None:

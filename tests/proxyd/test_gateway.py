@@ -238,7 +238,7 @@ async def test_a_watch_is_a_line_for_each_response(autojump_clock: MockClock, se
     assert events[1]["kv"] == {"key": b64(b"a"), "mod_revision": str(revision)}
     watch.leave()
     await watch.running.wait()
-    assert setting.proxy.hub.watches == 0
+    assert setting.proxy.shared_watches.watches == 0
 
 
 async def test_several_requests_on_one_stream(autojump_clock: MockClock, setting: Setting) -> None:

@@ -8,7 +8,7 @@ import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from proxyd import config
-from proxyd.routing.reads import Connection, Connections
+from proxyd.routing.reads import ConnectionState, ConnectionStates
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.rpc_pb2 import (
@@ -214,7 +214,7 @@ async def test_remembered_connections_are_bounded(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(config, "MAX_CONNECTIONS_REMEMBERED", 2)
-    connections = Connections()
+    connections = ConnectionStates()
     first, second = connections.of("1"), connections.of("2")
     assert connections.of("1") is first
     connections.of("3")
@@ -279,13 +279,13 @@ def test_what_a_connection_saw_is_the_highest_revision_of_all_replies() -> None:
     """Hazard 40. Nodes send headers in two parts, which protobuf merges; all but the revision is the same."""
     node = ResponseHeader(cluster_id=(1 << 64) - 1, member_id=(1 << 64) - 1, raft_term=(1 << 64) - 1)
     first = RangeResponse(header=node).SerializeToString()
-    connection = Connection()
+    connection = ConnectionState()
     for revisions in ([7], [300, 299, 300], [(1 << 63) - 2, (1 << 63) - 1, 5]):
         connection.saw(
             first + RangeResponse(header=ResponseHeader(revision=revision), count=1).SerializeToString()
             for revision in revisions
         )
         assert connection.revision == max(revisions)
-    alone = Connection()
+    alone = ConnectionState()
     alone.saw([RangeResponse(header=ResponseHeader(revision=4)).SerializeToString(), b""])
     assert alone.revision == 4

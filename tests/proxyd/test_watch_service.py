@@ -362,11 +362,11 @@ async def test_a_slow_client_is_bounded_and_gets_all_later(
     for _ in range(50):
         written.append(setting.cluster.write(b"a", b"x" * 2_000))
         await quick.until_revision(written[-1])
-        assert setting.proxy.hub.backlog.size_bytes <= 20_000 + 3_000
+        assert setting.proxy.shared_watches.backlog.size_bytes <= 20_000 + 3_000
     slow.reads.set()
     await slow.until_revision(written[-1])
     assert slow.revisions() == quick.revisions() == written
-    assert setting.proxy.hub.backlog.size_bytes == 0
+    assert setting.proxy.shared_watches.backlog.size_bytes == 0
 
 
 async def test_a_client_that_takes_nothing_loses_its_watch_and_then_its_stream(
@@ -381,7 +381,7 @@ async def test_a_client_that_takes_nothing_loses_its_watch_and_then_its_stream(
         revision = setting.cluster.write(b"a", b"x" * 2_000)
         await quick.until_revision(revision)
     await trio.sleep(config.WATCH_STALLED_S * 1.5)
-    assert setting.proxy.hub.watches == 1
+    assert setting.proxy.shared_watches.watches == 1
     stalled.reads.set()
     await stalled.until(lambda: stalled.canceled)
     assert stalled.canceled[0].cancel_reason == STALLED_TEXT

@@ -168,13 +168,13 @@ LEAVING = """
 import signal, sys, trio
 from raftd.shared.transport.channel import connect
 from raftd.shared.transport.server import serve
-from raftd.shared.transport.client_connection import Connection
+from raftd.shared.transport.client_connection import DialedConnection
 from tests.shared.service import BIDIRECTIONAL, UNARY, Host, batch, call
 
-take = Connection._take
+take = DialedConnection._take
 
 def interrupted(connection, data):
-    Connection._take = take
+    DialedConnection._take = take
     signal.raise_signal(signal.SIGINT)
     take(connection, data)
 
@@ -189,7 +189,7 @@ async def main(how):
             if how == "exit":
                 sys.exit(5)
             if how == "turn":
-                Connection._take = interrupted
+                DialedConnection._take = interrupted
                 await call(channel, UNARY, b"do")
             if how in ("wait", "turn"):
                 await trio.sleep_forever()

@@ -12,7 +12,7 @@ from google.protobuf.descriptor import MethodDescriptor
 
 from raftd.shared.errors import DEADLINE_EXCEEDED, NOT_DONE_OUTCOME, UNAVAILABLE, Status
 from raftd.shared.transport.call import NOT_SENT_TEXTS, Stream, decoded
-from raftd.shared.transport.client_connection import Connection, NotTaken
+from raftd.shared.transport.client_connection import DialedConnection, NotTaken
 from raftd.shared.transport.options import (
     CALL_ATTEMPTS,
     CLIENT_OPTIONS,
@@ -38,14 +38,14 @@ class Server:
         self.channels = 0
         self._credentials = credentials
         self._options = options
-        self._connection: Connection | None = None
+        self._connection: DialedConnection | None = None
         self._connecting = trio.Lock()
         self._failures = 0
         """Attempts to connect that have failed."""
         self._last_failure = Status(UNAVAILABLE, _CLOSED)
         self._is_closed = False
 
-    async def connection(self, *, wait_for_ready: bool) -> Connection:
+    async def connection(self, *, wait_for_ready: bool) -> DialedConnection:
         """Return a connection that takes calls, made now if need be. Raises Status, unless it is to wait
         until there is one."""
         while True:
@@ -72,7 +72,7 @@ class Server:
         if self._connection is not None:
             self._connection.close(Status(UNAVAILABLE, _CLOSED))
 
-    async def _attempt(self) -> Connection:
+    async def _attempt(self) -> DialedConnection:
         """Connect, or note the failure. Raises Status."""
         try:
             return await self._connect()
@@ -81,7 +81,7 @@ class Server:
             self._last_failure = failure
             raise
 
-    async def _connect(self) -> Connection:
+    async def _connect(self) -> DialedConnection:
         """Raises Status."""
         reason = "no answer"
         latest = trio.current_time() + CONNECT_S_MAX
@@ -101,7 +101,7 @@ class Server:
                 reason = _reason(error)
         raise _not_sent(f"; last error: {self.address}: {reason}")
 
-    async def _greeted(self, heard: Callable[[], None]) -> Connection:
+    async def _greeted(self, heard: Callable[[], None]) -> DialedConnection:
         """Connect, and wait for the server's first words: the kernel answers even for one that stands
         still. Each sign of it is told by `heard`."""
         host, _, port = self.address.rpartition(":")
@@ -116,7 +116,7 @@ class Server:
                     connected, server_hostname=host, do_handshake_on_connect=False
                 )
                 await handshake(connected, heard)
-            connection = Connection(
+            connection = DialedConnection(
                 Socket(connected, lambda: None if connection is None else connection.has_room()),
                 self.address,
                 "http" if self._credentials is None else "https",

@@ -43,7 +43,7 @@ class _Unary:
         self.metadata: Metadata = ()
 
 
-class Connection:
+class DialedConnection:
     """`authority` is the server's address as requests name it."""
 
     def __init__(

@@ -13,7 +13,7 @@ import trio
 from proxyd import config
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.node_link import NodeLink
-from proxyd.routing.reads import Connection, Reads, revision_of
+from proxyd.routing.reads import ConnectionState, Reads, revision_of
 from proxyd.watch.feed import ClientWatch, Feed, Kept, KeyRange
 from proxyd.watch.upstream import LOST_TEXT, Sources, Upstream
 from raftd.shared import errors, limits
@@ -39,7 +39,7 @@ class ProgressWaiter(Protocol):
         """Return True if periodic notifications are due and there is a watch to notify."""
 
 
-class Hub:
+class SharedWatches:
     """`known_revision` is the highest committed revision that proxyd has heard of; it never goes back."""
 
     def __init__(
@@ -100,7 +100,7 @@ class Hub:
         """
         if self._table.leader is not None:
             deadline = trio.current_time() + config.WATCH_NOW_TIMEOUT_S
-            result = await self._reads.execute(_ANY_READ, deadline, Connection(), txn=True)
+            result = await self._reads.execute(_ANY_READ, deadline, ConnectionState(), txn=True)
             if result.code == errors.OK:
                 self.heard(revision_of(result.body))
         return self.known_revision
@@ -115,7 +115,7 @@ class Hub:
         if self._table.leader is not None and revision >= self._compacted_revision:
             deadline = trio.current_time() + config.WATCH_NOW_TIMEOUT_S
             read = RangeRequest(key=key, revision=revision).SerializeToString()
-            result = await self._reads.execute(read, deadline, Connection())
+            result = await self._reads.execute(read, deadline, ConnectionState())
             if (result.code, result.text) == errors.COMPACTED:
                 self._heard_compacted_revision = max(self._heard_compacted_revision, revision + 1)
             elif result.code == errors.PERMISSION_DENIED:

@@ -33,7 +33,7 @@ LIMITS = Limits(
 
 
 class WatchedNode(Protocol):
-    """The parts of a node that the feed uses."""
+    """The parts of a node that the publisher uses."""
 
     tables: TablesProgress
     is_watched: bool
@@ -47,7 +47,7 @@ class WatchedNode(Protocol):
     def await_commit(self, revision: int) -> None: ...
 
 
-class Feed:
+class Publisher:
     def __init__(self, node: WatchedNode, store: Store) -> None:
         self.hub = Hub(
             node.tables.applied_revision,

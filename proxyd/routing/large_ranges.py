@@ -1,4 +1,4 @@
-"""Reads whole ranges, which may take long and have large replies, by a call of their own to a node.
+"""Reads ranges that may take long or have large replies, by a call of their own to a node.
 
 On the stream that reads share, a node has to answer in time; a large reply would hold up the others, and each
 program on its way would copy it several times. Here it passes in the parts in which it arrives. Like all
@@ -19,7 +19,7 @@ from proxyd.cluster.leader_table import LeaderTable, NodeView
 from proxyd.cluster.node_link import HasLinks
 from proxyd.routing.deadlines import waiting_deadline, why_in_vain
 from proxyd.routing.divided_ranges import PARTS_MAX, borders_of, joined_replies, parts_of
-from proxyd.routing.reads import Connection, Reads
+from proxyd.routing.reads import ConnectionState, Reads
 from raftd.shared import errors, rpc_pb2
 from raftd.shared.errors import Status
 from raftd.shared.http2.parts import Serialized, beginning
@@ -39,10 +39,10 @@ def may_have_many(request: _Read) -> bool:
     return bool(request.range_end) and not (request.count_only or is_bounded)
 
 
-def is_whole_range(request: _Read) -> bool:
+def may_take_long(request: _Read) -> bool:
     """True if the reply may have many keys, or many may have to be looked at for a few."""
     if isinstance(request, rpc_pb2.TxnRequest):
-        return any(map(is_whole_range, _reads_in(request)))
+        return any(map(may_take_long, _reads_in(request)))
     looks_at_all = (
         request.revision > 0
         or request.sort_target != rpc_pb2.RangeRequest.KEY
@@ -59,7 +59,7 @@ def _reads_in(request: rpc_pb2.TxnRequest) -> list[_Read]:
     return [it.request_txn if it.HasField("request_txn") else it.request_range for it in operations]
 
 
-class WholeRanges:
+class LargeRanges:
     """`unsent` counts what clients have to take: while it is too much, the next range waits."""
 
     def __init__(self, table: LeaderTable, endpoints: HasLinks, reads: Reads) -> None:
@@ -72,7 +72,7 @@ class WholeRanges:
     async def fetch(
         self,
         request: bytes,
-        connection: Connection,
+        connection: ConnectionState,
         txn: bool,
         serializable: bool,
         caller_deadline: float = math.inf,
@@ -98,7 +98,7 @@ class WholeRanges:
 
     async def _fetch(
         self,
-        connection: Connection,
+        connection: ConnectionState,
         txn: bool,
         serializable: bool,
         caller_deadline: float,
@@ -143,7 +143,7 @@ class WholeRanges:
                 await self._table.wait_change()
         raise Status(*why_in_vain(self._table))
 
-    def _note(self, view: NodeView, reply: Serialized, connection: Connection) -> None:
+    def _note(self, view: NodeView, reply: Serialized, connection: ConnectionState) -> None:
         if self._table.leader is not None and view.member_id == self._table.leader.member_id:
             self._reads.by_leader += 1
         else:
