@@ -1,8 +1,10 @@
 """Command-line options, tiers and checks of the whole run that all tests share."""
 
+import gc
 import os
 import secrets
 import signal
+import sys
 import time
 from collections import Counter
 from pathlib import Path
@@ -30,6 +32,7 @@ steady_clock.use()
 
 # Tests start many processes, and each would compile all modules anew.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+sys.dont_write_bytecode = False
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -74,6 +77,12 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item.add_marker(pytest.mark.skip(reason=reason))
         if item.config.getoption("--minutes"):
             item.add_marker(pytest.mark.timeout(0))
+
+
+def pytest_collection_finish() -> None:
+    """Spare each full garbage collection the modules and items of all tests."""
+    gc.collect()
+    gc.freeze()
 
 
 @pytest.fixture(autouse=True)

@@ -70,9 +70,14 @@ def tree(path: Path) -> ast.Module:
     return ast.parse(path.read_text(), str(path))
 
 
+@cache
+def nodes(path: Path) -> list[ast.AST]:
+    return list(ast.walk(tree(path)))
+
+
 def imports(path: Path) -> Iterator[str]:
     """Every imported module; for `from a import b` both a and a.b, since b may be a module."""
-    for node in ast.walk(tree(path)):
+    for node in nodes(path):
         if isinstance(node, ast.Import):
             yield from (alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom):
@@ -94,7 +99,7 @@ def python_modules(package: str = "") -> list[tuple[str, Path]]:
 
 def functions(path: Path) -> Iterator[tuple[str, int]]:
     """Name and length in lines."""
-    for node in ast.walk(tree(path)):
+    for node in nodes(path):
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
             assert node.end_lineno is not None
             yield node.name, node.end_lineno - node.lineno + 1
@@ -199,7 +204,7 @@ def test_no_exception_is_swallowed_unseen() -> None:
     """Neither a bare except nor one that does nothing without saying why (hazard 85)."""
     for module, path in python_modules():
         lines = path.read_text().splitlines()
-        for node in ast.walk(tree(path)):
+        for node in nodes(path):
             if isinstance(node, ast.ExceptHandler):
                 assert node.type is not None, f"{module} line {node.lineno}: bare except"
                 if len(node.body) == 1 and isinstance(node.body[0], ast.Pass):
@@ -211,7 +216,7 @@ def test_nothing_is_raised_where_a_group_is_caught() -> None:
     """Python below 3.11.4, Debian's for one, wraps what an `except*` raises into a group of its own, so that
     nobody recognises it: note it, and raise it behind."""
     for module, path in python_modules():
-        for node in ast.walk(tree(path)):
+        for node in nodes(path):
             if isinstance(node, ast.TryStar):
                 calls = [
                     ast.unparse(part.func) for part in beneath(node.handlers) if isinstance(part, ast.Call)

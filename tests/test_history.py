@@ -142,9 +142,9 @@ async def test_the_command_line(tmp_path):
         status, (complaint,) = await clientctl("undelete", "b")
         assert (status, "nothing was deleted" in complaint) == (1, True)
         await clientctl("del", "a/2")
-        async with Client([address], timeout=BOUND_S) as client:
+        async with Client([address], timeout=BOUND_S) as client, trio.open_nursery() as nursery:
             for number in range(HISTORY_CHANGES + 1):  # more than `history` shows
-                await client.put("a/1", str(number))
+                nursery.start_soon(client.put, "a/1", str(number))
         told = ["put a/2", "1 key is as it was at revision 5"]
         assert await clientctl("undelete", "a/", "--prefix", "--yes") == (0, told)
         told = ["delete a/2", "1 key is as it was at revision 2"]

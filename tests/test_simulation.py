@@ -95,7 +95,7 @@ def test_a_failure_says_how_to_replay_it() -> None:
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.__name__)
 def test_a_broken_core_is_caught(mutant: type[Mutant]) -> None:
     """Each mutant re-introduces one bug of hazards.md; the simulation must not pass it (T10)."""
-    for seed in range(10_000, 10_000 + mutant.seeds_max):
+    for seed in range(mutant.first_seed, mutant.first_seed + mutant.seeds_max):
         try:
             mutant.run_seed(seed)
         except HistoryFailed:

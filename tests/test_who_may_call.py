@@ -1,7 +1,7 @@
 """Every method of a client port, called by every kind of caller: by gRPC and JSON, at a node and a proxy."""
 
 import ssl
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -10,6 +10,7 @@ import trio
 from google.protobuf import json_format
 from google.protobuf.message_factory import GetMessageClass
 
+from raftd.services import passwords
 from raftd.shared import auth_pb2 as auth
 from raftd.shared import election_pb2, errors, health_pb2, keys_pb2, lock_pb2, streams_pb2, table_pb2
 from raftd.shared import rpc_pb2 as rpc
@@ -20,7 +21,7 @@ from raftd.shared.transport.service import path_of
 from raftd.shared.transport.tls.credentials import TlsCredentials
 from tests.node.serving import BOUND_S
 from tests.shared.etcd_certificates import TOOLS, EtcdAuthority
-from tests.shared.http import get
+from tests.shared.http import ask, get, open_stream
 from tests.test_etcd_certificates import programs, serving
 
 # Session.Stream, for clients of ours alone, has the requests of the others. test_authentication has it.
@@ -52,6 +53,7 @@ LEAST_CALLER = {
 NOT_LET_IN = ("no certificate", "other authority", "expired")
 HELD = b"a/held"
 """An election that has a leader."""
+CHEAPEST_HASH = 4
 REFUSALS = (errors.UNAUTHENTICATED, errors.PERMISSION_DENIED)
 
 
@@ -184,6 +186,19 @@ async def by_json(port, caller):
     """As `by_grpc`, for methods that the JSON gateway has."""
     tls = port.context(caller.certificate.replace("no certificate", ""))
     headers = {"authorization": caller.token} if caller.token else {}
+    kept = []
+
+    async def post(method, path, body):
+        """Keep the connection where that can be: a handshake costs more than a call."""
+        request = {"method": "POST", "body": body, **headers}
+        if method.server_streaming or caller.certificate in (*NOT_LET_IN, "revoked"):
+            return await get(port.address, path, tls=tls, enough=tells_all, **request)
+        if not kept:
+            kept.append(await streams.enter_async_context(await open_stream(port.address, tls)))
+        answer = await ask(*kept, port.address, path, **request)
+        if answer.headers.get("connection") == "close":
+            kept.clear()
+        return answer
 
     async def served(method, request):
         path = next((path for path, route in ROUTES.items() if route.method.path == path_of(method)), None)
@@ -191,9 +206,7 @@ async def by_json(port, caller):
             return None
         body = json_format.MessageToJson(request).encode()
         try:
-            answer = await get(
-                port.address, path, method="POST", body=body, tls=tls, enough=tells_all, **headers
-            )
+            answer = await post(method, path, body)
         except (trio.BrokenResourceError, ssl.SSLError):
             assert caller.certificate in NOT_LET_IN
             return False
@@ -204,12 +217,14 @@ async def by_json(port, caller):
         )
         return not refused
 
-    yield served
+    async with AsyncExitStack() as streams:
+        yield served
 
 
 @programs
 @pytest.mark.parametrize("way", [by_grpc, by_json])
-async def test_who_may_call(tmp_path, program, way):
+async def test_who_may_call(tmp_path, program, way, monkeypatch):
+    monkeypatch.setattr(passwords, "HASH_ROUNDS", CHEAPEST_HASH)
     made = EtcdAuthority(tmp_path, TOOLS["openssl"])
     other = EtcdAuthority(tmp_path / "other", TOOLS["openssl"])
     other.issue("other authority", {"CN": "root"})

@@ -8,6 +8,7 @@ from raftd.kv import StateMachine
 from raftd.kv.limits import Limits
 from raftd.lifecycle import serving as node_serving
 from raftd.shared import rpc_pb2
+from raftd.store import Writer
 from tests.node.serving import KV, Member, serving, until
 
 MAINTENANCE = rpc_pb2.DESCRIPTOR.services_by_name["Maintenance"].methods_by_name
@@ -100,7 +101,10 @@ async def test_the_keys_are_gone_at_once_and_for_good(tmp_path: Path, may_go_on:
         assert [await count(member) for member in members.all] == [1, 1, 1]
 
 
-async def test_a_lease_ends_that_has_others_between_its_keys(tmp_path: Path, may_go_on: list[bool]) -> None:
+async def test_a_lease_ends_that_has_others_between_its_keys(
+    tmp_path: Path, may_go_on: list[bool], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(Writer.__init__.__kwdefaults__, "apply_commit_delay_ms", 1000)
     left = len(KEYS) // 2
     async with serving(tmp_path, 3) as members:
         leader, (follower, _) = await members.leader(), await members.followers()

@@ -136,6 +136,7 @@ class HearsRemovedMembers(Mutant):
 class IgnoresALeaderThatItWantedToRemove(Mutant):
     """A change that is not committed may be cut, and by the very member that it removes."""
 
+    first_seed = 10_022
     focus: ClassVar[Mapping[str, Any]] = {**CHANGES, "faults": ("depose leader",)}
 
     def _hears(self, stranger: int) -> bool:

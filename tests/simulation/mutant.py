@@ -18,6 +18,8 @@ from tests.simulation.simulation import Simulation
 class Mutant(Raft):
     """The real core, into which a subclass puts broken parts, or which it puts on a broken disk."""
 
+    first_seed: ClassVar[int] = 10_000
+    """Where `make test` begins to search."""
     seeds_max: ClassVar[int] = 60
     focus: ClassVar[Mapping[str, Any]] = {}
     """The settings with which the bug shows often."""
