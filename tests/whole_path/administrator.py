@@ -24,10 +24,12 @@ class Administrator(Actor):
         super().__init__(ADMINISTRATOR, cluster, partial(Client, endpoints, timeout=TIMEOUT_S))
         self.members: dict[str, rpc.Member] = {}
         """As last listed."""
+        self.has_changed_members = False
         self._spare = [name for name in cluster.possible_nodes if name not in cluster.first_nodes]
 
     @means("adds a member", 3)
     async def add(self, *, learner: bool = False) -> None:
+        self.has_changed_members = True
         if self._spare:
             name = self._spare.pop(0)
             while name not in await self.list_members():
@@ -47,6 +49,7 @@ class Administrator(Actor):
 
     @means("removes {node}", 3)
     async def remove(self, node: str) -> None:
+        self.has_changed_members = True
         name = self.cluster.server_in(node)
         if member := (await self.list_members()).get(name):
             self.story.tell(f"{name} is to be removed")
@@ -55,7 +58,15 @@ class Administrator(Actor):
 
     @means("lets a follower lead", 5)
     async def move_leader(self) -> None:
-        if member := (await self.list_members()).get(self.cluster.server_in("follower")):
+        await self._let_lead(self.cluster.server_in("follower"))
+
+    @means("lets the former leader lead")
+    async def move_leader_back(self) -> None:
+        if former := [name for name in self.story.leaders if name != self.cluster.leader]:
+            await self._let_lead(former[-1])
+
+    async def _let_lead(self, name: str) -> None:
+        if member := (await self.list_members()).get(name):
             request = rpc.MoveLeaderRequest(targetID=member.ID)
             await self._try(self.connection.call_once(MAINTENANCE["MoveLeader"], request))
 

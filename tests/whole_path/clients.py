@@ -12,11 +12,13 @@ from clientctl.errors import Compacted, KeyValueError, NotDone
 from clientctl.requests import compare, txn_request
 from raftd.shared import errors
 from raftd.shared import rpc_pb2 as rpc
+from raftd.shared.limits import KIB
 from tests.histories.records import Delivery, History, Outcome, Watch, one_line
 from tests.whole_path.actor import RETRY_S, Actor
 from tests.whole_path.addresses import endpoint_of
 from tests.whole_path.cluster import Cluster
 from tests.whole_path.connections import Library, Plain
+from tests.whole_path.story import PADDING
 from tests.whole_path.vocabulary import PROXIES, means
 
 TIMEOUT_S = 3.0
@@ -64,6 +66,12 @@ class Client(Actor):
         async with trio.open_nursery() as nursery:
             for _ in range(count):
                 nursery.start_soon(self.put, key)
+
+    @means("puts {key} with {kib} KiB", 0.15)
+    async def put_large(self, key: str, kib: int) -> None:
+        request = self._put(key)
+        request.value = request.value.ljust(kib * KIB, PADDING.encode())
+        await self._call(request)
 
     @means("replaces {key}", 3)
     async def replace(self, key: str) -> None:

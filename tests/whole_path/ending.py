@@ -46,7 +46,7 @@ def _serve_by_majority(stage: Stage) -> None:
 def _voters(stage: Stage) -> list[str]:
     """Return who votes. If that may be changing, it has to be settled first."""
     administrator = stage.administrator
-    if not administrator.unfinished and not administrator.members:
+    if not administrator.has_changed_members:
         return stage.cluster.nodes
     stage.story.tell("all is healed until the members are known")
     stage.expect("a healed cluster does not serve", lambda: not administrator.unfinished)
@@ -65,8 +65,12 @@ def _have_watches_ended(stage: Stage) -> bool:
 
 
 def _judge(stage: Stage) -> None:
-    verdict = check(stage.known.history, stage.replicas.events())
+    events = stage.replicas.events()
+    verdict = check(stage.known.history, events)
     stage.story.count("writes done without an answer", verdict.unanswered_writes)
     for problem in verdict.problems:
         wording = re.match(r"[^:,A-Z]*", problem)[0]
         stage.story.fail(re.sub(r" \S*\d\S*", " …", wording).strip(), problem)
+    for key, lease in {event.kv.key: event.kv.lease for event in events}.items():
+        if lease:
+            stage.story.fail("a key outlives all leases", f"{key!r} of lease {lease}")

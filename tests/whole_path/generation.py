@@ -7,8 +7,9 @@ from tests.whole_path.addresses import ADMINISTRATOR, CLIENTS
 from tests.whole_path.administrator import Administrator
 from tests.whole_path.clients import Client
 from tests.whole_path.faults import Faults
+from tests.whole_path.plots import PLOTS
 from tests.whole_path.script import Script, Setting, Step
-from tests.whole_path.vocabulary import NODES, PROXIES, sentences
+from tests.whole_path.vocabulary import BLANKS, NODES, PROXIES, sentences
 
 SIZES = (1, 2, 3, 3, 3, 3, 3, 3, 3, 5)
 LENGTH_S = (2, 7)
@@ -23,6 +24,7 @@ CALLS_AROUND_S = (-0.008, -0.004, -0.002, 0.005, 0.05, 0.6)
 """For each of these a call begins up to so long after a fault."""
 CHAINED_SHARE, CHAINED_S = 0.3, 0.1
 """That share of the faults comes within this time after another."""
+PLOT_SHARE = 0.6
 SHORT_LOG_SHARE, SMALL_BOUND_SHARE = 0.5, 0.15
 
 
@@ -42,6 +44,7 @@ def script_of(seed: int) -> Script:
         *_steps(random, Client, random.sample(CLIENTS, random.randint(*CLIENTS_USED)), calls),
         *_steps(random, Administrator, [ADMINISTRATOR], changes),
         *_steps(random, Faults, list(VICTIMS), faults),
+        *(_plot(random, random.uniform(0, length_s / 2)) if random.random() < PLOT_SHARE else ()),
     ]
     return Script(seed, _settings(random), tuple(sorted(steps)))
 
@@ -53,6 +56,12 @@ def _steps(random: Random, actor: type, names: list[str], times: list[float]) ->
         Step(round(at, 3), random.choice(names), sentence.draw(random))
         for at, sentence in zip(times, chosen, strict=True)
     ]
+
+
+def _plot(random: Random, begins_at: float) -> list[Step]:
+    choices = BLANKS | {"writer": CLIENTS, "watcher": [name for name in CLIENTS if name.endswith("p1")]}
+    text = random.choice(PLOTS).format_map({name: random.choice(values) for name, values in choices.items()})
+    return [step._replace(at=round(begins_at + step.at, 3)) for step in Script.parse(text).steps]
 
 
 def _settings(random: Random) -> tuple[Setting, ...]:

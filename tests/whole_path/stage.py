@@ -38,6 +38,7 @@ class Stage:
         ports = len(cluster.servers) + len(cluster.nodes)
         self.expect("no cluster forms", lambda: cluster.leader and len(cluster.network.listeners) == ports)
         self.story.began = cluster.world.now
+        self.story.tell(f"{cluster.leader} leads")
 
     def client(self, name: str) -> Client:
         if name not in self.clients:

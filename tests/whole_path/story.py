@@ -1,5 +1,6 @@
 """What has happened in a history: the steps of its script, with all else as comments between them."""
 
+import re
 import traceback
 from collections import Counter
 from dataclasses import dataclass, field
@@ -10,8 +11,15 @@ import structlog
 from tests.whole_path.addresses import name_of
 from tests.whole_path.system.world import World
 
+PADDING = "%"
+"""Large values are filled up with it."""
+EXPECTED_ERROR = "the disk hangs"
 TOLD_EVENTS = ("starting anew from the snapshot", "the members have changed", "leases expired")
 """Of the servers' logs."""
+
+
+def _short(text: str) -> str:
+    return re.sub(f"{PADDING}+", PADDING, text)
 
 
 class Problem(NamedTuple):
@@ -39,6 +47,7 @@ class Story:
     def __init__(self, world: World, heading: list[str], *, with_log: bool) -> None:
         self.report = Report(heading)
         self.began = 0.0
+        self.leaders: list[str] = []
         self._world = world
         self._with_log = with_log
         structlog.configure(processors=[self._logged])
@@ -48,22 +57,25 @@ class Story:
         return self._world.now - self.began
 
     def tell(self, text: str) -> None:
-        self.report.lines.append(f"        # {self.now:.3f} {text}")
+        """Add a comment, if the story has begun."""
+        if self.began or self._with_log:
+            self.report.lines.append(f"        # {self.now:.3f} {_short(text)}")
 
     def count(self, what: str, times: int = 1) -> None:
         self.report.counts[what] += times
 
     def fail(self, kind: str, cause: str | BaseException) -> None:
         text = cause if isinstance(cause, str) else "".join(traceback.format_exception(cause))
-        self.report.problem = self.report.problem or Problem(kind, text)
+        self.report.problem = self.report.problem or Problem(kind, _short(text))
 
-    def _logged(self, _logger: object, _level: str, fields: dict[str, Any]) -> NoReturn:
-        """Take a line of a server's log. One with a traceback is a problem."""
+    def _logged(self, _logger: object, level: str, fields: dict[str, Any]) -> NoReturn:
+        """Take a line of a server's log. An error is a problem, even if the server gets over it."""
         name, event = name_of(self._world.running.host), fields.pop("event")
-        if cause := fields.get("exc_info") or fields.get("exception"):
-            self.fail(event, cause)
+        if level in ("error", "critical") and not event.startswith(EXPECTED_ERROR):
+            self.fail(event, fields.get("exc_info") or fields.get("exception") or f"{name}: {fields}")
         elif event == "role changed" and fields["role"] == "leader":
             self.count("elections")
+            self.leaders.append(name)
             self.tell(f"{name} leads in term {fields['term']}")
         elif event in TOLD_EVENTS:
             self.count(event)

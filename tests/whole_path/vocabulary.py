@@ -13,6 +13,7 @@ BLANKS = {
     "other_key": KEYS,
     "keys": (*KEYS, "a..c", "b..z", "a..z", "a..z"),
     "count": (2, 3, 5, 8, 13),
+    "kib": (10, 70, 300),
     "back": (0, 0, 1, 3, 10, 30),
     "lease": (1, 2, 3),
     "ttl": (2, 3),
