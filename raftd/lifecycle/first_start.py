@@ -114,12 +114,12 @@ async def _join(configuration: NodeConfiguration, store: Store, me: Member, dial
                 await trio.to_thread.run_sync(store.join, cluster, reply.id)
                 log.info("joined the cluster", cluster=f"{cluster.cluster_id:x}", member=f"{reply.id:x}")
             if fetcher is None:
-                others = {it.id: address_of(it.peer_urls[0]) for it in cluster.members if it.id != reply.id}
                 identity = Identity(reply.id, cluster.cluster_id)
-                fetcher = SnapshotFetcher(
-                    store, PeerLinks(identity, others, _ignore, _ignore, _ignore, dial=dial)
-                )
+                links = PeerLinks(identity, {}, _ignore, _ignore, _ignore, dial=dial)
+                fetcher = SnapshotFetcher(store, links)
                 nursery.start_soon(fetcher.run)
+            others = {it.id: address_of(it.peer_urls[0]) for it in cluster.members if it.id != reply.id}
+            links.set_peers(others, dict.fromkeys(others, ""), 0, ())
             fetcher.need(reply.leader, reply.members_index)
             with trio.move_on_after(config.JOIN_TIMEOUT_S):
                 await fetcher.is_ready.wait()

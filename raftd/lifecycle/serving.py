@@ -114,7 +114,8 @@ class Server:
         self._state_machine = StateMachine()
         self.roster = _roster(store, recovered)
         cluster = self.roster.cluster
-        self._links = self._peer_links(Identity(node_id, cluster.cluster_id))
+        address = address_of(configuration.peer_urls[0])
+        self._links = self._peer_links(Identity(node_id, cluster.cluster_id, address))
         self.node: Node = Node(
             _raft_config(configuration, node_id, cluster),
             recovered,

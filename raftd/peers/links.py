@@ -44,6 +44,10 @@ _MEMBERS_KEY = "raftd-members"
 """The entry that names the members, as far as the sender knows. Releases before changes of the members send
 none."""
 
+_ADDRESS_KEY = "raftd-address"
+"""Where the sender is reached. A member that was away while its leader was added needs a snapshot to learn of
+it, and the address to fetch that. Earlier releases send none."""
+
 _PAYLOAD_KEY = "raftd-payload"
 """The newest format of log entries that the sender can read. Releases that send none know no later one than
 `COMMANDS_FORMAT`."""
@@ -62,6 +66,7 @@ class Identity:
 
     node_id: int
     cluster_id: int
+    address: str = ""
 
 
 @dataclass(slots=True)
@@ -76,6 +81,8 @@ class _Peer:
     correction comes by these links."""
     reached_address: str = ""
     """The one of both at which it has answered last."""
+    told_address: str = ""
+    """Where it says that it is; used only while no entry has told that."""
     dialled: dict[Plane, MessageStream] = field(default_factory=dict)
     accepted: dict[Plane, MessageStream] = field(default_factory=dict)
     channel: Channel | None = None
@@ -287,6 +294,7 @@ class PeerLinks:
             _MEMBERS_KEY: str(self._members_index),
             _PAYLOAD_KEY: str(PAYLOAD_FORMAT),
             _PROCESS_KEY: self._process,
+            _ADDRESS_KEY: self._identity.address,
         }
 
     async def accept(self, plane: Plane, call: Call) -> None:
@@ -297,7 +305,7 @@ class PeerLinks:
             # After a crash the system has ended the old stream long before.
             text = "two nodes seem to run as one member: stop the one with a copy of the data directory"
             log.warning(text, member=peer.name or f"{peer.node_id:x}", newer=call.peer)
-        peer.process = process
+        peer.process, peer.told_address = process, call.metadata.get(_ADDRESS_KEY, "")
         peer.accepted[plane] = call
         appeared, peer.appeared = peer.appeared, trio.Event()
         appeared.set()
@@ -424,8 +432,10 @@ class PeerLinks:
 
     def snapshot(self, sender: int, request: peer_pb2.SnapshotRequest) -> AbstractAsyncContextManager[Stream]:
         """Ask a peer for a copy of its tables, on a connection of its own. Raises Status."""
-        peer = self._peers[sender]
-        dialled = self._dial(peer.reached_address or peer.address, options=PEER_OPTIONS, isolated=True)
+        peer = self._peers.get(sender)
+        if peer is None or not (address := peer.reached_address or peer.address or peer.told_address):
+            raise Status(errors.UNAVAILABLE, f"the address of node {sender:x} is not known here")
+        dialled = self._dial(address, options=PEER_OPTIONS, isolated=True)
         return stream_alone(dialled, _PEER["Snapshot"], request, self._metadata(peer))
 
     def check_member(self, call: Call) -> None:

@@ -58,15 +58,16 @@ class Administrator(Actor):
 
     @means("lets a follower lead", 5)
     async def move_leader(self) -> None:
-        await self._let_lead(self.cluster.server_in("follower"))
+        await self.let_lead("follower")
 
     @means("lets the former leader lead")
     async def move_leader_back(self) -> None:
         if former := [name for name in self.story.leaders if name != self.cluster.leader]:
-            await self._let_lead(former[-1])
+            await self.let_lead(former[-1])
 
-    async def _let_lead(self, name: str) -> None:
-        if member := (await self.list_members()).get(name):
+    @means("lets {node} lead")
+    async def let_lead(self, node: str) -> None:
+        if member := (await self.list_members()).get(self.cluster.server_in(node)):
             request = rpc.MoveLeaderRequest(targetID=member.ID)
             await self._try(self.connection.call_once(MAINTENANCE["MoveLeader"], request))
 

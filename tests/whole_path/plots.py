@@ -45,6 +45,13 @@ REPLACEMENT = """
 0.300 administrator removes {node}
 0.320 {node} is cut off from {others} for {seconds} s
 """
+NEWCOMER_LEADS = """
+0.000 follower is cut off from all for 2.5 s
+0.010 administrator adds a member
+0.600 administrator lets n4 lead
+0.700 administrator removes {node}
+0.800 administrator adds a member
+"""
 
 PLOTS = (
     RETURN_TO_OFFICE,
@@ -53,4 +60,5 @@ PLOTS = (
     LATE_WATCH,
     TROUBLED_CATCHING_UP,
     REPLACEMENT,
+    NEWCOMER_LEADS,
 )

@@ -47,6 +47,13 @@ def test_a_write_that_is_done_twice_is_noticed() -> None:
     assert "FAILED: revision … has no cause" in story
 
 
+@pytest.mark.parametrize(
+    "name", ["unknown_leader", pytest.param("unknown_leader_while_joining", marks=pytest.mark.processes)]
+)
+def test_a_story_that_once_failed(name: str) -> None:
+    simulate("--replay", STORIES / f"{name}.txt")
+
+
 def test_every_bug_can_be_put_back() -> None:
     assert all(bug.file() for bug in BUGS.values())
 
