@@ -1,12 +1,11 @@
-"""A queue of keys under a prefix, the oldest first: etcd's recipe for locks and elections.
+"""A client's place in the queue of a lock or an election, by `raftd.shared.queue_recipe`.
 
-The keys are etcd's, `<name>/<lease in hexadecimal>`, so that etcd's other clients stand in the same queue.
 Each step may be done twice without harm, and is therefore repeated when its outcome is unknown. The lease
 bounds for how long.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from typing import Protocol, TypeVar
 
@@ -16,15 +15,11 @@ from clientctl.config import LeaseLimits
 from clientctl.errors import Compacted, InvalidRequest, KeyValueError, LeaseLost
 from clientctl.leases import Lease
 from clientctl.requests import (
-    compare,
     delete_request,
-    put_request,
-    range_request,
-    txn_request,
     watch_request,
 )
 from clientctl.watch import Watch
-from raftd.shared import errors
+from raftd.shared import errors, queue_recipe
 from raftd.shared.kv_pb2 import Event
 from raftd.shared.rpc_pb2 import (
     Compare,
@@ -64,7 +59,7 @@ class Place:
     @property
     def held(self) -> Compare:
         """A condition for transactions: the place is still taken."""
-        return compare(self.key, "create", "=", self.revision)
+        return queue_recipe.is_held(self.key, self.revision)
 
 
 async def repeat(operate: Callable[[], Awaitable[_Value]], limits: LeaseLimits) -> _Value:
@@ -94,7 +89,8 @@ class KeyQueue:
     """The queue of one lock or election, seen by one client."""
 
     def __init__(self, client: QueueClient, name: bytes, limits: LeaseLimits) -> None:
-        self.prefix = name + b"/"
+        self._name = name
+        self.prefix, _ = queue_recipe.keys_of(name)
         self._client = client
         self._limits = limits
 
@@ -111,7 +107,7 @@ class KeyQueue:
             leaves = lease is not None
             if lease is None:
                 lease = await stack.enter_async_context(self._client.lease(ttl))
-            key = b"%s%x" % (self.prefix, lease.id)
+            key = queue_recipe.key_of(self._name, lease.id)
             try:
                 place = await self._enter(key, lease.id, value)
                 await self._wait_for_turn(place)
@@ -122,8 +118,7 @@ class KeyQueue:
 
     async def first(self) -> RangeResponse:
         """Read the first key of the queue."""
-        request = range_request(self.prefix, prefix=True, sort_by="create", order="ascend", limit=1)
-        return await self._client.execute_range(request)
+        return await self._client.execute_range(queue_recipe.first(self._name))
 
     async def _read(self, request: RangeRequest) -> RangeResponse:
         return await repeat(lambda: self._client.execute_range(request), self._limits)
@@ -133,40 +128,28 @@ class KeyQueue:
 
     async def _enter(self, key: bytes, lease_id: int, value: bytes) -> Place:
         """Create the key, or find the one that this lease has in the queue already, and set its value."""
-        put = put_request(key, value, lease=lease_id)
-        request = txn_request([compare(key, "create", "=", 0)], [put], [range_request(key)])
-        reply = await self._transact(request)
+        reply = await self._transact(queue_recipe.entry(key, lease_id, value))
         if reply.succeeded:
             return Place(key, reply.header.revision)
         found = reply.responses[0].response_range.kvs[0]
         place = Place(key, found.create_revision)
         if found.value != value:
-            await self._transact(txn_request([place.held], [put]))
+            await self._transact(queue_recipe.change(key, place.revision, lease_id, value))
         return place
 
     async def _wait_for_turn(self, place: Place) -> None:
         """Return when every older key is gone. Raises `LeaseLost` if the place itself is gone by then."""
-        older = range_request(
-            self.prefix,
-            prefix=True,
-            sort_by="create",
-            order="descend",
-            limit=1,
-            max_create_revision=place.revision - 1,
+        turn = queue_recipe.wait_for_turn(
+            self._name, place.key, place.revision, self._read, self._until_deleted
         )
-        while (before := await self._read(older)).kvs:
-            # Each client watches only the key before its own, so that one client wakes when a key is deleted,
-            # and not all of them.
-            start = before.header.revision + 1
-            deletion = watch_request(before.kvs[0].key, start_revision=start, filters=["noput"])
-            try:
-                async with self._client.watch_request(deletion) as watch:
-                    async for event in watch:
-                        if event.type == Event.DELETE:
-                            break
-            except Compacted:
-                # The connection was lost for so long that the deletion may have been compacted: read again.
-                continue
-        present = await self._read(range_request(place.key))
-        if not present.kvs or present.kvs[0].create_revision != place.revision:
+        if await turn is None:
             raise LeaseLost(errors.NOT_FOUND, "the lease ended while waiting")
+
+    async def _until_deleted(self, key: bytes, start_revision: int) -> None:
+        """Wait until the key is deleted, or may have been while the connection was lost."""
+        deletion = watch_request(key, start_revision=start_revision, filters=["noput"])
+        with suppress(Compacted):
+            async with self._client.watch_request(deletion) as watch:
+                async for event in watch:
+                    if event.type == Event.DELETE:
+                        return

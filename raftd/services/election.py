@@ -1,8 +1,9 @@
 """etcd's Election service: candidates stand in a queue of keys, and the first one leads."""
 
-from raftd.services.key_queue import KeyQueues, Place, keys_of
+from raftd.services.key_queue import KeyQueues, Place
 from raftd.shared import election_pb2, errors, kv_pb2, rpc_pb2
 from raftd.shared.errors import Status
+from raftd.shared.queue_recipe import keys_of
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
 

@@ -1,15 +1,14 @@
 """Queues of keys under one name: the caller who came first holds the name, the others wait for those before
 them.
 
-Locks and elections are such queues. They are made of a transaction, a range and a watch, which any client
-could send, and the keys are those of etcd's own Go clients, so that both kinds of clients can stand in one
-queue.
+Locks and elections are such queues. A node follows `raftd.shared.queue_recipe` for its callers.
 """
 
 import math
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 import trio
@@ -18,15 +17,13 @@ from raftd import config
 from raftd.kv import StateMachine
 from raftd.services.requests import range_read
 from raftd.services.unary import Unary
-from raftd.shared import errors, kv_pb2, rpc_pb2
+from raftd.shared import errors, kv_pb2, queue_recipe, rpc_pb2
 from raftd.shared.errors import Status
 from raftd.shared.session_stream.messages import Kind
 from raftd.shared.transport.call import Call
 from raftd.watch.hub import Watcher, WatchersOutbox
 from raftd.watch.publisher import Publisher
 from raftd.watch.ranges import key_range
-
-_Range = rpc_pb2.RangeRequest
 
 DEFAULT_TTL_S: Final = 60
 """Time to live of the lease that a caller without a lease gets; as in etcd."""
@@ -43,11 +40,6 @@ class Place:
     header: rpc_pb2.ResponseHeader
     value: bytes
     lease: int
-
-
-def keys_of(name: bytes) -> tuple[bytes, bytes]:
-    """Return the prefix of all keys of a queue, and the end of its range."""
-    return name + b"/", name + b"0"
 
 
 class KeyQueues:
@@ -68,18 +60,8 @@ class KeyQueues:
 
     async def enter(self, name: bytes, lease: int, value: bytes, call: Call) -> Place:
         """Stand at the end of the queue. A caller that stands in it already keeps its place and value."""
-        key = keys_of(name)[0] + b"%x" % lease
-        reply = await self.execute(
-            rpc_pb2.TxnRequest(
-                compare=[rpc_pb2.Compare(target=rpc_pb2.Compare.CREATE, key=key, create_revision=0)],
-                success=[
-                    rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=key, value=value, lease=lease))
-                ],
-                failure=[rpc_pb2.RequestOp(request_range=_Range(key=key))],
-            ),
-            call.deadline,
-            call.user,
-        )
+        key = queue_recipe.key_of(name, lease)
+        reply = await self.execute(queue_recipe.entry(key, lease, value), call.deadline, call.user)
         if reply.succeeded:
             return Place(key, reply.header.revision, reply.header, value, lease)
         found = reply.responses[0].response_range.kvs[0]
@@ -91,35 +73,19 @@ class KeyQueues:
         Return None as soon as the place is lost: its lease may end while the caller waits. A caller that is
         cancelled meanwhile leaves the queue.
         """
-        prefix, end = keys_of(name)
+        read = partial(self.range, deadline=call.deadline, user=call.user)
         try:
-            while True:
-                before = await self.range(
-                    _Range(
-                        key=prefix,
-                        range_end=end,
-                        sort_order=_Range.DESCEND,
-                        sort_target=_Range.CREATE,
-                        limit=1,
-                        max_create_revision=place.revision - 1,
-                    ),
-                    call.deadline,
-                    call.user,
-                )
-                mine = await self.range(_Range(key=place.key), call.deadline, call.user)
-                if not mine.kvs or mine.kvs[0].create_revision != place.revision:
-                    return None
-                if not before.kvs:
-                    return mine.header
-                await self._until_deleted([before.kvs[0].key, place.key], before.header.revision + 1)
+            return await queue_recipe.wait_for_turn(
+                name, place.key, place.revision, read, partial(self._until_deleted, place.key)
+            )
         except trio.Cancelled:
             with trio.move_on_after(config.LEAVE_QUEUE_S, shield=True):
                 await self.leave(place.key, place.revision, math.inf, call.user)
             raise
 
-    async def _until_deleted(self, keys: Sequence[bytes], start_revision: int) -> None:
+    async def _until_deleted(self, own: bytes, other: bytes, start_revision: int) -> None:
         """Wait until one of the keys is deleted, or may have been."""
-        async with self.watching([(key, b"") for key in keys], start_revision) as events:
+        async with self.watching([(other, b""), (own, b"")], start_revision) as events:
             while True:
                 reply = await events.receive()
                 if reply.canceled or any(event.type == event.DELETE for event in reply.events):
@@ -129,7 +95,7 @@ class KeyQueues:
         """Give the place up; does nothing if it is lost already."""
         reply = await self.execute(
             rpc_pb2.TxnRequest(
-                compare=[_is_there(key, revision)],
+                compare=[queue_recipe.is_held(key, revision)],
                 success=[
                     rpc_pb2.RequestOp(request_delete_range=rpc_pb2.DeleteRangeRequest(key=key)),
                 ],
@@ -141,30 +107,12 @@ class KeyQueues:
 
     async def change(self, key: bytes, revision: int, lease: int, value: bytes, call: Call) -> bool:
         """Set a new value at the same place. Return False if the place is lost."""
-        put = rpc_pb2.PutRequest(key=key, value=value, lease=lease)
-        reply = await self.execute(
-            rpc_pb2.TxnRequest(
-                compare=[_is_there(key, revision)], success=[rpc_pb2.RequestOp(request_put=put)]
-            ),
-            call.deadline,
-            call.user,
-        )
+        reply = await self.execute(queue_recipe.change(key, revision, lease, value), call.deadline, call.user)
         return reply.succeeded
 
     async def first(self, name: bytes, call: Call) -> tuple[rpc_pb2.ResponseHeader, kv_pb2.KeyValue | None]:
         """Return the key of the caller who is first."""
-        prefix, end = keys_of(name)
-        found = await self.range(
-            _Range(
-                key=prefix,
-                range_end=end,
-                sort_order=_Range.ASCEND,
-                sort_target=_Range.CREATE,
-                limit=1,
-            ),
-            call.deadline,
-            call.user,
-        )
+        found = await self.range(queue_recipe.first(name), call.deadline, call.user)
         return found.header, found.kvs[0] if found.kvs else None
 
     async def execute(self, request: rpc_pb2.TxnRequest, deadline: float, user: str) -> rpc_pb2.TxnResponse:
@@ -210,7 +158,3 @@ class Events:
         if reply.cancel_reason:
             raise Status(errors.INTERNAL, reply.cancel_reason)
         return reply
-
-
-def _is_there(key: bytes, revision: int) -> rpc_pb2.Compare:
-    return rpc_pb2.Compare(target=rpc_pb2.Compare.CREATE, key=key, create_revision=revision)
