@@ -40,12 +40,14 @@ WRITES_GATHER_S: Final = 0.02
 BUSY_WRITES_GATHER_S: Final = 0.04
 """Unary writes are sent when so many have gathered, or after this time, even if more are arriving: as long as
 the leader takes to answer, but within these bounds."""
-WRITE_AWAITED_S: Final = 0.002
+WRITE_AWAITED_S: Final = 0.001
 BUSY_WRITE_AWAITED_S: Final = 0.01
 WRITE_AWAITED_PART: Final = 0.25
-"""Gathered writes wait so long for the next one, if fewer have come than before: this part of the time that
+"""Gathered writes wait so long for more, if fewer have come than before: this part of the time that
 the leader takes to answer, but within these bounds. A busy cluster then gets fewer entries, and their number
 is what takes its time."""
+WRITES_OF_A_CROWD: Final = 4
+"""If so many have come within that time, they wait as long again."""
 LATEST_ANSWER_PART: Final = 0.125
 """Weight of the latest answer in the average of their times."""
 

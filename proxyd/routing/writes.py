@@ -61,6 +61,7 @@ class Writes:
         self._gathered: dict[Call, tuple[Kind, bytes]] = {}
         """Calls whose writes are sent next: kind, request."""
         self._arrived = trio.Event()
+        self._all_arrived = trio.Event()
         self._writers = 0
         """The number of writes that were under way or gathered when some were sent last; so many clients seem
         to write."""
@@ -91,6 +92,8 @@ class Writes:
             self._begin_gathered()
         else:
             self._arrived.set()
+            if len(self._gathered) >= self._writers:
+                self._all_arrived.set()
         return True
 
     async def run(self) -> None:
@@ -99,25 +102,21 @@ class Writes:
         gather until each client seems to have sent one, the longer the busier the leader is."""
         while True:
             await self._arrived.wait()
-            gather_s = min(self._answer_s, config.BUSY_WRITES_GATHER_S)
-            with trio.move_on_after(max(config.WRITES_GATHER_S, gather_s)):
-                await self._gather()
-            self._arrived = trio.Event()
+            await self._gather()
+            self._arrived, self._all_arrived = trio.Event(), trio.Event()
             self._begin_gathered()
 
     async def _gather(self) -> None:
-        while True:
-            self._arrived = trio.Event()
-            arrived = len(self._gathered)
-            await trio.lowlevel.checkpoint()  # calls that have arrived are taken meanwhile
-            if len(self._gathered) > arrived:
-                continue  # and there may be more behind it
-            if arrived >= self._writers:
-                return
-            awaited_s = min(self._answer_s * config.WRITE_AWAITED_PART, config.BUSY_WRITE_AWAITED_S)
-            with trio.move_on_after(max(config.WRITE_AWAITED_S, awaited_s)) as timeout:
-                await self._arrived.wait()
-            if timeout.cancelled_caught:
+        step_s = min(self._answer_s * config.WRITE_AWAITED_PART, config.BUSY_WRITE_AWAITED_S)
+        gather_s = min(self._answer_s, config.BUSY_WRITES_GATHER_S)
+        end_at = trio.current_time() + max(config.WRITES_GATHER_S, gather_s)
+        while not self._all_arrived.is_set() and trio.current_time() < end_at:
+            before = len(self._gathered)
+            with trio.move_on_after(max(config.WRITE_AWAITED_S, step_s)):
+                await self._all_arrived.wait()
+            # Clients that have just been answered come back in a crowd. Writes that come by themselves, as
+            # those of Kubernetes' nodes, would trickle in for ever.
+            if len(self._gathered) - before < config.WRITES_OF_A_CROWD:
                 return
 
     def _begin_gathered(self) -> None:

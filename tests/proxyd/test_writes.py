@@ -1,5 +1,6 @@
 """Writes of stock clients through a proxy: to the leader, whoever leads, and exactly once."""
 
+import statistics
 from collections.abc import Sequence
 
 import pytest
@@ -98,6 +99,20 @@ async def test_a_lone_clients_write_leaves_at_once(
     late_s = max(config.WRITE_AWAITED_S, part_s)
     assert late_s <= delays[0] + 1e-9 < 1.5 * late_s
     assert delays[1:] == [pytest.approx(0), pytest.approx(0)]
+
+
+async def test_writes_that_come_at_a_steady_rate_hardly_wait(
+    autojump_clock: MockClock, setting: Setting
+) -> None:
+    answer_s = setting.cluster.nodes[1].answers_after_s = 0.003
+    await setting.put(b"first")
+    puts = [setting.start(setting.put, b"k") for _ in range(30)]  # once there was a crowd
+    for _ in range(300):
+        puts.append(setting.start(setting.put, b"k"))
+        await trio.sleep(0.0008)
+    for put in puts:
+        await put.wait()
+    assert statistics.median(put.took_s for put in puts) < 2.5 * answer_s
 
 
 async def test_more_writes_than_are_worth_a_message_wait_for_nobody(
