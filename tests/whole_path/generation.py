@@ -24,7 +24,8 @@ CALLS_AROUND_S = (-0.008, -0.004, -0.002, 0.005, 0.05, 0.6)
 """For each of these a call begins up to so long after a fault."""
 CHAINED_SHARE, CHAINED_S = 0.3, 0.1
 """That share of the faults comes within this time after another."""
-PLOT_SHARE = 0.6
+PLOT_SHARE, PROLOGUE_SHARE = 0.6, 0.4
+"""Of the plots the latter share comes before all other steps, which could spoil it."""
 SHORT_LOG_SHARE, SMALL_BOUND_SHARE = 0.5, 0.15
 
 
@@ -44,8 +45,13 @@ def script_of(seed: int) -> Script:
         *_steps(random, Client, random.sample(CLIENTS, random.randint(*CLIENTS_USED)), calls),
         *_steps(random, Administrator, [ADMINISTRATOR], changes),
         *_steps(random, Faults, list(VICTIMS), faults),
-        *(_plot(random, random.uniform(0, length_s / 2)) if random.random() < PLOT_SHARE else ()),
     ]
+    if random.random() < PLOT_SHARE:
+        plot = _plot(random)
+        if random.random() < PROLOGUE_SHARE:
+            steps = plot + _later(steps, plot[-1].at)
+        else:
+            steps += _later(plot, random.uniform(0, length_s / 2))
     return Script(seed, _settings(random), tuple(sorted(steps)))
 
 
@@ -58,10 +64,14 @@ def _steps(random: Random, actor: type, names: list[str], times: list[float]) ->
     ]
 
 
-def _plot(random: Random, begins_at: float) -> list[Step]:
-    choices = BLANKS | {"writer": CLIENTS, "watcher": [name for name in CLIENTS if name.endswith("p1")]}
+def _plot(random: Random) -> list[Step]:
+    choices = BLANKS | {"writer": CLIENTS, "proxied": [name for name in CLIENTS if name.endswith("p1")]}
     text = random.choice(PLOTS).format_map({name: random.choice(values) for name, values in choices.items()})
-    return [step._replace(at=round(begins_at + step.at, 3)) for step in Script.parse(text).steps]
+    return list(Script.parse(text).steps)
+
+
+def _later(steps: list[Step], seconds: float) -> list[Step]:
+    return [step._replace(at=round(step.at + seconds, 3)) for step in steps]
 
 
 def _settings(random: Random) -> tuple[Setting, ...]:

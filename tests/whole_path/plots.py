@@ -1,6 +1,6 @@
 """Steps that rarely come together by chance. A random script may have one such plot among its other steps.
 
-Within a plot each blank has one value; `writer` and `watcher` are clients, the latter of p1.
+Within a plot each blank has one value; `writer` and `proxied` are clients, the latter of p1.
 """
 
 RETURN_TO_OFFICE = """
@@ -11,27 +11,28 @@ RETURN_TO_OFFICE = """
 0.600 {writer} updates {key} 3 times if unchanged
 """
 RETURN_AFTER_LOST_ENTRIES = """
-0.000 {writer} replaces {key}
+0.000 {proxied} updates {key} 3 times if unchanged
 0.100 leader is cut off from nodes for 0.7 s
-0.105 {writer} puts {key} {count} times at once
-0.110 {watcher} moves {key} to {other_key}
-1.300 administrator lets the former leader lead
-1.500 {writer} updates {key} 3 times if unchanged
+0.105 {proxied} puts {key} and gives up after 20 ms
+0.110 {proxied} puts {key} and gives up after 20 ms
+0.115 {proxied} puts {key} and gives up after 20 ms
+1.100 administrator lets the former leader lead
+1.250 {writer} updates {key} 3 times if unchanged
 """
 COMPACTION_BEHIND_A_PROXY = """
-0.000 {watcher} watches a..z
+0.000 {proxied} watches a..z
 0.100 p1 is cut off from nodes for 0.4 s
 0.110 clientctl-at-n1 puts {key} {count} times at once
 0.300 clientctl-at-n1 compacts all but 0 revisions
 0.450 p1 is cut off from nodes for 1.0 s
 """
 LATE_WATCH = """
-0.000 {watcher} watches a..z
+0.000 {proxied} watches a..z
 0.050 {writer} updates {key} 13 times if unchanged
-0.300 {watcher} watches a..z from 10 revisions ago
-0.300 {watcher} watches a..z with previous values for {seconds} s
+0.300 {proxied} watches a..z from 10 revisions ago
+0.350 {proxied} watches a..z with previous values for {seconds} s
 0.300 {writer} updates {key} {count} times if unchanged
-0.305 {node} loses its connections
+0.355 {node} loses its connections
 """
 TROUBLED_CATCHING_UP = """
 0.000 follower is killed for 0.5 s

@@ -38,8 +38,10 @@ def test_a_story_is_replayed_to_the_byte_under_another_hash_seed(tmp_path: Path)
     assert simulate("--replay", tmp_path / "story", hash_seed="2") == story
 
 
-def test_a_random_history(record_property: Record) -> None:
-    record_property("whole path", json.loads(simulate("--seeds", "0:1")))
+def test_a_short_random_history(record_property: Record) -> None:
+    of_three = (it for it in map(script_of, range(30)) if ("nodes", 3) in it.settings)
+    seed = min(of_three, key=lambda it: it.steps[-1].at).seed
+    record_property("whole path", json.loads(simulate("--seeds", f"{seed}:{seed + 1}")))
 
 
 def test_a_write_that_is_done_twice_is_noticed() -> None:
