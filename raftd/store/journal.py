@@ -60,6 +60,10 @@ class Journal:
         self.used_bytes += len(record)
         self._number += 1
 
+    def sync(self) -> None:
+        """Make durable what another process has written. Raises OSError."""
+        sync_data(self._descriptor)
+
     def lacks_room(self) -> bool:
         """True if the next records might make the file longer."""
         return self._extent.lacks_room(self.used_bytes)

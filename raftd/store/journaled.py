@@ -100,8 +100,10 @@ class JournaledEnvironment:
     def recover(self) -> None:
         """Take up the records that the journal has and the database has not. Raises `CorruptRecord`."""
         # The files may be copies, or left by a killed process, and not be on disk yet. They must be, because
-        # the journal, which could make up for it, soon begins anew.
+        # the journal, which could make up for it, soon begins anew, and the database must never be two
+        # generations ahead of it.
         self._environment.lmdb.sync(True)
+        self._journal.sync()
         changes = Changes(self._environment, self._begun())
         sealed = changes.get(META, GENERATION_KEY)
         if sealed is None:

@@ -1,6 +1,7 @@
 """Changes that only the journal has when a process ends are there at the next start, and no others."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from unittest import mock
 
@@ -54,8 +55,9 @@ def flipped(block: bytes) -> bytes:
     return block[:100] + bytes([block[100] ^ 1]) + block[101:]
 
 
-def test_what_was_written_survives_a_power_loss(directory: Path) -> None:
-    """Then the disk has what was synced, and the page cache is gone (hazards 59, 79)."""
+@contextmanager
+def power_loss_afterwards(directory: Path) -> Iterator[None]:
+    """Then the journal has what was synced, and the page cache is gone."""
     journal = directory / "log.journal"
     on_disk = journal.read_bytes()
 
@@ -64,9 +66,23 @@ def test_what_was_written_survives_a_power_loss(directory: Path) -> None:
         on_disk = journal.read_bytes()
 
     with mock.patch("raftd.store.journal.sync_data", sync):
-        write_and_die(directory, [HardState(3, 7), entry(2, term=3), entry(3, b"x" * 10_000, term=3)])
+        yield
     journal.write_bytes(on_disk)
+
+
+def test_what_was_written_survives_a_power_loss(directory: Path) -> None:
+    """Hazards 59, 79."""
+    with power_loss_afterwards(directory):
+        write_and_die(directory, [HardState(3, 7), entry(2, term=3), entry(3, b"x" * 10_000, term=3)])
     assert recovered(directory) == [entry(2, term=3), entry(3, b"x" * 10_000, term=3)]
+
+
+def test_a_record_that_a_start_found_in_the_page_cache_survives_a_power_loss(directory: Path) -> None:
+    with power_loss_afterwards(directory):
+        with mock.patch("raftd.store.journal.sync_data"):  # killed before the sync
+            write_and_die(directory, [entry(2)])
+        assert recovered(directory) == [entry(2)]
+    assert recovered(directory) == [entry(2)]
 
 
 def test_term_vote_and_entries_are_there_again(directory: Path) -> None:
