@@ -38,6 +38,11 @@ class LeaseClock:
     def __len__(self) -> int:
         return len(self._countdowns)
 
+    def postpone(self, by_ms: int) -> None:
+        """Give each lease so much more time."""
+        for countdown in self._countdowns.values():
+            countdown.deadline_ms += by_ms
+
     def follow(self, change: LeaseChange, now_ms: int) -> None:
         """Take up that a lease was granted or revoked. A change that is known already may be repeated, in
         order."""

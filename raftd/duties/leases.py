@@ -138,7 +138,10 @@ class Leases:
         except Status as refused:
             log.warning("the leases could not be read yet", reason=str(refused))
             await trio.sleep(config.EXPIRY_RETRY_S)
-        return loaded[0] if loaded else None
+            return None
+        # Meanwhile nobody could renew a lease, and some were granted. Time may go back in another term.
+        loaded[0].postpone(max(0, self._node.cluster_time_ms() - now_ms))
+        return loaded[0]
 
     async def _watch_leadership(self) -> None:
         while True:

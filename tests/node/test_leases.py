@@ -5,6 +5,7 @@ import math
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from unittest import mock
 
 import trio
 from trio.testing import MockClock
@@ -179,3 +180,23 @@ async def test_a_follower_says_that_it_does_not_lead(tmp_path: Path, autojump_cl
         for node in cluster.nodes.all:
             if node is not leader:
                 assert await cluster.ask(1, renew=True, node=node) is None
+
+
+async def test_the_time_that_a_new_leader_takes_to_read_the_leases_does_not_count(
+    tmp_path: Path, autojump_clock: MockClock
+) -> None:
+    may_read = trio.Event()
+
+    async def answered_late(*arguments):
+        await may_read.wait()
+        return await answered(*arguments)
+
+    with mock.patch("raftd.duties.leases.answered", answered_late):
+        async with cluster_of(tmp_path) as cluster:
+            await cluster.grant(1)
+            await trio.sleep(TTL_S)
+            await cluster.grant(2)
+            started = trio.current_time()
+            may_read.set()
+            for lease_id in (1, 2):
+                assert await cluster.end_of(lease_id) - started >= TTL_S
