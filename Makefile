@@ -8,7 +8,7 @@ READY := $(VENV)/.ready
 UV := build/uv/bin/uv
 PACKAGES := proto raftd proxyd clientctl bench
 
-.PHONY: help venv demo test test-processes test-oldest campaign lint wheel proto requirements clean
+.PHONY: help venv demo test test-processes test-oldest campaign torture lint wheel proto requirements clean
 
 help:
 	@echo 'make demo    a cluster on this machine, its leader killed under load'
@@ -16,6 +16,7 @@ help:
 	@echo 'make test-processes   the tests of real programs, installations and stock clients: up to ten minutes'
 	@echo 'make test-oldest   some of them with the oldest versions of all dependencies that setup.cfg allows'
 	@echo 'make campaign MINUTES=30   new random simulations and examples, exhaustive searches, comparisons with etcd'
+	@echo 'make torture MINUTES=30   as root: real clusters on links and disks that fail, and power losses of the store'
 	@echo 'make lint    ruff and mypy'
 	@echo 'make wheel   into dist: a wheel for every machine and, with a C compiler, a compiled one for such as this'
 	@echo 'make venv    the virtual environment that the others use, in $(VENV)'
@@ -72,6 +73,13 @@ MINUTES ?= 10
 campaign: $(READY)
 	@echo 'make campaign: random simulations, examples and comparisons with etcd, each for MINUTES=$(MINUTES)'
 	@$(PYTEST) --numprocesses auto --minutes $(MINUTES) -m 'campaign or hypothesis or kills' $(ARGS)
+
+STATES ?= 10000
+torture: export PYTHONDONTWRITEBYTECODE =
+torture: $(READY)
+	@echo 'make torture: real clusters under faults for MINUTES=$(MINUTES), then STATES=$(STATES) power losses of the store'
+	@$(BIN)/python -m tests.torture --minutes $(MINUTES) $(ARGS)
+	@$(BIN)/python -m tests.torture.crashes --states $(STATES)
 
 lint: $(READY)
 	@$(BIN)/ruff check .

@@ -18,6 +18,7 @@ PACKAGES = {
     "ip": "iproute2",
     "mkfs.ext4": "e2fsprogs",
     "mount": "mount",
+    "nft": "nftables",
     "nginx": "nginx-light libnginx-mod-stream",
     "openssl": "openssl",
     "promtool": "prometheus",

@@ -22,8 +22,9 @@ from bench.clusters.subject import ClusterFailed, Subject
 
 CLONE_NEWNET = 0x40000000
 CLIENT_PORT, PEER_PORT, PROXY_PORT = 2379, 2380, 5379
+HUB_ADDRESS = "10.77.0.254"
 PORT_DISABLED, PORT_FORWARDING = "0", "3"
-COMMAND_TIMEOUT_S = 10.0
+COMMAND_TIMEOUT_S = 60.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,14 +58,14 @@ class Network:
 
     def make(self) -> None:
         """Raises ClusterFailed."""
-        _run("ip", "netns", "add", self.hub)
+        run_tool("ip", "netns", "add", self.hub)
         _in(self.hub, "link", "set", "lo", "up")
         _in(self.hub, "link", "add", "br0", "type", "bridge")
-        _in(self.hub, "addr", "add", "10.77.0.254/24", "dev", "br0")
+        _in(self.hub, "addr", "add", f"{HUB_ADDRESS}/24", "dev", "br0")
         _in(self.hub, "link", "set", "br0", "up")
         for number in self._numbers:
             inner = self.namespace(number)
-            _run("ip", "netns", "add", inner)
+            run_tool("ip", "netns", "add", inner)
             _in(inner, "link", "set", "lo", "up")
             _in(
                 inner,
@@ -90,7 +91,9 @@ class Network:
             subprocess.run(["ip", "netns", "delete", name], capture_output=True, check=False)
 
     def set_port(self, node: str, state: str) -> None:
-        _run("bridge", "-n", self.hub, "link", "set", "dev", f"port{node.removeprefix('n')}", "state", state)
+        run_tool(
+            "bridge", "-n", self.hub, "link", "set", "dev", f"port{node.removeprefix('n')}", "state", state
+        )
 
     def plan(self, directory: Path, proxies: int) -> ClusterRecord:
         """Return a cluster on these addresses, which are not loopback, so this makes certificates. Pids are 0
@@ -190,10 +193,11 @@ def _enter(namespace: str) -> None:
 
 
 def _in(namespace: str, *arguments: str) -> None:
-    _run("ip", "-n", namespace, *arguments)
+    run_tool("ip", "-n", namespace, *arguments)
 
 
-def _run(*argv: str) -> None:
+def run_tool(*argv: str) -> None:
+    """Run a program to its end. Raises ClusterFailed."""
     done = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=COMMAND_TIMEOUT_S)
     if done.returncode != 0:
         raise ClusterFailed(f"`{' '.join(argv)}` failed: {done.stderr.strip()}")

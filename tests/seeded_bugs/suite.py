@@ -50,19 +50,24 @@ def copy_of_project(folder: Path) -> Iterator[Path]:
     yield folder
 
 
-def try_edit(copy: Path, edit: Edit) -> Verdict:
-    """The tests of the package with the bug, until one fails."""
+def run_with(copy: Path, edit: Edit, *arguments: str) -> subprocess.CompletedProcess[str]:
+    """Run Python in the copy while it has the bug."""
     file = copy / edit.file
     sound = file.read_text()
     assert sound.count(edit.before) == 1, f"{edit.file} has changed: {edit.before!r}"
     file.write_text(sound.replace(edit.before, edit.after))
     try:
-        command = [sys.executable, *PYTEST, edit.tests]
-        done = subprocess.run(
+        command = [sys.executable, *arguments]
+        return subprocess.run(
             command, cwd=copy, capture_output=True, text=True, timeout=TESTS_TIMEOUT_S, check=False
         )
     finally:
         file.write_text(sound)
+
+
+def try_edit(copy: Path, edit: Edit) -> Verdict:
+    """The tests of the package with the bug, until one fails."""
+    done = run_with(copy, edit, *PYTEST, edit.tests)
     failed = re.search(r"^(?:FAILED|ERROR) (\S+)", done.stdout, re.MULTILINE)
     passed = re.search(r"(\d+) passed", done.stdout)
     return Verdict(failed[1] if failed else None, f"{passed[1] if passed else 0} other tests")

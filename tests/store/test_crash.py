@@ -1,7 +1,7 @@
 """SIGKILL in the middle of a commit: what was reported durable is there, and nothing is half there.
 
 A kill leaves the page cache, so it proves the order of writes and not of syncs (hazard 79); power loss is a
-matter for block-level tests (hazards 74, 76).
+matter for `tests/torture` (hazards 74, 76).
 """
 
 import signal

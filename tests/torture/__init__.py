@@ -1,0 +1,12 @@
+"""Real processes on links and disks that fail, and a check of all that clients were told (docs/torture.md).
+
+`__main__`   a campaign: runs with one seed after the other, and their sums.
+`run`        one run from start to verdict; `nemesis` chooses its `faults`; `ending` has its last checks.
+`cluster`    the processes, and what an operator does with them; `machine` is one of them with disk and clock.
+`hardware`   the library that is loaded into them; `trace` is what it notes, `disk` what a power loss leaves.
+`links`      packets between the machines; `delay_line` holds some back.
+`load`       the clients' work: `requests` sent by `clients`, and `watchers`.
+`report`     what a run leaves behind; `picture` draws it.
+`crashes`    the store alone, with power losses in each of its syncs.
+`bugs`       known bugs, put back, which these checks must catch.
+"""

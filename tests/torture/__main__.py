@@ -1,0 +1,97 @@
+"""`python -m tests.torture --minutes 30`: real clusters under random faults, one seed after the other."""
+
+import argparse
+import math
+import secrets
+import sys
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+import trio
+
+from tests.needs import reason_to_skip
+from tests.torture.nemesis import FAULTS, named
+from tests.torture.report import Summary
+from tests.torture.run import NEEDS, Plan, interrupt_on_signals, run
+
+RUN_MINUTES_MAX = 3
+
+
+def fault(text: str) -> str:
+    try:
+        named(text)
+    except KeyError:
+        raise argparse.ArgumentTypeError(f"the faults are {', '.join(FAULTS)}") from None
+    return text
+
+
+def parse_options() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--minutes", type=float, default=10, help="of all runs together; 0: each fault once")
+    parser.add_argument("--seed", type=int, default=secrets.randbits(30), help="that of the first run")
+    parser.add_argument("--faults", type=fault, nargs="+", default=FAULTS, help="such as ring kill:leader")
+    parser.add_argument("--rate", type=float, default=200, help="calls per second in each run, at most")
+    parser.add_argument("--election-timeout", type=int, default=300, metavar="MS")
+    parser.add_argument("--side-by-side", type=int, default=1, metavar="RUNS")
+    parser.add_argument("--folder", type=Path, default=Path("build/torture"))
+    options = parser.parse_args()
+    if options.minutes < 0 or options.rate <= 0 or options.side_by_side <= 0:
+        parser.error("--rate and --side-by-side must be positive, and --minutes not negative")
+    return options
+
+
+async def campaign(options: argparse.Namespace, summaries: list[Summary]) -> None:
+    runs = max(1, math.ceil(options.minutes / RUN_MINUTES_MAX))
+
+    async def work(seeds: Iterator[int]) -> None:
+        for seed in seeds:
+            plan = Plan(
+                seed,
+                tuple(options.faults),
+                60 * options.minutes / runs,
+                options.rate,
+                options.election_timeout,
+            )
+            folder = options.folder / str(seed)
+            summary = await run(plan, folder)
+            summaries.append(summary)
+            verdict = next((f"FAILED {problem}" for problem in summary.problems), "passed")
+            print(f"{plan}, {sum(summary.faults.values())} faults, {folder}: {verdict}", flush=True)
+
+    shared_seeds = iter(range(options.seed, options.seed + runs))
+    async with trio.open_nursery() as nursery:
+        for _ in range(options.side_by_side):
+            nursery.start_soon(work, shared_seeds)
+
+
+def print_sums(summaries: Sequence[Summary]) -> None:
+    counts, kinds = Counter(), Counter()
+    for summary in summaries:
+        counts.update(summary.counts)
+        for what, count in summary.faults.items():
+            kind, _ = what.split(":")
+            kinds[kind] += count
+    for what, count in sorted(counts.items()):
+        print(f"{count:10} {what}")
+    print(f"{kinds.total():10} faults of {len(kinds)} kinds:", ", ".join(f"{it} {kinds[it]}" for it in kinds))
+
+
+def main() -> None:
+    options = parse_options()
+    if missing := [reason for reason in map(reason_to_skip, NEEDS) if reason]:
+        sys.exit("\n".join(missing))
+    interrupt_on_signals()
+    summaries: list[Summary] = []
+    try:
+        trio.run(campaign, options, summaries)
+    except* KeyboardInterrupt:
+        print("interrupted: the runs under way do not count")
+    print_sums(summaries)
+    failed = sum(bool(summary.problems) for summary in summaries)
+    print(f"{len(summaries) - failed} passed, {failed} failed")
+    sys.exit(bool(failed) or not summaries)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,100 @@
+"""`python -m tests.torture.bugs [TEXT]`: puts bugs back, one by one, and prints what catches each.
+
+`tests` of an edit is here the module that must fail, with its arguments.
+"""
+
+import re
+import sys
+import tempfile
+from pathlib import Path
+
+from tests.seeded_bugs.edits import EDITS, Edit
+from tests.seeded_bugs.suite import copy_of_project, run_with
+
+CRASHES = "tests.torture.crashes --seed 1 --states 5000"
+CLUSTER = "tests.torture --seed 1 --minutes 0.5 --faults"
+SHOWN_CHARACTERS = 600
+
+
+def _known(bug: str, command: str) -> Edit:
+    (edit,) = (edit for edit in EDITS if edit.bug == bug)
+    return edit._replace(tests=command)
+
+
+UNSYNCED_JOURNAL = _known("the journal is not synced", CRASHES)
+BUGS = (
+    UNSYNCED_JOURNAL,
+    Edit(
+        74,
+        "a start relies on records that only the page cache has",
+        "raftd/store/journaled.py",
+        "self._journal.sync()",
+        "pass",
+        CRASHES,
+    ),
+    Edit(
+        74,
+        "a torn record of the journal is taken up",
+        "raftd/store/journal.py",
+        "== crc else None",
+        ">= 0 else None",
+        CRASHES,
+    ),
+    Edit(
+        76,
+        "the names of files are not synced",
+        "raftd/store/directory.py",
+        "os.fsync(descriptor)",
+        "pass",
+        CRASHES,
+    ),
+    UNSYNCED_JOURNAL._replace(tests=f"{CLUSTER} power-loss:all"),
+    _known("a repeated write is executed again", f"{CLUSTER} answers-lost:leader kill-in-sync:leader"),
+    Edit(
+        39,
+        "a node answers reads without asking the leader",
+        "raftd/services/requests.py",
+        "linearizable = not request.serializable",
+        "linearizable = False",
+        f"{CLUSTER} partition",
+    ),
+    Edit(
+        38,
+        "the renewal of a lease gives it no time",
+        "raftd/duties/lease_clock.py",
+        "max(countdown.deadline_ms, now_ms + _ms(countdown.lease))",
+        "countdown.deadline_ms",
+        f"{CLUSTER} clock-ahead:follower",
+    ),
+    Edit(
+        41,
+        "a watch that goes on at another server skips a revision",
+        "clientctl/connection/watch_position.py",
+        "request.start_revision = self.next_revision",
+        "request.start_revision = self.next_revision + (self.next_revision > request.start_revision)",
+        f"{CLUSTER} kill:proxies",
+    ),
+)
+
+
+def failure_with(edit: Edit, folder: Path) -> str | None:
+    """Return how the check fails in a copy of the project that has the bug; None if it does not."""
+    with copy_of_project(folder) as copy:
+        done = run_with(copy, edit, "-m", *edit.tests.split())
+    found = re.search("FAILED (?!no verdict)(.*)", done.stdout + done.stderr)
+    return found[1] if found else None
+
+
+def main(only: str = "") -> int:
+    missed = 0
+    for edit in BUGS:
+        if only in f"{edit.bug} {edit.tests}":
+            with tempfile.TemporaryDirectory() as folder:
+                failure = failure_with(edit, Path(folder))
+            missed += failure is None
+            print(f"{edit.bug} ({edit.tests})\n    {failure or 'MISSED'}"[:SHOWN_CHARACTERS], flush=True)
+    return missed
+
+
+if __name__ == "__main__":
+    sys.exit(main(*sys.argv[1:]))

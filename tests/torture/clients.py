@@ -1,0 +1,88 @@
+"""Three ways to send a request: our library, the stock grpcio, and etcdctl. All raise KeyValueError."""
+
+import subprocess
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+
+import grpc
+import trio
+from google.protobuf.descriptor import MethodDescriptor
+from google.protobuf.message import Message
+
+from clientctl.client import Client
+from clientctl.connection.link import LEASE, METHOD_OF
+from clientctl.errors import OutcomeUnknown, error_of_unary_write
+from clientctl.tls import Tls
+from raftd.shared import errors
+from raftd.shared import rpc_pb2 as rpc
+from raftd.shared.transport.call import OUTCOME_TRAILER
+
+CALL_TIMEOUT_S = 3.0
+GRPC_OPTIONS = (
+    ("grpc.enable_http_proxy", 0),
+    ("grpc.initial_reconnect_backoff_ms", 200),
+    ("grpc.max_reconnect_backoff_ms", 1000),
+)
+
+Send = Callable[[Message], Awaitable[Message]]
+
+
+async def by_library(client: Client, request: Message) -> Message:
+    match request:
+        case rpc.PutRequest():
+            return await client.execute_put(request)
+        case rpc.RangeRequest():
+            return await client.execute_range(request)
+        case rpc.DeleteRangeRequest():
+            return await client.execute_delete(request)
+        case rpc.TxnRequest():
+            return await client.execute_txn(request)
+        case rpc.LeaseGrantRequest():
+            return await client.lease_grant(request.TTL)
+        case rpc.LeaseRevokeRequest():
+            return await client.lease_revoke(request.ID)
+    return await client.lease_keep_alive(request.ID)
+
+
+def stock_channel(address: str, tls: Tls) -> grpc.Channel:
+    files = (Path(path).read_bytes() for path in (tls.cacert, tls.key, tls.cert))
+    return grpc.secure_channel(address, grpc.ssl_channel_credentials(*files), GRPC_OPTIONS)
+
+
+def stock_method(channel: grpc.Channel, method: MethodDescriptor) -> Callable:
+    make = channel.stream_stream if method.client_streaming else channel.unary_unary
+    path = f"/{method.containing_service.full_name}/{method.name}"
+    return make(path, lambda request: request.SerializeToString(), _response_class(method).FromString)
+
+
+async def by_grpcio(channel: grpc.Channel, request: Message) -> Message:
+    def call() -> Message:
+        if not isinstance(request, rpc.LeaseKeepAliveRequest):
+            return stock_method(channel, METHOD_OF[type(request)])(request, timeout=CALL_TIMEOUT_S)
+        (response,) = stock_method(channel, LEASE["LeaseKeepAlive"])(iter([request]), timeout=CALL_TIMEOUT_S)
+        return response
+
+    try:
+        return await trio.to_thread.run_sync(call)
+    except grpc.RpcError as error:
+        code, _ = error.code().value
+        outcome = dict(error.trailing_metadata() or ()).get(OUTCOME_TRAILER)
+        raise error_of_unary_write(errors.Status(code, error.details(), outcome)) from None
+
+
+async def by_etcdctl(endpoints: str, tls: Tls, request: rpc.PutRequest | rpc.RangeRequest) -> Message:
+    """Put or get one key."""
+    is_put = isinstance(request, rpc.PutRequest)
+    command = [
+        *("etcdctl", "--endpoints", endpoints, "--cacert", tls.cacert, "--cert", tls.cert, "--key", tls.key),
+        *("--write-out", "protobuf", "--command-timeout", f"{CALL_TIMEOUT_S}s"),
+        *(("put", request.key, request.value) if is_put else ("get", request.key)),
+    ]
+    done = await trio.run_process(command, capture_stdout=True, stderr=subprocess.DEVNULL, check=False)
+    if done.returncode:
+        raise OutcomeUnknown(errors.UNKNOWN, "etcdctl has failed")
+    return _response_class(METHOD_OF[type(request)]).FromString(done.stdout)
+
+
+def _response_class(method: MethodDescriptor) -> type[Message]:
+    return getattr(rpc, method.output_type.name)

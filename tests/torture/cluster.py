@@ -1,0 +1,166 @@
+"""The machines of a run, who leads them, and whether they serve."""
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from dataclasses import replace
+from functools import partial
+from typing import TypeVar
+
+import trio
+from google.protobuf.descriptor import MethodDescriptor
+from google.protobuf.message import Message
+
+from bench.clusters import process
+from bench.clusters.netns import Network
+from bench.clusters.subject import ClusterFailed, last_line
+from clientctl.client import Client
+from clientctl.connection.link import CLUSTER, KV, MAINTENANCE, Link, dialling
+from clientctl.errors import KeyValueError
+from raftd.shared.errors import Status
+from raftd.shared.rpc_pb2 import AlarmRequest, DeleteRangeRequest, Member, MemberListRequest, RangeRequest
+from tests.torture.clients import CALL_TIMEOUT_S
+from tests.torture.hardware import build_library
+from tests.torture.links import Links
+from tests.torture.machine import Machine
+from tests.torture.report import Report, Span
+
+PROXIES = 2
+NODE_FLAGS = ("--snapshot-count", "20", "--watch-progress-notify-interval", "2s")
+PATIENCE_S = 120.0
+"""What has not happened after so long counts as never happening, however busy this machine is."""
+POLL_S = 0.4
+HEARTBEATS_PER_TIMEOUT = 6
+PROBE_TIMEOUT_S = 10.0
+PROBE = DeleteRangeRequest(key=b"never there")
+"""A write that needs a majority and changes nothing."""
+
+T = TypeVar("T")
+
+
+class Cluster:
+    """`operator` is a client of the proxies whose calls change no key."""
+
+    def __init__(self, network: Network, report: Report, election_timeout_ms: int) -> None:
+        self.report, self.links = report, Links(network)
+        folder = self.folder = report.folder / "machines"
+        folder.mkdir()
+        record, library = network.plan(folder, PROXIES), build_library(folder)
+        self.tls = record.tls
+        heartbeat_ms = election_timeout_ms // HEARTBEATS_PER_TIMEOUT
+        flags = (
+            *NODE_FLAGS,
+            f"--election-timeout={election_timeout_ms}",
+            f"--heartbeat-interval={heartbeat_ms}",
+        )
+        self._connections: dict[Machine, Link] = {}
+        self.nodes = [
+            Machine(replace(node, argv=(*node.argv, *flags)), network.prefixes[node.name], library)
+            for node in record.nodes
+        ]
+        self.proxies = [Machine(proxy, (), library) for proxy in record.proxies]
+        self.machines = [*self.nodes, *self.proxies]
+        self.leader = self.nodes[0]
+        self._leading: dict[Machine, Span] = {}
+        self.operator = self.client_of(self.proxies)
+
+    def client_of(self, machines: Sequence[Machine]) -> Client:
+        return Client([machine.address for machine in machines], tls=self.tls, timeout=CALL_TIMEOUT_S)
+
+    @asynccontextmanager
+    async def running(self) -> AsyncIterator[None]:
+        """Start all processes, and kill them at last. Raises ClusterFailed if one ends without a reason."""
+        try:
+            async with self.operator, AsyncExitStack() as stack:
+                dial = dialling(self.tls)
+                for machine in self.machines:
+                    self._connections[machine] = await stack.enter_async_context(dial(machine.address))
+                nursery = await stack.enter_async_context(trio.open_nursery())
+                nursery.start_soon(self.links.delay_line.run)
+                for machine in self.machines:
+                    machine.start()
+                    nursery.start_soon(self._follow, machine)
+                await self.until_whole()
+                yield
+                nursery.cancel_scope.cancel()
+        finally:
+            for machine in self.machines:
+                if machine.runs:
+                    machine.end()
+                    machine.child.wait()
+
+    async def until_served(self, machines: Sequence[Machine] = ()) -> None:
+        """Wait for a write through a proxy, and then for a linearizable read at each of these machines."""
+        await eventually("a write", partial(self.operator.execute_delete, PROBE, timeout=PROBE_TIMEOUT_S))
+        for machine in machines:
+            read = partial(self.ask, machine, KV["Range"], RangeRequest(key=PROBE.key))
+            await eventually(f"a read at {machine.name}", read)
+
+    async def until_whole(self) -> None:
+        """Wait until all machines serve, all nodes vote, and there is no alarm."""
+        await self.until_served(self.machines)
+        await eventually("all nodes as voters, without an alarm", self._is_whole)
+
+    async def ask(self, machine: Machine, method: MethodDescriptor, request: Message) -> Message:
+        """Raises Status."""
+        return await self._connections[machine].unary(method, request, timeout=PROBE_TIMEOUT_S)
+
+    async def members(self) -> Sequence[Member]:
+        """Raises Status."""
+        request = MemberListRequest(linearizable=True)
+        return (await self.ask(self.proxies[0], CLUSTER["MemberList"], request)).members
+
+    async def _is_whole(self) -> bool:
+        voters = [member for member in await self.members() if not member.isLearner]
+        reply = await self.ask(self.proxies[0], MAINTENANCE["Alarm"], AlarmRequest())
+        return len(voters) == len(self.nodes) and not reply.alarms
+
+    async def _follow(self, machine: Machine) -> None:
+        """Take up what a process logs, as long as it does not end without a reason."""
+        while machine.runs or machine.may_end:
+            for line in machine.read_log():
+                if line.get("event") == "role changed":
+                    self._note_role(machine, line["role"], line["term"])
+            if not machine.runs:
+                self._leading.pop(machine, None)
+            if machine in self._leading:
+                self._leading[machine].ended = self.report.now()
+            await trio.sleep(-self.report.now() % POLL_S)
+        how = process.how_it_ended(machine.child.returncode)
+        raise ClusterFailed(f"{machine.name} {how}: {last_line(machine.log)}")
+
+    def _note_role(self, node: Machine, role: str, term: int) -> None:
+        report = self.report
+        self._leading.pop(node, None)
+        if role != "leader":
+            return
+        report.say(f"{node.name} leads in term {term}")
+        if term in report.leaders:
+            report.problems.append(f"term {term} has two leaders")
+        if term > max(report.leaders, default=0):
+            self.leader = node
+        self._leading[node] = report.leaders[term] = Span("leads", [node.name], report.now(), report.now())
+
+
+@contextmanager
+def patience(what: str) -> Iterator[None]:
+    """Raise ClusterFailed if the block takes too long."""
+    with trio.move_on_after(PATIENCE_S) as scope:
+        yield
+    if scope.cancelled_caught:
+        raise ClusterFailed(f"waited {PATIENCE_S:g} s for {what}")
+
+
+async def eventually(what: str, attempt: Callable[[], Awaitable[T]]) -> T:
+    """Repeat an attempt until it returns something true. Raises ClusterFailed."""
+    last_error = None
+    try:
+        with patience(what):
+            while True:
+                try:
+                    if result := await attempt():
+                        return result
+                except (KeyValueError, Status) as error:
+                    last_error = error
+                await trio.sleep(POLL_S)
+    except ClusterFailed as failed:
+        raise ClusterFailed(f"{failed}; last error: {last_error}") from None

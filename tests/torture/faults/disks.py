@@ -1,0 +1,118 @@
+"""Disks that are slow, hung, full, failing or lying, and machines that lose power."""
+
+import errno
+
+import trio
+
+from raftd.store.directory import DATA_FILE, JOURNAL_FILE, LOG_FILE
+from tests.torture.faults.fault import ANY_NODES, ONE_NODE, Fault, Scene
+from tests.torture.faults.processes import die_in_sync, let_die
+from tests.torture.machine import stop
+
+SLOW_SYNC_US = (20_000, 600_000)
+LITTLE_SPACE_BYTES = 1 << 20
+LIE_S = (0.5, 7.0)
+
+
+async def slow_disk(scene: Scene):
+    with scene.control("sync_delay_us", scene.random.randint(*SLOW_SYNC_US)):
+        yield
+
+
+async def hung_disk(scene: Scene):
+    with scene.control("sync_hangs", 1):
+        yield
+
+
+async def nearly_full_disk(scene: Scene):
+    with scene.control("free_bytes", LITTLE_SPACE_BYTES):
+        yield
+
+
+async def full_disk(scene: Scene):
+    with scene.control("free_bytes", 1), scene.control("write_errno", errno.ENOSPC):
+        await let_die(scene)
+    yield
+    _reboot(scene)
+
+
+async def failing_sync(scene: Scene):
+    with scene.control("sync_errno", errno.EIO):
+        await let_die(scene)
+    yield
+    _reboot(scene)
+
+
+async def power_loss(scene: Scene):
+    await die_in_sync(scene)
+    yield
+    _reboot(scene)
+
+
+async def power_loss_after_hang(scene: Scene):
+    """Whatever is acknowledged without waiting for the disk is lost here."""
+    with scene.control("sync_hangs", 1):
+        yield
+        await stop(scene.victims)
+    _reboot(scene)
+
+
+async def power_loss_in_recovery(scene: Scene):
+    await die_in_sync(scene)
+    scene.restart()
+    await die_in_sync(scene)
+    yield
+    _reboot(scene)
+
+
+async def lying_disk(scene: Scene):
+    """Syncs do nothing, and then the power fails."""
+    with scene.control("sync_lies", 1):
+        await trio.sleep(scene.random.uniform(*LIE_S))
+        await _stop_to_lose_data(scene)
+    yield
+    _reboot(scene)
+
+
+async def old_image(scene: Scene):
+    """The machine comes back with an earlier copy of its disk."""
+    (victim,) = scene.victims
+    await stop([victim])
+    image = victim.disk.cached()
+    victim.start()
+    await scene.cluster.until_whole()
+    yield
+    await _stop_to_lose_data(scene)
+    victim.reboot_with(image)
+    victim.start()
+
+
+async def truncated_file(scene: Scene):
+    (victim,) = scene.victims
+    await _stop_to_lose_data(scene)
+    image, name = victim.disk.cached(), scene.random.choice([DATA_FILE, LOG_FILE, JOURNAL_FILE])
+    victim.reboot_with(image | {name: image[name][: scene.random.randrange(len(image[name]) // 2)]})
+    yield
+    victim.start()
+
+
+async def _stop_to_lose_data(scene: Scene) -> None:
+    """Kill the victim, and wait until all others have what it has acknowledged. No Raft is safe otherwise:
+    the victim and a node that lags could elect a leader without it."""
+    (victim,) = scene.victims
+    victim.has_lost_data = True
+    await stop([victim])
+    await scene.cluster.until_served(scene.others)
+
+
+def _reboot(scene: Scene) -> None:
+    for victim in scene.victims:
+        victim.lose_power(scene.random)
+    scene.restart()
+
+
+FAULTS = (
+    *(Fault(act, ANY_NODES) for act in (slow_disk, hung_disk, nearly_full_disk, full_disk, failing_sync)),
+    *(Fault(act, ANY_NODES) for act in (power_loss, power_loss_after_hang, power_loss_in_recovery)),
+    *(Fault(act, ONE_NODE, alone=True) for act in (lying_disk, old_image, truncated_file)),
+)

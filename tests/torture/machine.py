@@ -1,0 +1,96 @@
+"""One node or proxy with its disk and clock."""
+
+import json
+import signal
+import subprocess
+from collections.abc import Sequence
+from pathlib import Path
+from random import Random
+
+import trio
+
+from bench.clusters import process
+from bench.clusters.records import NodeRecord, ProxyRecord
+from bench.clusters.subject import address
+from raftd.store.directory import FENCE_FILE
+from tests.torture.disk import Disk, Image, lay_out
+from tests.torture.hardware import Hardware
+
+USUAL_SYNC_US = 1000
+
+
+class Machine:
+    """`may_end` is true while a fault gives the process a reason to end, `has_lost_data` once a fault has
+    taken what was synced."""
+
+    def __init__(self, record: NodeRecord | ProxyRecord, namespace: Sequence[str], library: Path) -> None:
+        self.record, self.name, self.address = record, record.name, address(record)
+        self.log = Path(record.log)
+        self.logged: list[dict] = []
+        self._read_bytes = 0
+        self._hardware = Hardware(library, self.log.with_suffix(""))
+        self.controls = self._hardware.controls
+        self.controls.sync_delay_us = USUAL_SYNC_US
+        self.disk = Disk({})
+        self.may_end = False
+        self.has_lost_data = False
+        self._runtime = self.log.with_suffix(".run")
+        self._runtime.mkdir()
+        self._prefix = (*namespace, *self._hardware.prefix, f"RUNTIME_DIRECTORY={self._runtime}")
+        self.child: subprocess.Popen[bytes] | None = None
+
+    @property
+    def runs(self) -> bool:
+        return self.child is not None and self.child.poll() is None
+
+    def start(self) -> None:
+        """Start on the files as the trace has them: a kill may have come between a write and its record."""
+        lay_out(self.disk.cached(), self._hardware.directory)
+        self.child = process.start(self.record.argv, self.log, prefix=self._prefix)
+        self.may_end = False
+
+    def end(self, number: signal.Signals = signal.SIGKILL) -> None:
+        self.may_end = True
+        self.child.send_signal(number)
+
+    async def until_ended(self) -> None:
+        """Wait for the end of the process, and bring `disk` up to date."""
+        await process.wait(self.child)
+        await trio.to_thread.run_sync(self._follow_trace)
+
+    def reboot_with(self, image: Image) -> None:
+        """Let the next start find these files. The mark of a storage error counts until a reboot only."""
+        self.disk = Disk({name: content for name, content in image.items() if name != FENCE_FILE})
+        lay_out({}, self._runtime)
+
+    def lose_power(self, random: Random) -> None:
+        self.reboot_with(self.disk.after_power_loss(random))
+
+    def read_log(self) -> list[dict]:
+        """Return the whole lines that are new, and add them to `logged`."""
+        with self.log.open("rb") as log:
+            log.seek(self._read_bytes)
+            lines = [line for line in log if line.endswith(b"\n")]
+        self._read_bytes += sum(map(len, lines))
+        news = list(map(_parsed, lines))
+        self.logged += news
+        return news
+
+    def _follow_trace(self) -> None:
+        for record in self._hardware.take_trace():
+            self.disk.follow(record)
+
+
+async def stop(machines: Sequence[Machine], number: signal.Signals = signal.SIGKILL) -> None:
+    """End the processes at the same time."""
+    for machine in machines:
+        machine.end(number)
+    for machine in machines:
+        await machine.until_ended()
+
+
+def _parsed(line: bytes) -> dict:
+    try:
+        return json.loads(line)
+    except ValueError:
+        return {"event": line.decode(errors="replace")}

@@ -1,0 +1,113 @@
+"""One run from start to verdict. It needs a process of its own, which enters the run's network namespace."""
+
+import shutil
+import signal
+import sys
+import traceback
+from dataclasses import dataclass
+from pathlib import Path
+from random import Random
+
+import msgspec
+import trio
+
+from bench.clusters import netns, process
+from bench.clusters.subject import ClusterFailed, last_line
+from raftd.shared.errors import without_groups
+from tests.torture import ending, nemesis, picture
+from tests.torture.cluster import Cluster
+from tests.torture.load import load
+from tests.torture.report import Report, Summary
+from tests.torture.watchers import Watchers
+
+NEEDS = ("root", "ip", "nft", "gcc", "etcdctl")
+CLEANUP_S = 30.0
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """Faults go on for `seconds`; with 0, until each has had its turn. `rate` is calls per second."""
+
+    seed: int
+    faults: tuple[str, ...]
+    seconds: float
+    rate: float
+    election_timeout_ms: int
+
+    @property
+    def nodes(self) -> int:
+        return 3 if self.seed % 2 else 5
+
+    def __str__(self) -> str:
+        return f"seed {self.seed}, {self.nodes} nodes"
+
+
+async def run(plan: Plan, folder: Path) -> Summary:
+    """Do a run in another process. It replaces `folder`."""
+    shutil.rmtree(folder, ignore_errors=True)
+    folder.mkdir(parents=True)
+    log, arguments = folder / "run.log", (msgspec.json.encode(plan).decode(), str(folder.resolve()))
+    child = process.start([sys.executable, "-m", "tests.torture.run", *arguments], log)
+    try:
+        status = await process.wait(child)
+    finally:
+        await process.stop(child, CLEANUP_S)
+    if status:
+        return Summary([f"no verdict: the run {process.how_it_ended(status)}: {last_line(log)}"])
+    return Summary.read(folder)
+
+
+async def _torture(plan: Plan, cluster: Cluster) -> None:
+    report = cluster.report
+    watchers = Watchers(report, Random(plan.seed))
+    async with cluster.running(), trio.open_nursery() as nursery:
+        nursery.start_soon(watchers.witness, cluster.operator)
+        async with load(cluster, watchers, plan.seed, plan.rate):
+            begun = report.now()
+            for number, episode in enumerate(nemesis.episodes(plan.seed, plan.faults), 1):
+                await nemesis.play(cluster, episode)
+                seconds = report.counts["seconds of faults"] = int(report.now() - begun)
+                if seconds >= plan.seconds if plan.seconds else number == len(plan.faults):
+                    break
+        await ending.settle(cluster, watchers)
+        nursery.cancel_scope.cancel()
+
+
+async def _run_and_judge(plan: Plan, network: netns.Network, report: Report) -> None:
+    cluster = Cluster(network, report, plan.election_timeout_ms)
+    try:
+        await _torture(plan, cluster)
+    except Exception as error:
+        cause = without_groups(error)
+        if not isinstance(cause, ClusterFailed):
+            traceback.print_exc()
+        report.problems.append(repr(cause))
+    else:
+        ending.judge_history(report)
+    ending.judge_logs(cluster)
+    report.counts["frames delayed"] = cluster.links.delay_line.frames
+    names = [machine.name for machine in cluster.machines]
+    (report.folder / "picture.svg").write_text(picture.draw(report, str(plan), names))
+    for machine in cluster.machines:
+        machine.log.rename(report.folder / machine.log.name)
+    if not report.problems:
+        shutil.rmtree(cluster.folder)
+
+
+def interrupt_on_signals() -> None:
+    """Let SIGINT and SIGTERM raise KeyboardInterrupt, so that processes and namespaces are removed."""
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
+
+
+def main(encoded_plan: str, folder: str) -> None:
+    interrupt_on_signals()
+    plan, report = msgspec.json.decode(encoded_plan, type=Plan), Report(Path(folder))
+    report.say(str(plan))
+    with netns.network(plan.nodes) as network:
+        trio.run(_run_and_judge, plan, network, report)
+    report.write()
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
