@@ -37,6 +37,7 @@ class Socket:
         self.unsent_bytes = 0
         self.is_closed = False
         self._socket = connected
+        self._is_tls = isinstance(connected, ssl.SSLSocket)
         self._has_room = has_room
         self._unsent: deque[memoryview] = deque()
         self._may_have_more = False
@@ -75,7 +76,15 @@ class Socket:
     def _readable(self) -> None:
         assert self._take is not None, "or nobody watches"
         data = self._read()
-        if data is not None:
+        if data and self._is_tls:
+            # A read brings one record. With one in each round, a busy process would fall ever further behind
+            # a sender of small messages.
+            records = bytearray()
+            while data:
+                records += data
+                data = self._read() if len(records) + _RECORD_BYTES <= _READ_BYTES else None
+            self._take(bytes(records))
+        if data is not None and not self.is_closed:
             if not data:
                 self.pause()
             self._take(data)
@@ -90,9 +99,7 @@ class Socket:
         except OSError as error:
             self.failure = error
             return b""
-        self._may_have_more = len(data) == _READ_BYTES or (
-            len(data) >= _RECORD_BYTES and isinstance(self._socket, ssl.SSLSocket)
-        )
+        self._may_have_more = len(data) == _READ_BYTES or (len(data) >= _RECORD_BYTES and self._is_tls)
         return data
 
     @uninterrupted
