@@ -1,10 +1,13 @@
-"""A socket with TLS takes all that has arrived in one round, as one in plaintext does."""
+"""Records and connections that wait are taken in one round, so that a busy process catches up."""
 
 import socket
+from contextlib import ExitStack
 
 import trio
+from trio.testing import assert_checkpoints, assert_no_checkpoints
 
 from clientctl.authority import Authority
+from raftd.shared.transport.listening import ACCEPTS_PER_ROUND, listen
 from raftd.shared.transport.sockets import Socket, handshake
 from raftd.shared.transport.tls.contexts import client_context, server_context
 from tests.shared.certificates import issue, period
@@ -30,3 +33,13 @@ async def test_small_records_that_wait_are_taken_together_and_then_the_end() -> 
         taking, taken = trio.open_memory_channel(len(messages) + 1)
         Socket(server, lambda: None).read_by(taking.send_nowait)
         assert [await taken.receive(), await taken.receive()] == [b"".join(messages), b""]
+
+
+async def test_connections_that_wait_are_accepted_together_up_to_a_bound() -> None:
+    (listener,) = await listen("127.0.0.1:0")
+    with listener.socket, ExitStack() as opened:
+        for _ in range(2 * ACCEPTS_PER_ROUND):
+            opened.enter_context(socket.create_connection(listener.socket.getsockname()))
+        for number in range(ACCEPTS_PER_ROUND + 1):
+            with assert_no_checkpoints() if number % ACCEPTS_PER_ROUND else assert_checkpoints():
+                opened.enter_context((await listener.accept()).socket)

@@ -2,8 +2,37 @@
 
 import errno
 import socket
+from contextlib import suppress
+from typing import Final
 
 import trio
+
+ACCEPTS_PER_ROUND: Final = 16
+"""Their TLS handshakes take some 20 ms."""
+
+
+class Listener(trio.abc.Listener[trio.SocketStream]):
+    """Accepts waiting connections together. With one in each round, a busy server would reach each only when
+    its client has given up and queued another."""
+
+    def __init__(self, listening: trio.socket.SocketType) -> None:
+        self.socket = listening
+        self._waiting = trio.SocketListener(listening)
+        self._in_this_round = ACCEPTS_PER_ROUND
+
+    async def accept(self) -> trio.SocketStream:
+        if self._in_this_round < ACCEPTS_PER_ROUND:
+            self._in_this_round += 1
+            # If none waits, or anything fails, Trio's listener deals with it.
+            with suppress(OSError), socket.socket(fileno=socket.dup(self.socket.fileno())) as plain:
+                plain.setblocking(False)
+                accepted, _ = plain.accept()
+                return trio.SocketStream(trio.socket.from_stdlib_socket(accepted))
+        self._in_this_round = 1
+        return await self._waiting.accept()
+
+    async def aclose(self) -> None:
+        await self._waiting.aclose()
 
 
 class AddressInUse(OSError):
@@ -30,14 +59,14 @@ async def check_free(address: str) -> None:
         listener.socket.close()
 
 
-async def listen(address: str) -> list[trio.SocketListener]:
+async def listen(address: str) -> list[Listener]:
     """Listen on "host:port" or "[ipv6]:port", on all addresses of the host, which have one port; port 0 takes
     a free one. Raises AddressInUse, CannotListen."""
     host, _, port_text = address.rpartition(":")
     if not host or not port_text.isdecimal() or int(port_text) > 65535:
         raise CannotListen(errno.EINVAL, f"cannot listen on {address}: not of the form host:port")
     host, port = host.strip("[]"), int(port_text)
-    listeners: list[trio.SocketListener] = []
+    listeners: list[Listener] = []
     try:
         found = await trio.socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
         for family, kind, protocol, _name, socket_address in found:
@@ -53,7 +82,7 @@ async def listen(address: str) -> list[trio.SocketListener]:
             except BaseException:
                 listener.close()
                 raise
-            listeners.append(trio.SocketListener(listener))
+            listeners.append(Listener(listener))
             port = listener.getsockname()[1]
     except OSError as error:
         for opened in listeners:

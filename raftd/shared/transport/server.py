@@ -16,7 +16,7 @@ from raftd.shared.http2.frames import PREFACE
 from raftd.shared.transport import options
 from raftd.shared.transport.call import LogFailure
 from raftd.shared.transport.http1 import Application, Http1Connection, answer_in_text, is_http1
-from raftd.shared.transport.listening import listen
+from raftd.shared.transport.listening import Listener, listen
 from raftd.shared.transport.open_calls import Calls
 from raftd.shared.transport.pages import page_method
 from raftd.shared.transport.served_connection import ServedConnection
@@ -57,7 +57,7 @@ async def serve(
     what waits for clients of gRPC. No message may have more than `receive_bytes`. `traffic`
     counts calls and bytes. Raises `AddressInUse` or `CannotListen`.
     """
-    listeners: list[trio.SocketListener] = []
+    listeners: list[Listener] = []
     ports = []
     try:
         for address in addresses:
