@@ -15,8 +15,6 @@ from tests.torture.nemesis import FAULTS, named
 from tests.torture.report import Summary
 from tests.torture.run import NEEDS, Plan, interrupt_on_signals, run
 
-RUN_MINUTES_MAX = 3
-
 
 def fault(text: str) -> str:
     try:
@@ -29,6 +27,8 @@ def fault(text: str) -> str:
 def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--minutes", type=float, default=10, help="of all runs together; 0: each fault once")
+    parser.add_argument("--run-minutes", type=float, default=3, help="of each run, at most")
+    parser.add_argument("--nodes", type=int, choices=(3, 5), help="else 3 for odd seeds, 5 for even ones")
     parser.add_argument("--seed", type=int, default=secrets.randbits(30), help="that of the first run")
     parser.add_argument("--faults", type=fault, nargs="+", default=FAULTS, help="such as ring kill:leader")
     parser.add_argument("--rate", type=float, default=200, help="calls per second in each run, at most")
@@ -36,23 +36,19 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--side-by-side", type=int, default=1, metavar="RUNS")
     parser.add_argument("--folder", type=Path, default=Path("build/torture"))
     options = parser.parse_args()
-    if options.minutes < 0 or options.rate <= 0 or options.side_by_side <= 0:
-        parser.error("--rate and --side-by-side must be positive, and --minutes not negative")
+    if options.minutes < 0 or min(options.rate, options.run_minutes, options.side_by_side) <= 0:
+        parser.error("--rate, --run-minutes and --side-by-side must be positive, and --minutes not negative")
     return options
 
 
 async def campaign(options: argparse.Namespace, summaries: list[Summary]) -> None:
-    runs = max(1, math.ceil(options.minutes / RUN_MINUTES_MAX))
+    runs = max(1, math.ceil(options.minutes / options.run_minutes))
+    seconds = 60 * options.minutes / runs
 
     async def work(seeds: Iterator[int]) -> None:
         for seed in seeds:
-            plan = Plan(
-                seed,
-                tuple(options.faults),
-                60 * options.minutes / runs,
-                options.rate,
-                options.election_timeout,
-            )
+            nodes = options.nodes or (3 if seed % 2 else 5)
+            plan = Plan(seed, nodes, tuple(options.faults), seconds, options.rate, options.election_timeout)
             folder = options.folder / str(seed)
             summary = await run(plan, folder)
             summaries.append(summary)

@@ -29,14 +29,11 @@ class Plan:
     """Faults go on for `seconds`; with 0, until each has had its turn. `rate` is calls per second."""
 
     seed: int
+    nodes: int
     faults: tuple[str, ...]
     seconds: float
     rate: float
     election_timeout_ms: int
-
-    @property
-    def nodes(self) -> int:
-        return 3 if self.seed % 2 else 5
 
     def __str__(self) -> str:
         return f"seed {self.seed}, {self.nodes} nodes"

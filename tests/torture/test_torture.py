@@ -58,7 +58,7 @@ def test_a_missing_sync_is_caught(tmp_path):
 
 @pytest.mark.needs(*NEEDS)
 async def test_a_cluster_keeps_its_word_under_faults(tmp_path):
-    plan = Plan(seed=1, faults=SLICE, seconds=0, rate=30, election_timeout_ms=1200)
+    plan = Plan(seed=1, nodes=3, faults=SLICE, seconds=0, rate=30, election_timeout_ms=1200)
     summary = await run(plan, tmp_path / "run")
     assert summary.problems == []
     assert set(summary.faults) == set(SLICE)
