@@ -12,7 +12,7 @@ from tests.seeded_bugs.edits import EDITS, Edit
 from tests.seeded_bugs.suite import copy_of_project, run_with
 
 CRASHES = "tests.torture.crashes --seed 1 --states 5000"
-CLUSTER = "tests.torture --seed 1 --minutes 0.5 --faults"
+CLUSTER = "tests.torture --seed 1 --minutes 0.7 --rate 60 --election-timeout 900 --faults"
 SHOWN_CHARACTERS = 600
 
 
