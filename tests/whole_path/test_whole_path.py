@@ -49,9 +49,8 @@ def test_a_write_that_is_done_twice_is_noticed() -> None:
     assert "FAILED: revision … has no cause" in story
 
 
-@pytest.mark.parametrize(
-    "name", ["unknown_leader", pytest.param("unknown_leader_while_joining", marks=pytest.mark.processes)]
-)
+@pytest.mark.processes
+@pytest.mark.parametrize("name", ["unknown_leader", "unknown_leader_while_joining"])
 def test_a_story_that_once_failed(name: str) -> None:
     simulate("--replay", STORIES / f"{name}.txt")
 
