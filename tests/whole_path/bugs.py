@@ -94,5 +94,7 @@ BUGS = {
         "max(watcher.next_revision, batch.last + 1)",
         "max(watcher.next_revision, batch.last + 2)",
     ),
-    "journal-is-not-synced": Bug("raftd.store", "sync_data(self._descriptor)", "pass"),
+    "journal-is-not-synced": Bug(
+        "raftd.store", "sync_data(self._descriptor)\n        self.used_bytes", "\n        self.used_bytes"
+    ),
 }
