@@ -126,6 +126,8 @@ class Environment:
     def open_tables(self, transaction: "lmdb.Transaction[bytes]") -> None:
         """Open all tables and create missing ones. They last if this write transaction is committed."""
         if transaction.stat()["entries"] and transaction.get(META.encode()) is None:
+            if self._extent.is_noted:
+                raise Damaged(f"{self.path} has lost its table {META}")
             raise StoreRefused(f"{self.path} is a database of another program")
         self.handles = {
             table: self.lmdb.open_db(table.encode(), txn=transaction) for table in (META, *self.tables)

@@ -42,6 +42,11 @@ class Extent:
                 "short or replaced; put the whole directory back as it was, or go on without this member"
             )
 
+    @property
+    def is_noted(self) -> bool:
+        """True if this program has committed to the file before."""
+        return self._known_bytes > 0
+
     def note(self) -> None:
         """Remember the present length, after a commit whose sync has made it durable."""
         found_bytes = os.stat(self._database).st_size

@@ -1,0 +1,19 @@
+"""A disk that loses synced blocks may leave a database with an old page as its root."""
+
+from pathlib import Path
+
+import pytest
+
+from raftd.store import Damaged
+from tests.store.directories import open_member, raw
+
+
+@pytest.mark.parametrize("file", ["data.mdb", "log.mdb"])
+def test_a_database_of_ours_without_its_tables_is_damaged(tmp_path: Path, file: str) -> None:
+    """So the node mends itself, and does not take it for another program's."""
+    directory = tmp_path / "data"
+    open_member(directory).close()
+    with raw(directory, file) as database, database.begin(write=True) as transaction:
+        transaction.drop(database.open_db(b"meta", txn=transaction))
+    with pytest.raises(Damaged):
+        open_member(directory)
