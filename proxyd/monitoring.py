@@ -6,7 +6,6 @@ numbers, which become metrics when Prometheus asks.
 
 from collections.abc import Callable, Iterator
 from importlib import metadata
-from typing import Any
 
 import trio
 from prometheus_client import Metric
@@ -17,7 +16,7 @@ from proxyd.proxy import Proxy
 from proxyd.status_page import StatusPage
 from raftd.shared import errors, rpc_pb2
 from raftd.shared.errors import Status
-from raftd.shared.gateway.calls import HttpCall
+from raftd.shared.gateway.calls import own_call
 from raftd.shared.process.metrics import counter, gauge, gauges, histogram, of_security, of_traffic
 from raftd.shared.process.monitoring import Monitoring
 from raftd.shared.transport.options import CHECK_TIMEOUT_S
@@ -52,7 +51,7 @@ class ProxyMonitoring:
     async def _linearizable_read(self) -> str:
         if self._proxy.table.leader is None:
             return self._proxy.table.no_endpoint or errors.NO_LEADER[1]
-        call: Any = HttpCall("http:monitoring", {}, trio.current_time() + CHECK_TIMEOUT_S)
+        call = own_call("http:monitoring", trio.current_time() + CHECK_TIMEOUT_S)
         request = rpc_pb2.RangeRequest(key=b"health", keys_only=True)
         try:
             await self._proxy.kv.range(request.SerializeToString(), call)

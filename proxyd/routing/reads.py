@@ -15,7 +15,7 @@ from collections import OrderedDict, deque
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import lru_cache, partial
-from typing import Final, cast
+from typing import Final
 
 import trio
 from google.protobuf.message import DecodeError
@@ -74,8 +74,10 @@ class Reader:
     held: deque["_Batch"] = field(default_factory=deque)
     expected_bytes: int = 0
     left: bool = False
-    takes_parts: bool = True
-    """False if a large reply must come as bytes."""
+
+    def finish_large(self, read_id: int, reply: Serialized) -> None:
+        """Take a reply that has come by a call of its own."""
+        self.finish([ReadResult(read_id, body=bytes(reply))])
 
     def saw(self, results: Iterable[ReadResult]) -> None:
         """Note what goes to the client."""
@@ -300,14 +302,13 @@ class Reads:
         try:
             reply = await self.fetch(read.request, reader.connection, read.txn, serializable)
             reader.saw([ReadResult(read.id, body=beginning(reply))])
-            result = ReadResult(read.id, body=cast(bytes, reply if reader.takes_parts else bytes(reply)))
+            if not reader.left:
+                reader.finish_large(read.id, reply)
         except Status as status:
-            result = ReadResult(read.id, status.code, status.text)
+            if not reader.left:
+                reader.finish([ReadResult(read.id, status.code, status.text)])
         except Exception as error:
             reader.fail(error)
-            return
-        if not reader.left:
-            reader.finish([result])
 
     def _hold(self, batch: _Batch, results: Sequence[ReadResult]) -> None:
         answered = {result.id for result in results}

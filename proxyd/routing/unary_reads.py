@@ -16,10 +16,30 @@ from proxyd.routing.deadlines import waiting_deadline
 from proxyd.routing.reads import ConnectionState, ConnectionStates, Reader, Reads
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.http2.parts import Serialized
 from raftd.shared.log import get_logger
 from raftd.shared.session_stream.messages import ReadResult
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.polling import Poller
+
+
+class _Caller(Reader):
+    """The caller of a read that travels alone."""
+
+    __slots__ = ("_call",)
+
+    def __init__(self, call: Call, connection: ConnectionState) -> None:
+        super().__init__(connection, partial(_finish_call, call), call.fail)
+        self._call = call
+
+    def finish_large(self, read_id: int, reply: Serialized) -> None:
+        """The reply stays in its parts."""
+        self._call.finish(reply)
+
+
+def _finish_call(call: Call, results: Sequence[ReadResult]) -> None:
+    (result,) = results
+    call.finish(result.body if result.code == errors.OK else Status(result.code, result.text))
 
 
 class _Callers(Reader):
@@ -42,11 +62,20 @@ class _Callers(Reader):
         for result in results:
             self._connections[result.id].saw((result.body,))
 
+    def finish_large(self, read_id: int, reply: Serialized) -> None:
+        """The reply stays in its parts."""
+        self._connections[read_id].reads -= 1
+        self._calls[read_id].finish(reply)
+        self._finished(1)
+
     def _finish(self, results: Sequence[ReadResult]) -> None:
         for place, code, text, body in results:
             self._connections[place].reads -= 1
             self._calls[place].finish(body if code == errors.OK else Status(code, text))
-        self._missing -= len(results)
+        self._finished(len(results))
+
+    def _finished(self, calls: int) -> None:
+        self._missing -= calls
         if not self._missing:
             # They name this object, which would stay with all calls until a garbage collection.
             self.finish, self.fail = _nobody, _log_failure
@@ -104,11 +133,7 @@ class UnaryReads:
         return True
 
     def _send_alone(self, request: bytes, call: Call, txn: bool) -> None:
-        def finish(results: Sequence[ReadResult]) -> None:
-            ((_, code, text, body),) = results
-            call.finish(body if code == errors.OK else Status(code, text))
-
-        reader = Reader(self._connections.of(call.peer), finish, call.fail)
+        reader = _Caller(call, self._connections.of(call.peer))
         call.withdraw = partial(self._reads.withdraw, reader)
         deadline = waiting_deadline(self._table, call.deadline)
         read = WaitingRead(0, request, txn, 0, deadline, reader.connection.number)

@@ -1,13 +1,11 @@
 """The alarms of the cluster, as its leader knows them."""
 
-from typing import Any
-
 from google.protobuf.message import DecodeError
 
 from proxyd.services.maintenance import ClusterServices
 from raftd.shared import errors, rpc_pb2
 from raftd.shared.errors import Status
-from raftd.shared.gateway.calls import HttpCall
+from raftd.shared.gateway.calls import own_call
 
 
 class Alarms:
@@ -19,7 +17,7 @@ class Alarms:
     async def raised(self, deadline: float) -> list[tuple[int, str]]:
         """Return the member and the name of each alarm, such as NOSPACE. `deadline` is on Trio's clock.
         Raises Status."""
-        call: Any = HttpCall("http:alarms", {}, deadline)
+        call = own_call("http:alarms", deadline)
         try:
             reply = rpc_pb2.AlarmResponse.FromString(await self._ask(b"", call))
         except DecodeError as error:

@@ -1,6 +1,5 @@
 """GET /health, as etcd answers it: for balancers and for `curl`."""
 
-from typing import Any
 from urllib.parse import parse_qs
 
 import trio
@@ -11,7 +10,7 @@ from proxyd.services.alarms import Alarms
 from raftd.shared import errors, rpc_pb2
 from raftd.shared.errors import Status
 from raftd.shared.front.kv import KV
-from raftd.shared.gateway.calls import HttpCall
+from raftd.shared.gateway.calls import own_call
 from raftd.shared.gateway.encoding import compact
 
 
@@ -42,7 +41,7 @@ class HealthPage:
                     if name not in excluded:
                         return f"ALARM {name}"
             request = rpc_pb2.RangeRequest(key=b"health", serializable=serializable, keys_only=True)
-            call: Any = HttpCall("http:health", {}, deadline)
+            call = own_call("http:health", deadline)
             await self._kv.range(request.SerializeToString(), call)
         except Status as status:
             if (status.code, status.text) == errors.USER_EMPTY:

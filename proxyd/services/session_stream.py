@@ -103,9 +103,7 @@ class RelayedStream(SessionFront):
         self._relay = relay
         self._number = number
         self._table, self._pipeline, self._router = relay.table, relay.pipeline, relay.reads
-        self._reader = Reader(
-            ConnectionState(), self._finish_reads, stream.fail, self._has_room, takes_parts=False
-        )
+        self._reader = Reader(ConnectionState(), self._finish_reads, stream.fail, self._has_room)
         self._sessions: dict[int, int] = {}
         self._commands = 0
         self._registrations: set[int] = set()

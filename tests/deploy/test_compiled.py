@@ -6,12 +6,14 @@ import pytest
 import trio
 
 from clientctl.connection.link import SESSION_STREAM
-from clientctl.requests import compare, put_request
+from clientctl.requests import compare, put_request, range_request
 from raftd.shared.errors import Status
 from raftd.shared.session_stream.messages import Batch, Command, Kind, encode_request
 from raftd.shared.transport.channel import connect
 from tests.deploy.stack import DEPLOY
+from tests.node.serving import KV
 from tests.processes.cluster import BOUND_S, run, running_cluster
+from tests.shared import http
 
 pytestmark = [pytest.mark.processes, pytest.mark.needs("gcc"), pytest.mark.timeout(1800)]
 
@@ -38,6 +40,9 @@ async def test_a_compiled_cluster_serves_puts_gets_watches_transactions_and_user
     with trio.fail_after(BOUND_S):
         async with running_cluster(tmp_path, python=str(programs / "python")) as cluster:
             await malformed_batches(cluster.address(await cluster.leader()))
+            for name in ("n1", "p1"):
+                await pages(cluster.address(name))
+                await large_page(cluster.address(name))
             await keys(cluster)
             await users(str(programs / "clientctl"), cluster.address("p1"))
 
@@ -50,6 +55,25 @@ async def malformed_batches(address):
             await stream.send(encode_request([batch]))
             with pytest.raises(Status, match="cannot be decoded"):
                 await stream.receive_all()
+
+
+async def pages(address):
+    """Calls by HTTP reach the same compiled handlers."""
+    for path in ("/v3/kv/put", "/v3/kv/range"):
+        assert (await http.get(address, path, method="POST", body=b'{"key": "ag=="}')).status == 200
+    assert (await http.get(address, "/health")).status == 200
+    watch = b'{"create_request": {"key": "ag==", "start_revision": 1}}'
+    seen = await http.get(address, "/v3/watch", method="POST", body=watch, enough=lambda it: "events" in it)
+    assert "events" in seen.text
+
+
+async def large_page(address):
+    """Its reply comes in parts."""
+    value = bytes(1_400_000)
+    async with connect(address) as channel:
+        await channel.unary(KV["Put"], put_request("large", value), timeout=BOUND_S)
+        page = await channel.unary(KV["Range"], range_request("large", prefix=True, limit=1), timeout=BOUND_S)
+    assert page.kvs[0].value == value
 
 
 async def keys(cluster):

@@ -13,10 +13,11 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.etcd_version import CLUSTER_VERSION, ETCD_VERSION
 from raftd.shared.gateway import limits
-from raftd.shared.gateway.calls import HttpCall, call_stream, call_unary, status_of
+from raftd.shared.gateway.calls import call_stream, call_unary, http_call, status_of
 from raftd.shared.gateway.encoding import compact, parse, render
 from raftd.shared.gateway.exchange import ClientLeft, Exchange
 from raftd.shared.gateway.routes import Route
+from raftd.shared.transport.call import Call
 from raftd.shared.transport.http1 import Receive, Scope, Send
 from raftd.shared.transport.options import CERTIFICATES_POLL_S
 
@@ -88,7 +89,7 @@ class Gateway:
         exchange.check_site()
         identity = exchange.admit(route.method.path)
         requests = parse(await exchange.body(), route.request)
-        call = HttpCall(exchange.peer, exchange.metadata, identity=identity)
+        call = http_call(route.method, exchange.peer, exchange.metadata, identity)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(exchange.watch_for_leaving, nursery.cancel_scope)
             reply = await self._run(exchange, route, requests, call)
@@ -99,7 +100,7 @@ class Gateway:
             nursery.cancel_scope.cancel()
 
     async def _run(
-        self, exchange: Exchange, route: Route, requests: Sequence[Message], call: HttpCall
+        self, exchange: Exchange, route: Route, requests: Sequence[Message], call: Call
     ) -> Message | None:
         """Return the reply, or None after a stream."""
         reply = None
@@ -110,7 +111,7 @@ class Gateway:
             if route.method.is_stream:
                 await call_stream(route, requests, call, exchange.send_results)
             else:
-                reply = await call_unary(route, requests[0], call)
+                reply = await call_unary(route, requests[0], call, exchange.path)
             nursery.cancel_scope.cancel()
         return reply
 

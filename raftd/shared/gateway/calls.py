@@ -1,8 +1,7 @@
 """Presents an HTTP request to a handler in the same form as a gRPC call."""
 
-import math
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any
 
@@ -13,99 +12,121 @@ from raftd.shared import errors
 from raftd.shared.errors import Status, status_for
 from raftd.shared.gateway import limits
 from raftd.shared.gateway.routes import Route
+from raftd.shared.http2.parts import Serialized
+from raftd.shared.transport.call import Call
 from raftd.shared.transport.server import log_unexpected
-from raftd.shared.transport.service import Handler
-from raftd.shared.transport.stream import InMemoryStream, StreamEnded, in_memory_pair
+from raftd.shared.transport.service import Method
+from raftd.shared.transport.stream import InMemoryStream, StreamClosed, StreamEnded, in_memory_pair
 from raftd.shared.transport.tls.identity import Identity
 
 
-class HttpCall:
-    """A call with one request and no deadline. `metadata` are the headers Grpc-Metadata-…, without that
-    prefix; `identity` is for whom the call is, None without TLS."""
-
-    user = ""
-    is_root = False
-    rights_changed: Callable[[], None] | None = None
-    """All as those of `Call`."""
-
-    def __init__(
-        self,
-        peer: str,
-        metadata: Mapping[str, str],
-        deadline: float = math.inf,
-        identity: Identity | None = None,
-    ) -> None:
-        self.peer = peer
-        self.metadata = metadata
-        self.deadline = deadline
-        self.identity = identity
+def http_call(method: Method, peer: str, metadata: Mapping[str, str], identity: Identity | None) -> Call:
+    """Return a call without a deadline. `metadata` are the headers Grpc-Metadata-…, without that prefix."""
+    call = Call(method, tuple(metadata.items()), None, peer)
+    call.identity = identity
+    return call
 
 
-class HttpStreamCall(HttpCall):
-    """A call whose messages pass through memory to the task that writes the response."""
+def own_call(peer: str, deadline: float) -> Call:
+    """Return a call by which a page of this server asks a handler itself."""
+    call = http_call(Method.unknown(peer), peer, {}, None)
+    call.deadline = deadline
+    return call
 
-    def __init__(self, call: HttpCall, stream: InMemoryStream, path: str) -> None:
-        super().__init__(call.peer, call.metadata, call.deadline, call.identity)
+
+class _MessagesInMemory:
+    """The `Messages` of a call, which pass to the task that writes the response."""
+
+    received_bytes = 0
+
+    def __init__(self, stream: InMemoryStream) -> None:
         self._stream = stream
-        self._path = path
-        self.receive_all = stream.receive_all
-        self.send = stream.send
-        self.send_all = stream.send_all
-        self.offer = stream.offer
         self.takes_now = stream.takes_now
         self.idle = stream.idle
+        self.close_sending = stream.close_sending
+        self.close = stream.close
 
-    def fail(self, error: Exception) -> None:
-        """See `ServedStream`."""
-        self._stream.close(self.status_of(error))
+    async def receive_all(self) -> list[bytes]:
+        with _until_closed():
+            return await self._stream.receive_all()
 
-    def status_of(self, error: Exception) -> Status:
-        """See `ServedStream`."""
-        return status_of(error, self._path)
+    async def pass_all(self, take: Callable[[list[bytes]], Sequence[Any] | None]) -> Sequence[Any]:
+        with _until_closed():
+            return await self._stream.pass_all(take)
+
+    def drop_arrived(self) -> None:
+        raise AssertionError("a call by HTTP has a task from its beginning")
+
+    async def send(self, message: Serialized) -> None:
+        await self.send_all([message])
+
+    async def send_all(self, messages: Sequence[Serialized]) -> None:
+        with _until_closed():
+            await self._stream.send_all(messages)
+
+    def offer(self, message: Serialized) -> bool:
+        with _until_closed():
+            return self._stream.offer(message)
 
 
-async def call_unary(route: Route, request: Message, call: HttpCall) -> Message:
-    """Call a handler with one request and one reply. Raises Status."""
-    if route.handler is None:
-        raise Status(errors.UNIMPLEMENTED, f"{route.method.path} is not implemented")
-    decoded = route.method.decode_request(request.SerializeToString())
-    return route.reply.FromString(bytes(route.method.encode_reply(await route.handler(decoded, call))))
+@contextmanager
+def _until_closed() -> Iterator[None]:
+    try:
+        yield
+    except StreamEnded:
+        raise StreamClosed from None
+
+
+async def call_unary(route: Route, request: Message, call: Call, path: str) -> Message:
+    """Call a handler with one request and one reply. `path` is for the log. Raises Status."""
+    await _answer(route, request.SerializeToString(), call, path)
+    if call.status is not None:
+        raise call.status
+    return route.reply.FromString(bytes(call.reply or b""))
 
 
 async def call_stream(
     route: Route,
     requests: Sequence[Message],
-    call: HttpCall,
+    call: Call,
     reply: Callable[[Sequence[Message]], Awaitable[None]],
 ) -> None:
     """Call a handler and give `reply` its replies as they come; a slow `reply` holds the handler back. Raises
     Status."""
-    if route.handler is None:
-        raise Status(errors.UNIMPLEMENTED, f"{route.method.path} is not implemented")
-    decoded = [route.method.decode_request(request.SerializeToString()) for request in requests]
+    serialized = [request.SerializeToString() for request in requests]
+    only_request = None if route.method.client_streaming else serialized.pop(0)
     ours, theirs = in_memory_pair(message_limit=limits.STREAM_MESSAGES)
-    served = HttpStreamCall(call, theirs, route.method.path)
-    arguments: list[Any] = [served]
-    if not route.method.client_streaming:
-        arguments.insert(0, decoded.pop(0))
+    call.messages = _MessagesInMemory(theirs)
+
+    async def answer() -> None:
+        await _answer(route, only_request, call, route.method.path)
+        theirs.close(call.status)
+
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(_answer, route.handler, arguments, served, theirs)
-        nursery.start_soon(_ask, ours, decoded)
+        nursery.start_soon(answer)
+        nursery.start_soon(_ask, ours, serialized)
         with suppress(StreamEnded):
             while True:
-                replies = await ours.receive_all()
-                await reply([route.reply.FromString(bytes(route.method.encode_reply(it))) for it in replies])
+                await reply([route.reply.FromString(bytes(it)) for it in await ours.receive_all()])
         nursery.cancel_scope.cancel()
 
 
-async def _answer(
-    handler: Handler, arguments: Sequence[Any], call: HttpStreamCall, stream: InMemoryStream
-) -> None:
+async def _answer(route: Route, request: bytes | None, call: Call, path: str) -> None:
+    """Run the handler, and leave its result in the call."""
+    if route.handler is None:
+        call.status = Status(errors.UNIMPLEMENTED, f"{route.method.path} is not implemented")
+        return
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(_end_when_cancelled, call)  # the handler is shielded
+        await call.answer(route.handler, request, lambda _, error: log_unexpected(path, error))
+        nursery.cancel_scope.cancel()
+
+
+async def _end_when_cancelled(call: Call) -> None:
     try:
-        await handler(*arguments)
-        stream.close()
-    except Exception as error:
-        call.fail(error)
+        await trio.sleep_forever()
+    finally:
+        call.end(Status(errors.CANCELLED, "the client has left"))
 
 
 async def _ask(stream: InMemoryStream, requests: Sequence[Any]) -> None:
