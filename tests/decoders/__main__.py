@@ -20,6 +20,8 @@ def main() -> int:
     failures = []
     with tempfile.TemporaryDirectory() as folder:
         subjects = [*messages.subjects(), *disks.subjects(Path(folder))]
+        if not any(arguments.only in subject.name for subject in subjects):
+            parser.error(f"no decoder has {arguments.only!r} in its name: leave out --only to see all")
         limit_process()
         for subject in subjects:
             if arguments.only not in subject.name:

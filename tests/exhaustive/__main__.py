@@ -19,14 +19,19 @@ from tests.simulation.mutants import MUTANTS
 
 def _arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m tests.exhaustive")
-    parser.add_argument("--nodes", type=int, default=3)
+    parser.add_argument("--nodes", type=int, default=3, choices=range(1, 10))
     parser.add_argument("--terms", type=int, default=1, help="elections are held for so many")
     parser.add_argument("--entries", type=int, default=1, help="proposals in one log")
     parser.add_argument("--rounds", type=int, default=1, help="heartbeats of one leader to all")
     parser.add_argument("--slow-disks", action="store_true", help="writes end later, and a crash loses them")
     parser.add_argument("--logs", default="", metavar="1,2/1/1,3", help="what the disks hold at the start")
     parser.add_argument("--states", type=int, default=STATES_MAX, help="end after so many")
-    parser.add_argument("--mutant", help="one of tests/simulation/mutants.py")
+    parser.add_argument(
+        "--mutant",
+        choices=[it.__name__ for it in MUTANTS],
+        metavar="NAME",
+        help="one of tests/simulation/mutants.py",
+    )
     return parser.parse_args()
 
 

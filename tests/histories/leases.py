@@ -1,4 +1,7 @@
-"""A lease lasts as long as was promised unless it is revoked, takes all its keys along, and stays ended."""
+"""A lease lasts as long as was promised unless it is revoked, and takes all its keys along.
+
+One whose time was over may be renewed after all: a new leader gives each lease its full time again.
+"""
 
 import math
 from collections import defaultdict
@@ -53,6 +56,8 @@ class Leases:
     def problems(self) -> Iterator[str]:
         for lease, calls in self._calls.items():
             life = self._lives[lease]
+            if sum(isinstance(call.response, rpc.LeaseRevokeResponse) for call in calls) > 1:
+                yield f"lease {lease} was revoked twice"
             for call in calls:
                 if isinstance(call.request, rpc.LeaseRevokeRequest) and call.response is not None:
                     if life.last_revision_with_keys >= call.response.header.revision:

@@ -2,20 +2,22 @@
 
 import math
 
+from raftd.shared.rpc_pb2 import LeaseRevokeRequest
 from tests.histories.model import KEY_REQUESTS
 from tests.histories.records import History
 
 
 class Sightings:
-    """A revision is known once an answer or an event has shown it, or a later one."""
+    """A revision is known once an answer or a watch has shown it, or a later one."""
 
     def __init__(self, history: History, last_revision: int) -> None:
         self._known_at: dict[int, float] = {}
         for call in history.calls:
-            if call.response is not None and isinstance(call.request, KEY_REQUESTS):
+            if call.response is not None and isinstance(call.request, (KEY_REQUESTS, LeaseRevokeRequest)):
                 self._note(call.response.header.revision, call.ended)
         for watch in history.watches:
             for delivery in watch.deliveries:
+                self._note(delivery.progress, delivery.at)
                 for event in delivery.events:
                     self._note(event.kv.mod_revision, delivery.at)
         for revision in reversed(range(last_revision)):

@@ -150,3 +150,20 @@ def test_wrong_watches_fail(delivery):
 def test_a_read_is_not_older_than_an_event_seen_before():
     (problem,) = watched([Delivery(5, [A1, B, *BOTH_GONE])], get(A1, 3, 6)).problems
     assert "stale" in problem
+
+
+def test_progress_counts_as_an_event_does():
+    watch = Watch("w", b"other", b"", 2, [Delivery(5, progress=3)], False)
+    history = History([put(A1, 0), unknown(request_for(A2), 2), get(A1, 2, 6)], [watch])
+    assert "stale" in check(history, [A1, A2]).problems[0]
+    assert "the store ends at 2" in check(History([put(A1, 0)], [watch]), [A1]).problems[0]
+
+
+def test_a_revocation_counts_as_a_write_does():
+    leased = stored(b"a", b"1", 2, lease=LEASE)
+    first, again = (
+        answered(rpc.LeaseRevokeRequest(ID=LEASE), rpc.LeaseRevokeResponse(), 3, at) for at in (2, 4)
+    )
+    for later, words in ((get(leased, 2, 4), "stale"), (again, "twice")):
+        (problem,) = check(History([put(leased, 0), first, later]), [leased, deletion(b"a", 3)]).problems
+        assert words in problem

@@ -28,4 +28,6 @@ def watch_problem(watch: Watch, revisions: Revisions) -> str | None:
                 return f"{name} shows a wrong previous version: {one_line(event)}"
         if due and due[0].kv.mod_revision <= revision:
             return f"{name} reaches revision {revision} without {one_line(due[0])}"
+    if max(reached, default=0) > revisions.last:
+        return f"{name} reaches revision {max(reached)}, but the store ends at {revisions.last}"
     return f"{name} never shows {one_line(due[0])}" if due else None

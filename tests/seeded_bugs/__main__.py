@@ -39,6 +39,8 @@ def main() -> int:
         for edit in EDITS:
             if only in edit.bug:
                 report(f"hazard {edit.hazard}: {edit.bug}", try_edit(copy, edit))
+    if not caught and not missed:
+        parser.error(f"no bug has {only!r} in its description: leave out --only to see all")
     print(f"{caught} of {caught + len(missed)} bugs caught in {time.monotonic() - started:.0f} s")
     for bug in missed:
         print(f"missed: {bug}")

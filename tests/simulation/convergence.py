@@ -61,6 +61,8 @@ def _demand_peace(simulation: "Simulation", leader: "Process") -> None:
     end = simulation.now + PEACEFUL_TIMEOUTS * simulation.mix.election_timeout_ticks * TICK
     while simulation.now < end:
         simulation.next()
+    if term in simulation.terms_handed_over:
+        return  # a TimeoutNow may arrive long after its leader has given the transfer up
     raft = leader.node.core
     require((raft.role, raft.term) == (Role.LEADER, term), "Liveness", "a removed node deposes", leader.node)
 

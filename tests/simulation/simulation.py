@@ -13,7 +13,7 @@ from random import Random
 from typing import Any
 
 from raftd.core.config import RaftConfig
-from raftd.core.messages import Entry, EntryKind, Envelope, LogStart, Message
+from raftd.core.messages import Entry, EntryKind, Envelope, LogStart, Message, TimeoutNow
 from raftd.core.raft import Raft
 from raftd.core.ready import LogRead, Ready
 from raftd.kv.decisions import Decisions
@@ -82,6 +82,8 @@ class Simulation:
         self.present = self.voters
         """Nodes that have entered the cluster and do not know that they were removed."""
         self.marks: dict[str, int] = defaultdict(int)
+        self.terms_handed_over: set[int] = set()
+        """Those whose leader has told another node to campaign."""
         self.journal = Journal(None if whole_journal else JOURNAL_LENGTH)
         self.now = 0
         self.steps = 0
@@ -259,6 +261,8 @@ class Simulation:
             if self.mix.ticks_first:
                 self.advance_clock(process)
             self.journal.record(("deliver", receiver, number, sender, message))
+            if type(message) is TimeoutNow:
+                self.terms_handed_over.add(message.term)
             process.node.receive(sender, message)
             self.advance_clock(process)
             self.stepped(process)

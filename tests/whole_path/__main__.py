@@ -22,6 +22,8 @@ Play = Callable[[Script], Report]
 
 def _seeds(text: str) -> range:
     first, end = text.split(":")
+    if int(first) >= int(end):
+        raise argparse.ArgumentTypeError("END must be above FIRST")
     return range(int(first), int(end))
 
 
@@ -35,7 +37,12 @@ def _options() -> argparse.Namespace:
     parser.add_argument("--log", action="store_true", help="with the servers' logs")
     parser.add_argument("--bug", choices=BUGS, metavar="NAME", help="put this bug back")
     parser.add_argument("--bugs", nargs="*", metavar="NAME", help="search the seeds for these bugs, or all")
-    return parser.parse_args()
+    options = parser.parse_args()
+    if set(options.bugs or ()) - BUGS.keys():
+        parser.error(f"--bugs takes these names: {', '.join(BUGS)}")
+    if options.replay and not options.replay.is_file():
+        parser.error(f"{options.replay} is no file: name a story, as --seed prints one")
+    return options
 
 
 def _tell(script: Script, run: Play, *, shrinks: bool) -> bool:
