@@ -7,7 +7,7 @@ import trio
 import trio.testing
 
 from raftd.shared.errors import Status
-from raftd.shared.front.send_pacing import sent_together
+from raftd.shared.front.outbox import Outbox
 from raftd.shared.limits import WATCH_SEND_BYTES
 from raftd.shared.transport.stream import MessageStream, StreamEnded, in_memory_pair
 
@@ -65,6 +65,12 @@ async def test_messages_sent_together_wait_for_room_for_one(autojump_clock: trio
     assert await there.receive_all() == [1, 2, 3]
     await here.send_all([4, 5])
     assert await there.receive_all() == [4, 5]
+
+
+def sent_together(messages):
+    outbox = Outbox(lambda: None)
+    outbox.put(*messages)
+    return outbox.next_together()
 
 
 def test_what_is_sent_together_has_a_bound() -> None:
