@@ -17,6 +17,11 @@ def test_each_bug_has_its_place(edit: Edit) -> None:
     assert (ROOT / edit.tests).exists()
 
 
+def test_a_test_that_fails_anyway_catches_nothing(tmp_path: Path) -> None:
+    (tmp_path / "test_it.py").write_text("def test_it(): assert 1 == 2")
+    assert try_edit(tmp_path, Edit(0, "", "test_it.py", "2", "3", "test_it.py")).caught_by is None
+
+
 def test_there_are_enough() -> None:
     assert len(EDITS) + len(MUTANTS) >= 40
 

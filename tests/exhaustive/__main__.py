@@ -6,6 +6,7 @@ python -m tests.exhaustive --mutant WinsByAMinority      a broken core, and the 
 """
 
 import argparse
+import re
 import sys
 import time
 
@@ -17,6 +18,14 @@ from tests.simulation.disk import Disk
 from tests.simulation.mutants import MUTANTS
 
 
+def _logs(text: str) -> tuple[tuple[int, ...], ...]:
+    if re.fullmatch(r"([1-9]\d*(,[1-9]\d*)*)?(/([1-9]\d*(,[1-9]\d*)*)?)*", text):
+        logs = tuple(tuple(int(term) for term in log.split(",") if term) for log in text.split("/"))
+        if all(list(log) == sorted(log) for log in logs):
+            return logs
+    raise argparse.ArgumentTypeError("give the rising terms of each node's entries, as in 1,2/1/1,3")
+
+
 def _arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m tests.exhaustive")
     parser.add_argument("--nodes", type=int, default=3, choices=range(1, 10))
@@ -24,7 +33,7 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument("--entries", type=int, default=1, help="proposals in one log")
     parser.add_argument("--rounds", type=int, default=1, help="heartbeats of one leader to all")
     parser.add_argument("--slow-disks", action="store_true", help="writes end later, and a crash loses them")
-    parser.add_argument("--logs", default="", metavar="1,2/1/1,3", help="what the disks hold at the start")
+    parser.add_argument("--logs", type=_logs, default=(), metavar="1,2/1/1,3", help="the disks at the start")
     parser.add_argument("--states", type=int, default=STATES_MAX, help="end after so many")
     parser.add_argument(
         "--mutant",
@@ -32,7 +41,12 @@ def _arguments() -> argparse.Namespace:
         metavar="NAME",
         help="one of tests/simulation/mutants.py",
     )
-    return parser.parse_args()
+    arguments = parser.parse_args()
+    if len(arguments.logs) not in (0, arguments.nodes):
+        parser.error(
+            f"--logs has {len(arguments.logs)} logs: give one for each of the {arguments.nodes} nodes"
+        )
+    return arguments
 
 
 def main() -> int:
@@ -43,11 +57,7 @@ def main() -> int:
         entries=arguments.entries,
         rounds=arguments.rounds,
         slow_disks=arguments.slow_disks,
-        logs=tuple(
-            tuple(int(term) for term in log.split(",") if term)
-            for log in arguments.logs.split("/")
-            if arguments.logs
-        ),
+        logs=arguments.logs,
     )
     mutants = {mutant.__name__: mutant for mutant in MUTANTS}
     make_raft, make_disk = Raft, Disk

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tests.seeded_bugs.edits import Edit
-from tests.simulation.campaign import HistoryFailed
+from tests.simulation.campaign import HistoryFailed, run_seed
 from tests.simulation.mutant import Mutant
 
 ROOT = Path(__file__).parents[2]
@@ -66,20 +66,26 @@ def run_with(copy: Path, edit: Edit, *arguments: str) -> subprocess.CompletedPro
 
 
 def try_edit(copy: Path, edit: Edit) -> Verdict:
-    """The tests of the package with the bug, until one fails."""
+    """The tests of the package with the bug, until one fails. That one must pass without the bug."""
     done = run_with(copy, edit, *PYTEST, edit.tests)
-    failed = re.search(r"^(?:FAILED|ERROR) (\S+)", done.stdout, re.MULTILINE)
+    failed = re.search(r"^(?:FAILED|ERROR) (\S+(?:\[.*?\](?= - |$))?)", done.stdout, re.MULTILINE)
     passed = re.search(r"(\d+) passed", done.stdout)
+    if failed and run_with(copy, edit._replace(after=edit.before), *PYTEST, failed[1]).returncode:
+        return Verdict(None, f"{failed[1]}, which fails without the bug as well")
     return Verdict(failed[1] if failed else None, f"{passed[1] if passed else 0} other tests")
 
 
 def try_mutant(mutant: type[Mutant]) -> Verdict:
-    """Random histories, until one breaks a property."""
+    """Random histories, until one breaks a property. That one must pass without the bug."""
     histories_max = 4 * mutant.seeds_max
     for number in range(histories_max):
         try:
             mutant.run_seed(FIRST_SEED + number)
         except HistoryFailed as failure:
+            try:
+                run_seed(FIRST_SEED + number, focus=mutant.focus)
+            except HistoryFailed:
+                return Verdict(None, f"seed {FIRST_SEED + number}, which fails without the bug as well")
             broken = str(failure).splitlines()[0]
             return Verdict(f"simulation: {broken}", f"{number} other histories")
     return Verdict(None, f"{histories_max} histories")

@@ -10,11 +10,13 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
+from raftd.shared.text_encoding import decode_text
 from tests.whole_path.bugs import BUGS
 from tests.whole_path.generation import script_of
 from tests.whole_path.play import play
 from tests.whole_path.script import Script
 from tests.whole_path.shrinking import shrink
+from tests.whole_path.stage import check
 from tests.whole_path.story import Report
 
 Play = Callable[[Script], Report]
@@ -27,12 +29,21 @@ def _seeds(text: str) -> range:
     return range(int(first), int(end))
 
 
+def _script(path: str) -> Script:
+    try:
+        script = Script.parse(decode_text(Path(path).read_bytes()))
+        check(script)
+    except (OSError, ValueError) as error:
+        raise argparse.ArgumentTypeError(f"{error}; name a story, as --seed prints one") from None
+    return script
+
+
 def _options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m tests.whole_path")
     parser.add_argument("--seeds", type=_seeds, default="0:1000", metavar="FIRST:END")
     parser.add_argument("--seconds", type=float, default=math.inf, help="begin no history after this time")
     parser.add_argument("--seed", type=int, help="print the story of this seed")
-    parser.add_argument("--replay", type=Path, metavar="FILE", help="print the story of this script")
+    parser.add_argument("--replay", type=_script, metavar="FILE", help="print the story of this script")
     parser.add_argument("--shrink", action="store_true", help="shrink that story, if it fails")
     parser.add_argument("--log", action="store_true", help="with the servers' logs")
     parser.add_argument("--bug", choices=BUGS, metavar="NAME", help="put this bug back")
@@ -40,8 +51,6 @@ def _options() -> argparse.Namespace:
     options = parser.parse_args()
     if set(options.bugs or ()) - BUGS.keys():
         parser.error(f"--bugs takes these names: {', '.join(BUGS)}")
-    if options.replay and not options.replay.is_file():
-        parser.error(f"{options.replay} is no file: name a story, as --seed prints one")
     return options
 
 
@@ -86,7 +95,7 @@ def main() -> bool:
         return not [bug for bug in options.bugs or BUGS if not _catch(bug, options.seeds)]
     run = partial(play, prepare=BUGS[options.bug].put_back if options.bug else tuple, with_log=options.log)
     if options.replay:
-        return _tell(Script.parse(options.replay.read_text()), run, shrinks=options.shrink)
+        return _tell(options.replay, run, shrinks=options.shrink)
     if options.seed is not None:
         return _tell(script_of(options.seed), run, shrinks=options.shrink)
     return _campaign(options.seeds, options.seconds, run)

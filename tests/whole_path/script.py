@@ -36,15 +36,18 @@ class Script:
         """Raises ValueError."""
         seed, settings, steps = 0, [], []
         for line in text.splitlines():
-            match line.partition("#")[0].split():
-                case ["seed", number]:
-                    seed = int(number)
-                case ["set", name, value]:
-                    settings.append(Setting(name, int(value)))
-                case [at, who, *words]:
-                    steps.append(Step(float(at), who, " ".join(words)))
-                case [word]:
-                    raise ValueError(f"not a step: {word}")
+            try:
+                match line.partition("#")[0].split():
+                    case ["seed", number]:
+                        seed = int(number)
+                    case ["set", name, value]:
+                        settings.append(Setting(name, int(value)))
+                    case [at, who, *words]:
+                        steps.append(Step(float(at), who, " ".join(words)))
+                    case [_]:
+                        raise ValueError
+            except ValueError:
+                raise ValueError(f"{line.strip()!r} is neither a seed, a setting nor a step") from None
         return cls(seed, tuple(settings), tuple(steps))
 
     def heading(self) -> list[str]:

@@ -3,14 +3,15 @@
 from collections.abc import Callable
 from functools import partial
 
-from tests.whole_path.addresses import ADMINISTRATOR, CLIENTS
+from tests.whole_path.addresses import ADMINISTRATOR, CLIENTS, MACHINES, NODES_MAX
 from tests.whole_path.administrator import Administrator
+from tests.whole_path.bounds import ALWAYS, OTHERS, SHORT_LOG
 from tests.whole_path.clients import Client, Knowledge
 from tests.whole_path.cluster import Cluster
-from tests.whole_path.faults import Faults
+from tests.whole_path.faults import GROUPS, Faults
 from tests.whole_path.replicas import Replicas
-from tests.whole_path.script import Step
-from tests.whole_path.vocabulary import understand
+from tests.whole_path.script import Script, Step
+from tests.whole_path.vocabulary import NODES, understand
 
 PATIENCE_S = 30.0
 """Above the longest time for which a client takes a dead connection for a silent one."""
@@ -19,6 +20,20 @@ LOOK_S = 0.05
 
 class Failed(Exception):
     """The story has a problem, and ends."""
+
+
+def check(script: Script) -> None:
+    """Raise ValueError for a setting or a step that means nothing."""
+    for name, value in script.settings:
+        if name not in ("nodes", *ALWAYS, *SHORT_LOG, *OTHERS):
+            raise ValueError(f"there is no setting {name}: see tests/whole_path/bounds.py")
+        if name == "nodes" and not 1 <= value <= NODES_MAX:
+            raise ValueError(f"a cluster has 1 to {NODES_MAX} nodes, not {value}")
+    for step in script.steps:
+        if step.who not in (*MACHINES, *NODES, *GROUPS):
+            raise ValueError(f"there is no {step.who}: see tests/whole_path/addresses.py")
+        actor = Administrator if step.who == ADMINISTRATOR else Client if step.who in CLIENTS else Faults
+        understand(actor, step.words)
 
 
 class Stage:

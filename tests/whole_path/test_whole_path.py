@@ -15,6 +15,7 @@ from tests.whole_path.bugs import BUGS
 from tests.whole_path.generation import script_of
 from tests.whole_path.script import Script
 from tests.whole_path.shrinking import shrink
+from tests.whole_path.stage import check
 from tests.whole_path.story import TOLD_EVENTS
 
 ROOT = Path(__file__).parents[2]
@@ -53,6 +54,29 @@ def test_a_write_that_is_done_twice_is_noticed() -> None:
 @pytest.mark.parametrize("name", ["unknown_leader", "unknown_leader_while_joining"])
 def test_a_story_that_once_failed(name: str) -> None:
     simulate("--replay", STORIES / f"{name}.txt")
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "what",
+        "seed x",
+        "soon leader is killed for 1 s",
+        "set nodes 99",
+        "set colour 1",
+        "0.1 nobody is killed for 1 s",
+        "0.1 leader dances",
+        "0.1 leader is killed for long s",
+    ],
+)
+def test_a_malformed_story_is_refused_before_it_is_played(line: str) -> None:
+    with pytest.raises(ValueError, match=r"\w"):
+        check(Script.parse(line))
+
+
+def test_random_scripts_are_well_formed() -> None:
+    for seed in range(50):
+        check(script_of(seed))
 
 
 def test_every_bug_can_be_put_back() -> None:
