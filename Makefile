@@ -55,9 +55,13 @@ test: $(READY)
 	@$(PYTEST) --numprocesses auto -m 'not processes and not campaign' $(ARGS)
 
 # One test starts up to eight programs.
+# They are those of an installation: compiled where that can be, which takes minutes after each change. `INSTALL=--pure`
+# leaves that out.
+INSTALLED = build/compiled
 test-processes: $(READY)
 	@echo 'make test-processes: real programs, installations, stock clients'
-	@$(PYTEST) --numprocesses 2 -m 'processes and not campaign' $(ARGS)
+	@deploy/install.sh --root $(INSTALLED) --python $(BIN)/python $(INSTALL)
+	@RAFTD_INSTALLED=$(INSTALLED)/opt/raftd/venv $(PYTEST) --numprocesses 2 -m 'processes and not campaign' $(ARGS)
 
 # What breaks first: the commands (click), TLS (cryptography), servers in a test's process (all others). click completes
 # for PowerShell in later versions only, and clientctl says so.

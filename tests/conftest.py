@@ -7,6 +7,7 @@ import signal
 import sys
 import time
 from collections import Counter
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -18,6 +19,9 @@ from tests.needs import reason_to_skip
 
 RUN = "RUN_OF_TESTS"
 """Environment variable by which processes that a test started are found."""
+TESTS = Path(__file__).parent
+OF_PROGRAMS = ("bench", "clientctl", "kubernetes", "processes", "test_authentication.py")
+"""Tests that use the programs as users do, and change nothing inside them."""
 EXIT_BOUND_S = 10.0
 EXAMPLES_PER_MINUTE = 200
 KILLS_PER_MINUTE = 10
@@ -90,6 +94,19 @@ def order_of_tasks(request: pytest.FixtureRequest) -> None:
     """Let Trio run the tasks of a test in the same order each time, but for campaigns."""
     if not request.config.getoption("--minutes"):
         trio._core._run._r.seed(request.node.nodeid)
+
+
+@pytest.fixture(scope="module", autouse=True)
+def installed_programs(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Let tests of processes start the programs of the installation that RAFTD_INSTALLED names, which
+    `make test-processes` has compiled if it could. The tests themselves run this checkout."""
+    installed = os.environ.get("RAFTD_INSTALLED")
+    with pytest.MonkeyPatch.context() as patch:
+        if installed and request.path.relative_to(TESTS).parts[0] in OF_PROGRAMS:
+            (packages,) = Path(installed).resolve().glob("lib/python*/site-packages")
+            patch.setenv("PYTHONPATH", os.pathsep.join((str(packages), str(TESTS.parent))))
+            patch.setenv("PYTHONSAFEPATH", "1")  # or the folder in which they start would come first
+        yield
 
 
 @pytest.fixture
