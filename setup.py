@@ -6,9 +6,11 @@ their own (tests/test_compiled_modules.py).
 
 import os
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from setuptools import setup
+from setuptools.command.build_ext import build_ext
 
 COMPILED = (
     "clientctl/session_stream",
@@ -25,6 +27,7 @@ COMPILED = (
     "raftd/shared/http2",
     "raftd/shared/session_stream",
     "raftd/shared/transport",
+    "raftd/shared/wire_format.py",
     "raftd/store",
     "raftd/watch",
 )
@@ -46,12 +49,42 @@ INTERPRETED = {
     "raftd/store/jobs.py": "mypyc has no generic dataclasses",
     "raftd/store/overlay.py": "compiled code does not let other threads in while many rows are merged",
 }
+COLD = {
+    "proxyd/cluster": "dial followed_links leader_link",
+    "proxyd/services": "alarms auth health_page keys leader_table locks maintenance",
+    "proxyd/watch": "catch_up",
+    "raftd/kv": "administration upgrade",
+    "raftd/peers": "bootstrap joining service",
+    "raftd/services": "alarm auth cluster downgrade election lock maintenance passwords snapshots tokens",
+    "raftd/shared/front": "health",
+    "raftd/shared/transport": "pages",
+    "raftd/store": "directory fence membership offline salvage snapshot verify",
+}
+"""Modules that no frequent call passes through. They would make the build a quarter longer."""
 
 
 def hot_modules() -> list[str]:
     """Return the paths of the modules to compile."""
-    found = [str(path) for folder in COMPILED for path in sorted(Path(folder).glob("*.py"))]
-    return [path for path in found if path not in INTERPRETED and not path.endswith("__init__.py")]
+    return [
+        str(path)
+        for folder in COMPILED
+        for path in sorted(Path(folder).glob("*.py")) or [Path(folder)]
+        if str(path) not in INTERPRETED and path.stem not in ("__init__", *COLD.get(folder, "").split())
+    ]
+
+
+class BuildOnAllCores(build_ext):
+    """Compiles the C files of one extension side by side; setuptools would take one core."""
+
+    def build_extensions(self) -> None:
+        in_a_row = self.compiler.compile
+
+        def side_by_side(sources: list[str], **options: object) -> list[str]:
+            with ThreadPoolExecutor(os.cpu_count()) as pool:
+                return [file for (file,) in pool.map(lambda source: in_a_row([source], **options), sources)]
+
+        self.compiler.compile = side_by_side
+        super().build_extensions()
 
 
 # pip asks for the metadata first, twice.
@@ -60,6 +93,9 @@ if os.environ.get("RAFTD_COMPILE") and not {"dist_info", "egg_info"} & set(sys.a
 
     # One C file for all modules takes gcc nearly twice as long as one for each.
     modules = mypycify(hot_modules(), opt_level="2", debug_level="0", multi_file=True, group_name="raftd")
-    setup(ext_modules=modules)
+    for module in modules:
+        # Calls between the files then need no table.
+        module.extra_compile_args = [*module.extra_compile_args, "-fvisibility=hidden"]
+    setup(ext_modules=modules, cmdclass={"build_ext": BuildOnAllCores})
 else:
     setup()

@@ -40,6 +40,9 @@ MAX_CONCURRENT_SCANS: Final = 2
 LARGE_REPLY_BYTES: Final = 1 * MIB
 """A range whose reply is larger begins again when it is its turn: one after the other, so that their memory
 has a bound and small ranges do not wait for them."""
+LARGE_RANGE_CALL_BYTES: Final = 4 * MIB
+"""The same for a range with a call of its own, which holds up nobody on a stream. Kubernetes' pages have
+up to about as much, and to begin again takes a fifth of their time."""
 LARGE_REPLIES_BYTES: Final = 512 * MIB
 """While clients have so much to take, the next large reply waits."""
 SNAPSHOT_MESSAGE_BYTES: Final = 256 * 1024

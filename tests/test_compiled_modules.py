@@ -18,8 +18,9 @@ def compiled_modules():
         if isinstance(node, ast.Assign) and isinstance(node.targets[0], ast.Name):
             found[node.targets[0].id] = ast.literal_eval(node.value)
     for folder in found["COMPILED"]:
-        for path in sorted((ROOT / folder).glob("*.py")):
-            if str(path.relative_to(ROOT)) not in found["INTERPRETED"]:
+        for path in sorted((ROOT / folder).glob("*.py")) or [ROOT / folder]:
+            is_cold = path.stem in found["COLD"].get(folder, "").split()
+            if str(path.relative_to(ROOT)) not in found["INTERPRETED"] and not is_cold:
                 yield path
 
 

@@ -14,11 +14,10 @@ import random
 from collections import OrderedDict, deque
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from functools import lru_cache, partial
+from functools import partial
 from typing import Final
 
 import trio
-from google.protobuf.message import DecodeError
 
 from clientctl.session_stream.reads import FinishReads, WaitingRead
 from proxyd import config
@@ -26,17 +25,15 @@ from proxyd.cluster.choice import NodeChoice
 from proxyd.cluster.leader_table import LeaderTable, NodeView
 from proxyd.cluster.node_link import NodeLink
 from proxyd.routing.deadlines import why_in_vain
-from raftd.shared import errors, rpc_pb2
+from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.http2.parts import Serialized, beginning
 from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.session_stream.messages import ReadResult
+from raftd.shared.session_stream.plain_requests import revision_of
 
 SERIALIZABLE_TAG: Final = b"\x38"
 """The tag of `RangeRequest.serializable`: without it in the bytes, a request need not be parsed."""
-
-_HEADER_TAG: Final = 0x0A  # field 1, length-delimited: `header` of every etcd response
-_HEADERS_REMEMBERED: Final = 16
 
 
 @dataclass(slots=True, eq=False)
@@ -328,20 +325,3 @@ class Reads:
 
 def _end(reader: Reader, reads: Iterable[WaitingRead], error: errors.Error) -> None:
     reader.finish([ReadResult(read.id, *error) for read in reads])
-
-
-def revision_of(reply: bytes) -> int:
-    """Return the revision in the header of a serialized etcd reply; the header is field 1 of all of them."""
-    end = 0
-    # Nodes put it first, in one or two short parts.
-    while end + 1 < len(reply) and reply[end] == _HEADER_TAG:
-        end += 2 + reply[end + 1]
-    return _revision_in(reply[:end])
-
-
-@lru_cache(maxsize=_HEADERS_REMEMBERED)
-def _revision_in(header: bytes) -> int:
-    try:
-        return rpc_pb2.CompactionResponse.FromString(header).header.revision
-    except DecodeError:
-        return 0

@@ -16,11 +16,12 @@ from clientctl.session_stream.session import Session
 from proxyd import config
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.routing.deadlines import check_leader_wanted, waiting_deadline, why_in_vain
-from proxyd.routing.reads import ConnectionStates, revision_of
+from proxyd.routing.reads import ConnectionStates
 from raftd.shared import errors
 from raftd.shared.errors import NOT_DONE_OUTCOME, UNKNOWN_OUTCOME, Status
 from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.session_stream.messages import Kind, Outcome, Result
+from raftd.shared.session_stream.plain_requests import revision_of
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Caller
 
@@ -91,7 +92,8 @@ class Writes:
         if self._writers <= 1 or len(self._gathered) >= config.WRITES_GATHERED:
             self._begin_gathered()
         else:
-            self._arrived.set()
+            if len(self._gathered) == 1:
+                self._arrived.set()
             if len(self._gathered) >= self._writers:
                 self._all_arrived.set()
         return True

@@ -13,7 +13,7 @@ import trio
 from proxyd import config
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.node_link import NodeLink
-from proxyd.routing.reads import ConnectionState, Reads, revision_of
+from proxyd.routing.reads import ConnectionState, Reads
 from proxyd.watch.feed import ClientWatch, Feed, Kept, KeyRange
 from proxyd.watch.upstream import LOST_TEXT, Sources, Upstream
 from raftd.shared import errors, limits
@@ -22,6 +22,7 @@ from raftd.shared.front.outbox import Backlog
 from raftd.shared.front.send_pacing import SendPacing
 from raftd.shared.front.watch_rules import METHOD
 from raftd.shared.rpc_pb2 import RangeRequest
+from raftd.shared.session_stream.plain_requests import revision_of
 from raftd.shared.transport.server import log_unexpected
 
 _ANY_READ = b""

@@ -1,13 +1,14 @@
 """Every bound and timer of the Raft core, in one place. Times are ticks; a tick lasts `tick_ms`."""
 
 from dataclasses import dataclass
+from typing import Final
 
 from raftd.core.members import ReadMembers
 
-ENTRY_OVERHEAD_BYTES = 32
+ENTRY_OVERHEAD_BYTES: Final = 32
 """Cost of an entry beside its payload, on the wire and in memory."""
 
-MAX_TERM_OR_INDEX = 2**63 - 1
+MAX_TERM_OR_INDEX: Final = 2**63 - 1
 """A remote message with a greater number is malformed: no honest cluster ever counts this far."""
 
 
@@ -37,7 +38,7 @@ class RaftConfig:
     gather_ticks: int = 0
     """While entries follow each other within so many ticks, followers without which a majority commits get
     theirs this much later, together. A message that only tells of a commit is held back as long, because the
-    next append may tell of it."""
+    next append may tell of it. Neither goes for a follower at which somebody reads or watches."""
     max_append_bytes: int = 256 * 1024
     """Bytes in one append; a single larger entry travels alone."""
     max_inflight_appends: int = 64
@@ -54,7 +55,7 @@ class RaftConfig:
     many wait for a majority or to be applied, however small they are."""
     max_apply_bytes: int = 4 * 1024 * 1024
     """Committed entries in one Ready."""
-    log_cache_bytes: int = 32 * 1024 * 1024
+    log_cache_bytes: int = 20 * 1024 * 1024
     """Memory for entries that are applied and durable; it serves followers that lag."""
 
     read_retry_ticks: int = 10

@@ -463,11 +463,10 @@ class Leader:
 
     def _notice_tick(self, progress: Progress) -> int:
         """Return the tick at which a commit is told by a message of its own. Until then the next append may
-        tell of it."""
-        if not self._entries_follow:
+        tell of it. Where somebody watches, the events would wait."""
+        if progress.is_awaited or not self._entries_follow:
             return 0
-        gather_ticks = self._replica.config.gather_ticks
-        return self._proposed_tick + (min(1, gather_ticks) if progress.is_awaited else gather_ticks)
+        return self._proposed_tick + self._replica.config.gather_ticks
 
     def _lacks_notice(self, progress: Progress) -> bool:
         """True if the follower has entries and does not know yet that they are committed."""

@@ -158,7 +158,7 @@ class ForwardedReads:
         return question.tokens
 
     def next_due_tick(self) -> int | None:
-        return min((min(q.retry_tick, q.expiry_tick) for q in self._out), default=None)
+        return min([min(it.retry_tick, it.expiry_tick) for it in self._out]) if self._out else None
 
     def expire(self, now: int) -> list[int]:
         """Return the tokens of questions that were out for too long."""

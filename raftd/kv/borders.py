@@ -9,7 +9,7 @@ from raftd.kv.selection import Selection
 from raftd.kv.transaction import BlockReader
 from raftd.shared import kv_pb2, rpc_pb2
 
-BLOCKS_OF_A_PART: Final = 16
+BLOCKS_OF_A_PART: Final = 64
 """Some 20,000 keys: fewer are read sooner than another node is asked."""
 
 

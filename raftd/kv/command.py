@@ -96,13 +96,6 @@ class Group(NamedTuple):
         kinds, sequences, requests, keys = zip(*commands, strict=True) if commands else [()] * 4
         return cls(session, first_outstanding, sequences, bytes(kinds), keys, requests)
 
-    def plain_puts(self) -> Decided | None:
-        """Return what the commands come to if all are puts with nothing but key and value: that needs no
-        state. Otherwise return None."""
-        if not self.sequences or not all(self.keys):
-            return None
-        return Decided(self.session, self.first_outstanding, self.sequences, self.keys, self.requests)
-
     def between(self, start: int, end: int) -> "Group":
         """Return some of the commands, by their places."""
         return Group._make((*self[:2], *(column[start:end] for column in self[2:])))
@@ -135,7 +128,7 @@ def single(kind: int, request: bytes) -> Group:
     return Group.of(0, 0, (Command(kind, 0, request),))
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Applied:
     """The effects of one entry: the results of each group, in order, and the consequences for the node.
 

@@ -6,7 +6,7 @@ write transaction in which an entry has just been applied. Events are put togeth
 
 from collections.abc import Iterable, Iterator
 from itertools import chain
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from raftd.kv.command import Applied
 from raftd.kv.mvcc import Interval, View
@@ -25,9 +25,9 @@ from raftd.kv.versions import (
     varint,
 )
 
-_DELETE = b"\x08\x01"  # field 1: `Event.type`
-_KEY_VALUE = b"\x12"  # field 2, length-delimited: `Event.kv`
-_PREVIOUS = b"\x1a"  # field 3, length-delimited: `Event.prev_kv`
+_DELETE: Final = b"\x08\x01"  # field 1: `Event.type`
+_KEY_VALUE: Final = b"\x12"  # field 2, length-delimited: `Event.kv`
+_PREVIOUS: Final = b"\x1a"  # field 3, length-delimited: `Event.prev_kv`
 
 
 class Compacted(Exception):

@@ -162,8 +162,10 @@ class Execution:
             session = None  # or one user could ask for another's results
         if session is not None:
             sessions.acknowledge(session, group.first_outstanding)
-            puts = None if self.policy.enabled else group.plain_puts()
-            if puts is not None and sessions.are_new(session, group.sequences):
+            has_keys = bool(group.keys) and all(group.keys) and not self.policy.enabled
+            if has_keys and sessions.are_new(session, group.sequences):
+                # Members of earlier releases keep one result for such a group, and all tables must be equal.
+                puts = Decided(session_id, 0, group.sequences, group.keys, group.requests)
                 written = self._take(puts)
                 self.highest_numbers.append(session.highest)
                 return written

@@ -5,10 +5,10 @@ the changes that the leader has decided, and the rows that other entries have wr
 else from the last commit. `raftd.kv.decisions` owns it, on the Trio thread.
 """
 
-from collections import deque
+from bisect import bisect_right
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
-from itertools import repeat
+from operator import itemgetter
 from typing import Final, NamedTuple
 
 from raftd.kv.leases import LeaseChange
@@ -31,15 +31,30 @@ VALUES_KEPT_BYTES: Final = 16 * 1024 * 1024
 LEASES_KEPT: Final = 8192
 
 
-class Version(NamedTuple):
+Change = tuple[bytes, int, bytes | None, int]
+"""Key, revision, value and lease of a put; without a value, of a deletion."""
+_revision_of: Final[Callable[[Change], int]] = itemgetter(1)
+
+
+class Version:
     """The live version of a key. All numbers are 0 if there is none; after a deletion `mod_revision` is that
     of the deletion."""
 
-    create_revision: int = 0
-    mod_revision: int = 0
-    version: int = 0
-    value: bytes = b""
-    lease: int = 0
+    __slots__ = ("create_revision", "lease", "mod_revision", "value", "version")
+
+    def __init__(
+        self,
+        create_revision: int = 0,
+        mod_revision: int = 0,
+        version: int = 0,
+        value: bytes = b"",
+        lease: int = 0,
+    ) -> None:
+        self.create_revision = create_revision
+        self.mod_revision = mod_revision
+        self.version = version
+        self.value = value
+        self.lease = lease
 
     def after_put(self, revision: int, value: bytes, lease: int) -> "Version":
         created = self.create_revision if self.version else revision
@@ -57,18 +72,6 @@ class Version(NamedTuple):
 _ABSENT: Final = Version()
 
 
-class _Puts(NamedTuple):
-    """Successive puts without leases, each at a revision of its own."""
-
-    keys: Sequence[bytes]
-    values: Sequence[bytes]
-    first_revision: int
-
-    @property
-    def last_revision(self) -> int:
-        return self.first_revision + len(self.keys) - 1
-
-
 class _Put(NamedTuple):
     revision: int
     value: bytes
@@ -82,8 +85,8 @@ class _Lease(NamedTuple):
 
 
 class Latest:
-    """All changes must be noted in the order of their revisions. `version` and `has_lease` need a `with`
-    block around them, which holds a view of the last commit."""
+    """All changes must be noted in the order of their revisions. `version` and `has_lease` may be asked
+    while it `can_look_up`; they hold a view of the last commit until `release`."""
 
     is_in_memory = True
     """False if the last commit may have to be read from a disk: then nothing is looked up here."""
@@ -101,8 +104,8 @@ class Latest:
         """Puts of keys that nobody has looked up."""
         self._noted_revision = 0
         """The last one in these dictionaries."""
-        self._puts: deque[_Puts] = deque()
-        """Later puts that are not in them yet. If nobody asks for a key, they are committed before."""
+        self._changes: list[Change] = []
+        """Later ones that are not in them yet. If nobody asks for a key, they are committed before."""
         self._was_asked = False
         """True if somebody has looked up keys since the last commit."""
         self._leases: dict[int, _Lease] = {}
@@ -118,7 +121,7 @@ class Latest:
 
     def _forget_versions(self) -> None:
         self._forget_noted()
-        self._puts.clear()
+        self._changes.clear()
 
     def _forget_noted(self) -> None:
         self._versions.clear()
@@ -134,33 +137,19 @@ class Latest:
         """The last commit has all entries up to `index`, and all changes up to `revision`."""
         self._committed_index, self._committed_revision = index, revision
         if self._was_asked or revision < self._noted_revision:
-            self._take_up_puts()
+            self._take_up_changes()
         else:
             self._forget_noted()
-            while self._puts and self._puts[0].last_revision <= revision:
-                self._puts.popleft()
+            del self._changes[: bisect_right(self._changes, revision, key=_revision_of)]
         self._was_asked = False
         if len(self._leases) > LEASES_KEPT:
             self._leases = {lease: it for lease, it in self._leases.items() if it.entry > index}
 
     # Changes.
 
-    def put_all(self, keys: Sequence[bytes], values: Sequence[bytes], first_revision: int) -> None:
-        """Note puts without leases, each at a revision of its own."""
-        self._puts.append(_Puts(keys, values, first_revision))
-
-    def put(self, key: bytes, revision: int, value: bytes, lease: int) -> None:
-        self._noted_revision = revision
-        known = self._versions.get(key)
-        if known is None:
-            self._puts_over_unknown.setdefault(key, []).append(_Put(revision, value, lease))
-        else:
-            self._versions[key] = known.after_put(revision, value, lease)
-        self._values_bytes += len(value)
-
-    def delete(self, key: bytes, revision: int) -> None:
-        self._noted_revision = revision
-        self._versions[key] = Version(mod_revision=revision)
+    def note(self, changes: list[Change]) -> None:
+        """Take over what a command is decided to change."""
+        self._changes += changes
 
     def learn(self, index: int, revision: int, new_versions: Sequence[Mapping[bytes, bytes]] | None) -> None:
         """Take over what an entry has written that nobody had decided before, and that is the latest.
@@ -169,14 +158,14 @@ class Latest:
             self._lacks_through = index
             self._forget_versions()
             return
-        self._take_up_puts()
+        self._take_up_changes()
         self._noted_revision = revision
         for rows in new_versions:
             for place, row in rows.items():
                 key = key_of(row)
                 self._puts_over_unknown.pop(key, None)
                 if change_of(row) == DELETED:
-                    self.delete(key, main_and_sub(place)[0])
+                    self._versions[key] = Version(mod_revision=main_and_sub(place)[0])
                 else:
                     self._keep(key, _version_of(parsed(row)))
 
@@ -187,16 +176,17 @@ class Latest:
 
     # Questions.
 
-    def __enter__(self) -> None:
-        assert not self.awaited_index, "the last commit lacks changes that nobody has noted"
-        self._was_asked = True
-        self._make_room()
-        self._take_up_puts()
+    @property
+    def can_look_up(self) -> bool:
+        """True if questions are answered rightly, and without a wait for the disk."""
+        return self.is_in_memory and not self.awaited_index
 
-    def __exit__(self, *exception: object) -> None:
+    def release(self) -> None:
+        """End the questions for now."""
         reading, self._reading, self._view = self._reading, None, None
         if reading is not None:
             reading.__exit__(None, None, None)
+        self._make_room()
 
     def _committed(self) -> View:
         """Return a view of the last commit. Most questions need none."""
@@ -207,6 +197,9 @@ class Latest:
 
     def version(self, key: bytes) -> Version:
         """Return the live version of a key."""
+        assert self.can_look_up, "the last commit lacks changes that nobody has noted"
+        self._was_asked = True
+        self._take_up_changes()
         version = self._versions.get(key)
         if version is None:
             key_value = self._committed().get(key)
@@ -228,11 +221,17 @@ class Latest:
         self._versions[key] = version
         self._values_bytes += len(version.value)
 
-    def _take_up_puts(self) -> None:
-        while self._puts:
-            keys, values, first_revision = self._puts.popleft()
-            for put in zip(keys, range(first_revision, first_revision + len(keys)), values, repeat(0)):
-                self.put(*put)
+    def _take_up_changes(self) -> None:
+        for key, revision, value, lease in self._changes:
+            self._noted_revision = revision
+            if value is None:
+                self._versions[key] = Version(mod_revision=revision)
+            elif (known := self._versions.get(key)) is not None:
+                self._keep(key, known.after_put(revision, value, lease))
+            else:
+                self._puts_over_unknown.setdefault(key, []).append(_Put(revision, value, lease))
+                self._values_bytes += len(value)
+        self._changes.clear()
 
     def _make_room(self) -> None:
         """Forget versions that the last commit has, if there are many."""

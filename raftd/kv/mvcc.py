@@ -39,12 +39,14 @@ from raftd.kv.versions import (
     Live,
     change_of,
     first_rows,
+    in_reply,
     key_of,
     key_value_of,
     not_live,
     parsed,
     place_in,
     place_of,
+    places_in,
     previous_of,
     put_rows,
 )
@@ -148,15 +150,14 @@ class View:
             return parsed(self._version(place_in(live)))
         return None
 
-    def get_all(self, keys: Sequence[bytes]) -> list[bytes | None]:
-        """Return the live versions of `keys` as serialized KeyValues, column by column, which leaves little
-        of the work to Python."""
+    def get_all(self, keys: Sequence[bytes]) -> list[bytes]:
+        """Return the live version of each key as `in_reply` does; nothing for a key that does not exist."""
         rows = [keyspace.find(self.reader, key) for key in keys]
         known = [row for row in rows if row is not None]
-        live = zip(known, self.reader.get_all(KEYS, known), strict=True)
-        places = {row: place_in(version) for row, version in live if version is not None}
-        found = dict(zip(places, self.versions(list(places.values())), strict=True))
-        return [None if row is None else found.get(row) for row in rows]
+        found = zip(known, self.reader.get_all(KEYS, known), strict=True)
+        lives = {row: live for row, live in found if live is not None}
+        versions = dict(zip(lives, self.in_reply(list(lives.values())), strict=True))
+        return [b"" if row is None else versions.get(row, b"") for row in rows]
 
     def key_values(self, key: bytes, range_end: bytes) -> Iterator[kv_pb2.KeyValue]:
         """Yield the live versions of the range, in the order of the keys."""
@@ -166,12 +167,14 @@ class View:
 
     def versions(self, places: Sequence[bytes]) -> list[bytes]:
         """Return the serialized KeyValues at these places of `revisions`."""
-        if self._recent is not None:
-            return self._recent.get_all(places, self._versions_at)
-        return self._versions_at(places)
-
-    def _versions_at(self, places: Sequence[bytes]) -> list[bytes]:
         return list(map(key_value_of, self._rows_at(places)))
+
+    def in_reply(self, lives: Sequence[Live]) -> list[bytes]:
+        """Return the versions that these rows of `keys` name, as elements of `RangeResponse.kvs`."""
+        return self._in_reply(lives) if self._recent is None else self._recent.get_all(lives, self._in_reply)
+
+    def _in_reply(self, lives: Sequence[Live]) -> list[bytes]:
+        return in_reply(self.versions(places_in(lives)))
 
     def _rows_at(self, places: Sequence[bytes]) -> list[bytes]:
         rows = self.reader.get_all(REVISIONS, places)

@@ -20,14 +20,13 @@ from typing import Any, Final
 from raftd.kv.mvcc import View
 from raftd.kv.selection import Columns, Row, Selection
 from raftd.kv.transaction import ROWS_IN_COLUMNS, in_columns, next_rows
-from raftd.kv.versions import delimited, places_in, varint, without_values
+from raftd.kv.versions import Live, in_reply, places_in, varint, without_values
 from raftd.shared import kv_pb2, rpc_pb2
 from raftd.shared.errors import REPLY_TOO_LARGE, Status
-from raftd.shared.session_stream.plain_requests import found, header_only
+from raftd.shared.session_stream.plain_requests import header_only
 
 _Request = rpc_pb2.RangeRequest
 
-_KEY_VALUES: Final = b"\x12"  # field 2, length-delimited: `RangeResponse.kvs`
 _MORE: Final = b"\x18\x01"  # field 3, true: `RangeResponse.more`
 _COUNT: Final = b"\x20"  # field 4, varint: `RangeResponse.count`
 
@@ -83,9 +82,9 @@ def execute_range(
             sent = lives[:left]
             left -= len(sent)
             if request.keys_only:
-                found.add(without_values(view.keys_of(physicals[: len(sent)], sent), sent))
+                found.add(in_reply(without_values(view.keys_of(physicals[: len(sent)], sent), sent)))
             else:
-                found.read(view, places_in(sent))
+                found.read(view, sent)
             if len(sent) < len(lives):
                 found.parts.append(_MORE)
                 break
@@ -105,13 +104,13 @@ class _Found:
         self._keys_at_once = KEYS_READ_FIRST
         self.parts: list[bytes] = []
 
-    def read(self, view: View, places: Sequence[bytes]) -> None:
-        """Add the versions at these places: as many at a time as make a part of some size, because each part
-        is put together in one call, which holds up other threads."""
+    def read(self, view: View, lives: Sequence[Live]) -> None:
+        """Add the versions that these rows name: as many at a time as make a part of some size, because each
+        part is put together in one call, which holds up other threads."""
         begin = 0
-        while begin < len(places):
+        while begin < len(lives):
             end = begin + self._keys_at_once
-            self.add(view.versions(places[begin:end]))
+            self.add(view.in_reply(lives[begin:end]))
             begin = end
             each_bytes = self._size_bytes // self._keys
             self._keys_at_once = max(1, min(ROWS_IN_COLUMNS, PART_BYTES // each_bytes))
@@ -119,7 +118,7 @@ class _Found:
     def add(self, key_values: Sequence[bytes]) -> None:
         if not key_values:
             return
-        self.parts.append(delimited(_KEY_VALUES, key_values))
+        self.parts.append(b"".join(key_values))
         self._keys += len(key_values)
         self._size_bytes += len(self.parts[-1])
         keys = self._expected_keys if self._keys >= KEYS_TO_JUDGE_BY else self._keys
@@ -131,7 +130,9 @@ class _Found:
 def execute_gets(view: View, keys: Sequence[bytes]) -> list[bytes]:
     """Return the serialized response for each key alone, as `execute_range` would answer it."""
     header = header_only(view.revision)
-    return [header if key_value is None else found(header, key_value) for key_value in view.get_all(keys)]
+    return [
+        header + key_value + _COUNT + b"\x01" if key_value else header for key_value in view.get_all(keys)
+    ]
 
 
 def is_by_key(request: rpc_pb2.RangeRequest) -> bool:

@@ -4,12 +4,13 @@ All compares, nested ones too, look at the state before the transaction; later o
 The outer response's header has the revision, the header of a nested one is empty, as in etcd.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import dataclass
-from operator import attrgetter, eq, gt, lt, methodcaller, ne
+from operator import attrgetter, eq, gt, lt, ne
 from typing import Any, Final, Protocol
 
 from raftd.kv.budget import Budget
+from raftd.kv.key_writes import Compare
 from raftd.kv.limits import Limits
 from raftd.kv.mvcc import Store, View
 from raftd.kv.ranges import execute_range
@@ -20,6 +21,7 @@ from raftd.shared.errors import COMPACTED, FUTURE_REVISION, KEY_NOT_FOUND, LEASE
 from raftd.shared.session_stream.plain_requests import header_only
 
 _Compare = rpc_pb2.Compare
+_VALUE: Final = _Compare.VALUE
 _MISSING: Final = kv_pb2.KeyValue()
 _FIELDS: Final[dict[int, Callable[[object], Any]]] = {
     _Compare.VALUE: attrgetter("value"),
@@ -41,15 +43,6 @@ _SUCCEEDED: Final = b"\x10\x01"  # field 2, true: `TxnResponse.succeeded`
 _RESPONSES: Final = b"\x1a"  # field 3, length-delimited: `TxnResponse.responses`
 _RESPONSE_RANGE: Final = b"\x0a"  # field 1, length-delimited: `ResponseOp.response_range`
 _RESPONSE_TXN: Final = b"\x22"  # field 4, length-delimited: `ResponseOp.response_txn`
-
-
-_kind = methodcaller("WhichOneof", "request")
-_put = attrgetter("request_put")
-_key = attrgetter("key")
-_value = attrgetter("value")
-_demands = attrgetter("prev_kv", "ignore_value", "ignore_lease")
-_NO_DEMANDS = (False, False, False)
-_lease = attrgetter("lease")
 
 
 def _nothing(_: object) -> int:
@@ -75,18 +68,10 @@ def execute_txn(view: Store, request: rpc_pb2.TxnRequest, limits: Limits) -> rpc
     budget = Budget(view, limits)
     path = _choose(view, request, budget)
     response = rpc_pb2.TxnResponse()
-    puts, lease = plain_puts(path.operations)
-    if puts and view.lease_exists(lease):
-        response.succeeded = path.succeeded
-        each = rpc_pb2.ResponseOp()
-        each.response_put.header.revision = view.revision_of_changes
-        response.responses.extend([each] * len(puts))
-        view.put_together(list(puts), list(puts.values()), lease)
-    else:
-        _check_puts(view, path)
-        _check_ranges(view, path)
-        _spend(budget, path)
-        _execute(view, path, response)
+    _check_puts(view, path)
+    _check_ranges(view, path)
+    _spend(budget, path)
+    _execute(view, path, response)
     response.header.revision = view.revision
     return response
 
@@ -168,11 +153,11 @@ class _KeyValue(Protocol):
     def lease(self) -> int: ...
 
 
-def holds(compare: rpc_pb2.Compare, key_value: _KeyValue | None) -> bool:
+def holds(compare: rpc_pb2.Compare | Compare, key_value: _KeyValue | None) -> bool:
     """True if a compare holds for one key; None: the key does not exist. An operand that belongs to another
     target than the named one counts as absent: 0 or empty."""
     if key_value is None:
-        if compare.target == _Compare.VALUE:
+        if compare.target == _VALUE:
             return False  # a missing key has no value, not even an empty one
         key_value = _MISSING  # in all else it compares as zeros
     field, test = _FIELDS.get(compare.target, _nothing), _TESTS.get(compare.result)
@@ -244,7 +229,7 @@ def _execute(view: Store, path: _Path, response: rpc_pb2.TxnResponse) -> None:
     for operation in path.operations:
         answer = response.responses.add()
         kind = operation.WhichOneof("request")
-        if kind == "request_put" and is_plain(operation.request_put):
+        if kind == "request_put" and _is_plain(operation.request_put):
             if puts and puts[0].lease != operation.request_put.lease:
                 _write(view, puts)
             puts.append(operation.request_put)
@@ -273,19 +258,6 @@ def _write(view: Store, puts: list[rpc_pb2.PutRequest]) -> None:
         puts.clear()
 
 
-def plain_puts(operations: Iterable[rpc_pb2.RequestOp]) -> tuple[dict[bytes, bytes], int]:
-    """Return keys and values of a transaction's operations, and their lease, if all are puts that have no
-    more; otherwise no keys."""
-    operations = list(operations)
-    if set(map(_kind, operations)) != {"request_put"}:
-        return {}, 0
-    puts = list(map(_put, operations))
-    lease = puts[0].lease
-    if set(map(_demands, puts)) != {_NO_DEMANDS} or set(map(_lease, puts)) != {lease}:
-        return {}, 0
-    return dict(zip(map(_key, puts), map(_value, puts), strict=True)), lease
-
-
-def is_plain(put: rpc_pb2.PutRequest) -> bool:
+def _is_plain(put: rpc_pb2.PutRequest) -> bool:
     """True if a put has no more than key, value and lease, and its response no more than a header."""
-    return _demands(put) == _NO_DEMANDS
+    return not (put.prev_kv or put.ignore_value or put.ignore_lease)

@@ -7,9 +7,8 @@ concatenation of parts of rows, and costs no object for each key. A row is found
 revision and sub-revision.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
-from itertools import chain, repeat
 from operator import itemgetter
 from struct import Struct
 from typing import Final
@@ -228,10 +227,6 @@ def size_bytes(row: bytes) -> int:
     return len(key_value.key) + len(key_value.value)
 
 
-def delimited(tag: bytes, messages: Sequence[bytes]) -> bytes:
-    """Return a repeated field that holds these serialized messages."""
-    try:
-        sizes: Iterable[bytes] = map(_SHORT.__getitem__, map(len, messages))
-        return b"".join(chain.from_iterable(zip(repeat(tag), sizes, messages, strict=False)))
-    except IndexError:  # a large one
-        return b"".join(b"%b%b%b" % (tag, varint(len(message)), message) for message in messages)
+def in_reply(key_values: Sequence[bytes]) -> list[bytes]:
+    """Return serialized KeyValues as elements of `RangeResponse.kvs`."""
+    return [b"\x12" + varint(len(key_value)) + key_value for key_value in key_values]

@@ -15,7 +15,7 @@ class TurnClock:
         self._awake = trio.Event()
         self._alarm = trio.CancelScope()
         """Its deadline ends the sleep of the node's own task."""
-        self.ticked_at = self._due_at = self._wake_at = 0.0
+        self.ticked_at = self._due_at = self._wake_at = self._moved_at = 0.0
 
     def start(self) -> None:
         self.ticked_at = self._due_at = trio.current_time()
@@ -51,11 +51,12 @@ class TurnClock:
         ticks = min(raft_due_ticks, 2 * self._config.heartbeat_ticks)
         self._due_at = self.ticked_at + ticks * self._config.tick_ms / 1000
         self._wake_at = min(self._due_at, reads_due_at)
-        # To move the deadline costs as much as a small turn, so it may stay half a heartbeat too early: the
-        # turn that it causes finds nothing to do.
+        # To move the deadline costs as much as a small turn, and each read would move it there and back. So
+        # it is put off once in half a heartbeat at most: if it comes too early, `sleep` sets it anew.
+        slack_s = self._config.heartbeat_ticks * self._config.tick_ms / 2000
         late_s = self._wake_at - self._alarm.deadline
-        if not 0 <= late_s <= self._config.heartbeat_ticks * self._config.tick_ms / 2000:
-            self._alarm.deadline = self._wake_at
+        if late_s < 0 or min(late_s, self.ticked_at - self._moved_at) > slack_s:
+            self._alarm.deadline, self._moved_at = self._wake_at, self.ticked_at
 
 
 class ClusterClock:

@@ -5,8 +5,11 @@ Messages from the network are checked here for form only (known kind, types); th
 make sense. A malformed message raises `MalformedMessage` and reaches no core.
 """
 
-from collections.abc import Sequence
-from typing import Any, Final, cast
+from collections.abc import Iterable, Sequence
+from functools import reduce
+from operator import or_
+from types import GenericAlias
+from typing import Any, Final, get_type_hints
 
 import msgspec
 from google.protobuf.message import DecodeError
@@ -14,7 +17,7 @@ from google.protobuf.message import DecodeError
 from raftd.core import messages as raft
 from raftd.shared.packing import pack
 from raftd.shared.peer_pb2 import Batch
-from raftd.shared.wire_format import varint
+from raftd.shared.wire_format import read_varint, varint
 
 
 class MalformedMessage(Exception):
@@ -41,13 +44,25 @@ _NEWER_KINDS: Final = (raft.LogEnds,)
 know."""
 
 _NUMBERS: Final = {kind: number for number, kind in enumerate(_KINDS)}
-_BUILT_IN: Final = (bytes,)
-"""Types that msgpack has itself: without this a text would pass for bytes, in base64."""
 _TAG: Final = b"\x0a"
 """What precedes the length of `Batch.messages`."""
-_COPIED_BYTES: Final = 1 << 14
-"""protobuf is quicker with less, but copies what is in a message twice."""
-_rows: Final = msgspec.msgpack.Decoder(list[tuple[Any, ...]])
+
+
+def _shape(kind: type[raft.Message]) -> type[msgspec.Struct]:
+    """Return the class as which a kind of message is decoded: an array that begins with its number."""
+    fields = list(get_type_hints(kind).items())
+    return msgspec.defstruct(
+        kind.__name__, fields, tag=_NUMBERS[kind], array_like=True, forbid_unknown_fields=True
+    )
+
+
+def _decoder(shapes: Iterable[type]) -> msgspec.msgpack.Decoder[list[msgspec.Struct]]:
+    messages: Any = GenericAlias(list, (reduce(or_, shapes),))
+    return msgspec.msgpack.Decoder(messages)
+
+
+_KINDS_BY_SHAPE: Final[dict[type, Any]] = {_shape(kind): kind for kind in _KINDS}
+_messages: Final = _decoder(_KINDS_BY_SHAPE)
 
 
 def encode(messages: Sequence[raft.Message]) -> bytes:
@@ -67,29 +82,17 @@ def _packed(messages: Sequence[raft.Message]) -> bytes:
 def decode(batch: bytes) -> list[raft.Message]:
     """Return the messages of a serialized `Batch`. Raises MalformedMessage."""
     try:
-        rows = [row for field in _fields_of(batch) for row in _rows.decode(field)]
-    except (DecodeError, msgspec.DecodeError, RecursionError) as error:
-        raise MalformedMessage(f"it is no list of messages: {error}") from None
-    return [_decode_one(row) for row in rows]
+        decoded = [message for field in _fields_of(batch) for message in _messages.decode(field)]
+    except (DecodeError, msgspec.DecodeError, ValueError, RecursionError) as error:
+        raise MalformedMessage(f"it is no list of messages that this version knows: {error}") from None
+    return [tuple.__new__(_KINDS_BY_SHAPE[type(it)], msgspec.structs.astuple(it)) for it in decoded]
 
 
 def _fields_of(batch: bytes) -> Sequence[bytes | memoryview]:
-    """Return the fields that hold messages. Raises DecodeError."""
-    if len(batch) > _COPIED_BYTES:
-        length = varint(len(batch) - 1 - len(varint(len(batch))))
-        if batch.startswith(_TAG + length):
-            return (memoryview(batch)[1 + len(length) :],)
+    """Return the fields that hold messages. Raises DecodeError and ValueError."""
+    if batch.startswith(_TAG):
+        size, start = read_varint(batch, len(_TAG))
+        if start + size == len(batch):  # protobuf would copy it twice
+            return (memoryview(batch)[start:],)
     fields = Batch.FromString(batch)
     return (fields.messages, fields.newer_messages) if fields.newer_messages else (fields.messages,)
-
-
-def _decode_one(row: tuple[Any, ...]) -> raft.Message:
-    if not row or type(row[0]) is not int or not 0 <= row[0] < len(_KINDS):
-        raise MalformedMessage("a message of a kind this version does not know")
-    kind = _KINDS[row[0]]
-    if len(row) != 1 + len(kind._fields):
-        raise MalformedMessage(f"a {kind.__name__} of unknown shape: {len(row) - 1} fields")
-    try:
-        return cast(raft.Message, msgspec.convert(row[1:], kind, builtin_types=_BUILT_IN))
-    except msgspec.ValidationError as error:
-        raise MalformedMessage(f"a {kind.__name__} of unknown shape: {error}") from None

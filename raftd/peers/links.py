@@ -8,7 +8,7 @@ Raft repeats what matters.
 
 import contextlib
 import math
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
@@ -153,35 +153,32 @@ class PeerLinks:
 
     def send(self, envelopes: Sequence[Envelope]) -> None:
         """Send or drop each message; never waits."""
-        if not envelopes:
-            return
-        small: dict[tuple[int, Plane, bool], list[Message]] = defaultdict(list)
+        small: dict[tuple[int, bool, bool], list[Message]] = {}
         entries, encoded = None, b""
-        for envelope in envelopes:
-            message = envelope.message
-            plane = Plane.DATA if isinstance(message, BULK) else Plane.CONTROL
-            reply = isinstance(message, REPLIES)
-            if plane is Plane.DATA and not reply:
+        for to, message in envelopes:
+            is_bulk, is_reply = isinstance(message, BULK), isinstance(message, REPLIES)
+            if is_bulk and not is_reply:
                 if message != entries:  # most followers get the same
                     entries, encoded = message, encode([message])
-                self._offer(envelope.to, plane, reply, encoded, 1)
+                self._offer(to, is_bulk, is_reply, encoded, 1)
             else:
-                small[envelope.to, plane, reply].append(message)
-        for (to, plane, reply), messages in small.items():
-            self._offer(to, plane, reply, encode(messages), len(messages))
+                small.setdefault((to, is_bulk, is_reply), []).append(message)
+        for (to, is_bulk, is_reply), messages in small.items():
+            self._offer(to, is_bulk, is_reply, encode(messages), len(messages))
 
-    def _offer(self, to: int, plane: Plane, reply: bool, encoded: bytes, count: int) -> None:
+    def _offer(self, to: int, is_bulk: bool, is_reply: bool, encoded: bytes, count: int) -> None:
         peer = self._peers.get(to)
         if peer is None:
             return  # a member that is new, or gone
-        first, second = (peer.accepted, peer.dialled) if reply else (peer.dialled, peer.accepted)
+        plane = Plane.DATA if is_bulk else Plane.CONTROL
+        first, second = (peer.accepted, peer.dialled) if is_reply else (peer.dialled, peer.accepted)
         # A peer that has moved can dial this node before anybody knows its new address.
-        stream = first.get(plane, second.get(plane))
-        sent = False
-        if stream is not None:
-            with contextlib.suppress(StreamEnded, Status):  # the task that keeps it will notice too
-                sent = stream.offer(encoded)
-        if not sent:
+        stream = first.get(plane) or second.get(plane)
+        try:
+            is_sent = stream is not None and stream.offer(encoded)
+        except (StreamEnded, Status):  # the task that keeps it will notice too
+            is_sent = False
+        if not is_sent:
             self.counters["peer_messages_dropped"] += count
 
     def connected(self) -> Mapping[int, bool]:

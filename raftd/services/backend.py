@@ -8,6 +8,7 @@ for a lease's time go to the leader.
 from collections.abc import Callable
 from typing import Final
 
+from raftd import config
 from raftd.kv import StateMachine
 from raftd.kv.lessor import UNKNOWN_LEASE_TTL_S
 from raftd.node.reads import Read
@@ -57,7 +58,8 @@ class NodeBackend:
         self._unary.check_leader_wanted(call)
         machine = self._state_machine
         if isinstance(parsed, rpc_pb2.RangeRequest):
-            read = range_read(machine, parsed, call.user, _number(call, RANGE_PARTS))
+            parts = _number(call, RANGE_PARTS)
+            read = range_read(machine, parsed, call.user, parts, config.LARGE_RANGE_CALL_BYTES)
         else:
             read = await off_trio_if_large(
                 (request,), txn_read, machine, parsed, call.user, self._unary.limits

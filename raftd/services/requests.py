@@ -18,6 +18,7 @@ from raftd.kv.check import (
     check_txn,
 )
 from raftd.kv.command import Command, Group
+from raftd.kv.key_writes import key_write
 from raftd.kv.limits import ADMITTED, Limits
 from raftd.kv.ranges import is_by_key
 from raftd.kv.transaction import Reader
@@ -25,17 +26,28 @@ from raftd.node.reads import Read
 from raftd.shared import errors, rpc_pb2
 from raftd.shared.errors import Status
 from raftd.shared.front.parsing import parse
-from raftd.shared.http2.parts import Parts, Serialized
+from raftd.shared.http2.parts import Parts, Serialized, joined
 from raftd.shared.session_stream.messages import Batch, Kind, Outcome, Result
 from raftd.shared.session_stream.messages import Read as ReadRequest
 from raftd.shared.session_stream.plain_requests import plain_get, plain_put
 from raftd.shared.transactions import has_put, is_read_only, is_serializable
 
 _PUT: Final = int(Kind.PUT)
+_REGISTER: Final = int(Kind.REGISTER)
+_LEASE_GRANT: Final = int(Kind.LEASE_GRANT)
 
 
 def check_command(kind: int, serialized: bytes, limits: Limits = ADMITTED) -> None:
     """Check everything about a command that needs no state, in etcd's order. Raises Status."""
+    write = key_write(kind, serialized)
+    if write is None or write.operations > limits.max_txn_operations:
+        _check_fields(kind, serialized, limits)
+    # Checked last and for every kind: repeated and unknown fields go into the log as well, and no entry may
+    # get larger than a link carries (hazard 90).
+    check_size(len(serialized), limits)
+
+
+def _check_fields(kind: int, serialized: bytes, limits: Limits) -> None:
     match kind:
         case Kind.PUT:
             check_put(parse(rpc_pb2.PutRequest, serialized), limits)
@@ -53,21 +65,6 @@ def check_command(kind: int, serialized: bytes, limits: Limits = ADMITTED) -> No
             pass
         case _:
             raise Status(errors.INVALID_ARGUMENT, f"a command of kind {kind} is not for clients to send")
-    # Checked last and for every kind: repeated and unknown fields go into the log as well, and no entry may
-    # get larger than a link carries (hazard 90).
-    check_size(len(serialized), limits)
-
-
-def plain_puts(batch: Batch) -> Group | None:
-    """Return a batch that puts nothing but keys and values as it goes into the log; None for any other
-    batch."""
-    if not batch.session or set(batch.kinds) != {_PUT}:
-        return None
-    puts = [put for put in map(plain_put, batch.requests) if put is not None]
-    if len(puts) < len(batch.requests):
-        return None
-    keys, values = zip(*puts, strict=True)
-    return Group(batch.session, batch.first_outstanding, batch.sequences, batch.kinds, keys, values)
 
 
 Get = tuple[int, bytes, int]
@@ -94,24 +91,29 @@ def plain_gets(
 
 def check_batch(batch: Batch, limits: Limits = ADMITTED) -> tuple[Group, Sequence[Result]]:
     """Return the valid commands of a batch, and the refusals of the others."""
-    accepted, refused = [], []
-    for sequence, kind, request, _ in batch.commands:
+    session, refused = batch.session, []
+    sequences, kinds, keys, requests = [], [], [], []
+    for sequence, kind, request in zip(batch.sequences, batch.kinds, batch.requests, strict=True):
+        put = plain_put(request) if kind == _PUT and session else None
         try:
-            accepted.append(_checked(batch.session, sequence, kind, request, limits))
+            key, logged = (b"", _checked(session, kind, request, limits)) if put is None else put
         except Status as status:
-            refused.append(Result(batch.session, sequence, status.code, status.text))
-    return Group.of(batch.session, batch.first_outstanding, accepted), refused
+            refused.append(Result(session, sequence, status.code, status.text))
+            continue
+        sequences.append(sequence)
+        kinds.append(kind)
+        keys.append(key)
+        requests.append(logged)
+    columns = tuple(sequences), bytes(kinds), tuple(keys), tuple(requests)
+    return Group(session, batch.first_outstanding, *columns), refused
 
 
-def _checked(session: int, sequence: int, kind: int, serialized: bytes, limits: Limits) -> Command:
-    """Return a command of a session stream. Raises Status."""
-    if kind == _PUT and session and (put := plain_put(serialized)) is not None:
-        key, value = put
-        return Command(kind, sequence, value, key)
-    if (kind == Kind.REGISTER) != (session == 0):
+def _checked(session: int, kind: int, serialized: bytes, limits: Limits) -> bytes:
+    """Return a request of a session stream as it goes into the log. Raises Status."""
+    if (kind == _REGISTER) != (session == 0):
         raise Status(errors.INVALID_ARGUMENT, "session 0 is for commands that register a session, only")
     check_command(kind, serialized, limits)
-    return Command(kind, sequence, completed(kind, serialized))
+    return completed(kind, serialized)
 
 
 def adds_data(kind: int, serialized: bytes) -> bool:
@@ -155,7 +157,7 @@ def completed(kind: int, serialized: bytes) -> bytes:
     """Return the request as it goes into the log. A lease that the client has not named gets its id here,
     from the first node that sees the request, because applying an entry must not depend on chance. The
     request has passed `check_command`."""
-    if kind == Kind.LEASE_GRANT:
+    if kind == _LEASE_GRANT:
         request = rpc_pb2.LeaseGrantRequest.FromString(serialized)
         if request.ID == 0:
             request.ID = random.randrange(1, 1 << 63)
@@ -171,10 +173,15 @@ def read_of(state_machine: StateMachine, serialized: bytes, is_txn: bool, user: 
 
 
 def range_read(
-    state_machine: StateMachine, request: rpc_pb2.RangeRequest, user: str, parts: int = 1
+    state_machine: StateMachine,
+    request: rpc_pb2.RangeRequest,
+    user: str,
+    parts: int = 1,
+    large_bytes: int = config.LARGE_REPLY_BYTES,
 ) -> Read[Serialized]:
     """Return the read that answers a user's RangeRequest; the caller sets `done` and `deadline`. Instead of a
-    large reply it gives the borders of so many `parts`, if the range can be divided. Raises Status."""
+    reply of more than `large_bytes` it gives the borders of so many `parts`, if the range can be divided.
+    Raises Status."""
     check_range(request)
     linearizable = not request.serializable
     if not request.range_end:
@@ -187,6 +194,7 @@ def range_read(
         lambda reader, likely: state_machine.range(reader, request, likely, user),
         lambda reader: state_machine.small_range(reader, request, user),
         linearizable,
+        large_bytes,
     )
     read.is_page = 0 < request.limit <= config.PAGE_KEYS and request.revision <= 0 and is_by_key(request)
     if read.is_page:
@@ -210,6 +218,7 @@ def txn_read(
         lambda reader, likely: state_machine.read_txn(reader, request, likely, user),
         lambda reader: state_machine.small_read_txn(reader, request, user),
         linearizable,
+        config.LARGE_REPLY_BYTES,
     )
 
 
@@ -217,16 +226,17 @@ def _scan(
     answer: Callable[[Reader, float], list[bytes]],
     small_answer: Callable[[Reader], list[bytes] | None],
     linearizable: bool,
+    large_bytes: int,
 ) -> Read[Serialized]:
-    """Return a read that may have a large reply. `answer` gets the bytes above which it is to refuse one that
-    it expects; `small_answer` is for `Read.run_early`."""
+    """Return a read whose reply may have more than `large_bytes`. `answer` gets the bytes above which it is
+    to refuse one that it expects; `small_answer` is for `Read.run_early`."""
 
     def run_early(reader: Reader) -> Serialized | None:
         parts = small_answer(reader)
         return None if parts is None else b"".join(parts)
 
     def run(reader: Reader) -> Serialized:
-        return b"".join(answer(reader, config.LARGE_REPLY_BYTES))
+        return joined(answer(reader, large_bytes))
 
     return Read(
         run,

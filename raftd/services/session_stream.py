@@ -24,7 +24,6 @@ from raftd.services.requests import (
     ReadGroup,
     check_batch,
     plain_gets,
-    plain_puts,
     read_of,
     without_changes,
     without_new_data,
@@ -38,6 +37,7 @@ from raftd.shared.http2.parts import Serialized
 from raftd.shared.limits import SMALL_REPLIES
 from raftd.shared.session_stream.messages import (
     Batch,
+    Kind,
     Outcome,
     ReadResult,
     Result,
@@ -126,14 +126,11 @@ class SessionStream(SessionFront):
         if not self._node.leads:
             self._give_back()
             return True
-        if self._has_alarm():
+        # Only a transaction takes the longer to check, the larger it is.
+        is_large = Kind.TXN in batch.kinds and max(map(len, batch.requests)) > limits.CHECKED_AT_ONCE_BYTES
+        if is_large or self._has_alarm():
             return False
-        group = plain_puts(batch)
-        if group is None:
-            if max(map(len, batch.requests), default=0) > limits.CHECKED_AT_ONCE_BYTES:
-                return False
-            group = self._checked(*check_batch(batch, self._service.writes.limits))
-        self._submit(group)
+        self._submit(self._checked(*check_batch(batch, self._service.writes.limits)))
         return True
 
     async def _take_commands(self, batch: Batch) -> None:

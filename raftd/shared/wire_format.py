@@ -27,14 +27,14 @@ def fields_of(message: bytes) -> Iterator[tuple[int, int | bytes]]:
     """
     at = 0
     while at < len(message):
-        tag, at = _read_varint(message, at)
+        tag, at = read_varint(message, at)
         number, wire_type = tag >> 3, tag & 7
         if wire_type == _VARINT:
-            value, at = _read_varint(message, at)
+            value, at = read_varint(message, at)
             yield number, value
             continue
         if wire_type == _BYTES:
-            size, at = _read_varint(message, at)
+            size, at = read_varint(message, at)
         elif wire_type in _FIXED_SIZES:
             size = _FIXED_SIZES[wire_type]
         else:
@@ -58,8 +58,8 @@ def varint(value: int) -> bytes:
     return bytes(encoded)
 
 
-def _read_varint(message: bytes, at: int) -> tuple[int, int]:
-    """Return the number at a place, and the place after it."""
+def read_varint(message: bytes, at: int) -> tuple[int, int]:
+    """Return the number at a place, and the place after it. Raises ValueError."""
     value = shift = 0
     while shift < 64 and at < len(message):
         byte = message[at]

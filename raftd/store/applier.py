@@ -41,7 +41,7 @@ from raftd.store.transaction import WriteTransaction
 T = TypeVar("T")
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class TablesJob:
     """`log_jobs_before` is the number of the log's jobs that were submitted before or with this one. Once
     they are written, the log on disk has these entries; before that it may have other entries in their place,

@@ -14,7 +14,7 @@ T = TypeVar("T")
 J = TypeVar("J")
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class WriteJob:
     """The writes of one turn. `entries` replace the log from their first index on; `committed` are applied,
     in order. `read` is called on the thread that does this, and sees the effects of all that was submitted
@@ -38,14 +38,14 @@ class WriteJob:
         return self.commit_now or bool(self.committed) or self.read is not None
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Logged:
     """Term, vote and entries of this job, and of all before it, are on disk."""
 
     job: WriteJob
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Completion(Generic[T]):
     """Entries that a job has applied, with their results."""
 

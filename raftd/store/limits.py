@@ -1,148 +1,150 @@
 """Every bound of the store, in one place."""
 
-MAP_SIZE_BYTES = 1 << 40
+from typing import Final
+
+MAP_SIZE_BYTES: Final = 1 << 40
 """Address space for the database, reserved once and never changed (hazard 65). It costs neither memory nor
 disk; it lies far above any quota, so that the quota is met first."""
 
-LEAST_MAP_BYTES = 1 << 30
+LEAST_MAP_BYTES: Final = 1 << 30
 """Where a process has few addresses, the map is smaller, down to this."""
 
-LOG_MAP_PARTS = 4
-DATA_MAP_PARTS = 2
+LOG_MAP_PARTS: Final = 4
+DATA_MAP_PARTS: Final = 2
 """So many maps like its own must fit when a database is opened: the log comes before the data, which are
 larger, and these leave room for a copy of another member's."""
 
-MAP_USED_SHARE = 7 / 8
+MAP_USED_SHARE: Final = 7 / 8
 """Of a smaller map the data may take this part: above it the member lacks space, and no write fails."""
 
-ROOM_BYTES = 1 << 20
+ROOM_BYTES: Final = 1 << 20
 """The journal's file grows by so much at a time, until it has its full length: some 10 ms on a slow disk."""
 
-JOURNAL_BYTES = 4 << 20
+JOURNAL_BYTES: Final = 4 << 20
 """With so many bytes in the journal, the log's database is committed and the journal begins anew."""
 
-MAX_JOURNAL_BYTES = 8 << 20
+MAX_JOURNAL_BYTES: Final = 8 << 20
 """With so many, a write itself waits for that. This is less than what the core keeps of the log in memory, so
 that nobody asks the database for entries that it does not show yet."""
 
-JOURNAL_COMMIT_DELAY_S = 5.0
+JOURNAL_COMMIT_DELAY_S: Final = 5.0
 """After so long, too, the database is committed. Until then, or until the next start, a damaged last record
 could pass for one that was torn."""
 
-MAX_READERS = 1024
+MAX_READERS: Final = 1024
 """Read transactions at one time; LMDB's default of 126 is fewer than a busy node has worker threads (hazard
 66)."""
 
-MAX_SPARE_READ_TRANSACTIONS = 64
+MAX_SPARE_READ_TRANSACTIONS: Final = 64
 """Ended read transactions that are kept for the next reader, which makes beginning one cheap."""
 
-MAX_TABLES = 32
+MAX_TABLES: Final = 32
 
-MAX_QUEUED_JOBS = 65_536
+MAX_QUEUED_JOBS: Final = 65_536
 """The node bounds what it has outstanding far below this; reaching it is a programmer's mistake."""
 
-MAX_JOBS_PER_COMMIT = 1024
+MAX_JOBS_PER_COMMIT: Final = 1024
 """Jobs of one group commit of the log, however many more are waiting."""
 
-APPLY_COMMIT_DELAY_MS = 10000
+APPLY_COMMIT_DELAY_MS: Final = 10000
 """Applied entries may lie uncommitted for so long if no read or watch asks for them. The longer, the more
 puts share the pages that a commit writes, and the more a restart applies again."""
 
-APPLY_COMMIT_EARLIEST = 0.6
+APPLY_COMMIT_EARLIEST: Final = 0.6
 """The part of this delay after which a commit may come; when it does is left to chance. A commit writes many
 pages, for which the log's syncs have to wait, and the members of a cluster, which have the same load, must
 not do that at the same time: while a majority has no commit, writes go on."""
 
-APPLY_PAUSE_MS = 20
+APPLY_PAUSE_MS: Final = 20
 """Entries for whose results nobody waits are gathered for so long before they are applied: many together cost
 a third of what they cost one by one. This bounds what a new leader has to catch up."""
 
-MAX_UNCOMMITTED_BYTES = 32 << 20
-MAX_UNCOMMITTED_ROWS = 262_144
+MAX_UNCOMMITTED_BYTES: Final = 32 << 20
+MAX_UNCOMMITTED_ROWS: Final = 262_144
 """Bounds for applied entries that are not committed: bytes of entries, and rows of tables. While so much is
 being committed, as much again may gather."""
-UNCOMMITTED_PART = 64
-MIN_UNCOMMITTED_BYTES = 4 << 20
+UNCOMMITTED_PART: Final = 64
+MIN_UNCOMMITTED_BYTES: Final = 4 << 20
 """On a small disk such a part of it, but no less than this, is the bound for bytes: the log has to keep those
 entries."""
 
-ROWS_HANDED_OVER = 8192
+ROWS_HANDED_OVER: Final = 8192
 """If somebody reads, so many changed rows of a table are given to LMDB without waiting for the commit,
 because that reader will wait for it. Otherwise all rows are given together, which costs half as much: sorted
 they lie closer, and rows that change again are written once."""
 
-ROWS_OF_STEPS = 3072
-ROWS_OF_STEPS_UNREAD = 49_152
+ROWS_OF_STEPS: Final = 3072
+ROWS_OF_STEPS_UNREAD: Final = 49_152
 """What entries have left to do later is committed whenever it has changed so many rows: some 10 ms, for which
 a read may have to wait; or more if nobody reads, because commits cost other writes time."""
 
-STEP_INTERVAL_S = 0.05
+STEP_INTERVAL_S: Final = 0.05
 """So often a step is taken of what is left to do later, however many entries come meanwhile."""
 
-ROWS_PER_PART = 32_768
+ROWS_PER_PART: Final = 32_768
 """An entry that changes more rows hands them over in parts while it is being applied."""
 
-KEYS_SORTED_AT_ONCE = 4096
+KEYS_SORTED_AT_ONCE: Final = 4096
 """Sorting so many takes some 2 ms, during which no other thread can run."""
 
-LOOKS_WITHOUT_ORDER = 4
+LOOKS_WITHOUT_ORDER: Final = 4
 """So often all uncommitted rows are gone through for those between two keys; to sort them takes some five
 times as long."""
 
-MAX_CACHED_RECORDS = 65_536
-MAX_CACHED_RECORD_BYTES = 128
+MAX_CACHED_RECORDS: Final = 65_536
+MAX_CACHED_RECORD_BYTES: Final = 128
 """The apply thread remembers so many rows of each table, so that a row which is often written is not read
 again."""
 
-ROWS_PER_CALL = 256
+ROWS_PER_CALL: Final = 256
 """Rows of a table that are encoded and handed to LMDB together: some 0.3 ms."""
 
-MAX_ROWS_PER_BLOCK = 512
+MAX_ROWS_PER_BLOCK: Final = 512
 """Rows of a counted table that are counted together. To count a range, up to so many are walked at each of
 its ends: some 0.05 ms."""
 
-MAX_CACHED_BLOCKS = 128
+MAX_CACHED_BLOCKS: Final = 128
 """Decoded blocks that ranges share: some 10 MB with usual keys, 50 MB with the longest."""
 
-ROWS_OPENED_FIRST = 128
+ROWS_OPENED_FIRST: Final = 128
 """Rows of a counted table, which are small, that a scan opens first. In other tables it begins with one."""
-ROWS_OPENED_TOGETHER = 256
-BYTES_OPENED_TOGETHER = 1 << 20
+ROWS_OPENED_TOGETHER: Final = 256
+BYTES_OPENED_TOGETHER: Final = 1 << 20
 """A scan opens ever more rows at a time, up to these bounds: together they cost a third of what they cost one
 by one, but its caller may want only the first. Rows that suddenly are larger may exceed the second bound
 once."""
 
-MAX_INSERTED_IN_ORDER = 256
+MAX_INSERTED_IN_ORDER: Final = 256
 """A scan inserts so many new rows into its order one by one; for more, sorting anew is quicker."""
 
-KEPT_ENTRIES = 10_000
+KEPT_ENTRIES: Final = 10_000
 """Entries that stay in the log although the tables have them on disk, unless the operator wants another
 number: a follower that lacks no more than these is brought up to date by them, and any other by a
 snapshot."""
 
-MAX_LOG_BYTES = 256 << 20
+MAX_LOG_BYTES: Final = 256 << 20
 """With more in the log, fewer entries stay."""
 
-ENTRIES_TRIMMED_TOGETHER = 64
+ENTRIES_TRIMMED_TOGETHER: Final = 64
 """Some 0.2 ms of the thread that writes the log, between two writes."""
 
-READERS_CHECK_S = 60.0
+READERS_CHECK_S: Final = 60.0
 """So often LMDB forgets readers whose process was killed: the pages that they saw could not be used again."""
 
-BYTES_READ_TOGETHER = 1 << 20
+BYTES_READ_TOGETHER: Final = 1 << 20
 """Bytes of a file whose CRC is computed in one call."""
 
-MAX_ENTRIES_PER_LOAD = 4096
+MAX_ENTRIES_PER_LOAD: Final = 4096
 
-ENTRY_OVERHEAD_BYTES = 32
+ENTRY_OVERHEAD_BYTES: Final = 32
 """Cost of an entry beside its payload, for `Store.load_entries`."""
 
-MAX_PROBLEMS = 100
+MAX_PROBLEMS: Final = 100
 """Corrupt records that one scrub names before it gives up."""
 
-LITTLE_SPACE_BYTES = 16 << 20
+LITTLE_SPACE_BYTES: Final = 16 << 20
 """With less than this free, a fenced member also says how much is free."""
 
-DATABASES_PER_MEMORY = 4
+DATABASES_PER_MEMORY: Final = 4
 """A database that takes more than this part of the machine's memory may have to be read from the disk, which
 nobody does on the Trio thread. Three members may share a machine."""

@@ -19,7 +19,7 @@ from raftd.store.limits import (
     MAX_CACHED_RECORDS,
     MAX_INSERTED_IN_ORDER,
 )
-from raftd.store.overlay import Overlays
+from raftd.store.overlay import FrozenRows, Overlays
 
 NOT_KNOWN: Final = object()
 
@@ -42,6 +42,7 @@ class Memtable:
         "changed",
         "crcs",
         "frozen",
+        "frozen_rows",
         "inserted",
         "known",
         "overlays",
@@ -55,6 +56,8 @@ class Memtable:
         """CRCs of LMDB's records of rows that were read since the last `freeze`, for the thread that writes
         them."""
         self.frozen: list[Frozen] = []
+        self.frozen_rows: list[FrozenRows] = []
+        """The same for other threads: `take_up` empties the objects in `frozen`."""
         self.overlays = Overlays()
         self._forgotten = 0
         """So many of `frozen`, from the oldest on, have changed rows that `known` may lack."""
@@ -156,19 +159,16 @@ class Memtable:
         self._left_out = set()
         frozen = Frozen(self.inserted, self.changed, self.crcs)
         self.frozen.append(frozen)
+        self.frozen_rows.append((self.inserted, self.changed))
         self.inserted, self.changed, self.crcs = {}, {}, {}
         if forget:
             self.known, self._forgotten = {}, len(self.frozen)
         return frozen
 
-    def frozen_copy(self) -> list[Frozen]:
-        """Return the frozen rows for another thread: `take_up` empties the objects in `frozen`."""
-        return [Frozen(it.inserted, it.changed, {}) for it in self.frozen]
-
     def take_up(self, frozen: Frozen) -> None:
         """Note that the oldest of `frozen` is committed."""
         assert self.frozen[0] is frozen
-        del self.frozen[0]
+        del self.frozen[0], self.frozen_rows[0]
         self.overlays = Overlays()
         self._forgotten = max(0, self._forgotten - 1)
         self._order = None

@@ -7,7 +7,7 @@ The CRC is checked whenever a row is read, so a flipped bit is named and not ser
 import struct
 from collections.abc import Sequence
 from operator import add, itemgetter
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 import google_crc32c
 
@@ -15,10 +15,10 @@ from raftd.shared.packing import packer, unpack
 from raftd.store.errors import CorruptRecord
 
 _T = TypeVar("_T")
-BYTES_UNPACKED_TOGETHER = 1 << 20
+BYTES_UNPACKED_TOGETHER: Final = 1 << 20
 """More in one call would hold up other threads."""
-_CRC = struct.Struct(">I")
-_ARRAY = struct.Struct(">BI")
+_CRC: Final = struct.Struct(">I")
+_ARRAY: Final = struct.Struct(">BI")
 _without_crc = itemgetter(slice(0, -_CRC.size))
 _crc_bytes = itemgetter(slice(-_CRC.size, None))
 

@@ -173,12 +173,15 @@ class _Snapshot(_Tables):
         its_blocks = self._environment.blocks.get(table)
         if its_blocks is None:
             return None
+        cache = self._environment.block_cache(table, self.lmdb.id())
+        # A range goes on where a block begins. Each call of LMDB would let another thread take the GIL.
+        if (known := cache.blocks.get(key)) is not None:
+            return known
         with self.lmdb.cursor(its_blocks) as blocks:
             bounds = bounds_around(blocks, key)
         if bounds is None:
             return None
         start, end = bounds
-        cache = self._environment.block_cache(table, self.lmdb.id())
         block = cache.blocks.get(start)
         if block is None:
             keys, values = next_rows(self._columns(table, start, end), sys.maxsize)
@@ -220,14 +223,20 @@ class AppliedView(_Snapshot):
     def __init__(self, environment: Environment, memtables: Mapping[str, Memtable]) -> None:
         """All changes in the memtables are frozen."""
         super().__init__(environment)
-        self._frozen = {table: memtable.frozen_copy() for table, memtable in memtables.items()}
+        self._frozen = {table: memtable.frozen_rows[:] for table, memtable in memtables.items()}
         self._overlays = {table: memtable.overlays for table, memtable in memtables.items()}
         self._made: dict[str, Overlay] = {}
+
+    def close(self) -> None:
+        while self._made:
+            table, overlay = self._made.popitem()
+            self._overlays[table].give_back(overlay)
+        super().close()
 
     def _overlay(self, table: str) -> Overlay:
         if table not in self._made:
             lacked = partial(self._lacked_by_commit, table)
-            self._made[table] = self._overlays[table].of(self._frozen[table], self.lmdb.id(), lacked)
+            self._made[table] = self._overlays[table].take(self._frozen[table], self.lmdb.id(), lacked)
         return self._made[table]
 
     def _lacked_by_commit(self, table: str, keys: list[bytes]) -> list[bytes]:
@@ -260,7 +269,7 @@ class AppliedView(_Snapshot):
         self, table: str, start: bytes, end: bytes | None
     ) -> Iterator[tuple[Sequence[bytes], Sequence[Any]]]:
         overlay, committed = self._overlay(table), super().scan_columns(table, start, end)
-        return _overlaid(committed, overlay.keys_between(start, end), overlay.rows)
+        return _overlaid(committed, overlay.keys_between(start, end), overlay)
 
 
 class WriteTransaction(_Tables):
@@ -471,18 +480,20 @@ class WriteTransaction(_Tables):
 def _overlaid(
     committed: Iterator[tuple[Sequence[bytes], Sequence[Any]]],
     uncommitted: Sequence[bytes],
-    changes: Mapping[bytes, Any],
+    overlay: Overlay,
 ) -> Iterator[tuple[Sequence[bytes], Sequence[Any]]]:
-    """Yield columns of the last commit with those of the changes whose keys are `uncommitted`."""
-    merged = 0
+    """Yield columns of the last commit with those rows of the overlay whose keys are `uncommitted`."""
+    changes, merged = overlay.rows, 0
     for keys, values in committed:
         up_to = bisect_right(uncommitted, keys[-1], merged)
         if up_to == merged:
             yield keys, values
-            continue
-        rows, changed = dict(zip(keys, values, strict=True)), uncommitted[merged:up_to]
-        rows.update(zip(changed, map(changes.get, changed), strict=True))
-        yield from _living(rows, keys if len(rows) == len(keys) else sorted(rows))
+        elif overlay.has_keys_of_commit(uncommitted[merged], keys[-1]):
+            yield keys, list(map(changes.get, keys, values))
+        else:
+            rows, changed = dict(zip(keys, values, strict=True)), uncommitted[merged:up_to]
+            rows.update(zip(changed, map(changes.get, changed), strict=True))
+            yield from _living(rows, sorted(rows))
         merged = up_to
     while rest := uncommitted[merged : merged + ROWS_OPENED_TOGETHER]:
         yield from _living(changes, rest)

@@ -103,10 +103,7 @@ def test_a_successor_gets_what_it_lacks(cluster: Cluster) -> None:
     assert cluster.leader() == 3
 
 
-def test_where_somebody_waits_a_commit_is_known_a_tick_later(cluster: Cluster) -> None:
+def test_where_somebody_waits_a_commit_is_known_at_once(cluster: Cluster) -> None:
     somebody_waits_at(cluster, 3)
     put_in_turn(cluster, 2)
-    assert cluster[3].commit_index == 3
-    assert cluster[1].ticks_until_due() == 1
-    cluster.tick(1)
     assert [cluster[follower].commit_index for follower in (2, 3)] == [3, 4]

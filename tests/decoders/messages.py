@@ -17,6 +17,7 @@ from raftd.shared.session_stream.plain_requests import plain_get, plain_put
 from tests.decoders.trial import Subject
 from tests.http2 import wire
 from tests.kv.replica import Replica
+from tests.kv.test_key_writes import is_read_as_by_protobuf, update
 
 ENTRY = raft.Entry(5, 2, raft.EntryKind.COMMANDS, b"payload")
 PEER_MESSAGES = (
@@ -85,6 +86,8 @@ def _read_by_hand(data: bytes) -> None:
     if (asked := plain_get(data)) is not None:
         expected = rpc_pb2.RangeRequest(key=asked[0], serializable=asked[1])
         assert rpc_pb2.RangeRequest.FromString(data) == expected
+    for kind in (Kind.PUT, Kind.DELETE_RANGE, Kind.TXN):
+        is_read_as_by_protobuf(kind, data)
 
 
 def _http2_server(data: bytes) -> None:
@@ -113,6 +116,7 @@ def subjects() -> list[Subject]:
     replies = [session.encode_reply(written=[written]).SerializeToString()]
     by_hand = [rpc_pb2.PutRequest(key=b"k", value=b"v" * size).SerializeToString() for size in (1, 200)]
     by_hand += [rpc_pb2.RangeRequest(key=b"key", serializable=True).SerializeToString()]
+    by_hand += [update().SerializeToString(), rpc_pb2.PutRequest(key=b"k", lease=300).SerializeToString()]
     refused = (DecodeError, Status)
     return [
         Subject(

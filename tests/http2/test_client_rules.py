@@ -149,5 +149,6 @@ def test_room_follows_the_setting() -> None:
     assert connection.has_room
     connection.receive(frames.settings({Setting.MAX_CONCURRENT_STREAMS: 1}))
     assert not connection.has_room
-    assert connection.receive(HEAD + data(message(b"a")) + END)[0] == Received(stream, [b"a"], False)
+    first = connection.receive(HEAD + data(message(b"a")) + END)[0]
+    assert (type(first), first.stream, first.messages, first.ended) == (Received, stream, [b"a"], False)
     assert connection.has_room

@@ -19,6 +19,10 @@ assert decode_huffman(HUFFMAN_NAME[1:]) == TIMEOUT
 INDEXED, PLAIN, NEVER = "indexed", "plain", "never indexed"
 
 
+def meaning(block):
+    return block.content, block.timeout
+
+
 def field(name: bytes, value: bytes, form: str, name_huffman: bool, value_huffman: bool, encoder) -> bytes:
     """A literal field as RFC 7541, 6.2, has it; `encoder` keeps the dynamic table."""
     if form == INDEXED:
@@ -75,7 +79,7 @@ def test_known_blocks_never_change_a_meaning(blocks, acknowledged_at) -> None:
             assert found.timeout == (timeouts[0] if timeouts else None)
             assert found.content == tuple((name, value) for name, value, *_ in block if name != TIMEOUT)
             if all(form != INDEXED for _, _, form, _, _ in block):
-                assert BlockReader(known).read(wire) == found
+                assert meaning(BlockReader(known).read(wire)) == meaning(found)
 
 
 @given(st.binary(max_size=60))
@@ -91,8 +95,8 @@ def test_any_bytes_are_read_or_malformed(data) -> None:
         with pytest.raises(Malformed):
             BlockReader(known).read(data)
     else:
-        assert BlockReader(known).read(data) == first
-        assert first == BlockReader(KnownBlocks(tuple)).read(data)
+        assert meaning(BlockReader(known).read(data)) == meaning(first)
+        assert meaning(first) == meaning(BlockReader(KnownBlocks(tuple)).read(data))
 
 
 @pytest.mark.parametrize("name", [PLAIN_NAME, HUFFMAN_NAME])

@@ -331,7 +331,7 @@ def test_request_takes_every_form() -> None:
         + frames.frame(frames.CONTINUATION, frames.END_HEADERS, 1, REQUEST[30:])
     )
     assert event.request.path == "/test.Service/Method"
-    assert last == Received(event.stream, [], True)
+    assert (type(last), last.stream, last.messages, last.ended) == (Received, event.stream, [], True)
 
 
 def test_trailers_end_a_request() -> None:
@@ -340,7 +340,10 @@ def test_trailers_end_a_request() -> None:
         headers() + data(message(b"a")) + headers(flags=ENDED, block=encoded(((b"a", b"b"),)))
     )
     stream = events[0].stream
-    assert events[1:] == [Received(stream, [b"a"], False), Received(stream, [], True)]
+    assert [(it.stream, it.messages, it.ended) for it in events[1:]] == [
+        (stream, [b"a"], False),
+        (stream, [], True),
+    ]
 
 
 def test_streams_over_the_maximum_are_refused() -> None:

@@ -26,11 +26,15 @@ received = st.lists(st.one_of(likely_frame, likely_frame, any_frame), max_size=1
 cuts = st.lists(st.integers(1, 60), max_size=30)
 
 
+def fields_of(event):
+    return event if isinstance(event, tuple) else [getattr(event, name) for name in event.__slots__]
+
+
 def outcome(connection, parts: list[bytes]) -> tuple[list, bytes]:
     """Events, with streams by their numbers, and what is sent."""
     events = [event for part in parts for event in connection.receive(part)]
     return [
-        (type(event), *(each.id if isinstance(each, Stream) else repr(each) for each in event))
+        (type(event), *(each.id if isinstance(each, Stream) else repr(each) for each in fields_of(event)))
         for event in events
     ], sent_bytes(connection)
 

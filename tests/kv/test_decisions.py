@@ -27,7 +27,8 @@ from raftd.kv.command import (
     encode_payload,
     single,
 )
-from raftd.kv.decisions import COPIED_BYTES_MAX, Decisions
+from raftd.kv.decisions import Decisions
+from raftd.kv.evaluation import COPIED_BYTES_MAX
 from raftd.kv.latest import Latest, Version
 from raftd.kv.limits import Limits
 from raftd.kv.mvcc import View
@@ -307,8 +308,9 @@ def test_nothing_is_looked_up_in_tables_that_may_be_on_disk() -> None:
     decisions = Decisions(LIMITS, latest)
     decisions.take_office(0)
     decisions.revision, latest.is_in_memory = 1, False
-    update = txn(op_put(b"k", value=b"v")).SerializeToString()
-    assert decisions.decide(Group.of(0, 0, [Command(Kind.TXN, 0, update)])) is None
+    for operation in (op_get(b"k"), op_put(b"k", prev_kv=True), op_put(b"k", lease=7)):
+        assert decisions.decide(single(Kind.TXN, txn(op_put(b"j"), operation).SerializeToString())) is None
+    assert decisions.decide(single(Kind.TXN, txn(op_put(b"k")).SerializeToString())) is not None
     assert decisions.decide(Group.of(0, 0, [Command(Kind.PUT, 0, b"v", b"k")])) is not None
 
 

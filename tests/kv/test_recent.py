@@ -5,7 +5,7 @@ from raftd.kv.recent import RecentVersions
 TABLE = {b"%d" % number: b"value %d" % number for number in range(100)}
 
 
-def recent(kept_bytes=1000):
+def recent(kept_bytes=10_000):
     asked = []
 
     def read(places):
@@ -25,7 +25,7 @@ def test_only_unknown_versions_are_read():
 
 
 def test_what_is_read_often_stays_and_the_rest_goes():
-    asked, get_all = recent(kept_bytes=100)
+    asked, get_all = recent(kept_bytes=2500)
     get_all(b"0")
     for place in TABLE:
         get_all(b"0", place)
@@ -36,8 +36,8 @@ def test_what_is_read_often_stays_and_the_rest_goes():
 
 
 def test_a_large_reply_displaces_nothing(monkeypatch):
-    monkeypatch.setattr("raftd.kv.recent.KEPT_TOGETHER_BYTES", 20)
-    asked, get_all = recent(kept_bytes=100)
+    monkeypatch.setattr("raftd.kv.recent.KEPT_TOGETHER_BYTES", 500)
+    asked, get_all = recent(kept_bytes=2500)
     get_all(b"1")
     get_all(*TABLE)
     asked.clear()

@@ -27,7 +27,7 @@ from raftd.kv.decisions import Decisions
 from raftd.kv.latest import Latest
 from raftd.kv.limits import LIMITS
 from raftd.node.proposals import Proposals
-from raftd.services.requests import plain_puts
+from raftd.services.requests import check_batch
 from raftd.services.session_stream import SessionStream, SessionStreams
 from raftd.shared import rpc_pb2
 from raftd.shared.session_stream.messages import Batch, Command, Kind, Written, batches_of, encode_request
@@ -92,7 +92,7 @@ def measure(batches: int, puts: int) -> dict[str, float]:
         first = number * puts + 1
         request = encode_request([batch_of_puts(first, puts, random)])
         (batch,) = timed("decode", partial(batches_of, request))
-        timed("check", lambda batch=batch: stream._submit(plain_puts(batch)))
+        timed("check", lambda batch=batch: stream._submit(check_batch(batch)[0]))
         timed("encode", partial(proposals.propose, cast(Raft, raft), 1, as_decided=True))
         if number == 0:  # a session's first entry is not decided beforehand
             written = Written(SESSION, batch.sequences, 2)

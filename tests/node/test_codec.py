@@ -1,5 +1,6 @@
 """Raft's messages survive the wire, and what is malformed is named and goes no further."""
 
+import re
 from contextlib import suppress
 
 import msgpack
@@ -76,22 +77,23 @@ def append(*entries: tuple[object, ...]) -> tuple[object, ...]:
 @pytest.mark.parametrize(
     ("messages", "reason"),
     [
-        ([(11, 1)], "kind this version does not know"),
-        ([(-1, 1)], "kind this version does not know"),
-        ([()], "kind this version does not know"),
-        ([7], "no list of messages"),
-        (7, "no list of messages"),
-        ([(4, 1, 2)], "Heartbeat of unknown shape"),
-        ([(4, 1, 2, "3")], "Heartbeat of unknown shape"),
-        ([(5, 1, True)], "HeartbeatReply of unknown shape"),
-        ([append((5, 1, 9, b""))], "AppendEntries of unknown shape: Invalid enum value 9"),
-        ([append((5, 1, 1, "text"))], "AppendEntries of unknown shape"),
-        ([append((5, 1, 1))], "AppendEntries of unknown shape"),
+        ([(11, 1)], "Invalid value 11 - at `$[0][0]`"),
+        ([(-1, 1)], "Invalid value -1 - at `$[0][0]`"),
+        ([()], "at least length 1, got 0 - at `$[0]`"),
+        ([7], "Expected `array`, got `int` - at `$[0]`"),
+        (7, "Expected `array`, got `int`"),
+        ([(4, 1, 2)], "at least length 4, got 3 - at `$[0]`"),
+        ([(4, 1, 2, 3, 4)], "at most length"),
+        ([(4, 1, 2, "3")], "Expected `int`, got `str` - at `$[0][3]`"),
+        ([(5, 1, True)], "at least length 4, got 3 - at `$[0]`"),
+        ([append((5, 1, 9, b""))], "Invalid enum value 9"),
+        ([append((5, 1, 1, "text"))], "Expected `bytes`, got `str` - at `$[0][5][0][3]`"),
+        ([append((5, 1, 1))], "length 4, got 3 - at `$[0][5][0]`"),
     ],
 )
 def test_malformed_messages_are_named(messages: object, reason: str) -> None:
     """Hazard 28: one bad peer must not crash this node."""
-    with pytest.raises(MalformedMessage, match=reason):
+    with pytest.raises(MalformedMessage, match=re.escape(reason)):
         decode(peer_pb2.Batch(messages=msgpack.packb(messages)).SerializeToString())
 
 

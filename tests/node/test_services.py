@@ -116,6 +116,7 @@ async def test_a_large_transaction_is_checked_off_the_trio_thread(tmp_path, monk
             for number in range(128)
         ]
     )
+    writes.compare.add(key=b"a", range_end=b"b")  # or `check_txn` has nothing to check
     async with serving(tmp_path, 3) as members:
         leader, followers = await members.leader(), await members.followers()
         for member in (leader, followers[0]):

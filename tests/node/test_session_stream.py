@@ -364,6 +364,7 @@ async def test_a_large_transaction_is_checked_off_the_trio_thread(tmp_path, monk
     reads = rpc_pb2.TxnRequest(success=[operation] * 128)
     writes = rpc_pb2.TxnRequest(success=[operation] * 127)
     writes.success.add(request_put=rpc_pb2.PutRequest(key=b"k"))
+    writes.compare.add(key=b"a", range_end=b"b")  # or `check_txn` has nothing to check
     monkeypatch.setattr(limits, "CHECKED_AT_ONCE_BYTES", 512)
     async with running_nodes(tmp_path, 1, threads=True) as nodes, stream_to(await nodes.leader()) as client:
         session = await client.register()

@@ -35,6 +35,19 @@ async def test_small_records_that_wait_are_taken_together_and_then_the_end() -> 
         assert [await taken.receive(), await taken.receive()] == [b"".join(messages), b""]
 
 
+async def test_a_round_takes_as_much_of_a_large_reply_as_it_is_allowed() -> None:
+    for round_bytes, expected in ((64 << 10, [64 << 10, 64 << 10, 100]), (512 << 10, [(128 << 10) + 100])):
+        near, far = socket.socketpair()
+        with near, far:
+            near.setblocking(False)
+            far.sendall(bytes((128 << 10) + 100))
+            taking, taken = trio.open_memory_channel(len(expected))
+            reading = Socket(near, lambda: None)
+            reading.read_by(taking.send_nowait, round_bytes)
+            assert [len(await taken.receive()) for _ in expected] == expected
+            reading.close()
+
+
 async def test_connections_that_wait_are_accepted_together_up_to_a_bound() -> None:
     (listener,) = await listen("127.0.0.1:0")
     with listener.socket, ExitStack() as opened:

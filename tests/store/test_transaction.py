@@ -301,6 +301,8 @@ def test_both_answer_the_same(
         for what, key, other in steps:
             if what == "view":
                 views.append((ours.view(), list(memory.scan("keys", b"", None))))
+                if len(views) % 2:
+                    views[-1][0].get("keys", b"none")  # it is being read while later ones are made
                 _check_view(ours.view(), views[-1][1])  # later views build on what this one has sorted
             elif what in ("write", "commit", "take_up"):
                 committing.step(what)

@@ -7,6 +7,7 @@ from raftd.shared.front.backend import Backend
 from raftd.shared.front.parsing import off_trio_if_large, parse
 from raftd.shared.http2.parts import Serialized
 from raftd.shared.session_stream.messages import Kind
+from raftd.shared.session_stream.plain_requests import begins_with_write
 from raftd.shared.transactions import is_read_only
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Handler, Service, Start
@@ -51,5 +52,7 @@ class KV:
 
 def read_only_txn(request: bytes) -> rpc_pb2.TxnRequest | None:
     """Return the transaction, or None if it may write. Raises Status."""
+    if begins_with_write(request):  # protobuf's objects cost a proxy a tenth of the call
+        return None
     parsed = parse(rpc_pb2.TxnRequest, request)
     return parsed if is_read_only(parsed) else None

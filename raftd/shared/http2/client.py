@@ -39,6 +39,11 @@ _CODES_OF_RESETS: Final = {
 }
 
 
+LARGE_REPLY_WINDOW: Final = 3 * 1024 * 1024
+"""Beyond the window of any stream. Between busy processes each wait for a window takes milliseconds; but
+other replies on the connection stand behind all that is under way."""
+
+
 class Ended(NamedTuple):
     """A call has ended, with this status and these trailers."""
 
@@ -75,6 +80,12 @@ class ClientConnection(Connection[Response]):
         self.streams[stream.id] = stream
         self.outgoing.add_headers(stream.id, 0, block)
         return stream
+
+    def expect_large_reply(self, stream: Stream) -> None:
+        """Keep the reply to a call in its parts, and let the server send more of it before it has to wait."""
+        stream.keeps_parts = True
+        stream.ungranted_bytes -= LARGE_REPLY_WINDOW
+        self._send_window(stream.id, LARGE_REPLY_WINDOW)
 
     def end(self, stream: Stream) -> None:
         """No more messages follow."""

@@ -7,13 +7,16 @@ from raftd.shared.http2.frames import ErrorCode
 from raftd.shared.http2.outgoing import Stream
 
 
-class Received(NamedTuple):
+class Received:
     """Messages of a stream, and True if they are the last. Each is bytes, or `Parts` on a stream that keeps
     them."""
 
-    stream: Stream
-    messages: list[Any]
-    ended: bool
+    __slots__ = ("ended", "messages", "stream")
+
+    def __init__(self, stream: Stream, messages: list[Any], ended: bool) -> None:
+        self.stream = stream
+        self.messages = messages
+        self.ended = ended
 
 
 class Refused(NamedTuple):

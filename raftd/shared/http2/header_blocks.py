@@ -10,7 +10,7 @@ nothing, and such blocks are known as well.
 
 from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache
-from typing import TYPE_CHECKING, Final, Generic, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
 if TYPE_CHECKING:
     import hpack
@@ -41,11 +41,14 @@ class Malformed(Exception):
     """The block cannot be decoded; the connection's state is lost."""
 
 
-class Block(NamedTuple, Generic[T]):
+class Block(Generic[T]):
     """A decoded block: what it says, and the value of `grpc-timeout`, if it has one."""
 
-    content: T
-    timeout: bytes | None
+    __slots__ = ("content", "timeout")
+
+    def __init__(self, content: T, timeout: bytes | None) -> None:
+        self.content = content
+        self.timeout = timeout
 
 
 def encoded(headers: Iterable[tuple[bytes, bytes]]) -> bytes:

@@ -6,8 +6,8 @@ To join a message of 100 MB takes some 50 ms, in which a program does nothing el
 from collections.abc import Sequence
 from typing import Final
 
-PARTS_FROM_BYTES: Final = 1024 * 1024
-"""A smaller message is joined, whoever makes or receives it."""
+PARTS_FROM_BYTES: Final = 256 * 1024
+"""A smaller message is joined, whoever makes or receives it. Then it is copied three times more."""
 _HEADER_PIECES: Final = 4
 
 

@@ -1,6 +1,6 @@
 """The server's side of a connection: requests arrive, replies and statuses leave."""
 
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from raftd.shared.http2 import frames
 from raftd.shared.http2.connection import PONG_HELD_BYTES, Connection, Failure, Stream
@@ -23,12 +23,15 @@ BANDWIDTH_PING: Final = bytes((2, 4, 16, 16, 9, 14, 7, 7))
 _NOT_GRPC: Final = b"this port speaks gRPC only\n"
 
 
-class Requested(NamedTuple):
+class Requested:
     """A call has begun; `timeout` is as it was sent."""
 
-    stream: Stream
-    request: Request
-    timeout: bytes | None
+    __slots__ = ("request", "stream", "timeout")
+
+    def __init__(self, stream: Stream, request: Request, timeout: bytes | None) -> None:
+        self.stream = stream
+        self.request = request
+        self.timeout = timeout
 
 
 class ServerConnection(Connection[Request]):

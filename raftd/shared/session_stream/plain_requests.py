@@ -6,19 +6,27 @@ replicated body has `header.revision` only, and each answering node puts the res
 """
 
 from functools import lru_cache
+from typing import Final
+
+from google.protobuf.message import DecodeError
 
 from raftd.shared import rpc_pb2
+from raftd.shared.wire_format import read_varint
 from raftd.shared.wire_format import varint as varint  # its old import path too
 
-_HEADER_TAG = b"\x0a"  # field 1, length-delimited: `header` of every etcd response
-_REVISION_TAG = b"\x18"  # field 3, varint: `ResponseHeader.revision`
+_HEADER_TAG: Final = b"\x0a"  # field 1, length-delimited: `header` of every etcd response
+_REVISION_TAG: Final = b"\x18"  # field 3, varint: `ResponseHeader.revision`
 
 
-_KEY_TAG = 0x0A  # field 1, length-delimited: `PutRequest.key`, `RangeRequest.key`
-_VALUE_TAG = b"\x12"  # field 2, length-delimited: `PutRequest.value`
-_IS_SERIALIZABLE = b"\x38\x01"  # field 7, true: `RangeRequest.serializable`
-_KEY_VALUE_TAG = b"\x12"  # field 2, length-delimited: `RangeResponse.kvs`
-_COUNT_OF_ONE = b"\x20\x01"  # field 4, one: `RangeResponse.count`
+_KEY_TAG: Final = 0x0A  # field 1, length-delimited: `PutRequest.key`, `RangeRequest.key`
+_VALUE_TAG: Final = b"\x12"  # field 2, length-delimited: `PutRequest.value`
+_IS_SERIALIZABLE: Final = b"\x38\x01"  # field 7, true: `RangeRequest.serializable`
+_KEY_VALUE_TAG: Final = b"\x12"  # field 2, length-delimited: `RangeResponse.kvs`
+_COUNT_OF_ONE: Final = b"\x20\x01"  # field 4, one: `RangeResponse.count`
+_COMPARE_TAG: Final = 0x0A  # field 1, length-delimited: `TxnRequest.compare`
+_SUCCESS_TAG: Final = 0x12  # field 2, length-delimited: `TxnRequest.success`
+_WRITE_TAGS: Final = b"\x12\x1a"  # fields 2 and 3, length-delimited: put and delete in `RequestOp`
+_COMPARES_SKIPPED_MAX: Final = 16
 
 
 def plain_put(request: bytes) -> tuple[bytes, bytes] | None:
@@ -46,6 +54,36 @@ def plain_get(request: bytes) -> tuple[bytes, bool] | None:
         if request[key_end:] == _IS_SERIALIZABLE:
             return request[2:key_end], True
     return None
+
+
+def begins_with_write(txn: bytes) -> bool:
+    """True if the first operation of a serialized TxnRequest is a put or a delete. False says nothing, and
+    protobuf decides if the bytes are malformed."""
+    at = 0
+    try:
+        for _ in range(_COMPARES_SKIPPED_MAX):
+            tag = txn[at]
+            size, at = read_varint(txn, at + 1)
+            if tag != _COMPARE_TAG:
+                return tag == _SUCCESS_TAG and size > 0 and txn[at] in _WRITE_TAGS
+            at += size
+    except (IndexError, ValueError):
+        pass  # it is cut short
+    return False
+
+
+def revision_of(reply: bytes) -> int:
+    """Return the revision in the header of a serialized etcd reply; 0 if it has none."""
+    start = end = 0
+    # The header is field 1 of all replies. Nodes put it first, in one or two short parts.
+    while end + 1 < len(reply) and reply[end] == _HEADER_TAG[0]:
+        start, end = end + 2, end + 2 + reply[end + 1]
+    try:
+        if start < end and reply[start] == _REVISION_TAG[0]:
+            return read_varint(reply, start + 1)[0]
+        return rpc_pb2.CompactionResponse.FromString(reply[:end]).header.revision
+    except (DecodeError, IndexError, ValueError):
+        return 0
 
 
 def found(header: bytes, key_value: bytes) -> bytes:
@@ -91,7 +129,7 @@ def headers_only(first: int, count: int) -> list[bytes]:
     ]
 
 
-_LOW_SEVEN_BITS = tuple(bytes((bits | 0x80,)) for bits in range(1 << 7))
+_LOW_SEVEN_BITS: Final = tuple(bytes((bits | 0x80,)) for bits in range(1 << 7))
 """The first byte of a varint that has more than one."""
 
 

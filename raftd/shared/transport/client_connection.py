@@ -22,7 +22,7 @@ from raftd.shared.transport.interrupts import uninterrupted
 from raftd.shared.transport.options import CALL_BLOCKS_REMEMBERED, Liveness
 from raftd.shared.transport.output import Output
 from raftd.shared.transport.ping_pauses import COMPLAINT, complained, ping_pause_s
-from raftd.shared.transport.sockets import Socket
+from raftd.shared.transport.sockets import REPLIES_READ_BYTES, Socket
 
 _LOST: Final = Status(UNAVAILABLE, "the connection was lost")
 
@@ -85,7 +85,7 @@ class DialedConnection:
     def start(self) -> None:
         """Send the first words, and receive."""
         self._output.send()
-        self._socket.read_by(self._arrived)
+        self._socket.read_by(self._arrived, REPLIES_READ_BYTES)
 
     def _arrived(self, data: bytes) -> None:
         self._received_at = time.monotonic()
@@ -112,7 +112,7 @@ class DialedConnection:
         waiting = _Unary()
         stream = await self._open(path, deadline, metadata, waiting)
         if keeps_parts:
-            stream.keeps_parts = True
+            self._http2.expect_large_reply(stream)
         self._http2.send(stream, request)
         self._http2.end(stream)
         self._output.send_soon(alone=len(self._http2.streams) <= 1)
@@ -159,12 +159,12 @@ class DialedConnection:
 
     # What arrives.
 
-    @uninterrupted
     def _take(self, data: bytes) -> None:
+        """Called by the poller, which no Ctrl-C interrupts."""
         self._output.wait()
         for event in self._http2.receive(data):
             kind = type(event)
-            if kind is Received:
+            if isinstance(event, Received):
                 owner = event.stream.call
                 if type(owner) is _Unary:
                     event.stream.untaken_bytes = 0

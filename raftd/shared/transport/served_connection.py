@@ -26,7 +26,6 @@ from raftd.shared.http2.server import Requested, ServerConnection
 from raftd.shared.transport import options
 from raftd.shared.transport.call import NOT_SENT_TEXTS, OUTCOME_TRAILER, Call, Metadata
 from raftd.shared.transport.http2_stream import StreamMessages
-from raftd.shared.transport.interrupts import uninterrupted
 from raftd.shared.transport.open_calls import stopping
 from raftd.shared.transport.output import Output
 from raftd.shared.transport.pages import Page
@@ -175,15 +174,14 @@ class ServedConnection:
 
     # What arrives.
 
-    @uninterrupted
     def _take(self, data: bytes) -> None:
         self._output.wait()
         for event in self._http2.receive(data):
             kind = type(event)
-            if kind is Requested:
+            if isinstance(event, Requested):
                 self._begin(event)
-            elif kind is Received:
-                self._take_messages(*event)
+            elif isinstance(event, Received):
+                self._take_messages(event.stream, event.messages, event.ended)
             elif kind is HasRoom:
                 _tell_of_room(event.stream)
             elif kind is Reset:
@@ -198,7 +196,7 @@ class ServedConnection:
         self._output.send()
 
     def _begin(self, event: Requested) -> None:
-        stream, request, timeout = event
+        stream, request, timeout = event.stream, event.request, event.timeout
         if request.http_status:
             self._begin_page(stream, request)
             return
@@ -319,7 +317,6 @@ class ServedConnection:
 
     # What leaves.
 
-    @uninterrupted
     def _conclude(self, call: _ServedCall) -> None:
         """A call has ended: tell its client, if that is still there."""
         stream = call.stream

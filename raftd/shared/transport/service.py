@@ -12,7 +12,7 @@ from google.protobuf.descriptor import MethodDescriptor, ServiceDescriptor
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
-from raftd.shared.http2.parts import Serialized
+from raftd.shared.http2.parts import Parts, Serialized
 
 Handler = Callable[..., Awaitable[Any]]
 """`async (request, call) -> response` for unary methods, `async (request, call) -> None` for server streams,
@@ -118,6 +118,6 @@ def _encoder(kind: type[Message]) -> Callable[[Any], bytes]:
 
 
 def _as_is(message: Any) -> Any:
-    if not isinstance(message, Serialized):
+    if not isinstance(message, (bytes, Parts)):
         raise TypeError(f"a raw method takes serialized bytes, not {type(message).__name__}")
     return message

@@ -18,6 +18,9 @@ from raftd.shared.transport.polling import Poller
 _READ_BYTES: Final = 64 * 1024
 """They can bring hundreds of small calls, and nobody else has a turn until all have begun: with four times as
 many, a leader missed its heartbeats."""
+REPLIES_READ_BYTES: Final = 1024 * 1024
+"""A client takes so many in one round. With no more than a server takes, a reply of megabytes would wait for
+dozens of a busy proxy's rounds."""
 _RECORD_BYTES: Final = 16 * 1024
 """As much as one read brings by TLS: then there may be more."""
 _NOT_NOW: Final = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
@@ -45,6 +48,7 @@ class Socket:
         self._ends_sending = False
         self._poller = Poller.get()
         self._take: Callable[[bytes], None] | None = None
+        self._round_bytes = _READ_BYTES
         self.failure: OSError | None = None
         """Why nothing more can be received, if it was not the other side's wish."""
 
@@ -64,9 +68,10 @@ class Socket:
                 return data
         return b""
 
-    def read_by(self, take: Callable[[bytes], None]) -> None:
-        """Have `take` called with what arrives, and with nothing at the end. It must not raise."""
-        self._take = take
+    def read_by(self, take: Callable[[bytes], None], round_bytes: int = _READ_BYTES) -> None:
+        """Have `take` called with what arrives, up to `round_bytes` at a time, and with nothing at the end.
+        It must not raise."""
+        self._take, self._round_bytes = take, round_bytes
         self._poller.watch(self._socket, self._readable)
 
     def pause(self) -> None:
@@ -76,14 +81,18 @@ class Socket:
     def _readable(self) -> None:
         assert self._take is not None, "or nobody watches"
         data = self._read()
-        if data and self._is_tls:
-            # A read brings one record. With one in each round, a busy process would fall ever further behind
-            # a sender of small messages.
-            records = bytearray()
+        # By TLS a read brings one record. With one in each round, a busy process would fall ever further
+        # behind a sender of small messages.
+        if data and (self._is_tls or self._may_have_more):
+            parts: list[bytes] = []
+            left_bytes = self._round_bytes
             while data:
-                records += data
-                data = self._read() if len(records) + _RECORD_BYTES <= _READ_BYTES else None
-            self._take(bytes(records))
+                parts.append(data)
+                left_bytes -= len(data)
+                data = (
+                    self._read() if left_bytes >= (_RECORD_BYTES if self._is_tls else _READ_BYTES) else None
+                )
+            self._take(b"".join(parts))
         if data is not None and not self.is_closed:
             if not data:
                 self.pause()
