@@ -14,6 +14,7 @@ import pytest
 import trio
 from hypothesis import settings
 
+from raftd.shared.process.shell import GC_THRESHOLDS
 from tests import steady_clock
 from tests.needs import reason_to_skip
 
@@ -70,6 +71,12 @@ def pytest_configure(config: pytest.Config) -> None:
         os.environ[RUN] = secrets.token_hex(8)
 
 
+@pytest.hookimpl(optionalhook=True)
+def pytest_xdist_auto_num_workers() -> int:
+    """One more than there are cores: tests of servers wait for a third of their time."""
+    return 1 + (len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1)
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Apply the marker `needs`. This comes before the selection by `-m`."""
@@ -84,9 +91,11 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 def pytest_collection_finish() -> None:
-    """Spare each full garbage collection the modules and items of all tests."""
+    """Spare each full garbage collection the modules and items of all tests, and collect as rarely as the
+    daemons do."""
     gc.collect()
     gc.freeze()
+    gc.set_threshold(*GC_THRESHOLDS)
 
 
 @pytest.fixture(autouse=True)
