@@ -13,13 +13,16 @@ from pathlib import Path
 import pytest
 
 from bench.clusters import process
+from clientctl.requests import compare, put_request, range_request
+from clientctl.sync import Client
 from raftd.shared.process.ports import PortGuard
 from tests.processes.cluster import BOUND_S
 
 pytestmark = pytest.mark.processes
 
 ROOT = Path(__file__).parent.parent.parent
-PROGRAMS = ROOT / "tests/releases/899ffae-programs.tar.xz"
+REFUSALS = {"899ffae": "the data has a table 'links', which this program does not know", "bb10b04": "format"}
+"""What each earlier release says of the data once this one has used them."""
 
 
 class Mixture:
@@ -86,6 +89,20 @@ class Mixture:
             value = f"{stage}-{number}"
             self.command(release, name, "put", "key", value)
             assert self.command(release, name, "get", "key", "--print-value-only") == value
+            self._update(name, value)
+
+    def _update(self, name: str, value: str) -> None:
+        """As Kubernetes writes: it succeeds once, and then gets the key instead."""
+        with Client([self.addresses[name]], timeout=BOUND_S) as client:
+            update = (
+                [compare("key", "value", "=", value)],
+                [put_request("key", "new")],
+                [range_request("key")],
+            )
+            done, refused = client.txn(*update), client.txn(*update)
+        assert (done.succeeded, refused.succeeded) == (True, False)
+        (found,) = refused.responses[0].response_range.kvs
+        assert (found.value, found.mod_revision) == (b"new", done.header.revision)
 
 
 def of(release: Path) -> dict[str, str]:
@@ -93,10 +110,11 @@ def of(release: Path) -> dict[str, str]:
     return {**os.environ, "PYTHONPATH": str(release), "PYTHONDONTWRITEBYTECODE": "1"}
 
 
-@pytest.fixture
-def mixture(tmp_path: Path) -> Iterator[Mixture]:
-    with ExitStack() as stack, tarfile.open(PROGRAMS) as archive:
-        earlier = tmp_path / "earlier"
+@pytest.fixture(params=REFUSALS)
+def mixture(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Mixture]:
+    programs = ROOT / f"tests/releases/{request.param}-programs.tar.xz"
+    with ExitStack() as stack, tarfile.open(programs) as archive:
+        earlier = tmp_path / request.param
         archive.extractall(earlier, filter="data")
         ports = PortGuard()
         stack.callback(ports.close)
@@ -123,4 +141,4 @@ def test_a_rolling_upgrade(mixture: Mixture) -> None:
         assert time.monotonic() < deadline
     mixture.stop("n1")
     mixture.start(mixture.earlier, "n1")
-    assert "the data has a table 'links', which this program does not know" in mixture.refusal("n1")
+    assert REFUSALS[mixture.earlier.name] in mixture.refusal("n1")
