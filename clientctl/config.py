@@ -184,6 +184,9 @@ METRICS_BYTES_MAX: Final = 16 << 20
 COMMAND_BYTES_OVERHEAD: Final = 32
 """The size of a command in a message without its request: tags, numbers and lengths (at most 29 bytes)."""
 
+READS_WORTH_A_MESSAGE: Final = 12
+"""Fewer reads wait for those of other tasks, until the end of Trio's turn."""
+
 DEADLINE_GRAIN_S: Final = 0.005
 """Deadlines within this time are handled together, so that one timer serves all operations."""
 

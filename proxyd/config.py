@@ -26,8 +26,6 @@ DEFAULT_ELECTION_TIMEOUT_MS: Final = 300
 MAX_ENTRIES_BEHIND: Final = 1_000
 """A node further behind the highest known commit index serves no reads that another can serve."""
 
-# Waits (proxyd.routing.deadlines).
-
 # Writes (proxyd.cluster.leader_link, proxyd.routing.writes).
 WRITE_LIMITS: Final = PipelineLimits(operations_max=32_768, bytes_max=64 * MIB)
 SESSION_LIMITS: Final = SessionLimits(window_operations_max=4_096, window_bytes_max=8 * MIB)
@@ -36,17 +34,20 @@ SESSION_OPERATIONS: Final = 512
 """Unary writes under way in one of proxyd's own sessions before the next session is used; half a window."""
 SESSION_CLOSE_S: Final = 0.2
 WRITES_GATHERED: Final = 256
-WRITES_GATHER_S: Final = 0.02
-BUSY_WRITES_GATHER_S: Final = 0.04
-"""Unary writes are sent when so many have gathered, or after this time, even if more are arriving: as long as
-the leader takes to answer, but within these bounds."""
-WRITE_AWAITED_S: Final = 0.001
-BUSY_WRITE_AWAITED_S: Final = 0.01
-WRITE_AWAITED_PART: Final = 0.25
-"""Gathered writes wait so long for more, if fewer have come than before: this part of the time that
-the leader takes to answer, but within these bounds. A busy cluster then gets fewer entries, and their number
-is what takes its time."""
-WRITES_OF_A_CROWD: Final = 4
+"""So many unary writes wait for no others."""
+
+# Unary calls that wait for each other (proxyd.routing.gathering).
+CALLS_GATHER_S: Final = 0.02
+BUSY_CALLS_GATHER_S: Final = 0.04
+"""They are sent after this time, even if more are arriving: as long as a node takes to answer, but within
+these bounds."""
+CALL_AWAITED_S: Final = 0.001
+BUSY_CALL_AWAITED_S: Final = 0.01
+CALL_AWAITED_PART: Final = 0.25
+"""They wait so long for more, if fewer have come than before: this part of the time that a node takes to
+answer, but within these bounds. A busy cluster then gets fewer messages, and their number is what takes its
+time."""
+CALLS_OF_A_CROWD: Final = 4
 """If so many have come within that time, they wait as long again."""
 LATEST_ANSWER_PART: Final = 0.125
 """Weight of the latest answer in the average of their times."""
@@ -60,6 +61,9 @@ MAX_WAITING_READS: Final = 16_384
 READ_MESSAGES_UNANSWERED: Final = 2
 """So many messages with reads of unary calls may be without an answer, one for each follower. The next reads
 gather until one is answered."""
+READS_GATHERED_MIN: Final = 12
+READS_GATHERED_MAX: Final = 48
+"""If at least so many reads were under way, the next ones wait for each other, up to so many."""
 READS_OF_A_BUSY_CLIENT: Final = 16
 """A client with more reads under way takes turns with the others at the nodes."""
 KEYS_OF_A_SMALL_RANGE: Final = 1000

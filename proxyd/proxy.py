@@ -80,9 +80,8 @@ class Proxy:
         self.backend = ClusterBackend(
             self.table, self.reads, self.writes, connections, self.large_ranges, self.nodes, self.keep_alives
         )
-        starts = Starts(
-            UnaryReads(self.table, self.reads, connections), self.writes, self.keep_alives, *durations
-        )
+        self._unary_reads = UnaryReads(self.table, self.reads, connections)
+        starts = Starts(self._unary_reads, self.writes, self.keep_alives, *durations)
         self.kv = KV(self.backend, starts.kv)
         self.lease = Lease(self.backend, starts.lease)
         self.keys = KeysService(self.kv)
@@ -110,6 +109,7 @@ class Proxy:
             self.leader_link,
             self.writes,
             self.reads,
+            self._unary_reads,
             self.shared_watches,
             self.keep_alives,
         )

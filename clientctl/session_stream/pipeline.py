@@ -15,7 +15,7 @@ from typing import TypeVar, cast
 import outcome
 import trio
 
-from clientctl.config import COMMAND_BYTES_OVERHEAD, PipelineLimits
+from clientctl.config import COMMAND_BYTES_OVERHEAD, READS_WORTH_A_MESSAGE, PipelineLimits
 from clientctl.errors import never_sent
 from clientctl.session_stream.commands import Finish, Waiting
 from clientctl.session_stream.pending import PendingOperations
@@ -159,9 +159,9 @@ class Pipeline:
     def take_reads(self, reads: Sequence[WaitingRead], finish: FinishReads) -> int:
         """Add reads, whose results will carry the ids given here. Returns a number by which the last one can
         be withdrawn."""
-        is_alone = len(self) == 0
+        at_once = len(self) == 0 or len(reads) >= READS_WORTH_A_MESSAGE
         number = self._pending.reads.take(reads, finish)
-        self._added(at_once=is_alone)
+        self._added(at_once=at_once)
         return number
 
     async def read(

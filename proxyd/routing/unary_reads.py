@@ -1,7 +1,8 @@
 """Sends the reads of unary calls to nodes, many linearizable ones in one message.
 
 A message costs a node ten times as much as one more read in it. So reads that arrive together share a
-message, and while enough messages are unanswered, reads gather for the next one.
+message, those of very many clients wait for each other, and while enough messages are unanswered, reads
+gather for the next one.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -13,6 +14,7 @@ from clientctl.session_stream.reads import WaitingRead
 from proxyd import config
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.routing.deadlines import waiting_deadline
+from proxyd.routing.gathering import Gathering
 from proxyd.routing.reads import ConnectionState, ConnectionStates, Reader, Reads
 from raftd.shared import errors
 from raftd.shared.errors import Status
@@ -119,6 +121,9 @@ class UnaryReads:
         self._gathered: list[tuple[Call, bytes, bool]] = []
         self._unanswered = 0
         """Messages without any result yet."""
+        self._unanswered_reads = 0
+        self._gathering = Gathering(lambda: len(self._gathered), self._end_gathering)
+        self._is_gathering = False
 
     def start(self, request: bytes, call: Call, *, txn: bool, serializable: bool) -> bool:
         """Begin a read without a task. Return False if no leader is known."""
@@ -129,8 +134,20 @@ class UnaryReads:
             return True
         self._gathered.append((call, request, txn))
         if len(self._gathered) == 1:
-            self._poller.call_soon(self._send_if_few)
+            self._is_gathering = self._gathering.expected >= config.READS_GATHERED_MIN
+            if not self._is_gathering:
+                self._poller.call_soon(self._send_if_few)
+        if self._is_gathering:
+            self._gathering.arrived(len(self._gathered))
         return True
+
+    async def run(self) -> None:
+        """Send the reads that have waited for each other, until cancelled."""
+        await self._gathering.run()
+
+    def _end_gathering(self) -> None:
+        self._is_gathering = False
+        self._send_if_few()
 
     def _send_alone(self, request: bytes, call: Call, txn: bool) -> None:
         reader = _Caller(call, self._connections.of(call.peer))
@@ -146,9 +163,12 @@ class UnaryReads:
         else:
             self._poller.call_later(self._send)
 
-    def _answered(self) -> None:
+    def _answered(self, reads: int, sent_at: float) -> None:
         self._unanswered -= 1
-        self._send()
+        self._unanswered_reads -= reads
+        self._gathering.answered(sent_at)
+        if not self._is_gathering:
+            self._send()
 
     def _send(self) -> None:
         if not self._gathered:
@@ -164,12 +184,14 @@ class UnaryReads:
         connections = [self._connections.of(call.peer) for call in calls]
         for connection in connections:
             connection.reads += 1
-        callers = _Callers(calls, connections, self._answered)
-        self._unanswered += 1
         now, reads = trio.current_time(), []
         for place, (call, request, txn) in enumerate(gathered):
             connection, deadline = connections[place], waiting_deadline(self._table, call.deadline, now)
             # Those with few reads count as one client, whose keys a node reads together.
             client = connection.number if connection.reads > config.READS_OF_A_BUSY_CLIENT else 0
             reads.append(WaitingRead(place, request, txn, 0, deadline, client))
+        callers = _Callers(calls, connections, partial(self._answered, len(calls), now))
+        self._unanswered += 1
+        self._unanswered_reads += len(calls)
+        self._gathering.expected = min(self._unanswered_reads, config.READS_GATHERED_MAX)
         self._reads.start(callers, reads, serializable=False)

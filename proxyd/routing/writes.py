@@ -16,6 +16,7 @@ from clientctl.session_stream.session import Session
 from proxyd import config
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.routing.deadlines import check_leader_wanted, waiting_deadline, why_in_vain
+from proxyd.routing.gathering import Gathering
 from proxyd.routing.reads import ConnectionStates
 from raftd.shared import errors
 from raftd.shared.errors import NOT_DONE_OUTCOME, UNKNOWN_OUTCOME, Status
@@ -61,13 +62,7 @@ class Writes:
         self._windows: list[_Window] = []
         self._gathered: dict[Call, tuple[Kind, bytes]] = {}
         """Calls whose writes are sent next: kind, request."""
-        self._arrived = trio.Event()
-        self._all_arrived = trio.Event()
-        self._writers = 0
-        """The number of writes that were under way or gathered when some were sent last; so many clients seem
-        to write."""
-        self._answer_s = 0.0
-        """How long the leader takes for the answer to a message, averaged over the last ones."""
+        self._gathering = Gathering(lambda: len(self._gathered), self._begin_gathered)
         self.executed = 0
 
     async def serve(self, kind: Kind, request: bytes, call: Caller) -> bytes:
@@ -89,37 +84,16 @@ class Writes:
             return False
         self._gathered[call] = (kind, request)
         call.withdraw = partial(self._gathered.__delitem__, call)
-        if self._writers <= 1 or len(self._gathered) >= config.WRITES_GATHERED:
+        if self._gathering.expected <= 1 or len(self._gathered) >= config.WRITES_GATHERED:
             self._begin_gathered()
         else:
-            if len(self._gathered) == 1:
-                self._arrived.set()
-            if len(self._gathered) >= self._writers:
-                self._all_arrived.set()
+            self._gathering.arrived(len(self._gathered))
         return True
 
     async def run(self) -> None:
         """Send gathered writes until cancelled. Each message becomes one log entry, which costs the nodes
-        milliseconds of CPU. So the write of a lone client is sent at once, and those of several clients
-        gather until each client seems to have sent one, the longer the busier the leader is."""
-        while True:
-            await self._arrived.wait()
-            await self._gather()
-            self._arrived, self._all_arrived = trio.Event(), trio.Event()
-            self._begin_gathered()
-
-    async def _gather(self) -> None:
-        step_s = min(self._answer_s * config.WRITE_AWAITED_PART, config.BUSY_WRITE_AWAITED_S)
-        gather_s = min(self._answer_s, config.BUSY_WRITES_GATHER_S)
-        end_at = trio.current_time() + max(config.WRITES_GATHER_S, gather_s)
-        while not self._all_arrived.is_set() and trio.current_time() < end_at:
-            before = len(self._gathered)
-            with trio.move_on_after(max(config.WRITE_AWAITED_S, step_s)):
-                await self._all_arrived.wait()
-            # Clients that have just been answered come back in a crowd. Writes that come by themselves, as
-            # those of Kubernetes' nodes, would trickle in for ever.
-            if len(self._gathered) - before < config.WRITES_OF_A_CROWD:
-                return
+        milliseconds of CPU. So only the write of a single client is sent at once."""
+        await self._gathering.run()
 
     def _begin_gathered(self) -> None:
         gathered, self._gathered = self._gathered, {}
@@ -131,7 +105,7 @@ class Writes:
                 call.fail(error)
 
     def _begin(self, gathered: dict[Call, tuple[Kind, bytes]]) -> None:
-        self._writers = len(gathered) + sum(window.under_way for window in self._windows)
+        self._gathering.expected = len(gathered) + sum(window.under_way for window in self._windows)
         calls = list(gathered)
         now = trio.current_time()
         deadlines = {it: waiting_deadline(self._table, it, now) for it in {call.deadline for call in calls}}
@@ -164,8 +138,7 @@ class Writes:
     def _answer(self, call: Call, message: _Message, result: Result) -> None:
         if not message.is_answered:
             message.is_answered = True
-            took_s = trio.current_time() - message.sent_at
-            self._answer_s += (took_s - self._answer_s) * config.LATEST_ANSWER_PART
+            self._gathering.answered(message.sent_at)
         if result.outcome == Outcome.SESSION_EXPIRED:
             call.run_handler()
         elif result.outcome == Outcome.DECIDED and result.code == errors.OK:

@@ -1,4 +1,4 @@
-"""The blocks of a counted table that ranges have read since the last commit, checked and decoded.
+"""The blocks and rows of a counted table that were read since the last commit, checked and decoded.
 
 To read and to count a page of 100 keys takes a few bisections then, and no work for each row.
 """
@@ -7,7 +7,7 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from typing import Any
 
-from raftd.store.limits import MAX_CACHED_BLOCKS
+from raftd.store.limits import MAX_CACHED_BLOCKS, MAX_CACHED_ROWS
 
 
 class Block:
@@ -37,10 +37,14 @@ class BlockCache:
         """By their first keys."""
         self.counts: dict[tuple[bytes, bytes | None], int] = {}
         """Numbers of rows from the beginning of a block up to a key."""
+        self.rows: dict[bytes, Any] = {}
+        """Those that gets have found. A get decodes no block: in a large table nobody would use the rest."""
 
     def make_room(self) -> None:
-        """Forget the oldest blocks, or all counts, if there are too many."""
+        """Forget the oldest blocks, or all counts or rows, if there are too many."""
         for start in list(self.blocks)[:-MAX_CACHED_BLOCKS]:
             self.blocks.pop(start, None)
         if len(self.counts) > MAX_CACHED_BLOCKS:
             self.counts.clear()
+        if len(self.rows) > MAX_CACHED_ROWS:
+            self.rows.clear()

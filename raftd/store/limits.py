@@ -106,6 +106,9 @@ its ends: some 0.05 ms."""
 MAX_CACHED_BLOCKS: Final = 128
 """Decoded blocks that ranges share: some 10 MB with usual keys, 50 MB with the longest."""
 
+MAX_CACHED_ROWS: Final = 32_768
+"""Decoded rows that gets share: some 10 MB with usual keys, 25 MB with the longest."""
+
 ROWS_OPENED_FIRST: Final = 128
 """Rows of a counted table, which are small, that a scan opens first. In other tables it begins with one."""
 ROWS_OPENED_TOGETHER: Final = 256

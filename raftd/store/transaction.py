@@ -131,9 +131,21 @@ class _Tables:
 
 
 class _Snapshot(_Tables):
-    """Ranges of the last commit, through the cache of its blocks. All methods raise CorruptRecord."""
+    """Reads of the last commit, through the cache of its blocks and rows. All methods raise CorruptRecord."""
 
     __slots__ = ()
+
+    def get_all(self, table: str, keys: Sequence[bytes]) -> list[Any]:
+        if table not in COUNTED:
+            return super().get_all(table, keys)
+        cache = self._environment.block_cache(table, self.lmdb.id())
+        values = list(map(cache.rows.get, keys))
+        if unknown := [key for key, value in zip(keys, values, strict=True) if value is None]:
+            rows = dict(zip(unknown, super().get_all(table, unknown), strict=True))
+            cache.rows.update(rows)
+            cache.make_room()
+            values = list(map(rows.get, keys, values))
+        return values
 
     def scan_columns(
         self, table: str, start: bytes, end: bytes | None

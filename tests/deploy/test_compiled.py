@@ -18,7 +18,7 @@ from tests.shared import http
 pytestmark = [pytest.mark.processes, pytest.mark.needs("gcc"), pytest.mark.timeout(1800)]
 
 INSTALLED = DEPLOY.parent / "build" / "compiled"
-"""Stays for the next run: compiling takes minutes."""
+"""`make test-processes` has compiled it already. It stays for the next run: compiling takes minutes."""
 COMPILE_BOUND_S = 1500
 
 

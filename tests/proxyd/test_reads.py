@@ -52,6 +52,28 @@ async def test_an_answered_read_is_not_kept(autojump_clock: MockClock, setting: 
         gc.enable()
 
 
+@pytest.mark.parametrize("clients", [4, 20, 200])
+async def test_only_the_reads_of_many_clients_wait_for_each_other(
+    autojump_clock: MockClock, setting: Setting, clients: int
+) -> None:
+    """Those who were answered together come back one by one. Who reads alone afterwards is late once."""
+
+    async def read_on(number: int) -> float:
+        await setting.get(b"k")
+        await trio.sleep(number * config.CALL_AWAITED_S / clients / 2)
+        began = trio.current_time()
+        await setting.get(b"k")
+        return trio.current_time() - began
+
+    waited_s = [await it.wait() for it in [setting.start(read_on, number) for number in range(clients)]]
+    assert (max(waited_s) > 0) == (clients >= config.READS_GATHERED_MIN)
+    assert max(waited_s) <= 2 * config.CALL_AWAITED_S + 1e-9  # until the crowd has ended
+    await setting.get(b"k")
+    alone = setting.start(setting.get, b"k")
+    await alone.wait()
+    assert alone.took_s == 0
+
+
 async def test_a_new_leader_is_spared_and_the_old_one_serves(
     autojump_clock: MockClock, setting: Setting
 ) -> None:

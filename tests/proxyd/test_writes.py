@@ -95,8 +95,8 @@ async def test_a_lone_clients_write_leaves_at_once(
         before = trio.current_time()
         await setting.put(b"k")
         delays.append(trio.current_time() - before - answer_s)
-    part_s = min(config.WRITE_AWAITED_PART * answer_s, config.BUSY_WRITE_AWAITED_S)
-    late_s = max(config.WRITE_AWAITED_S, part_s)
+    part_s = min(config.CALL_AWAITED_PART * answer_s, config.BUSY_CALL_AWAITED_S)
+    late_s = max(config.CALL_AWAITED_S, part_s)
     assert late_s <= delays[0] + 1e-9 < 1.5 * late_s
     assert delays[1:] == [pytest.approx(0), pytest.approx(0)]
 
@@ -119,8 +119,8 @@ async def test_more_writes_than_are_worth_a_message_wait_for_nobody(
     autojump_clock: MockClock, setting: Setting, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(config, "WRITES_GATHERED", 4)
-    monkeypatch.setattr(config, "WRITE_AWAITED_S", 1.0)
-    monkeypatch.setattr(config, "WRITES_GATHER_S", 1.0)
+    monkeypatch.setattr(config, "CALL_AWAITED_S", 1.0)
+    monkeypatch.setattr(config, "CALLS_GATHER_S", 1.0)
     await setting.put(b"first")
     node = setting.cluster.nodes[1]
     before = trio.current_time()

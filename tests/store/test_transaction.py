@@ -1,7 +1,7 @@
 """The ordered-map transaction: the same tests on LMDB and on the dict-backed one."""
 
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
 import pytest
@@ -405,6 +405,24 @@ def test_a_reader_gets_many_rows_in_any_order(store: Store) -> None:
         keys = [b"many c", b"none", b"many a", b"many c"]
         assert reader.get_all("keys", keys) == [b"MANY C", None, b"MANY A", b"MANY C"]
         assert reader.get_all("keys", []) == []
+
+
+def test_rows_that_gets_have_read_are_kept_for_their_commit_only(store: Store, monkeypatch) -> None:
+    monkeypatch.setattr("raftd.store.block_cache.MAX_CACHED_ROWS", 3)
+    with changing(store) as writing, ExitStack() as readers:
+        seen = []
+        for value in (b"1", b"2"):
+            writing.put_all("keys", dict.fromkeys((b"kept a", b"kept " + value), value))
+            commit(store, writing)
+            seen.append(readers.enter_context(store.read()))
+            assert seen[-1].get_all("keys", [b"kept a", b"kept 2"])[0] == value
+        for _ in range(2):
+            keys = [b"kept a", b"kept 1", b"kept 2", b"kept 3"]
+            assert [it.get_all("keys", keys) for it in seen] == [
+                [b"1", b"1", None, None],
+                [b"2", b"1", b"2", None],
+            ]
+            assert len(store.data.block_cache("keys", seen[-1].lmdb.id()).rows) <= 3
 
 
 def _check_tallies(store: Store) -> None:
