@@ -6,13 +6,14 @@ import tempfile
 import time
 from pathlib import Path
 
+from tests.arguments import positive
 from tests.decoders import disks, messages
 from tests.decoders.trial import limit_process, try_out
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.decoders")
-    parser.add_argument("--inputs", type=int, default=1000, help="for each decoder")
+    parser.add_argument("--inputs", type=positive, default=1000, help="for each decoder")
     parser.add_argument("--seed", type=int, default=0)
     parser.add_argument("--only", default="", help="decoders whose name contains this")
     arguments = parser.parse_args()

@@ -2,7 +2,7 @@
 
 python -m tests.exhaustive --terms 1 --entries 2         empty logs, one election, two proposals
 python -m tests.exhaustive --logs 1,2/1/1,3 --terms 1    from given logs: the terms of each node's entries
-python -m tests.exhaustive --mutant WinsByAMinority      a broken core, and the shortest way to its fault
+python -m tests.exhaustive --mutant VotesTwiceInATerm    a broken core, and the shortest way to its fault
 """
 
 import argparse
@@ -11,6 +11,7 @@ import sys
 import time
 
 from raftd.core.raft import Raft
+from tests.arguments import count, positive
 from tests.exhaustive.scope import Scope
 from tests.exhaustive.search import STATES_MAX, Search
 from tests.exhaustive.story import story_of
@@ -29,12 +30,12 @@ def _logs(text: str) -> tuple[tuple[int, ...], ...]:
 def _arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m tests.exhaustive")
     parser.add_argument("--nodes", type=int, default=3, choices=range(1, 10))
-    parser.add_argument("--terms", type=int, default=1, help="elections are held for so many")
-    parser.add_argument("--entries", type=int, default=1, help="proposals in one log")
-    parser.add_argument("--rounds", type=int, default=1, help="heartbeats of one leader to all")
+    parser.add_argument("--terms", type=count, default=1, help="elections are held for so many")
+    parser.add_argument("--entries", type=count, default=1, help="proposals in one log")
+    parser.add_argument("--rounds", type=count, default=1, help="heartbeats of one leader to all")
     parser.add_argument("--slow-disks", action="store_true", help="writes end later, and a crash loses them")
     parser.add_argument("--logs", type=_logs, default=(), metavar="1,2/1/1,3", help="the disks at the start")
-    parser.add_argument("--states", type=int, default=STATES_MAX, help="end after so many")
+    parser.add_argument("--states", type=positive, default=STATES_MAX, help="end after so many")
     parser.add_argument(
         "--mutant",
         choices=[it.__name__ for it in MUTANTS],

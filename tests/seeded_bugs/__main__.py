@@ -37,8 +37,8 @@ def main() -> int:
             report(mutant.__name__, try_mutant(mutant))
     with tempfile.TemporaryDirectory() as folder, copy_of_project(Path(folder)) as copy:
         for edit in EDITS:
-            if only in edit.bug:
-                report(f"hazard {edit.hazard}: {edit.bug}", try_edit(copy, edit))
+            if only in (description := f"hazard {edit.hazard}: {edit.bug}"):
+                report(description, try_edit(copy, edit))
     if not caught and not missed:
         parser.error(f"no bug has {only!r} in its description: leave out --only to see all")
     print(f"{caught} of {caught + len(missed)} bugs caught in {time.monotonic() - started:.0f} s")

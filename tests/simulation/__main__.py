@@ -9,15 +9,16 @@ import argparse
 import sys
 import time
 
+from tests.arguments import count, positive, seeds
 from tests.simulation.campaign import STEPS, HistoryFailed, Tally, run_seed, script, trace_digest
 
 
 def _arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m tests.simulation")
     parser.add_argument("--seed", type=int, help="one history")
-    parser.add_argument("--seeds", metavar="A:B", help="the histories A … B-1")
-    parser.add_argument("--steps", type=int, default=STEPS, help="with faults, before the end phase")
-    parser.add_argument("--nodes", type=int, help="instead of the number the seed would draw")
+    parser.add_argument("--seeds", type=seeds, metavar="A:B", help="the histories A … B-1")
+    parser.add_argument("--steps", type=count, default=STEPS, help="with faults, before the end phase")
+    parser.add_argument("--nodes", type=positive, help="instead of the number the seed would draw")
     parser.add_argument("--script", action="store_true", help="print the history as a golden script")
     parser.add_argument("--digest", action="store_true", help="print a digest of each whole history")
     parser.add_argument("--keep-going", action="store_true", help="report every failure of the range")
@@ -29,16 +30,11 @@ def _arguments() -> argparse.Namespace:
 
 def main() -> int:
     arguments = _arguments()
-    if arguments.seed is not None:
-        seeds = range(arguments.seed, arguments.seed + 1)
-    else:
-        first, last = arguments.seeds.split(":")
-        seeds = range(int(first), int(last))
     whole_journal = arguments.script or arguments.digest
     tally = Tally()
     failed = []
     started = time.monotonic()
-    for seed in seeds:
+    for seed in arguments.seeds or [arguments.seed]:
         try:
             simulation = run_seed(seed, arguments.steps, arguments.nodes, whole_journal=whole_journal)
         except HistoryFailed as failure:
@@ -53,7 +49,7 @@ def main() -> int:
         if arguments.digest:
             print(seed, trace_digest(simulation))
     elapsed = time.monotonic() - started
-    seen = ", ".join(f"{mark} {count}" for mark, count in tally.counts().items())
+    seen = ", ".join(f"{mark} {times}" for mark, times in tally.counts().items())
     print(f"{seen}; {tally.steps / elapsed:.0f} steps/s", file=sys.stderr)
     if failed:
         print(f"failed: {failed}", file=sys.stderr)

@@ -11,6 +11,7 @@ from functools import partial
 from pathlib import Path
 
 from raftd.shared.text_encoding import decode_text
+from tests import arguments
 from tests.whole_path.bugs import BUGS
 from tests.whole_path.generation import script_of
 from tests.whole_path.play import play
@@ -20,13 +21,6 @@ from tests.whole_path.stage import check
 from tests.whole_path.story import Report
 
 Play = Callable[[Script], Report]
-
-
-def _seeds(text: str) -> range:
-    first, end = text.split(":")
-    if int(first) >= int(end):
-        raise argparse.ArgumentTypeError("END must be above FIRST")
-    return range(int(first), int(end))
 
 
 def _script(path: str) -> Script:
@@ -40,14 +34,15 @@ def _script(path: str) -> Script:
 
 def _options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m tests.whole_path")
-    parser.add_argument("--seeds", type=_seeds, default="0:1000", metavar="FIRST:END")
+    parser.add_argument("--seeds", type=arguments.seeds, default="0:1000", metavar="FIRST:END")
     parser.add_argument("--seconds", type=float, default=math.inf, help="begin no history after this time")
     parser.add_argument("--seed", type=int, help="print the story of this seed")
     parser.add_argument("--replay", type=_script, metavar="FILE", help="print the story of this script")
     parser.add_argument("--shrink", action="store_true", help="shrink that story, if it fails")
     parser.add_argument("--log", action="store_true", help="with the servers' logs")
-    parser.add_argument("--bug", choices=BUGS, metavar="NAME", help="put this bug back")
-    parser.add_argument("--bugs", nargs="*", metavar="NAME", help="search the seeds for these bugs, or all")
+    bugs = parser.add_mutually_exclusive_group()
+    bugs.add_argument("--bug", choices=BUGS, metavar="NAME", help="put this bug back, for --replay as well")
+    bugs.add_argument("--bugs", nargs="*", metavar="NAME", help="search the seeds for these bugs, or all")
     options = parser.parse_args()
     if set(options.bugs or ()) - BUGS.keys():
         parser.error(f"--bugs takes these names: {', '.join(BUGS)}")
