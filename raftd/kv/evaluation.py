@@ -40,7 +40,7 @@ def decide_commands(group: Group, latest: Latest, revision: int, mistakes: list[
         for kind, key, request in zip(group.kinds, group.keys, group.requests, strict=True):
             outcome.add(kind, key, request)
     except _Undecided:
-        pass  # this command and those behind it are executed
+        pass  # no error: the outcome ends before this command, and each node executes the rest
     except MISTAKES:
         mistakes.append(traceback.format_exc())
     finally:

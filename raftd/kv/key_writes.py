@@ -67,7 +67,7 @@ class _Fields:
         self._end = outer_end
 
     def _varint(self) -> int:
-        """Return the number behind a tag."""
+        """Return the number behind a tag. Unlike `read_varint`, it takes no padded or negative one."""
         data, at = self._data, self._at + 1
         value = byte = data[at]
         shift = 7

@@ -68,7 +68,7 @@ def begins_with_write(txn: bytes) -> bool:
                 return tag == _SUCCESS_TAG and size > 0 and txn[at] in _WRITE_TAGS
             at += size
     except (IndexError, ValueError):
-        pass  # it is cut short
+        pass  # the bytes are cut short: the caller parses them, and protobuf refuses them
     return False
 
 
