@@ -3,6 +3,7 @@ with the gateway's address as argument.
 """
 
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from itertools import islice
 
 import etcd3gw
@@ -22,6 +23,7 @@ def main() -> None:
     assert [value for value, _ in client.get_prefix("gw/")] == [b"1", b"4"]
     with_lease(client)
     watch(client)
+    watch_many_writers(client)
     with client.lock("gw-lock", ttl=30) as lock:
         assert lock.is_acquired()
     assert client.delete("gw/b")
@@ -49,6 +51,17 @@ def watch(client: etcd3gw.Etcd3Client) -> None:
     cancel()
     assert (put["kv"]["key"], put["kv"]["value"]) == (b"gw/watched/1", b"one")
     assert (delete["type"], delete["kv"]["key"]) == ("DELETE", b"gw/watched/1")
+
+
+def watch_many_writers(client: etcd3gw.Etcd3Client) -> None:
+    """Several responses are ready at once. etcd3gw stops silently at a chunk that has more than one."""
+    keys = [f"gw/many/{number:03}" for number in range(200)]
+    events, cancel = client.watch_prefix("gw/many/")
+    with ThreadPoolExecutor(8) as writers:
+        assert all(writers.map(client.put, keys, keys))
+    seen = [event["kv"]["key"].decode() for event in islice(events, len(keys))]
+    cancel()
+    assert sorted(seen) == keys
 
 
 if __name__ == "__main__":

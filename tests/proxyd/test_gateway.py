@@ -32,7 +32,7 @@ class Exchange:
         self, setting: Setting, method: str, path: str, body: bytes, query: bytes = b"", **scope: Any
     ) -> None:
         self.status = 0
-        self.text = ""
+        self.chunks: list[bytes] = []
         self.over = False
         self.scope = trio.CancelScope()
         self._gone = trio.Event()
@@ -52,7 +52,7 @@ class Exchange:
         if message["type"] == "http.response.start":
             self.status = message["status"]
         else:
-            self.text += message["body"].decode()
+            self.chunks.append(message["body"])
             self.over = not message.get("more_body", False)
 
     def leave(self) -> None:
@@ -64,7 +64,13 @@ class Exchange:
         return json.loads(self.text)
 
     @property
+    def text(self) -> str:
+        return b"".join(self.chunks).decode()
+
+    @property
     def lines(self) -> list[Any]:
+        """The objects of a stream, read as etcd3gw does: each chunk must be one whole line."""
+        assert [chunk for chunk in self.chunks if chunk] == self.text.encode().splitlines(keepends=True)
         return [json.loads(line) for line in self.text.splitlines()]
 
 
@@ -263,6 +269,20 @@ async def test_keepalive_answers_and_ends(autojump_clock: MockClock, setting: Se
         assert line["result"]["ID"] == str(lease)
         assert line["result"].get("TTL") == ttl
         assert exchange.over
+
+
+@pytest.mark.parametrize(
+    ("path", "request_"),
+    [("/v3/watch", {"create_request": {"key": b64(b"a")}}), ("/v3/lease/keepalive", {"ID": "7"})],
+)
+async def test_replies_that_are_ready_together_have_a_chunk_each(
+    autojump_clock: MockClock, setting: Setting, path: str, request_: Any
+) -> None:
+    exchange = post(setting, path, json.dumps(request_).encode() * 20)
+    await setting.until(lambda: exchange.text.count("\n") == 20)
+    assert len(exchange.lines) == 20
+    exchange.leave()
+    await exchange.running.wait()
 
 
 async def test_errors_of_streams(autojump_clock: MockClock, setting: Setting) -> None:

@@ -113,8 +113,9 @@ class Exchange:
         if not self._streams:
             await self._start(200)
             self._streams = True
-        lines = "".join(f'{{"result":{render(reply)}}}\n' for reply in replies)
-        await self._send({"type": "http.response.body", "body": lines.encode(), "more_body": True})
+        for reply in replies:  # a chunk each, as from etcd: etcd3gw parses chunks, not lines
+            line = f'{{"result":{render(reply)}}}\n'
+            await self._send({"type": "http.response.body", "body": line.encode(), "more_body": True})
 
     async def end_stream(self) -> None:
         if not self._streams:
