@@ -51,7 +51,7 @@ INTERPRETED = {
 }
 COLD = {
     "proxyd/cluster": "dial followed_links leader_link",
-    "proxyd/services": "alarms auth health_page keys leader_table locks maintenance",
+    "proxyd/services": "alarms forwarded health_page keys",
     "proxyd/watch": "catch_up",
     "raftd/kv": "administration upgrade",
     "raftd/peers": "bootstrap joining service",

@@ -22,14 +22,12 @@ from proxyd.routing.unary_reads import UnaryReads
 from proxyd.routing.writes import Writes
 from proxyd.security import Security
 from proxyd.services.alarms import Alarms
-from proxyd.services.auth import Auth
 from proxyd.services.backend import ClusterBackend
 from proxyd.services.durations import Durations
+from proxyd.services.forwarded import Forwarded
 from proxyd.services.health_page import HealthPage
 from proxyd.services.keys import KeysService
 from proxyd.services.leader_table import TableService
-from proxyd.services.locks import Locks
-from proxyd.services.maintenance import ClusterServices
 from proxyd.services.session_stream import Relay
 from proxyd.services.starts import Starts
 from proxyd.watch.shared_watches import SharedWatches
@@ -87,10 +85,8 @@ class Proxy:
         self.keys = KeysService(self.kv)
         self._security = security
         warnings = list if security is None else security.warnings
-        self.cluster = ClusterServices(self.table, links, self.nodes, warnings)
-        self.alarms = Alarms(self.cluster)
-        self.locks = Locks(self.nodes)
-        self.auth = Auth(self.nodes)
+        self._forwarded = Forwarded(self.table, links, self.nodes, warnings)
+        self.alarms = Alarms(self.nodes)
         self.relay = Relay(self.table, self.leader_link.pipeline, self.reads, *durations)
         self.shared_watches: SharedWatches = SharedWatches(
             self.table,
@@ -130,13 +126,11 @@ class Proxy:
         return [
             self.kv.service(),
             self.keys.service(),
-            *self.cluster.services(),
             self.relay.service(),
             self.table_service.service(),
             self.watch.service(),
             self.lease.service(),
-            *self.locks.services(),
-            self.auth.service(),
+            *self._forwarded.services(),
         ]
 
     def gateway(self, services: Sequence[Service] | None = None) -> Gateway:

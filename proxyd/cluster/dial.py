@@ -14,7 +14,6 @@ from raftd.shared import rpc_pb2, table_pb2
 from raftd.shared.transport.stream import MessageStream
 
 WATCH_TABLE: Final = table_pb2.DESCRIPTOR.services_by_name["LeaderTable"].methods_by_name["Watch"]
-MEMBER_LIST: Final = rpc_pb2.DESCRIPTOR.services_by_name["Cluster"].methods_by_name["MemberList"]
 WATCH: Final = rpc_pb2.DESCRIPTOR.services_by_name["Watch"].methods_by_name["Watch"]
 
 PROXY_METADATA: Final = "raftd-proxy"

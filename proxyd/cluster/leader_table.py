@@ -76,10 +76,11 @@ class LeaderTable:
     policy: int = 0
     """0 while authentication is off. Otherwise it changes with users and roles."""
     no_endpoint: str = ""
+    changed: trio.Event = field(default_factory=trio.Event)
+    """Set, and replaced, when `wait_change` returns."""
     _views: dict[str, NodeView] = field(default_factory=dict)
     _members_at: tuple[int, int] = (0, 0)
     _leader_term: int = 0
-    _changed: trio.Event = field(default_factory=trio.Event)
     _conditions: dict[trio.CancelScope, Callable[[], bool]] = field(default_factory=dict)
 
     # Methods for the watches.
@@ -152,7 +153,7 @@ class LeaderTable:
 
         There is no await between a caller's look at the table and this wait, so no change is missed.
         """
-        await self._changed.wait()
+        await self.changed.wait()
 
     @contextmanager
     def as_long_as(self, holds: Callable[[], bool]) -> Iterator[None]:
@@ -265,7 +266,7 @@ class LeaderTable:
             notable = True
         if notable:
             self.policy = max((view.policy for view in self._views.values() if view.live), default=0)
-            changed, self._changed = self._changed, trio.Event()
+            changed, self.changed = self.changed, trio.Event()
             changed.set()
             for scope, holds in self._conditions.items():
                 if not holds():

@@ -12,27 +12,19 @@ import trio
 from proxyd import config
 from proxyd.cluster.dial import PROXY_METADATA
 from proxyd.cluster.leader_table import LeaderTable
-from raftd.shared import errors, limits, table_pb2
+from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.table_pb2 import CountersReply, CountersRequest, TableUpdate, WatchTableRequest
+from raftd.shared.front.leader_table import TableFront
+from raftd.shared.table_pb2 import TableUpdate, WatchTableRequest
 from raftd.shared.transport.call import Call
-from raftd.shared.transport.service import Service
 
 
-class TableService:
-    """Handler of raftd.table.LeaderTable. `counters` returns the counters of this process by name."""
-
+class TableService(TableFront):
     def __init__(self, table: LeaderTable, proxy_id: str, counters: Callable[[], dict[str, int]]) -> None:
+        super().__init__(counters)
         self._table = table
         self._proxy_id = proxy_id
-        self._counters = counters
         self._watchers = 0
-
-    def service(self) -> Service:
-        return Service(
-            table_pb2.DESCRIPTOR.services_by_name["LeaderTable"],
-            {"Watch": self.watch, "Counters": self.counters},
-        )
 
     async def watch(self, request: WatchTableRequest, call: Call) -> None:
         if (watcher := call.metadata.get(PROXY_METADATA)) is not None:
@@ -44,27 +36,17 @@ class TableService:
             raise Status(*errors.TOO_MANY_REQUESTS)
         self._watchers += 1
         try:
-            await self._push_updates(call)
+            await super().watch(request, call)
         finally:
             self._watchers -= 1
 
-    async def counters(self, request: CountersRequest, call: Call) -> CountersReply:
-        return CountersReply(counters=self._counters())
+    def _members(self) -> object:
+        return self._table.members
 
-    async def _push_updates(self, call: Call) -> None:
-        """Send updates. A slow watcher gets fewer of them, each the newest: it is made when there is room to
-        send it."""
-        members_sent: object = None
-        while True:
-            update = self._view()
-            if self._table.members is not members_sent:
-                members_sent = self._table.members
-                update.members.extend(self._table.members)
-            await call.send(update)
-            with trio.move_on_after(limits.TABLE_HEARTBEAT_S):
-                await self._table.wait_change()
+    def _next_change(self) -> trio.Event:
+        return self._table.changed
 
-    def _view(self) -> TableUpdate:
+    def _view(self, *, with_members: bool) -> TableUpdate:
         table = self._table
         return TableUpdate(
             cluster_id=table.cluster_id,
@@ -75,4 +57,5 @@ class TableService:
             revision=table.revision,
             election_timeout_ms=table.election_timeout_ms,
             compacted_revision=table.compacted_revision,
+            members=table.members if with_members else None,
         )

@@ -82,7 +82,7 @@ class MemberChanges:
             id=member_id,
             leader=self._node.raft.node_id,
             members=encode_membership(self._roster.cluster),
-            members_index=self._roster.changed_at[0],
+            members_index=self._roster.changed_at.entry,
         )
 
     def _situation(self) -> Situation:

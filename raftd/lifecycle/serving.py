@@ -260,7 +260,7 @@ class Server:
         self._links.set_peers(
             {member.id: address_of(member.peer_urls[0]) for member in others},
             {member.id: member.name for member in others},
-            self.roster.changed_at[0],
+            self.roster.changed_at.entry,
             cluster.removed,
         )
 

@@ -1,6 +1,7 @@
 """Who is a member, as far as this node has applied the log."""
 
 from collections.abc import Sequence
+from typing import NamedTuple
 
 import trio
 
@@ -19,6 +20,12 @@ def read_members(payload: bytes) -> Members:
     return Members(cluster.voters, cluster.learners)
 
 
+class LogPosition(NamedTuple):
+    entry: int
+    """The index of an entry."""
+    term: int
+
+
 class Roster:
     """The present members. It has the attributes of a `ClusterIdentity`."""
 
@@ -32,18 +39,20 @@ class Roster:
         """`first` are the members with which this directory began, `entries` those of its log that are not
         applied yet."""
         self.cluster = first
-        self.changed_at = (0, 0)
-        """Index and term of the entry that names them; 0 for those of the start of the cluster."""
+        self.changed_at = LogPosition(0, 0)
+        """That of the entry that names them; zeros for those of the start of the cluster."""
         self.changed = trio.Event()
         """Set, and replaced, at each change."""
         if (row := state_machine.members(reader)) is not None:
             index, term, payload = row
-            self.cluster, self.changed_at = decode_membership(payload, LOG, index), (index, term)
-        self._following: tuple[int, ClusterIdentity] | None = None
-        """Index and content of the last change that the log has, until it is applied."""
+            self.cluster, self.changed_at = decode_membership(payload, LOG, index), LogPosition(index, term)
+        self._following: tuple[Member, ...] = ()
+        """The members of the last change that the log has, until it is applied."""
+        self._following_index = 0
         for entry in entries:
             if entry.kind is EntryKind.MEMBERSHIP:
-                self._following = entry.index, decode_membership(entry.payload, LOG, entry.index)
+                self._following = decode_membership(entry.payload, LOG, entry.index).members
+                self._following_index = entry.index
 
     @property
     def cluster_id(self) -> int:
@@ -58,9 +67,8 @@ class Roster:
         """Return all to whom this node must be able to speak: the members, and those that its log names
         already. Raft counts on them, and without them perhaps no leader can be elected that would commit the
         change."""
-        following = () if self._following is None else self._following[1].members
         known = {member.id for member in self.members}
-        return (*self.members, *(member for member in following if member.id not in known))
+        return (*self.members, *(member for member in self._following if member.id not in known))
 
     def name_of(self, member_id: int) -> str:
         """Return the name, or the id for one that has none (yet)."""
@@ -71,8 +79,8 @@ class Roster:
         """Take up an entry that was applied."""
         if entry.kind is EntryKind.MEMBERSHIP:
             self.cluster = decode_membership(entry.payload, LOG, entry.index)
-            self.changed_at = (entry.index, entry.term)
-            if self._following is not None and entry.index >= self._following[0]:
-                self._following = None
+            self.changed_at = LogPosition(entry.index, entry.term)
+            if entry.index >= self._following_index:
+                self._following = ()
             changed, self.changed = self.changed, trio.Event()
             changed.set()

@@ -96,7 +96,7 @@ class Cluster:
         reply = await self.change(change, self._writes.deadline(call.deadline))
         with trio.move_on_at(self._writes.deadline(call.deadline)):
             # The reply shows this node's members. If it was removed, it learns of no more changes.
-            while self._roster.changed_at[0] < reply.members_index and not self._links.is_removed.is_set():
+            while self._roster.changed_at.entry < reply.members_index and not self._links.is_removed.is_set():
                 await any_of(self._roster.changed, self._links.is_removed)
         return reply.id
 

@@ -18,7 +18,7 @@ from proxyd.proxy import Proxy
 from raftd.shared.errors import Status, unexpected
 from raftd.shared.limits import WATCH_NOTIFY_S
 from raftd.shared.rpc_pb2 import PutRequest, PutResponse, RangeRequest, RangeResponse
-from raftd.shared.transport.service import Service
+from raftd.shared.transport.service import Handler, Service
 from tests.proxyd.fake_nodes import FakeCluster
 
 
@@ -91,6 +91,11 @@ class Setting:
         request = RangeRequest(key=key, serializable=serializable).SerializeToString()
         reply = await call_unary(self.proxy.kv.service(), "Range", request, self._call(timeout_s, call))
         return RangeResponse.FromString(reply)
+
+    def handler(self, name: str) -> Handler:
+        """The handler of the one method that has this name."""
+        (found,) = [it.methods[name][1] for it in self.proxy.services() if name in it.methods]
+        return found
 
     def start(self, function: Callable[..., Awaitable[Any]], *arguments: Any) -> "Running":
         running = Running()

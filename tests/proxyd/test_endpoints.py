@@ -129,7 +129,7 @@ async def test_when_all_endpoints_are_refused_requests_fail_at_once(
         node.watch_error = Status(errors.FAILED_PRECONDITION, "a proxyd cannot be its own endpoint")
         node.up = True
     await bare.until(lambda: len(bare.logged("endpoint refused")) == 3)
-    status = bare.proxy.cluster.by_the_leader("Status")
+    status = bare.handler("Status")
     calls = [
         bare.start(bare.put, b"k"),
         bare.start(bare.get, b"k"),

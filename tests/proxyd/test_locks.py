@@ -12,7 +12,6 @@ from raftd.shared.election_pb2 import LeaderRequest, LeaderResponse
 from raftd.shared.errors import Status
 from raftd.shared.kv_pb2 import KeyValue
 from raftd.shared.lock_pb2 import LockRequest
-from raftd.shared.transport.service import Handler
 from raftd.shared.transport.stream import in_memory_pair
 from tests.proxyd.conftest import FakeCall, Setting
 
@@ -21,20 +20,13 @@ def call() -> Any:
     return FakeCall(math.inf)
 
 
-def handler(setting: Setting, service: str, method: str) -> Handler:
-    (found,) = [it for it in setting.proxy.locks.services() if it.name == service]
-    answer = found.methods[method][1]
-    assert answer is not None
-    return answer
-
-
 async def test_a_lock_waits_as_long_as_it_takes_over_a_change_of_leader(
     autojump_clock: MockClock, setting: Setting
 ) -> None:
     setting.cluster.nodes[1].deaf = True
     setting.cluster.nodes[2].unary_replies["Lock"] = lambda request: b"locked"
     request = LockRequest(name=b"l", lease=7).SerializeToString()
-    lock = setting.start(handler(setting, "v3lockpb.Lock", "Lock"), request, call())
+    lock = setting.start(setting.handler("Lock"), request, call())
     await trio.sleep(100)
     assert not lock.done.is_set()
     setting.cluster.nodes[1].kill()
@@ -47,7 +39,7 @@ async def test_a_lock_without_a_lease_is_not_asked_for_twice(
 ) -> None:
     setting.cluster.nodes[1].deaf = True
     request = LockRequest(name=b"l").SerializeToString()
-    lock = setting.start(handler(setting, "v3lockpb.Lock", "Lock"), request, call())
+    lock = setting.start(setting.handler("Lock"), request, call())
     await trio.sleep(1)
     setting.cluster.nodes[1].kill()
     with pytest.raises(Status) as raised:
@@ -61,7 +53,7 @@ async def test_other_errors_are_the_leaders_own(autojump_clock: MockClock, setti
 
     setting.cluster.nodes[1].unary_replies["Proclaim"] = refuse
     with pytest.raises(Status) as raised:
-        await handler(setting, "v3electionpb.Election", "Proclaim")(b"", call())
+        await setting.handler("Proclaim")(b"", call())
     assert raised.value.text == "election: not leader"
 
 
@@ -69,7 +61,7 @@ async def test_observers_are_shown_nothing_twice(autojump_clock: MockClock, sett
     ours, theirs = in_memory_pair()
     theirs.deadline = math.inf
     setting.cluster.observed = [LeaderResponse(kv=KeyValue(mod_revision=revision)) for revision in (3, 5)]
-    setting.start(setting.proxy.locks.observe, LeaderRequest(name=b"e"), theirs)
+    setting.start(setting.handler("Observe"), LeaderRequest(name=b"e"), theirs)
     await wait_all_tasks_blocked()
     setting.cluster.observed = [LeaderResponse(kv=KeyValue(mod_revision=revision)) for revision in (5, 8)]
     setting.cluster.nodes[1].kill()

@@ -23,18 +23,18 @@ def call(timeout_s: float = math.inf) -> Any:
 
 async def test_status_is_the_leaders(autojump_clock: MockClock, setting: Setting) -> None:
     for _ in range(5):
-        reply = StatusResponse.FromString(await setting.proxy.cluster.by_the_leader("Status")(b"", call()))
+        reply = StatusResponse.FromString(await setting.handler("Status")(b"", call()))
         assert reply.header.member_id == reply.leader == 1
     setting.cluster.elect(2, term=2)
     await wait_all_tasks_blocked()
-    reply = StatusResponse.FromString(await setting.proxy.cluster.by_the_leader("Status")(b"", call()))
+    reply = StatusResponse.FromString(await setting.handler("Status")(b"", call()))
     assert reply.header.member_id == 2
 
 
 async def test_status_without_a_leader_says_so(autojump_clock: MockClock, bare: Setting) -> None:
     await bare.until(lambda: len(bare.proxy.endpoints.links) == 3)
     await wait_all_tasks_blocked()
-    reply = StatusResponse.FromString(await bare.proxy.cluster.by_the_leader("Status")(b"", call()))
+    reply = StatusResponse.FromString(await bare.handler("Status")(b"", call()))
     assert reply.leader == 0
 
 
@@ -42,9 +42,9 @@ async def test_status_waits_for_a_node(autojump_clock: MockClock, bare: Setting)
     for node in bare.cluster.nodes.values():
         node.kill()
     with pytest.raises(Status) as raised:
-        await bare.proxy.cluster.by_the_leader("Status")(b"", call(1.0))
+        await bare.handler("Status")(b"", call(1.0))
     assert (raised.value.code, raised.value.text) == errors.NO_LEADER
-    status = bare.start(bare.proxy.cluster.by_the_leader("Status"), b"", call(5.0))
+    status = bare.start(bare.handler("Status"), b"", call(5.0))
     await trio.sleep(0.5)
     bare.cluster.nodes[2].up = True
     await status.wait()
@@ -53,13 +53,13 @@ async def test_status_waits_for_a_node(autojump_clock: MockClock, bare: Setting)
 async def test_members_come_from_a_node_or_from_the_table(
     autojump_clock: MockClock, setting: Setting
 ) -> None:
-    reply = MemberListResponse.FromString(await setting.proxy.cluster.member_list(b"", call()))
+    reply = MemberListResponse.FromString(await setting.handler("MemberList")(b"", call()))
     assert reply.header.member_id in (1, 2, 3)
     assert [member.ID for member in reply.members] == [1, 2, 3]
     for node in setting.cluster.nodes.values():
         node.kill()
     await wait_all_tasks_blocked()
-    reply = MemberListResponse.FromString(await setting.proxy.cluster.member_list(b"", call()))
+    reply = MemberListResponse.FromString(await setting.handler("MemberList")(b"", call()))
     assert [(member.ID, member.name) for member in reply.members] == [(1, "n1"), (2, "n2"), (3, "n3")]
     assert reply.header.cluster_id == setting.cluster.cluster_id
 
@@ -69,14 +69,14 @@ async def test_a_linearizable_member_list_is_not_answered_from_memory(
 ) -> None:
     """Hazard 40: nobody is there to say that it still holds."""
     request = MemberListRequest(linearizable=True).SerializeToString()
-    assert await setting.proxy.cluster.member_list(request, call())
+    assert await setting.handler("MemberList")(request, call())
     for node in setting.cluster.nodes.values():
         node.kill()
     await wait_all_tasks_blocked()
-    for asked in (request, b"\xff"):
+    for asked, code in ((request, errors.UNAVAILABLE), (b"\xff", errors.INTERNAL)):
         with pytest.raises(Status) as raised:
-            await setting.proxy.cluster.member_list(asked, call(1.0))
-        assert raised.value.code == errors.UNAVAILABLE
+            await setting.handler("MemberList")(asked, call(1.0))
+        assert raised.value.code == code
 
 
 async def test_health_is_serving_while_a_leader_is_known(autojump_clock: MockClock, bare: Setting) -> None:
@@ -201,7 +201,7 @@ async def test_the_leader_speaks_for_the_cluster(
 ) -> None:
     setting.cluster.nodes[1].unary_replies[name] = lambda request: b"1:" + request
     setting.cluster.nodes[2].unary_replies[name] = lambda request: b"2:" + request
-    ask = setting.proxy.cluster.by_the_leader(name)
+    ask = setting.handler(name)
     assert await ask(b"x", call()) == b"1:x"
     setting.cluster.nodes[1].kill()
     asked = setting.start(ask, b"x", call())

@@ -179,7 +179,7 @@ def test_members_that_no_configured_address_speaks_for() -> None:
 async def test_changes_wake_those_who_wait_and_progress_does_not() -> None:
     table = LeaderTable()
     say(table, N1, 5, 1)
-    before = table._changed
+    before = table.changed
     say(table, N1, 5, 1, commit=101, applied=101)
     assert not before.is_set()
     say(table, N1, 6, 1)

@@ -1,0 +1,139 @@
+"""Cluster, Maintenance, Auth, Lock and Election. The nodes implement them; a proxy only chooses the node.
+
+A method that is not named here goes to the leader, and is not repeated: that is right for any change.
+"""
+
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from google.protobuf.descriptor import MethodDescriptor
+
+from proxyd.cluster.leader_table import LeaderTable
+from proxyd.cluster.node_link import HasLinks
+from proxyd.routing.unary_calls import Nodes
+from raftd.shared import auth_pb2, election_pb2, errors, lock_pb2, rpc_pb2
+from raftd.shared.election_pb2 import CampaignRequest, LeaderRequest, LeaderResponse
+from raftd.shared.errors import Status
+from raftd.shared.front.parsing import parse
+from raftd.shared.token_names import CALLER_METADATA
+from raftd.shared.transport.call import Call
+from raftd.shared.transport.service import Handler, Service
+from raftd.shared.transport.stream import StreamEnded
+
+_SERVICES: Final = (
+    rpc_pb2.DESCRIPTOR.services_by_name["Maintenance"],
+    rpc_pb2.DESCRIPTOR.services_by_name["Cluster"],
+    lock_pb2.DESCRIPTOR.services_by_name["Lock"],
+    election_pb2.DESCRIPTOR.services_by_name["Election"],
+    auth_pb2.DESCRIPTOR.services_by_name["Auth"],
+)
+
+
+class Forwarded:
+    """Handlers of the services. `warnings` returns problems of this proxy, for `Status`."""
+
+    def __init__(
+        self, table: LeaderTable, endpoints: HasLinks, nodes: Nodes, warnings: Callable[[], list[str]]
+    ) -> None:
+        self._table = table
+        self._endpoints = endpoints
+        self._nodes = nodes
+        self._warnings = warnings
+
+    def services(self) -> list[Service]:
+        return [
+            Service(
+                service,
+                {method.name: partial(self._route(method.name), method) for method in service.methods},
+                raw=[method.name for method in service.methods if not method.server_streaming],
+            )
+            for service in _SERVICES
+        ]
+
+    def _route(self, name: str) -> Handler:
+        """Return the function that takes the method, a request and its call."""
+        match name:
+            case "AuthStatus" | "UserGet" | "UserList" | "RoleGet" | "RoleList":
+                return self._nodes.ask_any
+            case "Alarm" | "Hash" | "HashKV" | "Defragment" | "Downgrade":
+                return self._nodes.ask_leader
+            case "Unlock" | "Proclaim" | "Leader" | "Resign":
+                return partial(self._nodes.call_leader, again=True)
+            case "Lock" | "Campaign":
+                return self._queue_up
+            case "Authenticate":
+                return self._authenticate
+            case "Status":
+                return self._status
+            case "MemberList":
+                return self._member_list
+            case "Snapshot":
+                return self._snapshot
+            case "Observe":
+                return self._observe
+            case _:
+                return partial(self._nodes.call_leader, again=False)
+
+    async def _queue_up(self, method: MethodDescriptor, request: bytes, call: Call) -> bytes:
+        """A call that names its lease stands in the queue under a key made of that lease, so it can be
+        repeated and finds its place. For one without, the leader has made a lease that nobody here knows."""
+        if method.name == "Lock":
+            lease = parse(lock_pb2.LockRequest, request).lease
+        else:
+            lease = parse(CampaignRequest, request).lease
+        return await self._nodes.call_leader(method, request, call, again=lease != 0)
+
+    async def _authenticate(self, method: MethodDescriptor, request: bytes, call: Call) -> bytes:
+        return await self._nodes.ask_as(method, request, {CALLER_METADATA: call.peer}, call.deadline)
+
+    async def _status(self, method: MethodDescriptor, request: bytes, call: Call) -> bytes:
+        reply = await self._nodes.ask_leader(method, request, call)
+        # Serialized messages in a row are one message, in which all repeated fields count.
+        return reply + rpc_pb2.StatusResponse(errors=self._warnings()).SerializeToString()
+
+    async def _member_list(self, method: MethodDescriptor, request: bytes, call: Call) -> bytes:
+        """If no node can be reached, answer with the members of the leader table, unless the client asks for
+        the present state."""
+        table = self._table
+        is_linearizable = parse(rpc_pb2.MemberListRequest, request).linearizable
+        if self._endpoints.links or not table.members or is_linearizable:
+            return await self._nodes.ask_any(method, request, call)
+        header = rpc_pb2.ResponseHeader(
+            cluster_id=table.cluster_id, raft_term=table.term, revision=table.revision
+        )
+        members = [
+            rpc_pb2.Member(ID=it.id, name=it.name, peerURLs=it.peer_urls, clientURLs=it.client_urls)
+            for it in table.members
+        ]
+        return rpc_pb2.MemberListResponse(header=header, members=members).SerializeToString()
+
+    async def _snapshot(self, method: MethodDescriptor, request: rpc_pb2.SnapshotRequest, call: Call) -> None:
+        """Pass on the snapshot of a healthy node. One that breaks off is the client's to ask for again."""
+        async with self._nodes.stream_of_any(method, request, call) as stream:
+            with suppress(StreamEnded):
+                while True:
+                    for part in await stream.receive_all():
+                        await call.send(part)
+
+    async def _observe(self, method: MethodDescriptor, request: LeaderRequest, call: Call) -> None:
+        """Send the leaders of an election until the client leaves. A value that it was shown is not repeated
+        by the next node."""
+        shown_revision = 0
+        while True:
+            link = await self._nodes.leader_link(call)
+            try:
+                async with link.stream(method, request, metadata=self._nodes.on_behalf_of(call)) as stream:
+                    while True:
+                        responses: list[LeaderResponse] = await stream.receive_all()
+                        for response in responses:
+                            if response.kv.mod_revision > shown_revision:
+                                shown_revision = response.kv.mod_revision
+                                await call.send(response)
+            except StreamEnded:
+                pass  # the node has left; the next one goes on
+            except Status as status:
+                if status.code != errors.UNAVAILABLE:
+                    raise
+            await self._nodes.wait_change()
