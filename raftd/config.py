@@ -211,6 +211,6 @@ WRITER_CLOSE_S: Final = 5.0
 # Signs that a node hangs (raftd.monitoring.liveness).
 SYNC_OVERDUE_S: Final = 10.0
 TURN_OVERDUE_S: Final = 10.0
-"""A node takes a turn at least every two heartbeats."""
+"""A node takes a turn at least every three heartbeats."""
 MAX_NAMED_PROBLEMS: Final = 3
 """Problems of a damaged directory that are named in the one line that refuses it."""

@@ -224,7 +224,7 @@ class NodeConfiguration(Configuration):
         metadata=option(
             "heartbeat-interval",
             integer(config.TICK_MS, 10_000),
-            "Milliseconds between a leader's heartbeats.",
+            "Milliseconds between a leader's heartbeats; up to twice that while no client asks.",
             "MS",
         ),
     )

@@ -64,6 +64,12 @@ class RaftConfig:
     """ReadIndex rounds under way at once; later reads wait and share the next."""
     max_pending_reads: int = 10_000
 
+    @property
+    def idle_heartbeat_ticks(self) -> int:
+        """Between the heartbeats of a leader that has had no proposal and no read for an election timeout.
+        They are most of what an idle cluster costs. Three still fit into an election timeout."""
+        return max(self.heartbeat_ticks, min(2 * self.heartbeat_ticks, self.election_timeout_ticks // 3))
+
     def __post_init__(self) -> None:
         members = (*self.voters, *self.learners)
         assert self.node_id in members, f"node {self.node_id:x} is not among the members {members}"

@@ -47,6 +47,7 @@ class Leader:
 
     role: Final = Role.LEADER
     __slots__ = (
+        "_asked_tick",
         "_entries_follow",
         "_first_index",
         "_heartbeat_tick",
@@ -81,6 +82,8 @@ class Leader:
         self._heartbeat_tick = 0
         self._send_delay = SendDelay(config.gather_ticks)
         self._proposed_tick = 0
+        self._asked_tick = replica.now
+        """The tick of the last proposal or read."""
         self._entries_follow = False
         """True if the last entry came so soon after another that a next one is to be expected."""
         self.due_tick = 0
@@ -135,7 +138,7 @@ class Leader:
         assert self._term == self._replica.term, f"leader of {self._term} in term {self._replica.term}"
         now = self._replica.now
         self._entries_follow = now - self._proposed_tick <= self._replica.config.gather_ticks
-        self._proposed_tick = now
+        self._proposed_tick = self._asked_tick = now
         entry = self._replica.log.append_new(self._term, kind, payload)
         return Proposed(entry.index, entry.term)
 
@@ -311,7 +314,9 @@ class Leader:
     def _broadcast_heartbeat(self) -> None:
         commit_index = self._replica.log.commit_index if self._has_committed_in_term() else None
         number = self._rounds.begin(commit_index)
-        self._heartbeat_tick = self._replica.now + self._replica.config.heartbeat_ticks
+        now, config = self._replica.now, self._replica.config
+        is_idle = now - self._asked_tick >= config.election_timeout_ticks
+        self._heartbeat_tick = now + (config.idle_heartbeat_ticks if is_idle else config.heartbeat_ticks)
         for peer, progress in self.progress.items():
             self._send_heartbeat(peer, progress, number)
         if not self._voters:
@@ -365,6 +370,7 @@ class Leader:
                 self._replica.send(request.follower, reply)
 
     def read_index(self, token: int) -> None:
+        self._asked_tick = self._replica.now
         request = ReadRequest(None, token, self._replica.now)
         if not self._rounds.add(request):
             self._fail_read(request)
@@ -373,6 +379,7 @@ class Leader:
         """Answer a follower's question for a read index. The question itself counts as an answer to a round
         that began after its reads had arrived: its sender was still of this term, and so had not made another
         node leader. If the sender and this node are a majority, no heartbeats are needed."""
+        self._asked_tick = self._replica.now
         self.progress[sender].is_awaited = True
         is_majority = sender in self._replica.voters and majority(len(self._replica.voters)) <= 2
         if self._has_committed_in_term() and is_majority:

@@ -47,8 +47,9 @@ class TurnClock:
 
     def turn_ended(self, raft_due_ticks: int, reads_due_at: float) -> None:
         """Set the deadline of the next turn."""
-        # Two heartbeats at most, so that `passed_ticks` can tell a turn that comes late from a long sleep.
-        ticks = min(raft_due_ticks, 2 * self._config.heartbeat_ticks)
+        # Soon after the next heartbeat is due, so that `passed_ticks` can tell a turn that comes late from a
+        # long sleep.
+        ticks = min(raft_due_ticks, self._config.idle_heartbeat_ticks + self._config.heartbeat_ticks)
         self._due_at = self.ticked_at + ticks * self._config.tick_ms / 1000
         self._wake_at = min(self._due_at, reads_due_at)
         # To move the deadline costs as much as a small turn, and each read would move it there and back. So
