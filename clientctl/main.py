@@ -36,7 +36,7 @@ def run(arguments: Sequence[str]) -> int:
     if as_etcdctl:
         arguments = _with_one_endpoints_flag(arguments[1:])
     try:
-        status, session = _run_alone(arguments)
+        status, session = _start_fast(arguments)
         if status is None:
             from clientctl.cli import application
 
@@ -76,19 +76,19 @@ def _with_one_endpoints_flag(arguments: Sequence[str]) -> list[str]:
     return [f"--endpoints={','.join(endpoints)}", *others] if endpoints else others
 
 
-def _run_alone(arguments: Sequence[str]) -> tuple[int | None, int]:
-    """Run a command that is a lone call, without click and Trio, which take longer to load than it takes.
+def _start_fast(arguments: Sequence[str]) -> tuple[int | None, int]:
+    """Run a command by `clientctl.cli.fast_start`, if it is one for that.
 
     Returns the exit status, or None if the application is to run the command. The second value is the session
     of the same write, if it is unanswered.
     """
     status = None
     if "get" in arguments:
-        from clientctl.cli.lone_get import get
+        from clientctl.cli.fast_start.get import get
 
         status = get(arguments, os.environ)
     if status is None and ("put" in arguments or "del" in arguments):
-        from clientctl.cli.lone_write import Unanswered, delete, put
+        from clientctl.cli.fast_start.write import Unanswered, delete, put
 
         try:
             status = put(arguments, os.environ)

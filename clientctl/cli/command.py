@@ -95,10 +95,10 @@ def execute_write(
 ) -> _Reply:
     """Do one write, and return `reply` with the server's answer in it, or what `operate` returns.
 
-    `operate` does the same write with a client. It is called if a lone call, which is faster, does not do.
+    `operate` does the same write with a client. It is called if the fast start does not do.
     Raises what `with_client` raises.
     """
-    from clientctl.cli.lone_write import Unanswered, execute
+    from clientctl.cli.fast_start.write import Unanswered, execute
 
     root = click.get_current_context().find_root()
     if not root.obj:

@@ -110,7 +110,7 @@ class _Protobuf(RangeOutput):
     def page(self, page: "Page") -> bytes:
         from raftd.shared.rpc_pb2 import RangeResponse
 
-        assert isinstance(page, RangeResponse), "lone calls have other formats"
+        assert isinstance(page, RangeResponse), "the fast start has other formats"
         self._more = page.more
         header = page.header if self._count is None else None
         self._count = page.count if self._count is None else self._count

@@ -59,7 +59,7 @@ def _txn(settings: Settings, interactive: bool) -> int:
 
 
 def _execute(settings: Settings, request: "TxnRequest") -> "TxnResponse":
-    from clientctl.cli.lone_call import call
+    from clientctl.cli.fast_start.call import call
     from clientctl.requests import is_read_only
     from raftd.shared.rpc_pb2 import TxnResponse
 

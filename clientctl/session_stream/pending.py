@@ -57,7 +57,7 @@ class PendingOperations:
         """True if there are unsent operations, and they should be sent now, or after the present pause.
 
         Reads are sent at once. Commands are sent when there are as many unsent as sent ones, or enough to be
-        worth a message. So a lone command is sent at once, the commands of some callers share few messages
+        worth a message. So a single command is sent at once, the commands of some callers share few messages
         (Nagle's algorithm, counted in commands), and those of very many callers keep every server busy.
         """
         if self.reads.unsent:

@@ -217,7 +217,7 @@ class Node:
         is_first = not self.reads.pending
         self.reads.add(reads)
         if is_first:
-            self._turn_now()  # a lone read need not wait for others
+            self._turn_now()  # a single read need not wait for others
         else:
             self._clock.wake()
 

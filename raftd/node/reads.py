@@ -310,7 +310,7 @@ class Reads:
         self._scans.put([read for read in scans if not read.is_page])
 
     def _execute_here(self, reads: Sequence[Read[Any]]) -> Sequence[Read[Any]]:
-        """Execute small reads at once, and return the others. A lone range took a fifth more time where it
+        """Execute small reads at once, and return the others. A single range took a fifth more time where it
         changed threads."""
         small = [
             read

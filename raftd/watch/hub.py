@@ -328,7 +328,7 @@ class Hub:
         self._answer_asking()
 
     def catch_up_failed(self, catch_up: "CatchUp", reason: str) -> Watcher | None:
-        """Note that the chosen watchers could not be served. A lone one is cancelled and returned. Several
+        """Note that the chosen watchers could not be served. A single one is cancelled and returned. Several
         are served one by one from now on, because the reason may lie with one of them."""
         watchers = [watcher for watcher in catch_up.watchers if self._is_lagging(watcher)]
         if len(catch_up.watchers) > 1:

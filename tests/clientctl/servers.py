@@ -13,7 +13,7 @@ import trio
 from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import Message
 
-from clientctl.cli import lone_call
+from clientctl.cli.fast_start import call as blocking
 from clientctl.connection import link
 from raftd.core.messages import Entry, EntryKind
 from raftd.kv import TABLES, StateMachine
@@ -217,7 +217,7 @@ def connect_only_to(network: Network, monkeypatch: pytest.MonkeyPatch) -> None:
         raise ConnectionRefusedError
 
     monkeypatch.setattr(link, "dial", network.dial)
-    monkeypatch.setattr(lone_call.socket, "create_connection", refuse)
+    monkeypatch.setattr(blocking.socket, "create_connection", refuse)
 
 
 class _Link:

@@ -14,7 +14,7 @@ from clientctl.cli import output
 from clientctl.cli.kv import TXN_LINES
 from clientctl.client import Client
 from clientctl.errors import InvalidRequest, NotDone
-from clientctl.limits import LONE_READ_KEYS_MAX
+from clientctl.limits import FAST_START_READ_KEYS_MAX
 from clientctl.main import run
 from clientctl.pages import Pages, key_beyond
 from clientctl.requests import range_request
@@ -241,7 +241,7 @@ def test_an_overtaking_compaction_is_told(
 
 
 async def test_a_closed_output_ends_the_reading() -> None:
-    node = Reader([b"%05d" % number for number in range(3 * LONE_READ_KEYS_MAX)], b"v" * 1000).node
+    node = Reader([b"%05d" % number for number in range(3 * FAST_START_READ_KEYS_MAX)], b"v" * 1000).node
     async with served(node) as address:
         command = f"{sys.executable} -m clientctl --endpoints {address} get --prefix '' | head -n 1"
         done = await trio.run_process(

@@ -97,7 +97,7 @@ async def restored(cluster: LocalCluster, directory: Path) -> dict[str, Any]:
     path = str(directory / "snapshot")
     saved = await run_python("clientctl", "--endpoints", endpoint, *files, "snapshot", "save", path)
     assert saved.status == 0, saved
-    async with lone_server(directory, "raftd", path) as url:
+    async with single_server(directory, "raftd", path) as url:
         plane = ControlPlane(directory / "plane", [url])
         async with plane.running(controllers=False):
             return await shown(plane)
@@ -150,7 +150,7 @@ async def test_a_cluster_moves_here_and_back(tmp_path: Path) -> None:
     for number, program in enumerate((str(PROGRAMS / "etcd36"), "raftd", "etcd")):
         directory = tmp_path / str(number)
         directory.mkdir()
-        async with lone_server(directory, program, snapshot) as url:
+        async with single_server(directory, program, snapshot) as url:
             plane = ControlPlane(directory / "plane", [url])
             async with plane.running(controllers=False):
                 if not snapshot:
@@ -164,7 +164,7 @@ async def test_a_cluster_moves_here_and_back(tmp_path: Path) -> None:
 
 
 @asynccontextmanager
-async def lone_server(directory: Path, program: str, snapshot: str) -> AsyncIterator[str]:
+async def single_server(directory: Path, program: str, snapshot: str) -> AsyncIterator[str]:
     """A server alone, an etcd or raftd, which begins with the snapshot if there is one. Yields its URL."""
     ports = PortGuard()
     client, peer = (f"http://127.0.0.1:{ports.take_free()}" for _ in range(2))

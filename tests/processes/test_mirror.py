@@ -19,7 +19,7 @@ from tests.processes.cluster import BOUND_S, LocalCluster
 pytestmark = [pytest.mark.processes, pytest.mark.needs("etcd")]
 
 
-class LoneEtcd:
+class SingleEtcd:
     """An etcd that can be killed, and started again on its data."""
 
     def __init__(self, directory: Path) -> None:
@@ -38,8 +38,8 @@ class LoneEtcd:
 
 
 @pytest.fixture
-def etcd(tmp_path: Path) -> Iterator[LoneEtcd]:
-    started = LoneEtcd(tmp_path)
+def etcd(tmp_path: Path) -> Iterator[SingleEtcd]:
+    started = SingleEtcd(tmp_path)
     yield started
     started.kill()
 
@@ -70,7 +70,7 @@ async def contents(endpoint: str, prefix: str) -> dict[bytes, tuple[bytes, int]]
 
 @pytest.mark.parametrize("source_is", ["etcd", "cluster"])
 async def test_nothing_is_missed_or_repeated(
-    cluster: LocalCluster, etcd: LoneEtcd, source_is: str, tmp_path: Path
+    cluster: LocalCluster, etcd: SingleEtcd, source_is: str, tmp_path: Path
 ) -> None:
     prefix = f"mirror-of-{source_is}/"
     places = (etcd.endpoint, cluster.address("p1"))

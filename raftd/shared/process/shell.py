@@ -42,7 +42,7 @@ HURRY_S: Final = 1.0
 SWITCH_INTERVAL_S: Final = 0.00005
 """The longest time for which a thread keeps the GIL while another one wants it. Python's 5 ms would be the
 latency of every change between the Trio thread and the writer threads beside a thread that computes. The
-median of a call fell from 0.71 to 0.45 ms with 0.2 ms; with this value a lone put takes 3% less again, and
+median of a call fell from 0.71 to 0.45 ms with 0.2 ms; with this value a single put takes 3% less again, and
 many puts take no more."""
 
 GC_THRESHOLDS: Final = (5_000, 5, 40)

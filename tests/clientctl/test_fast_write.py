@@ -1,4 +1,4 @@
-"""Tests of `clientctl put` and `clientctl del` as lone calls: they load little, and execute a write once."""
+"""The fast start of `clientctl put` and `clientctl del`: they load little, and execute a write once."""
 
 import sys
 

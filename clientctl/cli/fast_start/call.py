@@ -1,8 +1,4 @@
-"""One call by a plain blocking connection.
-
-A script that calls `clientctl` in a loop waits mostly for Python: Trio and the client take longer to load
-than the call takes. This module needs neither.
-"""
+"""One call by a plain blocking connection."""
 
 import socket
 import time
@@ -10,7 +6,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Final, Self
 
 from clientctl.endpoints import host_of, parse_endpoint, scheme_of
-from clientctl.limits import LONE_CALL_S, LONE_REPLY_BYTES_MAX
+from clientctl.limits import FAST_START_CALL_S, FAST_START_REPLY_BYTES_MAX
 from raftd.shared.http2.client import ClientConnection, Ended
 from raftd.shared.http2.events import Received
 from raftd.shared.http2.grpc import request_block
@@ -22,7 +18,7 @@ if TYPE_CHECKING:
 _READ_BYTES: Final = 256 * 1024
 
 
-class LoneStream:
+class BlockingStream:
     """The stream of one call, on a connection of its own. The methods raise OSError, also after the time.
 
     The constructor raises ValueError if such a connection is not for this server.
@@ -34,13 +30,13 @@ class LoneStream:
         has_tls = settings.cacert or settings.cert or settings.key or scheme_of(endpoint) == "https"
         is_unusual = settings.user or settings.debug or not settings.insecure_transport
         if has_tls or is_unusual or not is_loopback(host):
-            raise ValueError("a lone call is for plaintext on this machine")
-        self.until = time.monotonic() + min(LONE_CALL_S, settings.timeout, settings.dial_timeout)
+            raise ValueError("the fast start is for plaintext on this machine")
+        self.until = time.monotonic() + min(FAST_START_CALL_S, settings.timeout, settings.dial_timeout)
         """The end of the time, on the monotonic clock."""
         self.code: int | None = None
         """The status with which the server has ended the call."""
         self._socket = socket.create_connection((host, int(address.rpartition(":")[2])), self._left_s())
-        self._http2 = ClientConnection(LONE_REPLY_BYTES_MAX)
+        self._http2 = ClientConnection(FAST_START_REPLY_BYTES_MAX)
         self._stream = self._http2.open(request_block(path, address, "http", ()))
         self._messages: deque[bytes] = deque()
 
@@ -89,7 +85,7 @@ def call(settings: "Settings", path: str, request: bytes) -> bytes | None:
     whom else to ask, and finds the words for an error.
     """
     try:
-        with LoneStream(settings, path) as stream:
+        with BlockingStream(settings, path) as stream:
             stream.send(request, is_last=True)
             reply = stream.receive()
             return reply if stream.receive() is None and stream.code == 0 else None

@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgpack
 
-from clientctl.cli.lone_arguments import lone_arguments
-from clientctl.cli.lone_call import LoneStream
+from clientctl.cli.fast_start.arguments import read_arguments
+from clientctl.cli.fast_start.call import BlockingStream
 from clientctl.cli.output_streams import DONE, Interrupted, write
 from clientctl.key_ranges import key_range
-from clientctl.limits import LONE_CLOSE_S
+from clientctl.limits import FAST_START_CLOSE_S
 from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.session_stream.kinds import Kind, Outcome
 from raftd.shared.wire_format import encoded, fields_of
@@ -45,7 +45,7 @@ def put(arguments: Sequence[str], variables: Mapping[str, str]) -> int | None:
     Returns None, and has changed nothing, if anything is unusual. Raises `Unanswered`, `Interrupted` and
     `NotShown`.
     """
-    given = lone_arguments(arguments, variables, "put", {})
+    given = read_arguments(arguments, variables, "put", {})
     if given is None or len(given.words) != 2 or given.settings.write_out != "simple":
         return None
     key, value = (word.encode("utf-8", "surrogateescape") for word in given.words)
@@ -57,7 +57,7 @@ def put(arguments: Sequence[str], variables: Mapping[str, str]) -> int | None:
 
 def delete(arguments: Sequence[str], variables: Mapping[str, str]) -> int | None:
     """Do the command if it is a `del` without --prev-kv, as `put` does."""
-    given = lone_arguments(arguments, variables, "del", {"--prefix": False, "--from-key": False})
+    given = read_arguments(arguments, variables, "del", {"--prefix": False, "--from-key": False})
     if given is None or len(given.words) not in (1, 2) or given.settings.write_out != "simple":
         return None
     range_end = given.words[1] if len(given.words) == 2 else None
@@ -84,7 +84,7 @@ def execute(settings: "Settings", kind: Kind, request: bytes) -> bytes | None:
     # Whatever is wrong, a client finds it too, and knows what to do.
     with suppress(OSError, ValueError):
         try:
-            with LoneStream(settings, "/raftd.session.Session/Stream") as stream:
+            with BlockingStream(settings, "/raftd.session.Session/Stream") as stream:
                 registered = _result(stream, 0, _FIRST, Kind.REGISTER, b"")
                 if registered is None:
                     return None
@@ -92,7 +92,7 @@ def execute(settings: "Settings", kind: Kind, request: bytes) -> bytes | None:
                 reply = _result(stream, session, _FIRST, kind, request)
                 if reply is not None:
                     # The server can forget the session at once. Otherwise it expires.
-                    stream.until = min(stream.until, time.monotonic() + LONE_CLOSE_S)
+                    stream.until = min(stream.until, time.monotonic() + FAST_START_CLOSE_S)
                     _result(stream, session, _FIRST + 1, Kind.CLOSE, b"")
         except _NotDone:
             return None
@@ -103,7 +103,7 @@ def execute(settings: "Settings", kind: Kind, request: bytes) -> bytes | None:
     return reply
 
 
-def _result(stream: LoneStream, session: int, number: int, kind: Kind, request: bytes) -> bytes | None:
+def _result(stream: BlockingStream, session: int, number: int, kind: Kind, request: bytes) -> bytes | None:
     """Send a command, and return its serialized reply, or None if it was not executed or may not have been.
 
     Raises `_NotDone`, OSError, and ValueError for a malformed answer.

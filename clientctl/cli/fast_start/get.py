@@ -1,15 +1,15 @@
-"""The verb get as a lone call, without click, Trio and protobuf."""
+"""The verb get as one call, without click, Trio and protobuf."""
 
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from clientctl.cli.lone_arguments import LoneArguments, lone_arguments
-from clientctl.cli.lone_call import call
+from clientctl.cli.fast_start.arguments import Arguments, read_arguments
+from clientctl.cli.fast_start.call import call
 from clientctl.cli.output_streams import DONE, NEGATIVE, write
 from clientctl.cli.plain_messages import PlainRange, PlainRangeRequest
 from clientctl.cli.range_output import range_output, whole
 from clientctl.key_ranges import key_range
-from clientctl.limits import LONE_READ_KEYS_MAX
+from clientctl.limits import FAST_START_READ_KEYS_MAX
 
 if TYPE_CHECKING:
     from clientctl.cli.settings import Settings
@@ -45,7 +45,7 @@ def get(arguments: Sequence[str], variables: Mapping[str, str]) -> int | None:
 
     Returns None, and has shown nothing, if it is anything else. Raises `NotShown`.
     """
-    given = lone_arguments(arguments, variables, "get", _FLAGS)
+    given = read_arguments(arguments, variables, "get", _FLAGS)
     request = None if given is None else range_request(given)
     if given is None or request is None:
         return None
@@ -57,7 +57,7 @@ def get(arguments: Sequence[str], variables: Mapping[str, str]) -> int | None:
     return NEGATIVE if not request.range_end and reply.count == 0 else DONE
 
 
-def range_request(given: LoneArguments) -> PlainRangeRequest | None:
+def range_request(given: Arguments) -> PlainRangeRequest | None:
     """Return the request, or None if click has to say what is wrong with the arguments."""
     settings, words, flags = given
     if len(words) not in (1, 2) or {"--keys-only", "--count-only"} <= flags.keys():
@@ -87,7 +87,7 @@ def _read(settings: "Settings", request: PlainRangeRequest) -> PlainRange | None
     """Return the reply, or None if a client has to read the range."""
     limit = request.limit
     if request.range_end and not request.sort_order and not request.sort_target:
-        limit = min(limit or LONE_READ_KEYS_MAX, LONE_READ_KEYS_MAX)
+        limit = min(limit or FAST_START_READ_KEYS_MAX, FAST_START_READ_KEYS_MAX)
     message = call(settings, "/etcdserverpb.KV/Range", request._replace(limit=limit).serialized())
     try:
         reply = None if message is None else PlainRange(message)

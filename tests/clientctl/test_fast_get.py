@@ -1,4 +1,4 @@
-"""Tests of `clientctl get` as a lone call: it loads little, and does what the whole application does."""
+"""Tests of `clientctl get` by the fast start: it loads little, and does what the whole application does."""
 
 import sys
 from collections.abc import Mapping
@@ -6,14 +6,15 @@ from collections.abc import Mapping
 import pytest
 import trio
 
-from clientctl.cli import lone_call, output
+from clientctl.cli import output
+from clientctl.cli.fast_start import call as blocking
+from clientctl.cli.fast_start.arguments import read_arguments
+from clientctl.cli.fast_start.get import _FLAGS, get, range_request
 from clientctl.cli.kv import TXN_LINES
-from clientctl.cli.lone_arguments import lone_arguments
-from clientctl.cli.lone_get import _FLAGS, get, range_request
 from clientctl.cli.plain_messages import PlainRange
 from clientctl.cli.range_output import range_output, whole
 from clientctl.cli.settings import Settings
-from clientctl.limits import LONE_READ_KEYS_MAX
+from clientctl.limits import FAST_START_READ_KEYS_MAX
 from raftd.shared import kv_pb2, rpc_pb2
 from tests.clientctl.served import served
 from tests.clientctl.servers import Node, Store
@@ -71,7 +72,7 @@ async def test_status_and_output(capfdbinary: pytest.CaptureFixture[bytes]) -> N
 
 
 async def test_a_large_range_is_left_to_the_application(capfdbinary: pytest.CaptureFixture[bytes]) -> None:
-    async with served(filled(*(f"{number:04}" for number in range(LONE_READ_KEYS_MAX + 1)))) as address:
+    async with served(filled(*(f"{number:04}" for number in range(FAST_START_READ_KEYS_MAX + 1)))) as address:
 
         async def status(*arguments: str) -> int | None:
             return await trio.to_thread.run_sync(get, ["--endpoints", address, "get", *arguments], {})
@@ -79,7 +80,7 @@ async def test_a_large_range_is_left_to_the_application(capfdbinary: pytest.Capt
         assert await status("", "--prefix") is None
         assert capfdbinary.readouterr().out == b""
         assert await status("0001", "--from-key") == 0
-        assert await status("", "--prefix", f"--limit={LONE_READ_KEYS_MAX}") == 0
+        assert await status("", "--prefix", f"--limit={FAST_START_READ_KEYS_MAX}") == 0
 
 
 @pytest.mark.parametrize(
@@ -101,7 +102,7 @@ async def test_a_large_range_is_left_to_the_application(capfdbinary: pytest.Capt
 )
 def test_the_request_is_the_same_as_the_applications(line: str) -> None:
     arguments = line.split()
-    given = lone_arguments(arguments, {}, "get", _FLAGS)
+    given = read_arguments(arguments, {}, "get", _FLAGS)
     assert given is not None
     plain = range_request(given)
     assert plain is not None
@@ -144,7 +145,7 @@ def test_what_click_has_to_judge_is_left_to_it(
     def fail(*_: object) -> None:
         raise AssertionError("a call was made")
 
-    monkeypatch.setattr("clientctl.cli.lone_get.call", fail)
+    monkeypatch.setattr("clientctl.cli.fast_start.get.call", fail)
     assert get(line.split(), variables) is None
 
 
@@ -155,13 +156,13 @@ def test_without_certificates_only_loopback_is_called(monkeypatch: pytest.Monkey
         connected.append(address)
         raise ConnectionRefusedError
 
-    monkeypatch.setattr(lone_call.socket, "create_connection", connect)
+    monkeypatch.setattr(blocking.socket, "create_connection", connect)
     for endpoint in ("192.0.2.1:1", "127.example:1", "https://127.0.0.1:1"):
-        assert lone_call.call(Settings(endpoints=(endpoint,)), "/", b"") is None
-    assert lone_call.call(Settings(cert="client.crt"), "/", b"") is None
+        assert blocking.call(Settings(endpoints=(endpoint,)), "/", b"") is None
+    assert blocking.call(Settings(cert="client.crt"), "/", b"") is None
     assert not connected
     for endpoint in ("127.0.0.1:1", "http://localhost:1", "[::1]:1"):
-        lone_call.call(Settings(endpoints=(endpoint,)), "/", b"")
+        blocking.call(Settings(endpoints=(endpoint,)), "/", b"")
     assert connected == [("127.0.0.1", 1), ("localhost", 1), ("::1", 1)]
 
 

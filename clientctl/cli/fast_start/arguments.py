@@ -1,4 +1,4 @@
-"""Reads the arguments of a lone call without click, which takes as long to load as the call."""
+"""Reads the arguments of a verb without click."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
@@ -21,7 +21,7 @@ _PREFIXES: Final = ("CLIENTCTL_", "ETCDCTL_", "_CLIENTCTL_", "_ETCDCTL_")
 _GLOBAL: Final = {spelling: name for name, flag in FLAGS.items() for spelling in flag.spellings}
 
 
-class LoneArguments(NamedTuple):
+class Arguments(NamedTuple):
     """The arguments of a verb. `flags` has the last value of each given flag, and "true" for a switch."""
 
     settings: Settings
@@ -29,9 +29,9 @@ class LoneArguments(NamedTuple):
     flags: dict[str, str]
 
 
-def lone_arguments(
+def read_arguments(
     arguments: Sequence[str], variables: Mapping[str, str], verb: str, flags: Mapping[str, bool]
-) -> LoneArguments | None:
+) -> Arguments | None:
     """Return the arguments of `verb`, whose `flags` have True if they take a value.
 
     `variables` are those of the environment. Returns None if click has to read the arguments: another verb is
@@ -66,7 +66,7 @@ def lone_arguments(
     if not words:
         return None
     file = settings.pop("config_file", {})
-    return LoneArguments(settings_from(merged(file, settings)), words[1:], given)
+    return Arguments(settings_from(merged(file, settings)), words[1:], given)
 
 
 def _from_variables(variables: Mapping[str, str]) -> dict[str, Any]:
