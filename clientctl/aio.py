@@ -168,11 +168,13 @@ class Client:
 
     @property
     def thread(self) -> TrioThread:
-        return self._in_use()[0]
+        thread, _, _ = self._in_use()
+        return thread
 
     @property
     def on_trio(self) -> trio_client.Client:
-        return self._in_use()[2]
+        _, _, client = self._in_use()
+        return client
 
     async def __aenter__(self) -> Self:
         thread = TrioThread()

@@ -227,7 +227,7 @@ async def differences(
             raise ValueError(f"more than {TAKEN_BACK_BYTES_MAX >> 20} MiB have changed: take a smaller range")
         values = [it.response_range.kvs[0].value if it.response_range.kvs else None for it in reply.responses]
         pairs = zip(names, values[::2], values[1::2], strict=True)
-        found += [Difference(*pair) for pair in pairs if pair[1] != pair[2]]
+        found += [Difference(name, then, now) for name, then, now in pairs if then != now]
     return Differences(start, end, revision, present_revision, found)
 
 

@@ -50,7 +50,7 @@ class ProxyMonitoring:
 
     async def _linearizable_read(self) -> str:
         if self._proxy.table.leader is None:
-            return self._proxy.table.no_endpoint or errors.NO_LEADER[1]
+            return self._proxy.table.no_endpoint or errors.NO_LEADER.text
         call = own_call("http:monitoring", trio.current_time() + CHECK_TIMEOUT_S)
         request = rpc_pb2.RangeRequest(key=b"health", keys_only=True)
         try:

@@ -5,8 +5,6 @@ Without certificates everything is plaintext, on loopback only; `proxyd.options`
 
 from contextlib import AbstractAsyncContextManager
 
-import trio
-
 from proxyd.options import ProxyConfiguration
 from raftd.shared.transport.channel import Channel, connect
 from raftd.shared.transport.options import LINK_OPTIONS
@@ -14,10 +12,10 @@ from raftd.shared.transport.tls.certificates import Certificates
 from raftd.shared.transport.tls.guard import Guard
 from raftd.shared.transport.tls.identity import CLIENT_ROLES, Identity, Role
 from raftd.shared.transport.tls.material import CertificateRefused, Usage
-from raftd.shared.transport.tls.refusals import Refusals
+from raftd.shared.transport.tls.own_certificates import OwnCertificates
 
 
-class Security:
+class Security(OwnCertificates):
     """`clients` guards the port. The constructor reads files and raises CertificateRefused."""
 
     def __init__(self, configuration: ProxyConfiguration) -> None:
@@ -31,7 +29,7 @@ class Security:
             raise CertificateRefused(
                 f"--cert-file is for {served} and --cert for {called}; give those of one proxy"
             )
-        self.refusals = Refusals()
+        super().__init__(certificate_expires_s=self.serving, client_certificate_expires_s=self._calling)
         self.clients = Guard(
             "clients",
             self.serving,
@@ -42,42 +40,15 @@ class Security:
         )
 
     @property
-    def _in_use(self) -> list[Certificates]:
-        return [certificates for certificates in (self.serving, self._calling) if certificates is not None]
-
-    @property
     def forwards(self) -> bool:
         """True if nodes can be told for whom a call is: they believe it because of our certificate."""
         return self._calling is not None
-
-    async def run(self) -> None:
-        """Follow the files, until cancelled."""
-        async with trio.open_nursery() as nursery:
-            for certificates in self._in_use:
-                nursery.start_soon(certificates.run)
-
-    async def reload(self) -> None:
-        """Read the files now."""
-        for certificates in self._in_use:
-            await certificates.reload()
 
     def dial(self, address: str) -> AbstractAsyncContextManager[Channel]:
         """Open a connection to a node for one link alone, so that bulk never delays another link's
         heartbeats."""
         credentials = None if self._calling is None else self._calling.material.credentials
         return connect(address, credentials=credentials, options=LINK_OPTIONS, isolated=True)
-
-    def counters(self) -> dict[str, int]:
-        counters = {"calls_refused": self.refusals.count}
-        if self.serving is not None:
-            counters["certificate_expires_s"] = self.serving.expires_s
-        if self._calling is not None:
-            counters["client_certificate_expires_s"] = self._calling.expires_s
-        return counters
-
-    def warnings(self) -> list[str]:
-        """Return problems that an operator should see to, for Maintenance.Status."""
-        return [warning for certificates in self._in_use if (warning := certificates.warning)]
 
 
 def _objection(identity: Identity) -> str:

@@ -5,8 +5,6 @@ Without certificates both ports are plaintext, on loopback only; `raftd.options`
 
 from contextlib import AbstractAsyncContextManager
 
-import trio
-
 from raftd.options import NodeConfiguration
 from raftd.shared.transport.channel import Channel, connect
 from raftd.shared.transport.options import CLIENT_OPTIONS, ClientOptions
@@ -14,10 +12,10 @@ from raftd.shared.transport.tls.certificates import Certificates
 from raftd.shared.transport.tls.guard import Guard
 from raftd.shared.transport.tls.identity import CLIENT_ROLES, Identity, Role
 from raftd.shared.transport.tls.material import Usage
-from raftd.shared.transport.tls.refusals import Refusals
+from raftd.shared.transport.tls.own_certificates import OwnCertificates
 
 
-class Security:
+class Security(OwnCertificates):
     """`clients` and `peers` guard the two ports. The constructor reads files, and raises
     CertificateRefused."""
 
@@ -37,7 +35,7 @@ class Security:
         self._peer = Certificates.given(
             configuration.peer_certificates, [Usage.SERVING, Usage.CALLING], objection
         )
-        self.refusals = Refusals()
+        super().__init__(certificate_expires_s=self._client, peer_certificate_expires_s=self._peer)
         self.clients = Guard(
             "clients",
             self._client,
@@ -48,37 +46,9 @@ class Security:
         )
         self.peers = Guard("peers", self._peer, (Role.NODE,), self.refusals)
 
-    @property
-    def _in_use(self) -> list[Certificates]:
-        return [certificates for certificates in (self._client, self._peer) if certificates is not None]
-
-    async def run(self) -> None:
-        """Follow the files, until cancelled."""
-        async with trio.open_nursery() as nursery:
-            for certificates in self._in_use:
-                nursery.start_soon(certificates.run)
-
-    async def reload(self) -> None:
-        """Read the files now."""
-        for certificates in self._in_use:
-            await certificates.reload()
-
     def dial(
         self, address: str, *, options: ClientOptions = CLIENT_OPTIONS, isolated: bool = False
     ) -> AbstractAsyncContextManager[Channel]:
         """Connect to a member with the certificates that are valid now."""
         credentials = None if self._peer is None else self._peer.material.credentials
         return connect(address, credentials=credentials, options=options, isolated=isolated)
-
-    @property
-    def counters(self) -> dict[str, int]:
-        counters = {"calls_refused": self.refusals.count}
-        if self._client is not None:
-            counters["certificate_expires_s"] = self._client.expires_s
-        if self._peer is not None:
-            counters["peer_certificate_expires_s"] = self._peer.expires_s
-        return counters
-
-    def warnings(self) -> list[str]:
-        """Return problems that an operator should see to, for Maintenance.Status."""
-        return [warning for certificates in self._in_use if (warning := certificates.warning)]

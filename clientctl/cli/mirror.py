@@ -172,7 +172,7 @@ def _explained(error: "InvalidRequest", mirror: "Mirror") -> str:
 
     if (error.code, error.text) == errors.TOO_MANY_OPERATIONS:
         return f"{error.text}: give a smaller --max-txn-ops"
-    if error.code != errors.COMPACTED[0] or not error.text.startswith(errors.COMPACTED[1]):
+    if error.code != errors.COMPACTED.code or not error.text.startswith(errors.COMPACTED.text):
         return error.text
     if not mirror.next_revision:
         return (

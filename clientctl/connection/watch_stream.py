@@ -204,7 +204,7 @@ class WatchStreams:
                 self._leave(watch)
         elif response.compact_revision:
             self._end(watch, Compacted(response.compact_revision))
-        elif response.cancel_reason.endswith(errors.INVALID_AUTH_TOKEN[1]):
+        elif response.cancel_reason.endswith(errors.INVALID_AUTH_TOKEN.text):
             raise Status(*errors.INVALID_AUTH_TOKEN)
         else:
             reason = response.cancel_reason.partition(" desc = ")[2] or response.cancel_reason
@@ -218,7 +218,7 @@ class WatchStreams:
         if response.compact_revision:
             self._end(watch, Compacted(response.compact_revision))
         elif watch.cancellations > self._limits.cancellations_max:
-            reason = response.cancel_reason or errors.WATCH_CANCELED[1]
+            reason = response.cancel_reason or errors.WATCH_CANCELED.text
             self._end(watch, WatchCanceled(errors.CANCELLED, reason))
         else:
             watch.position.lost()

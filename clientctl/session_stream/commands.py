@@ -123,7 +123,7 @@ class PendingCommands:
         for waiting in (sent, unsent):
             for number in waiting.keys() & new.keys():
                 _, kind, request, deadline = waiting[number]
-                waiting[number] = (number, kind, request, max(deadline, new.pop(number)[3]))
+                waiting[number] = (number, kind, request, max(deadline, _DEADLINE(new.pop(number))))
         if new:
             unsent.update(new)
             self._ready[session] = None
@@ -195,7 +195,8 @@ class PendingCommands:
         least = 0 if used else 1
         used += sum([len(request) for _, _, request, _ in waiting]) + COMMAND_BYTES_OVERHEAD * len(waiting)
         while used > self._limits.message_bytes_max and len(waiting) > least:
-            used -= len(waiting.pop()[2]) + COMMAND_BYTES_OVERHEAD
+            _, _, left_out, _ = waiting.pop()
+            used -= len(left_out) + COMMAND_BYTES_OVERHEAD
         numbers, kinds, requests, deadlines = zip(*waiting, strict=True) if waiting else [()] * 4
         left_ms = {deadline: remaining_ms(deadline, now) for deadline in set(deadlines)}
         if len(waiting) == len(session.unsent):

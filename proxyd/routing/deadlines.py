@@ -29,7 +29,8 @@ def waiting_deadline(table: LeaderTable, deadline: float, now: float | None = No
 def why_in_vain(table: LeaderTable) -> errors.Error:
     """Return the error for a request whose time is up: etcd's, or that no endpoint is a node."""
     if table.no_endpoint:
-        return errors.FAILED_PRECONDITION, f"proxyd: no endpoint is a node of a cluster ({table.no_endpoint})"
+        text = f"proxyd: no endpoint is a node of a cluster ({table.no_endpoint})"
+        return errors.Error(errors.FAILED_PRECONDITION, text)
     return errors.NO_LEADER if table.leader is None else errors.TIMEOUT
 
 

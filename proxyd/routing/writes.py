@@ -195,4 +195,4 @@ class Writes:
         outcome = UNKNOWN_OUTCOME if result.outcome == Outcome.UNKNOWN else NOT_DONE_OUTCOME
         if result.outcome == Outcome.NOT_DONE and (result.code, result.text) == errors.TIMEOUT:
             return Status(*why_in_vain(self._table), outcome=outcome)
-        return Status(result.code or errors.UNAVAILABLE, result.text or errors.TIMEOUT[1], outcome)
+        return Status(result.code or errors.UNAVAILABLE, result.text or errors.TIMEOUT.text, outcome)

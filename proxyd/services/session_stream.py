@@ -41,9 +41,8 @@ from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
 from raftd.shared.transport.stream import ServedStream, ends_its_call
 
-_NO_REGISTRATION: Final = (
-    errors.INVALID_ARGUMENT,
-    "session 0 is for commands that register a session, only",
+_NO_REGISTRATION: Final = errors.Error(
+    errors.INVALID_ARGUMENT, "session 0 is for commands that register a session, only"
 )
 
 

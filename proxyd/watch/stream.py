@@ -84,7 +84,7 @@ class WatchStream(WatchFront):
 
     def _reason_to_refuse(self, request: WatchCreateRequest) -> str:
         if request.ByteSize() > REQUEST_BYTES_MAX:
-            return errors.REQUEST_TOO_LARGE[1]  # it shares a stream to the node with all other watches
+            return errors.REQUEST_TOO_LARGE.text  # it shares a stream to the node with all other watches
         return "" if self._shared.has_room(_key_range(request)) else TOO_MANY_TEXT
 
     def _create(self, watch_id: int, request: WatchCreateRequest) -> None:

@@ -38,9 +38,10 @@ def _users(policy: Policy) -> Rows:
 
 def policy_in(rows: Callable[[bytes], Iterable[tuple[bytes, bytes]]]) -> Policy:
     """Return the policy of a file, given the rows of a bucket by its name."""
-    head = dict(rows(BUCKETS[0]))
-    roles = [auth_pb2.StoredRole.FromString(row) for _, row in rows(BUCKETS[1])]
-    users = [auth_pb2.StoredUser.FromString(row) for _, row in rows(BUCKETS[2])]
+    head_rows, role_rows, user_rows = map(rows, BUCKETS)
+    head = dict(head_rows)
+    roles = [auth_pb2.StoredRole.FromString(row) for _, row in role_rows]
+    users = [auth_pb2.StoredUser.FromString(row) for _, row in user_rows]
     return Policy(
         head.get(_ENABLED) == b"\1",
         int.from_bytes(head.get(_REVISION, b"\1"), "big"),

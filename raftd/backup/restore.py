@@ -27,7 +27,7 @@ from raftd.kv.versions import (
     Live,
     delete_rows,
     main_and_sub,
-    place_of,
+    place_in,
 )
 from raftd.shared import kv_pb2, rpc_pb2
 from raftd.shared.bolt.layout import PAGE_BYTES
@@ -132,7 +132,7 @@ class _Restoration:
             physical = keyspace.place(cast(Transaction, self._links), kv.key, self._state)
             main, sub = main_and_sub(place)
             before = self._live.pop(physical, None)
-            previous = NO_PLACE if before is None else place_of(before[1], before[2])
+            previous = NO_PLACE if before is None else place_in(before)
             if len(revision) > _REVISION_BYTES:
                 (versions[place],) = delete_rows([previous], [kv.key], [main])
                 anchors[physical + place] = ()

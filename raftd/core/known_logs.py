@@ -36,7 +36,8 @@ class KnownLogs:
 
     def index_of(self, node_id: int) -> int:
         """Return how far the log of a member is known to go; 0 if nobody has told."""
-        return self._ends.get(node_id, (0, 0))[1]
+        _, index = self._ends.get(node_id, (0, 0))
+        return index
 
     def message(self, term: int) -> LogEnds | None:
         """Return what the leader of this term tells about all logs, or None if it knows nothing."""

@@ -106,7 +106,8 @@ class Progress:
         self.last_movement = now
         inflight = self._inflight
         while inflight and inflight[0][0] <= match_index:
-            self._inflight_bytes -= inflight.popleft()[1]
+            _, size_bytes = inflight.popleft()
+            self._inflight_bytes -= size_bytes
         is_news = match_index > self.match_index
         self.match_index = max(self.match_index, match_index)
         if self.state is ProgressState.REPLICATE:

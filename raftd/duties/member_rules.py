@@ -39,16 +39,16 @@ def changed(
             return _replaced(cluster, change, situation)
     member = cluster.member(change.id)
     if member is None:
-        raise _refused(errors.MEMBER_NOT_FOUND)
+        raise _refused(*errors.MEMBER_NOT_FOUND)
     match change.action:
         case MemberChange.REMOVE:
             after = cluster.without(member.id)
             _check_majority(after, situation)
         case MemberChange.PROMOTE:
             if member.part is Part.VOTER:
-                raise _refused(errors.MEMBER_NOT_LEARNER)
+                raise _refused(*errors.MEMBER_NOT_LEARNER)
             if member.id not in situation.caught_up:
-                raise _refused(errors.LEARNER_NOT_READY)
+                raise _refused(*errors.LEARNER_NOT_READY)
             after = cluster.with_member(replace(member, part=Part.VOTER))
         case _:
             after = _moved(cluster, member, change)
@@ -58,7 +58,7 @@ def changed(
 def _added(cluster: ClusterIdentity, change: MemberChange, new_id: int) -> tuple[ClusterIdentity, int]:
     if len(cluster.members) >= config.MAX_MEMBERS:
         raise _refused(
-            (errors.FAILED_PRECONDITION, f"raftd: a cluster has at most {config.MAX_MEMBERS} members")
+            errors.FAILED_PRECONDITION, f"raftd: a cluster has at most {config.MAX_MEMBERS} members"
         )
     urls = _free_urls(cluster, new_id, change.peer_urls)
     part = Part.LEARNER if change.is_learner else Part.JOINING
@@ -69,7 +69,7 @@ def _joined(cluster: ClusterIdentity, change: MemberChange) -> tuple[ClusterIden
     """Let a data directory take the place of a member that was added under its address. The same directory
     may ask again."""
     if change.directory_id in cluster.removed:
-        raise _refused((errors.NOT_FOUND, removed_text(change.directory_id)))
+        raise _refused(errors.NOT_FOUND, removed_text(change.directory_id))
     for member in cluster.members:
         if change.directory_id in (member.id, member.directory_id):
             return cluster, member.id
@@ -78,7 +78,7 @@ def _joined(cluster: ClusterIdentity, change: MemberChange) -> tuple[ClusterIden
             f"the cluster has a member {change.name} with another data directory: replace it by "
             f"`clientctl member replace {change.name}`, or give this node another --name"
         )
-        raise _refused((errors.FAILED_PRECONDITION, text))
+        raise _refused(errors.FAILED_PRECONDITION, text)
     urls = set(change.peer_urls)
     awaited = [member for member in cluster.members if not member.has_joined and urls & set(member.peer_urls)]
     if not awaited:
@@ -86,7 +86,7 @@ def _joined(cluster: ClusterIdentity, change: MemberChange) -> tuple[ClusterIden
         text = (
             f"no member was added for {given}: run `clientctl member add {change.name} --peer-urls {given}`"
         )
-        raise _refused((errors.FAILED_PRECONDITION, text))
+        raise _refused(errors.FAILED_PRECONDITION, text)
     joined = replace(
         awaited[0],
         name=change.name,
@@ -108,11 +108,11 @@ def _replaced(
             if not awaited.has_joined and urls & set(awaited.peer_urls):
                 return cluster, awaited.id
     if member is None or change.id not in (0, member.id):
-        raise _refused((errors.NOT_FOUND, removed_text(change.id)))
+        raise _refused(errors.NOT_FOUND, removed_text(change.id))
     if member.id in situation.reachable:
         # It has just stopped; or another node runs under its name, and must not lose its place.
         text = f"member {change.name} is not silent: only one node may have this name"
-        raise _refused((errors.FAILED_PRECONDITION, text))
+        raise _refused(errors.FAILED_PRECONDITION, text)
     after = cluster.without(member.id)
     _check_majority(after, situation)
     new_urls = _free_urls(after, situation.new_id, change.peer_urls)
@@ -138,10 +138,10 @@ def _free_urls(cluster: ClusterIdentity, member_id: int, urls: Collection[str]) 
     except ValueError:
         spelled = ()
     if not spelled or len(spelled) < len(urls):
-        raise _refused(errors.MEMBER_BAD_URLS)
+        raise _refused(*errors.MEMBER_BAD_URLS)
     taken = {each for member in cluster.members if member.id != member_id for each in member.peer_urls}
     if taken & set(spelled):
-        raise _refused(errors.PEER_URL_EXISTS)
+        raise _refused(*errors.PEER_URL_EXISTS)
     return spelled
 
 
@@ -149,8 +149,8 @@ def _check_majority(after: ClusterIdentity, situation: Situation) -> None:
     """Refuse a change after which the rest could commit nothing."""
     reachable = set(after.voters) & set(situation.reachable)
     if not after.voters or len(reachable) < majority(len(after.voters)):
-        raise _refused(errors.MEMBER_NOT_ENOUGH_STARTED)
+        raise _refused(*errors.MEMBER_NOT_ENOUGH_STARTED)
 
 
-def _refused(error: errors.Error) -> Status:
-    return Status(*error, outcome=NOT_DONE_OUTCOME)
+def _refused(code: int, text: str) -> Status:
+    return Status(code, text, NOT_DONE_OUTCOME)

@@ -67,13 +67,13 @@ class _Outcome:
         counts, changes = self._counts, self._changes
         if not counts:
             return None
-        leases = [lease for _, _, _, lease in changes]
+        leases = [change.lease for change in changes]
         return Decided(
             group.session,
             group.first_outstanding,
             group.sequences[: len(counts)],
-            tuple([key for key, _, _, _ in changes]),
-            tuple([value for _, _, value, _ in changes]),
+            tuple([change.key for change in changes]),
+            tuple([change.value for change in changes]),
             tuple(leases) if any(leases) else (),
             () if counts.count(1) == len(counts) else tuple(counts),
             tuple(self._replies) if any(self._replies) else (),
@@ -82,7 +82,7 @@ class _Outcome:
     def add(self, kind: int, key: bytes, request: bytes) -> None:
         """Decide the next command. Raises `_Undecided`, and then nothing has changed."""
         if key:  # the request is the value
-            own: list[Change] = [(key, self._revision + 1, request, 0)]
+            own = [Change(key, self._revision + 1, request)]
             reply = b""
         else:
             own = self._own = []
@@ -125,7 +125,7 @@ class _Outcome:
             return b""
         if operation.kind != DELETE:
             return found(b"", self._key_value(key, version))
-        self._own.append((key, self._revision + 1, None, 0))
+        self._own.append(Change(key, self._revision + 1, None))
         return _DELETED_ONE + self._previous(_PREV_KVS, operation, version)
 
     def _put(self, put: Operation) -> bytes:
@@ -140,7 +140,7 @@ class _Outcome:
                 fields = self._previous(_PREV_KV, put, previous)
             elif put.ignore_value or put.ignore_lease:
                 raise _Undecided  # whoever executes it words the refusal
-        self._own.append((put.key, self._revision + 1, value, lease))
+        self._own.append(Change(put.key, self._revision + 1, value, lease))
         return fields
 
     def _previous(self, tag: bytes, operation: Operation, version: Version) -> bytes:
@@ -152,7 +152,7 @@ class _Outcome:
 
     def _live_version(self, key: bytes) -> Version | None:
         """Return the version of a key before the command; None if it does not exist."""
-        if not self._latest.can_look_up or any(key == changed for changed, _, _, _ in self._own):
+        if not self._latest.can_look_up or any(key == change.key for change in self._own):
             raise _Undecided
         version = self._latest.version(key)
         self._looked_at_bytes += len(version.value)

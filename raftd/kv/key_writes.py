@@ -8,6 +8,7 @@ order of their numbers, and numbers that are not negative. Everything else is le
 
 from typing import Final
 
+from raftd.shared import rpc_pb2
 from raftd.shared.session_stream.kinds import Kind
 
 OPERATIONS_MAX: Final = 256
@@ -19,6 +20,12 @@ GET: Final = 1
 PUT: Final = 2
 DELETE: Final = 3
 
+_LAST_RESULT: Final[int] = rpc_pb2.Compare.NOT_EQUAL
+_VERSION: Final[int] = rpc_pb2.Compare.VERSION
+_CREATE: Final[int] = rpc_pb2.Compare.CREATE
+_MOD: Final[int] = rpc_pb2.Compare.MOD
+_VALUE: Final[int] = rpc_pb2.Compare.VALUE
+_LEASE: Final[int] = rpc_pb2.Compare.LEASE
 _KIND_PUT: Final = int(Kind.PUT)
 _KIND_DELETE: Final = int(Kind.DELETE_RANGE)
 _KIND_TXN: Final = int(Kind.TXN)
@@ -95,21 +102,20 @@ class Compare:
         self.result = fields.number(1)
         self.target = fields.number(2)
         self.key = fields.string(3)
-        if not self.key or self.result > 3:
+        if not self.key or self.result > _LAST_RESULT:
             raise _Unusual
-        match self.target:
-            case 0:
-                self.version = fields.number(4)
-            case 1:
-                self.create_revision = fields.number(5)
-            case 2:
-                self.mod_revision = fields.number(6)
-            case 3:
-                self.value = fields.string(7)
-            case 4:
-                self.lease = fields.number(8)
-            case _:
-                raise _Unusual
+        if self.target == _VERSION:
+            self.version = fields.number(4)
+        elif self.target == _CREATE:
+            self.create_revision = fields.number(5)
+        elif self.target == _MOD:
+            self.mod_revision = fields.number(6)
+        elif self.target == _VALUE:
+            self.value = fields.string(7)
+        elif self.target == _LEASE:
+            self.lease = fields.number(8)
+        else:
+            raise _Unusual
 
 
 class Operation:

@@ -8,7 +8,7 @@ else from the last commit. `raftd.kv.decisions` owns it, on the Trio thread.
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
-from operator import itemgetter
+from operator import attrgetter
 from typing import Final, NamedTuple
 
 from raftd.kv.leases import LeaseChange
@@ -31,9 +31,16 @@ VALUES_KEPT_BYTES: Final = 16 * 1024 * 1024
 LEASES_KEPT: Final = 8192
 
 
-Change = tuple[bytes, int, bytes | None, int]
-"""Key, revision, value and lease of a put; without a value, of a deletion."""
-_revision_of: Final[Callable[[Change], int]] = itemgetter(1)
+class Change:
+    """A put; without a value, a deletion."""
+
+    __slots__ = ("key", "lease", "revision", "value")
+
+    def __init__(self, key: bytes, revision: int, value: bytes | None, lease: int = 0) -> None:
+        self.key = key
+        self.revision = revision
+        self.value = value
+        self.lease = lease
 
 
 class Version:
@@ -56,9 +63,9 @@ class Version:
         self.value = value
         self.lease = lease
 
-    def after_put(self, revision: int, value: bytes, lease: int) -> "Version":
-        created = self.create_revision if self.version else revision
-        return Version(created, revision, self.version + 1, value, lease)
+    def after_put(self, put: Change) -> "Version":
+        created = self.create_revision if self.version else put.revision
+        return Version(created, put.revision, self.version + 1, put.value or b"", put.lease)
 
     def key_value(self, key: bytes) -> bytes:
         """Return the serialized KeyValue."""
@@ -70,12 +77,6 @@ class Version:
 
 
 _ABSENT: Final = Version()
-
-
-class _Put(NamedTuple):
-    revision: int
-    value: bytes
-    lease: int
 
 
 class _Lease(NamedTuple):
@@ -100,7 +101,7 @@ class Latest:
         """Nobody has noted what the entries up to this one have changed, so they must be committed first. An
         index, because a lease comes and goes without a revision."""
         self._versions: dict[bytes, Version] = {}
-        self._puts_over_unknown: dict[bytes, list[_Put]] = {}
+        self._puts_over_unknown: dict[bytes, list[Change]] = {}
         """Puts of keys that nobody has looked up."""
         self._noted_revision = 0
         """The last one in these dictionaries."""
@@ -140,7 +141,7 @@ class Latest:
             self._take_up_changes()
         else:
             self._forget_noted()
-            del self._changes[: bisect_right(self._changes, revision, key=_revision_of)]
+            del self._changes[: bisect_right(self._changes, revision, key=attrgetter("revision"))]
         self._was_asked = False
         if len(self._leases) > LEASES_KEPT:
             self._leases = {lease: it for lease, it in self._leases.items() if it.entry > index}
@@ -165,7 +166,8 @@ class Latest:
                 key = key_of(row)
                 self._puts_over_unknown.pop(key, None)
                 if change_of(row) == DELETED:
-                    self._versions[key] = Version(mod_revision=main_and_sub(place)[0])
+                    main, _ = main_and_sub(place)
+                    self._versions[key] = Version(mod_revision=main)
                 else:
                     self._keep(key, _version_of(parsed(row)))
 
@@ -206,7 +208,7 @@ class Latest:
             version = _ABSENT if key_value is None else _version_of(key_value)
             for put in self._puts_over_unknown.pop(key, ()):
                 if put.revision > version.mod_revision:  # the commit may have some of them
-                    version = version.after_put(*put)
+                    version = version.after_put(put)
             self._keep(key, version)
         return version
 
@@ -222,15 +224,15 @@ class Latest:
         self._values_bytes += len(version.value)
 
     def _take_up_changes(self) -> None:
-        for key, revision, value, lease in self._changes:
-            self._noted_revision = revision
-            if value is None:
-                self._versions[key] = Version(mod_revision=revision)
-            elif (known := self._versions.get(key)) is not None:
-                self._keep(key, known.after_put(revision, value, lease))
+        for change in self._changes:
+            self._noted_revision = change.revision
+            if change.value is None:
+                self._versions[change.key] = Version(mod_revision=change.revision)
+            elif (known := self._versions.get(change.key)) is not None:
+                self._keep(change.key, known.after_put(change))
             else:
-                self._puts_over_unknown.setdefault(key, []).append(_Put(revision, value, lease))
-                self._values_bytes += len(value)
+                self._puts_over_unknown.setdefault(change.key, []).append(change)
+                self._values_bytes += len(change.value)
         self._changes.clear()
 
     def _make_room(self) -> None:
@@ -244,7 +246,9 @@ class Latest:
             key: puts for key, puts in self._puts_over_unknown.items() if puts[-1].revision > committed
         }
         self._values_bytes = sum(len(it.value) for it in self._versions.values())
-        self._values_bytes += sum(len(it.value) for puts in self._puts_over_unknown.values() for it in puts)
+        self._values_bytes += sum(
+            len(it.value or b"") for puts in self._puts_over_unknown.values() for it in puts
+        )
         size = len(self._versions) + len(self._puts_over_unknown)
         self._versions_max = max(VERSIONS_KEPT, 2 * size)
         self._values_max_bytes = max(VALUES_KEPT_BYTES, 2 * self._values_bytes)

@@ -234,7 +234,7 @@ class View:
         past = place_of(revision + 1, 0)
         newer = next(self.reader.scan(HISTORY, physical + past, physical + _END_OF_HISTORY), None)
         if newer is not None:
-            place = newer[0][-REVISION_BYTES:]
+            place = _place_of_anchor(newer)
         else:
             live = self.reader.get(KEYS, physical)
             if live is None:
@@ -276,12 +276,11 @@ class View:
             while place >= start and (row := self.reader.get(REVISIONS, place)) is not None:
                 rows.append((place, row))
                 place = previous_of(row)
-            for found in reversed(rows):
-                if found[0] >= end:
+            for found_place, found in reversed(rows):
+                if found_place >= end:
                     return
-                yield found
-            if rows:
-                start = rows[0][0] + b"\0"
+                yield found_place, found
+                start = found_place + b"\0"
 
     def deletes_of(self, keys: Interval, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]] | None:
         """Return the rows that `revisions` has for deletes of these keys, with start ≤ place < end; None if
@@ -398,14 +397,17 @@ class Store(View):
     def write(self, changes: Changes) -> None:
         """Write changes that are decided, each at its place. A value of None deletes a live key."""
         assert not self._changes
-        rows = zip(changes.keys, changes.values, changes.leases, changes.places, strict=True)
         if None in changes.values or any(changes.leases):
-            for (is_deletion, lease), run in groupby(rows, key=lambda row: (row[1] is None, row[2])):
-                keys, values, _, places = zip(*run, strict=True)
+            end = 0
+            for (is_deletion, lease), run in groupby(
+                [(value is None, lease) for value, lease in zip(changes.values, changes.leases, strict=True)]
+            ):
+                start, end = end, end + len(list(run))
+                keys, places = changes.keys[start:end], changes.places[start:end]
                 if is_deletion:
                     self._delete_decided(keys, places)
                 else:
-                    self._write(keys, values, lease, places)
+                    self._write(keys, cast(list[bytes], changes.values[start:end]), lease, places)
         else:
             self._write(changes.keys, cast(list[bytes], changes.values), 0, changes.places)
         self._state.revision += changes.revisions
@@ -432,8 +434,9 @@ class Store(View):
         for (revision, sub), row in zip(changes, rows, strict=True):
             # A key may be there twice.
             before = live[row] or not_live(revision)
+            create_revision, _, _, version, _ = before
             replaced.append(before)
-            live[row] = (before[0], revision, sub, before[3] + 1, lease)
+            live[row] = (create_revision, revision, sub, version + 1, lease)
         places = list(starmap(place_of, changes))
         revisions = [revision for revision, _ in changes]
         if created:
@@ -443,20 +446,19 @@ class Store(View):
         self._insert_versions(dict(zip(places, new, strict=True)))
         anchors = {
             row + place: ()
-            for row, place, before in zip(rows, places, replaced, strict=True)
-            if before[3] % ANCHOR_INTERVAL == ANCHOR_INTERVAL - 1
+            for row, place, (_, _, _, version, _) in zip(rows, places, replaced, strict=True)
+            if (version + 1) % ANCHOR_INTERVAL == 0
         }
         transaction.insert_all(HISTORY, anchors)
-        if lease or any(map(itemgetter(4), replaced)):
-            self._attach(rows, replaced, lease)
+        self._attach(rows, replaced, lease)
 
     def _attach(self, rows: Sequence[bytes], replaced: Sequence[Live], lease: int) -> None:
         """Attach keys to the lease of their new versions, and detach them from those of the versions
         before."""
-        for row, before in zip(rows, replaced, strict=True):
-            if before[4] != lease:
-                if before[4]:
-                    detach(self._transaction, before[4], row)
+        for row, (_, _, _, _, old_lease) in zip(rows, replaced, strict=True):
+            if old_lease != lease:
+                if old_lease:
+                    detach(self._transaction, old_lease, row)
                 if lease:
                     attach(self._transaction, lease, row)
 
@@ -468,7 +470,7 @@ class Store(View):
         lease: int,
         changes: Sequence[tuple[int, int]],
     ) -> None:
-        """Write the first versions of different keys, given with their rows in `keys`: the way of a load."""
+        """Write the first versions of different keys, given with their rows in `keys`."""
         revisions = [revision for revision, _ in changes]
         live = {
             row: (revision, revision, sub, 1, lease)
@@ -556,7 +558,7 @@ class Store(View):
         assert None not in lives, f"table {KEYS} lacks a key of lease {lease_id}"
         if self.has_links:  # otherwise the rows are in the order of the keys
             in_order = sorted(zip(self.keys_of(physicals, lives), physicals, lives, strict=True))
-            physicals, lives = [it[1] for it in in_order], [it[2] for it in in_order]
+            physicals, lives = [row for _, row, _ in in_order], [live for _, _, live in in_order]
         self._delete(physicals, lives)
         return len(physicals)
 

@@ -39,11 +39,7 @@ KEYS_READ_TO_COUNT: Final = 1000
 """A range without a limit that has fewer keys need not be counted."""
 KEYS_READ_FIRST: Final = 16
 PART_BYTES: Final = 1 << 20
-_NUMBERS: Final[dict[int, Callable[[Row], Any]]] = {
-    _Request.VERSION: lambda row: row[1][3],
-    _Request.CREATE: lambda row: row[1][0],
-    _Request.MOD: lambda row: row[1][1],
-}
+_value_of: Final[Callable[[tuple[bytes, Row]], bytes]] = itemgetter(0)
 
 
 def execute_range(
@@ -64,12 +60,12 @@ def execute_range(
     if is_by_key(request) and not request.count_only:
         columns = selection.columns()
         most = request.limit + 1 if is_page else KEYS_READ_TO_COUNT
-        page = next_rows(columns, most)
-        if len(page[0]) > keys_max:
+        physicals, lives = next_rows(columns, most)
+        if len(physicals) > keys_max:
             raise Status(*REPLY_TOO_LARGE)
         # Most ranges end here: then nobody has to count their keys.
-        count = len(page[0]) if len(page[0]) < most else None
-        columns = chain([page], columns)
+        count = len(physicals) if len(physicals) < most else None
+        columns = chain([(physicals, lives)], columns)
     if count is None:
         count = selection.count()
     if count > keys_max:
@@ -78,14 +74,14 @@ def execute_range(
     if not request.count_only:
         left = request.limit if request.limit > 0 else sys.maxsize
         found = _Found(min(left, count), bytes_max, likely_bytes_max)
-        for physicals, lives in columns or _in_order(view, selection, request, left):
-            sent = lives[:left]
+        for some_physicals, some_lives in columns or _in_order(view, selection, request, left):
+            sent = some_lives[:left]
             left -= len(sent)
             if request.keys_only:
-                found.add(in_reply(without_values(view.keys_of(physicals[: len(sent)], sent), sent)))
+                found.add(in_reply(without_values(view.keys_of(some_physicals[: len(sent)], sent), sent)))
             else:
                 found.read(view, sent)
-            if len(sent) < len(lives):
+            if len(sent) < len(some_lives):
                 found.parts.append(_MORE)
                 break
         reply += found.parts
@@ -166,9 +162,9 @@ def _in_order(
         if few is not None:
             return in_columns(iter(few))
     if target == _Request.VALUE:
-        rows = map(itemgetter(1), _sorted(_with_values(view, rows), itemgetter(0), order, limit))
+        rows = iter([row for _, row in _sorted(_with_values(view, rows), _value_of, order, limit)])
     elif target != _Request.KEY:
-        rows = iter(_sorted(rows, _NUMBERS[target], order, limit))
+        rows = iter(_sorted(rows, partial(_number, target), order, limit))
     return in_columns(rows)
 
 
@@ -186,6 +182,14 @@ def _with_values(view: View, rows: Iterator[Row]) -> Iterator[tuple[bytes, Row]]
         yield from zip([it.value for it in key_values], zip(physicals, lives, strict=True), strict=True)
 
 
+def _number(target: int, row: Row) -> int:
+    """Return what a row is sorted by."""
+    _, (create_revision, mod_revision, _, version, _) = row
+    if target == _Request.VERSION:
+        return version
+    return create_revision if target == _Request.CREATE else mod_revision
+
+
 def _has_filter(request: rpc_pb2.RangeRequest) -> bool:
     return bool(
         request.min_mod_revision
@@ -197,7 +201,7 @@ def _has_filter(request: rpc_pb2.RangeRequest) -> bool:
 
 def _passes(row: Row, request: rpc_pb2.RangeRequest) -> bool:
     """Apply the request's filters. A bound of 0 is none, as in etcd, where a negative one does filter."""
-    create_revision, mod_revision, *_ = row[1]
+    _, (create_revision, mod_revision, _, _, _) = row
     return not (
         (request.max_mod_revision and mod_revision > request.max_mod_revision)
         or (request.min_mod_revision and mod_revision < request.min_mod_revision)

@@ -121,14 +121,16 @@ class Selection:
         none of these."""
         assert self._keys is not None
         changed = {keyspace.find(self._view.reader, key): it.place_then for key, it in since.items()}
-        then = [it for it in sorted(changed.items()) if it[1] != NO_PLACE]
+        then = [(physical, place) for physical, place in sorted(changed.items()) if place != NO_PLACE]
         merged = 0
         for physicals, lives in keyspace.columns(self._view.reader, *self._keys, has_links=False):
             up_to = bisect_right(then, physicals[-1], merged, key=itemgetter(0))
             if up_to == merged and changed.keys().isdisjoint(physicals):
                 yield physicals, lives
             else:
-                unchanged = [row for row in zip(physicals, lives, strict=True) if row[0] not in changed]
+                unchanged = [
+                    (row, live) for row, live in zip(physicals, lives, strict=True) if row not in changed
+                ]
                 others = self._rows_at(iter([place for _, place in then[merged:up_to]]))
                 yield from in_columns(merge(unchanged, others))
             merged = up_to
@@ -139,9 +141,11 @@ class Selection:
         if keys.end is not None and keys.end <= keys.start:
             return 0
         known = self._counts.find(self._revision, keys.end)
-        if known is None or known[0] > keys.start:
+        if known is None:
             return None
         start, count = known
+        if start > keys.start:
+            return None
         if start == keys.start:
             return count
         between = self._view.places(start, keys.start, self._revision)
@@ -160,15 +164,18 @@ class Selection:
         for number, (place, version) in enumerate(changes):
             if number == LOOKED_AT_BY_REVISION:
                 return None
-            if main_and_sub(place)[0] != main:
-                main = main_and_sub(place)[0]
+            its_main, _ = main_and_sub(place)
+            if its_main != main:
+                main = its_main
                 found += [row for _, row in sorted(together)]
                 together = []
                 if len(found) >= limit:
                     return found[:limit]
             key = key_of(version)
             if key == self._key if self._keys is None else self._keys.holds(key):
-                together += [(key, row) for row in self._view.live(key, b"") if place_in(row[1]) == place]
+                together += [
+                    (key, (row, live)) for row, live in self._view.live(key, b"") if place_in(live) == place
+                ]
         return found + [row for _, row in sorted(together)]
 
     def _changes_since(self, keys: Interval) -> dict[bytes, _Changed] | None:

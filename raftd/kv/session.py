@@ -175,7 +175,8 @@ class SessionTable:
             self._transaction.delete(RESULTS, _be8(session.id) + _be8(number))
             session.kept_bytes -= body_bytes
         for number in [number for number in session.fresh if number < first_outstanding]:
-            session.kept_bytes -= len(session.fresh.pop(number)[4])
+            _, _, _, _, body, _ = session.fresh.pop(number)
+            session.kept_bytes -= len(body)
         while session.written and max(session.written[0].sequences) < first_outstanding:
             del session.written[0]
 
@@ -252,13 +253,13 @@ def are_new(numbers: Sequence[int], first_outstanding: int, highest: int, limits
 
 def results_in(session: int, row: Sequence[Any]) -> dict[int, ResultFields]:
     """Return the results in a row of `results`, by number."""
-    results = {fields[1]: fields for fields in row if len(fields) == len(Result._fields)}
+    results = [Result(*fields) for fields in row if len(fields) == len(Result._fields)]
     written = [Written(session, *fields) for fields in row if len(fields) == _WRITTEN_FIELDS]
-    return results | _by_number(written)
+    return {result.sequence: result for result in results} | _by_number(written)
 
 
 def _by_number(written: Sequence[Written]) -> dict[int, ResultFields]:
-    return {result[1]: result for each in written for result in each.results()}
+    return {result.sequence: result for each in written for result in each.results()}
 
 
 def _age(session: Session) -> bytes:

@@ -70,8 +70,9 @@ def next_rows(
     keys: list[bytes] = []
     values: list[Any] = []
     while len(keys) < most and (some := next(columns, None)):
-        keys += some[0]
-        values += some[1]
+        more_keys, more_values = some
+        keys += more_keys
+        values += more_values
     return keys, values
 
 

@@ -237,7 +237,7 @@ class UnfinishedLease(Unfinished):
         self, reader: Reader, start: bytes, end: bytes | None, reverse: bool
     ) -> Iterator[tuple[bytes, Any]]:
         there = reader.scan(KEYS, start, _before_areas(start, end), reverse)
-        stay = (row for row in there if not self._goes(row[1]))
+        stay = ((key, live) for key, live in there if not self._goes(live))
         written = self._written(start, end)
         if written is None:
             return stay
@@ -266,7 +266,7 @@ class UnfinishedLease(Unfinished):
     ) -> Iterator[tuple[bytes, Any]]:
         there = reader.scan(LEASE_KEYS, lease + start, lease + min(end, AREAS), reverse)
         if lease == self._lease:
-            there = (row for row in there if not self._detaches(reader, row[0]))
+            there = ((key, value) for key, value in there if not self._detaches(reader, key))
         written = self._written(start, end)
         if written is None:
             return there

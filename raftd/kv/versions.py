@@ -39,7 +39,8 @@ def places_in(lives: Sequence[Live]) -> list[bytes]:
 
 def place_in(live: Live) -> bytes:
     """Return the place of a live version, which its row in `keys` names."""
-    return place_of(live[1], live[2])
+    _, main, sub, _, _ = live
+    return place_of(main, sub)
 
 
 key_value_of: Final = itemgetter(slice(_KEY_VALUE_AT, None))
@@ -98,8 +99,10 @@ def put_rows(
         with suppress(IndexError):  # a number that the tables of varints lack
             return _usual_rows(before, keys, values, revisions, _lease_field(lease))
     return [
-        put_row(place_in(it), key, value, it[0], revision, it[3] + 1, lease)
-        for it, key, value, revision in zip(before, keys, values, revisions, strict=True)
+        put_row(place_of(main, sub), key, value, create_revision, revision, version + 1, lease)
+        for (create_revision, main, sub, version, _), key, value, revision in zip(
+            before, keys, values, revisions, strict=True
+        )
     ]
 
 
@@ -112,7 +115,7 @@ def _usual_rows(
 ) -> list[bytes]:
     """Return the rows of puts whose values are not empty. Written out, because a call for each row would take
     as long as all the rest. Raises IndexError for numbers of more than 28 bits, or 14 for some."""
-    created = _varints([it[0] for it in before])
+    created = _varints([create_revision for create_revision, _, _, _, _ in before])
     return [
         b"%b%c\x0a%b%b\x10%b\x18%b\x20%b\x2a%b%b%b"
         % (
@@ -175,7 +178,7 @@ _UNSIGNED: Final = (1 << 64) - 1
 """Protobuf writes a negative number as this many bits."""
 
 
-def without_values(keys: Sequence[bytes], lives: Sequence[tuple[int, int, int, int, int]]) -> list[bytes]:
+def without_values(keys: Sequence[bytes], lives: Sequence[Live]) -> list[bytes]:
     """Return serialized KeyValues that have everything but the value; `lives` are the rows in `keys`."""
     return [
         b"\x0a%b%b\x10%b\x18%b\x20%b%b"
@@ -185,7 +188,7 @@ def without_values(keys: Sequence[bytes], lives: Sequence[tuple[int, int, int, i
             varint(create_revision),
             varint(revision),
             varint(version),
-            b"\x30" + varint(lease & _UNSIGNED) if lease else b"",
+            _lease_field(lease),
         )
         for key, (create_revision, revision, _, version, lease) in zip(keys, lives, strict=True)
     ]

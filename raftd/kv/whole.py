@@ -168,7 +168,8 @@ class WholeReader:
             and place_of(revision, self._reached[0]) <= start
         ):
             return self._reached
-        passed = main_and_sub(start[:REVISION_BYTES])[1] - sub
+        _, start_sub = main_and_sub(start[:REVISION_BYTES])
+        passed = start_sub - sub
         if passed < ROWS_PASSED_MAX or not isinstance(self._reader, BlockReader):
             return sub, low
         starts = [low, *self._reader.block_starts(KEYS, low, high)]

@@ -318,7 +318,7 @@ class Server:
             "reads_served": self.node.reads.served,
             **{f"raft_{reason}": count for reason, count in self.node.raft.status().ignored_messages.items()},
             **self._links.counters,
-            **self._security.counters,
+            **self._security.counters(),
         }
 
     async def _hand_over(self, event: str) -> None:

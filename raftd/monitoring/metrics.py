@@ -69,7 +69,7 @@ class NodeMetrics:
         yield from self._peers()
         yield from self._data()
         yield from self._clients()
-        yield from of_security(self._security.counters)
+        yield from of_security(self._security.counters())
         yield from of_traffic(self.traffic)
 
     def _server(self) -> Iterator[Metric]:

@@ -54,13 +54,13 @@ class NodeMonitoring:
         return await self._read(linearizable=False) if self._node else ""
 
     async def _data_corruption(self) -> str:
-        return errors.WRONG_DATA[1] if self._node and self._node.has_wrong_data else ""
+        return errors.WRONG_DATA.text if self._node and self._node.has_wrong_data else ""
 
     async def _linearizable_read(self) -> str:
         if self._node is None:
             return "the cluster has not formed yet"
         if self._node.soft_state.leader is None:
-            return errors.NO_LEADER[1]
+            return errors.NO_LEADER.text
         return await self._read(linearizable=True)
 
     async def _read(self, *, linearizable: bool) -> str:

@@ -337,7 +337,7 @@ class PeerLinks:
                 f"peer format {named['format']} is not {config.PEER_FORMAT}: the versions do not fit"
             )
         if named["cluster"] != self._identity.cluster_id:
-            raise self._refuse(errors.CLUSTER_ID_MISMATCH[1])
+            raise self._refuse(errors.CLUSTER_ID_MISMATCH.text)
         if named["receiver"] != self._identity.node_id:
             raise self._refuse(
                 f"this is node {self._identity.node_id:x}, not {named['receiver']:x}: was its data wiped?"

@@ -83,7 +83,7 @@ class Maintenance:
             raftAppliedIndex=self._node.tables.applied_index,
             isLearner=self._node.raft.node_id not in self._node.raft.voters,
             errors=[
-                *([] if leader else [errors.NO_LEADER[1]]),
+                *([] if leader else [errors.NO_LEADER.text]),
                 *map(_as_text, self._alarms.raised()),
                 *self._warnings(),
             ],

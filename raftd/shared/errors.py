@@ -6,7 +6,7 @@ from the table below: `raise Status(*KEY_NOT_PROVIDED)`.
 """
 
 from collections.abc import Callable
-from typing import Final
+from typing import Final, NamedTuple
 
 OK: Final = 0
 CANCELLED: Final = 1
@@ -91,106 +91,110 @@ def unexpected(error: BaseException) -> Status:
     return Status(INTERNAL, f"unexpected {type(error).__name__} in the server, see its log")
 
 
-Error = tuple[int, str]
-"""A row of the table: gRPC code and text."""
+class Error(NamedTuple):
+    """A row of the table."""
+
+    code: int
+    text: str
+
 
 # Key-value requests.
-KEY_NOT_PROVIDED: Final[Error] = (INVALID_ARGUMENT, "etcdserver: key is not provided")
-KEY_NOT_FOUND: Final[Error] = (INVALID_ARGUMENT, "etcdserver: key not found")
-VALUE_PROVIDED: Final[Error] = (INVALID_ARGUMENT, "etcdserver: value is provided")
-LEASE_PROVIDED: Final[Error] = (INVALID_ARGUMENT, "etcdserver: lease is provided")
-TOO_MANY_OPERATIONS: Final[Error] = (INVALID_ARGUMENT, "etcdserver: too many operations in txn request")
-TOO_MUCH_TO_READ: Final[Error] = (
+KEY_NOT_PROVIDED: Final = Error(INVALID_ARGUMENT, "etcdserver: key is not provided")
+KEY_NOT_FOUND: Final = Error(INVALID_ARGUMENT, "etcdserver: key not found")
+VALUE_PROVIDED: Final = Error(INVALID_ARGUMENT, "etcdserver: value is provided")
+LEASE_PROVIDED: Final = Error(INVALID_ARGUMENT, "etcdserver: lease is provided")
+TOO_MANY_OPERATIONS: Final = Error(INVALID_ARGUMENT, "etcdserver: too many operations in txn request")
+TOO_MUCH_TO_READ: Final = Error(
     RESOURCE_EXHAUSTED,
     "raftd: there would be too much to read: ask for less at a time",
 )
-REPLY_TOO_LARGE: Final[Error] = (
+REPLY_TOO_LARGE: Final = Error(
     RESOURCE_EXHAUSTED,
     "raftd: the reply would be larger than 512 MiB: ask for pages, each after the last key of the one before",
 )
-DUPLICATE_KEY: Final[Error] = (INVALID_ARGUMENT, "etcdserver: duplicate key given in txn request")
-INVALID_SORT_OPTION: Final[Error] = (INVALID_ARGUMENT, "etcdserver: invalid sort option")
-REQUEST_TOO_LARGE: Final[Error] = (INVALID_ARGUMENT, "etcdserver: request is too large")
-COMPACTED: Final[Error] = (OUT_OF_RANGE, "etcdserver: mvcc: required revision has been compacted")
-FUTURE_REVISION: Final[Error] = (OUT_OF_RANGE, "etcdserver: mvcc: required revision is a future revision")
-NO_SPACE: Final[Error] = (RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded")
-TOO_MANY_REQUESTS: Final[Error] = (RESOURCE_EXHAUSTED, "etcdserver: too many requests")
+DUPLICATE_KEY: Final = Error(INVALID_ARGUMENT, "etcdserver: duplicate key given in txn request")
+INVALID_SORT_OPTION: Final = Error(INVALID_ARGUMENT, "etcdserver: invalid sort option")
+REQUEST_TOO_LARGE: Final = Error(INVALID_ARGUMENT, "etcdserver: request is too large")
+COMPACTED: Final = Error(OUT_OF_RANGE, "etcdserver: mvcc: required revision has been compacted")
+FUTURE_REVISION: Final = Error(OUT_OF_RANGE, "etcdserver: mvcc: required revision is a future revision")
+NO_SPACE: Final = Error(RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded")
+TOO_MANY_REQUESTS: Final = Error(RESOURCE_EXHAUSTED, "etcdserver: too many requests")
 
 # Leases.
-LEASE_NOT_FOUND: Final[Error] = (NOT_FOUND, "etcdserver: requested lease not found")
-LEASE_EXISTS: Final[Error] = (FAILED_PRECONDITION, "etcdserver: lease already exists")
-LEASE_TTL_TOO_LARGE: Final[Error] = (OUT_OF_RANGE, "etcdserver: too large lease TTL")
+LEASE_NOT_FOUND: Final = Error(NOT_FOUND, "etcdserver: requested lease not found")
+LEASE_EXISTS: Final = Error(FAILED_PRECONDITION, "etcdserver: lease already exists")
+LEASE_TTL_TOO_LARGE: Final = Error(OUT_OF_RANGE, "etcdserver: too large lease TTL")
 
 # Downgrades.
-DOWNGRADE_FORMAT: Final[Error] = (INVALID_ARGUMENT, "etcdserver: wrong downgrade target version format")
-DOWNGRADE_TARGET: Final[Error] = (INVALID_ARGUMENT, "etcdserver: invalid downgrade target version")
-NO_DOWNGRADE: Final[Error] = (FAILED_PRECONDITION, "etcdserver: no inflight downgrade job")
-UNKNOWN_METHOD: Final[Error] = (UNKNOWN, "etcdserver: unknown method")
+DOWNGRADE_FORMAT: Final = Error(INVALID_ARGUMENT, "etcdserver: wrong downgrade target version format")
+DOWNGRADE_TARGET: Final = Error(INVALID_ARGUMENT, "etcdserver: invalid downgrade target version")
+NO_DOWNGRADE: Final = Error(FAILED_PRECONDITION, "etcdserver: no inflight downgrade job")
+UNKNOWN_METHOD: Final = Error(UNKNOWN, "etcdserver: unknown method")
 
 # Members.
-PEER_URL_EXISTS: Final[Error] = (FAILED_PRECONDITION, "etcdserver: Peer URLs already exists")
-MEMBER_NOT_ENOUGH_STARTED: Final[Error] = (
+PEER_URL_EXISTS: Final = Error(FAILED_PRECONDITION, "etcdserver: Peer URLs already exists")
+MEMBER_NOT_ENOUGH_STARTED: Final = Error(
     FAILED_PRECONDITION,
     "etcdserver: re-configuration failed due to not enough started members",
 )
-MEMBER_BAD_URLS: Final[Error] = (INVALID_ARGUMENT, "etcdserver: given member URLs are invalid")
-MEMBER_NOT_FOUND: Final[Error] = (NOT_FOUND, "etcdserver: member not found")
-MEMBER_NOT_LEARNER: Final[Error] = (
+MEMBER_BAD_URLS: Final = Error(INVALID_ARGUMENT, "etcdserver: given member URLs are invalid")
+MEMBER_NOT_FOUND: Final = Error(NOT_FOUND, "etcdserver: member not found")
+MEMBER_NOT_LEARNER: Final = Error(
     FAILED_PRECONDITION,
     "etcdserver: can only promote a learner member",
 )
-LEARNER_NOT_READY: Final[Error] = (
+LEARNER_NOT_READY: Final = Error(
     FAILED_PRECONDITION,
     "etcdserver: can only promote a learner member which is in sync with leader",
 )
-CLUSTER_ID_MISMATCH: Final[Error] = (FAILED_PRECONDITION, "etcdserver: cluster ID mismatch")
-BAD_LEADER_TRANSFEREE: Final[Error] = (FAILED_PRECONDITION, "etcdserver: bad leader transferee")
+CLUSTER_ID_MISMATCH: Final = Error(FAILED_PRECONDITION, "etcdserver: cluster ID mismatch")
+BAD_LEADER_TRANSFEREE: Final = Error(FAILED_PRECONDITION, "etcdserver: bad leader transferee")
 
 # Authentication.
-USER_EMPTY: Final[Error] = (INVALID_ARGUMENT, "etcdserver: user name is empty")
-ROLE_EMPTY: Final[Error] = (INVALID_ARGUMENT, "etcdserver: role name is empty")
-AUTH_FAILED: Final[Error] = (
+USER_EMPTY: Final = Error(INVALID_ARGUMENT, "etcdserver: user name is empty")
+ROLE_EMPTY: Final = Error(INVALID_ARGUMENT, "etcdserver: role name is empty")
+AUTH_FAILED: Final = Error(
     INVALID_ARGUMENT,
     "etcdserver: authentication failed, invalid user ID or password",
 )
-PERMISSION_NOT_GIVEN: Final[Error] = (INVALID_ARGUMENT, "etcdserver: permission not given")
-INVALID_AUTH_MANAGEMENT: Final[Error] = (INVALID_ARGUMENT, "etcdserver: invalid auth management")
-ROOT_USER_NOT_EXIST: Final[Error] = (FAILED_PRECONDITION, "etcdserver: root user does not exist")
-ROOT_ROLE_NOT_EXIST: Final[Error] = (FAILED_PRECONDITION, "etcdserver: root user does not have root role")
-USER_EXISTS: Final[Error] = (FAILED_PRECONDITION, "etcdserver: user name already exists")
-USER_NOT_FOUND: Final[Error] = (FAILED_PRECONDITION, "etcdserver: user name not found")
-ROLE_EXISTS: Final[Error] = (FAILED_PRECONDITION, "etcdserver: role name already exists")
-ROLE_NOT_FOUND: Final[Error] = (FAILED_PRECONDITION, "etcdserver: role name not found")
-ROLE_NOT_GRANTED: Final[Error] = (FAILED_PRECONDITION, "etcdserver: role is not granted to the user")
-PERMISSION_NOT_GRANTED: Final[Error] = (
+PERMISSION_NOT_GIVEN: Final = Error(INVALID_ARGUMENT, "etcdserver: permission not given")
+INVALID_AUTH_MANAGEMENT: Final = Error(INVALID_ARGUMENT, "etcdserver: invalid auth management")
+ROOT_USER_NOT_EXIST: Final = Error(FAILED_PRECONDITION, "etcdserver: root user does not exist")
+ROOT_ROLE_NOT_EXIST: Final = Error(FAILED_PRECONDITION, "etcdserver: root user does not have root role")
+USER_EXISTS: Final = Error(FAILED_PRECONDITION, "etcdserver: user name already exists")
+USER_NOT_FOUND: Final = Error(FAILED_PRECONDITION, "etcdserver: user name not found")
+ROLE_EXISTS: Final = Error(FAILED_PRECONDITION, "etcdserver: role name already exists")
+ROLE_NOT_FOUND: Final = Error(FAILED_PRECONDITION, "etcdserver: role name not found")
+ROLE_NOT_GRANTED: Final = Error(FAILED_PRECONDITION, "etcdserver: role is not granted to the user")
+PERMISSION_NOT_GRANTED: Final = Error(
     FAILED_PRECONDITION,
     "etcdserver: permission is not granted to the role",
 )
-AUTH_NOT_ENABLED: Final[Error] = (FAILED_PRECONDITION, "etcdserver: authentication is not enabled")
-PERMISSION_DENIED_ERROR: Final[Error] = (PERMISSION_DENIED, "etcdserver: permission denied")
-POLICY_TOO_LARGE: Final[Error] = (
+AUTH_NOT_ENABLED: Final = Error(FAILED_PRECONDITION, "etcdserver: authentication is not enabled")
+PERMISSION_DENIED_ERROR: Final = Error(PERMISSION_DENIED, "etcdserver: permission denied")
+POLICY_TOO_LARGE: Final = Error(
     RESOURCE_EXHAUSTED,
     "raftd: users, roles and permissions would take more than 1 MiB",
 )
-INVALID_AUTH_TOKEN: Final[Error] = (UNAUTHENTICATED, "etcdserver: invalid auth token")
+INVALID_AUTH_TOKEN: Final = Error(UNAUTHENTICATED, "etcdserver: invalid auth token")
 
 # Leadership and availability.
-NOT_LEADER: Final[Error] = (FAILED_PRECONDITION, "etcdserver: not leader")
-NO_LEADER: Final[Error] = (UNAVAILABLE, "etcdserver: no leader")
-LEADER_CHANGED: Final[Error] = (UNAVAILABLE, "etcdserver: leader changed")
-STOPPED: Final[Error] = (UNAVAILABLE, "etcdserver: server stopped")
-TIMEOUT: Final[Error] = (UNAVAILABLE, "etcdserver: request timed out")
-TIMEOUT_CONNECTION_LOST: Final[Error] = (
+NOT_LEADER: Final = Error(FAILED_PRECONDITION, "etcdserver: not leader")
+NO_LEADER: Final = Error(UNAVAILABLE, "etcdserver: no leader")
+LEADER_CHANGED: Final = Error(UNAVAILABLE, "etcdserver: leader changed")
+STOPPED: Final = Error(UNAVAILABLE, "etcdserver: server stopped")
+TIMEOUT: Final = Error(UNAVAILABLE, "etcdserver: request timed out")
+TIMEOUT_CONNECTION_LOST: Final = Error(
     UNAVAILABLE,
     "etcdserver: request timed out, possibly due to connection lost",
 )
-TIMEOUT_APPLIED_INDEX: Final[Error] = (
+TIMEOUT_APPLIED_INDEX: Final = Error(
     UNAVAILABLE,
     "etcdserver: request timed out, waiting for the applied index took too long",
 )
-CORRUPT: Final[Error] = (DATA_LOSS, "etcdserver: corrupt cluster")
-WRONG_DATA: Final[Error] = (
+CORRUPT: Final = Error(DATA_LOSS, "etcdserver: corrupt cluster")
+WRONG_DATA: Final = Error(
     UNAVAILABLE,
     "raftd: the data of this node differ from the others': it is replacing them",
 )
-WATCH_CANCELED: Final[Error] = (CANCELLED, "etcdserver: watch canceled")
+WATCH_CANCELED: Final = Error(CANCELLED, "etcdserver: watch canceled")

@@ -95,7 +95,8 @@ class Journal:
         """Return the size of the first body in the file, of any generation, whole or not; 0 if there is
         none."""
         head = os.pread(self._descriptor, _HEAD.size, 0)
-        return int(_HEAD.unpack(head)[2]) if len(head) == _HEAD.size else 0
+        _, _, size = _HEAD.unpack(head) if len(head) == _HEAD.size else (0, 0, 0)
+        return int(size)
 
     def close(self) -> None:
         os.close(self._descriptor)

@@ -111,14 +111,14 @@ def stored_crc(index: int, record: bytes | None) -> int:
     """Return the CRC that the record at `index` carries, unchecked: its successor is chained to it."""
     if record is None:
         raise CorruptRecord("log", index, "it is missing")
-    crc: int = _log_fields(index, record)[5]
-    return crc
+    *_, crc = _log_fields(index, record)
+    return int(crc)
 
 
 def stored_term(index: int, record: bytes) -> int:
     """Return the term of the record at `index`, unchecked."""
-    term: int = _log_fields(index, record)[2]
-    return term
+    _, _, term, *_ = _log_fields(index, record)
+    return int(term)
 
 
 def _log_fields(index: int, record: bytes) -> list[Any]:
@@ -126,7 +126,8 @@ def _log_fields(index: int, record: bytes) -> list[Any]:
     types = [type(field) for field in fields]
     if types != [int, int, int, int, bytes, int]:
         raise CorruptRecord("log", index, "it is not a log record")
-    if not 0 <= fields[5] < 1 << 32:
+    *_, crc = fields
+    if not 0 <= crc < 1 << 32:
         raise CorruptRecord("log", index, "the checksum is out of range")
     return fields
 

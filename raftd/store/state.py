@@ -105,5 +105,5 @@ def read_state(sealed: bytes | None, tables: Sequence[str]) -> AppliedState:
 
 def applied_index_of(sealed: bytes | None) -> int:
     """Return only the index, for readers, who need it at each read."""
-    index: int = unseal(STATE_KEY, sealed, 3)[1]
-    return index
+    _, index, _ = unseal(STATE_KEY, sealed, 3)
+    return int(index)

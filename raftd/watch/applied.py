@@ -33,6 +33,11 @@ class LeftOut(NamedTuple):
     """If all events are of keys between these two."""
 
 
+class _Queued(NamedTuple):
+    batch: Batch
+    size_bytes: int
+
+
 class AppliedEvents:
     """The thread that applies adds events, Trio's takes them.
 
@@ -42,8 +47,8 @@ class AppliedEvents:
 
     def __init__(self, hub: Hub) -> None:
         self._hub = hub
-        self._queue: deque[tuple[Batch, int] | LeftOut] = deque()
-        """Batches with their sizes, and what is missing between them."""
+        self._queue: deque[_Queued | LeftOut] = deque()
+        """Batches, and what is missing between them."""
         self._kept: deque[Batch] = deque()
         """Events that were left out, and that a compaction was about to remove before they had been read."""
         # Used by the thread that applies:
@@ -84,7 +89,7 @@ class AppliedEvents:
             if batch_bytes > config.WATCH_ENTRY_BYTES:
                 self._leave_out(applied.revision)
                 return
-        self._queue.append((Batch(applied.first_revision, applied.revision, changes), batch_bytes))
+        self._queue.append(_Queued(Batch(applied.first_revision, applied.revision, changes), batch_bytes))
         self._added_bytes += batch_bytes
         self._through = applied.revision
 
@@ -139,10 +144,10 @@ class AppliedEvents:
         taken_bytes = 0
         while self._queue and taken_bytes < config.WATCH_READ_BYTES:
             head = self._queue[0]
-            if isinstance(head, LeftOut) or head[0].first > last:
+            if isinstance(head, LeftOut) or head.batch.first > last:
                 break
-            taken.append(head[0])
-            taken_bytes += head[1]
+            taken.append(head.batch)
+            taken_bytes += head.size_bytes
             self._queue.popleft()
         self._taken_bytes += taken_bytes
         return from_revision(first, taken) if taken else None
@@ -167,10 +172,10 @@ class AppliedEvents:
             if isinstance(head, LeftOut):
                 if head.last >= first:
                     return
-            elif head[0].last >= first:
+            elif head.batch.last >= first:
                 return
             else:
-                self._taken_bytes += head[1]
+                self._taken_bytes += head.size_bytes
             self._queue.popleft()
 
 

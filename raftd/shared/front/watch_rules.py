@@ -22,7 +22,7 @@ def reason_to_refuse(request: WatchCreateRequest, ids: Container[int]) -> str:
     """Return why a watch cannot be created beside those with `ids`, or nothing. The order of the checks and
     the texts are etcd's."""
     if request.start_revision < 0:
-        return errors.COMPACTED[1]
+        return errors.COMPACTED.text
     if request.range_end not in (b"", b"\0") and (request.key or b"\0") >= request.range_end:
         return EMPTY_RANGE_TEXT
     if request.watch_id != 0 and request.watch_id in ids:

@@ -10,7 +10,7 @@ nothing, and such blocks are known as well.
 
 from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache
-from typing import TYPE_CHECKING, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 if TYPE_CHECKING:
     import hpack
@@ -56,31 +56,47 @@ def encoded(headers: Iterable[tuple[bytes, bytes]]) -> bytes:
     return b"".join(b"\0" + _string(name) + _string(value) for name, value in headers)
 
 
+class _Known:
+    """`timeout_at` is where the timeout's value stood; -1: nowhere."""
+
+    __slots__ = ("adds_to_table", "content", "timeout_at")
+
+    def __init__(self, timeout_at: int, content: Any, adds_to_table: bool) -> None:
+        self.timeout_at = timeout_at
+        self.content = content
+        self.adds_to_table = adds_to_table
+
+
 class KnownBlocks(Generic[T]):
     """`parse` makes of a block's headers what its reader wants to know."""
 
     def __init__(self, parse: Callable[[Headers], T]) -> None:
         self.parse = parse
-        self._known: dict[bytes, tuple[int, T, bool]] = {}
-        """By block without its timeout's value: where that stood (-1: nowhere), the content, and True if it
-        adds to a dynamic table. The place is compared, or a value that holds the bytes of the name could make
-        one block look like another."""
+        self._known: dict[bytes, _Known] = {}
+        """By block without its timeout's value. The place of that is compared, or a value that holds the
+        bytes of the name could make one block look like another."""
 
     def find(self, block: bytes, *, has_table: bool) -> Block[T] | None:
         """`has_table`: the connection's dynamic table has room, so what adds to it has to be decoded."""
         at = _timeout_at(block)
         if at < 0:
             known = self._known.get(block)
-            if known is None or known[0] >= 0 or (has_table and known[2]):
+            if known is None or known.timeout_at >= 0 or (has_table and known.adds_to_table):
                 return None
-            return Block(known[1], None)
+            return Block(known.content, None)
         size = block[at] & 127
         end = at + 1 + size
         known = self._known.get(block[:at] + block[end:])
-        if known is None or known[0] != at or (has_table and known[2]) or size == 127 or end > len(block):
+        if (
+            known is None
+            or known.timeout_at != at
+            or (has_table and known.adds_to_table)
+            or size == 127
+            or end > len(block)
+        ):
             return None
         value = block[at + 1 : end]
-        return Block(known[1], _decoded(value) if block[at] & 128 else value)
+        return Block(known.content, _decoded(value) if block[at] & 128 else value)
 
     def remember(self, block: bytes, content: T) -> None:
         """Remember a block that could be decoded, if it means the same everywhere."""
@@ -99,9 +115,9 @@ class KnownBlocks(Generic[T]):
         if len(self._known) >= BLOCKS_REMEMBERED:
             self._known.clear()
         if at < 0:
-            self._known[block] = -1, content, adds
+            self._known[block] = _Known(-1, content, adds)
         else:
-            self._known[block[:at] + block[at + 1 + (block[at] & 127) :]] = at, content, adds
+            self._known[block[:at] + block[at + 1 + (block[at] & 127) :]] = _Known(at, content, adds)
 
 
 class BlockReader(Generic[T]):

@@ -30,7 +30,9 @@ LogFailure = Callable[[str, BaseException], None]
 OUTCOME_TRAILER: Final = "outcome"
 """Trailer that carries `Status.outcome`."""
 
-NOT_SENT_TEXTS: Final = ("failed to connect to all addresses", "errors resolving ")
+NOT_CONNECTED_TEXT: Final = "failed to connect to all addresses"
+NOT_RESOLVED_TEXT: Final = "errors resolving "
+NOT_SENT_TEXTS: Final = (NOT_CONNECTED_TEXT, NOT_RESOLVED_TEXT)
 """The beginnings of the texts with which grpc itself fails a call, UNAVAILABLE, before it has sent
 anything."""
 

@@ -11,7 +11,7 @@ import trio
 from google.protobuf.descriptor import MethodDescriptor
 
 from raftd.shared.errors import DEADLINE_EXCEEDED, NOT_DONE_OUTCOME, UNAVAILABLE, Status
-from raftd.shared.transport.call import NOT_SENT_TEXTS, Stream, decoded
+from raftd.shared.transport.call import NOT_CONNECTED_TEXT, NOT_RESOLVED_TEXT, Stream, decoded
 from raftd.shared.transport.client_connection import DialedConnection, NotTaken
 from raftd.shared.transport.options import (
     CALL_ATTEMPTS,
@@ -95,7 +95,7 @@ class Server:
             except ssl.SSLError as error:
                 raise _not_sent(f": {FAILED}{explained(error)}") from None
             except socket.gaierror as error:
-                text = f"{NOT_SENT_TEXTS[1]}{self.address}: {error.strerror}"
+                text = f"{NOT_RESOLVED_TEXT}{self.address}: {error.strerror}"
                 raise Status(UNAVAILABLE, text, NOT_DONE_OUTCOME) from None
             except OSError as error:
                 reason = _reason(error)
@@ -309,7 +309,7 @@ def _copy(failure: Status) -> Status:
 
 
 def _not_sent(reason: str) -> Status:
-    return Status(UNAVAILABLE, NOT_SENT_TEXTS[0] + reason, NOT_DONE_OUTCOME)
+    return Status(UNAVAILABLE, NOT_CONNECTED_TEXT + reason, NOT_DONE_OUTCOME)
 
 
 def _reason(error: OSError) -> str:

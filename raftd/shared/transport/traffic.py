@@ -38,7 +38,8 @@ class Traffic:
         self._received_bytes = self._sent_bytes = 0
 
     def calls_of(self, method: Method) -> MethodCalls:
-        return self._calls.setdefault(method.path, (method, MethodCalls()))[1]
+        _, calls = self._calls.setdefault(method.path, (method, MethodCalls()))
+        return calls
 
     def methods(self) -> Iterator[tuple[Method, MethodCalls]]:
         yield from self._calls.values()
