@@ -1,5 +1,6 @@
 """The verbs auth enable, disable and status, and the calls of etcd's Auth service."""
 
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -10,8 +11,6 @@ from clientctl.cli.output_streams import DONE, write
 from clientctl.cli.settings import Settings
 
 if TYPE_CHECKING:
-    from google.protobuf.message import Message
-
     from clientctl.client import Client
 
 
@@ -24,39 +23,53 @@ def add_verbs(group: click.Group) -> None:
     verb(auth, "status")(_status)
 
 
-async def call(client: "Client", method: str, request: "Message") -> Any:
-    """Call a method of the Auth service once. Raises what `Client.call_once` raises."""
+async def call(client: "Client", method: str, **fields: object) -> Any:
+    """Call a method of the Auth service once, with these fields in its request. Raises what
+    `Client.call_once` raises."""
+    from google.protobuf.message_factory import GetMessageClass
+
     from clientctl.errors import InvalidRequest
     from clientctl.user import AUTH, explained
 
     try:
-        return await client.call_once(AUTH[method], request)
+        return await client.call_once(AUTH[method], GetMessageClass(AUTH[method].input_type)(**fields))
     except InvalidRequest as error:
         raise InvalidRequest(error.code, explained(error)) from None
 
 
-def change(settings: Settings, method: str, request: "Message", done: str) -> int:
-    """Do a verb that is one call, and show `done`."""
+def show(settings: Settings, method: str, simple: Callable[[Any], bytes], **fields: object) -> int:
+    """Do a verb that asks one question. `simple` formats the reply."""
     refuse_formats(settings, "table")
-    reply = with_client(settings, lambda client: call(client, method, request), writes=True)
+    reply = with_client(settings, lambda client: call(client, method, **fields))
+    write_reply(settings, reply, lambda: simple(reply))
+    return DONE
+
+
+def change(settings: Settings, method: str, done: str, **fields: object) -> int:
+    """Do a verb that makes one change, and show `done`."""
+    refuse_formats(settings, "table")
+    reply = with_client(settings, lambda client: call(client, method, **fields), writes=True)
     write_reply(settings, reply, lambda: f"{done}\n".encode("utf-8", "surrogateescape"))
     return DONE
+
+
+def one_per_line(names: Iterable[str]) -> bytes:
+    return "".join(f"{name}\n" for name in names).encode()
 
 
 def _enable(settings: Settings) -> int:
     """Switch authentication on. The user root has to exist, and gets the role root."""
     from clientctl.errors import InvalidRequest
-    from raftd.shared import auth_pb2
 
     async def enable(client: "Client") -> None:
         try:
-            await call(client, "AuthEnable", auth_pb2.AuthEnableRequest())
+            await call(client, "AuthEnable")
         except InvalidRequest as error:
             if "root user does not have root role" not in error.text:
                 raise
-            await call(client, "RoleAdd", auth_pb2.AuthRoleAddRequest(name="root"))
-            await call(client, "UserGrantRole", auth_pb2.AuthUserGrantRoleRequest(user="root", role="root"))
-            await call(client, "AuthEnable", auth_pb2.AuthEnableRequest())
+            await call(client, "RoleAdd", name="root")
+            await call(client, "UserGrantRole", user="root", role="root")
+            await call(client, "AuthEnable")
 
     with_client(settings, enable, writes=True)
     write(b"Authentication Enabled\n")
@@ -65,22 +78,16 @@ def _enable(settings: Settings) -> int:
 
 def _disable(settings: Settings) -> int:
     """Switch authentication off."""
-    from raftd.shared import auth_pb2
-
-    with_client(
-        settings, lambda client: call(client, "AuthDisable", auth_pb2.AuthDisableRequest()), writes=True
-    )
+    with_client(settings, lambda client: call(client, "AuthDisable"), writes=True)
     write(b"Authentication Disabled\n")
     return DONE
 
 
 def _status(settings: Settings) -> int:
     """Show if authentication is on."""
-    from raftd.shared import auth_pb2
 
-    refuse_formats(settings, "table")
-    reply = with_client(settings, lambda client: call(client, "AuthStatus", auth_pb2.AuthStatusRequest()))
-    is_on = str(reply.enabled).lower()
-    text = f"Authentication Status: {is_on}\nAuthRevision: {reply.authRevision}\n"
-    write_reply(settings, reply, text.encode)
-    return DONE
+    def simple(reply: Any) -> bytes:
+        is_on = str(reply.enabled).lower()
+        return f"Authentication Status: {is_on}\nAuthRevision: {reply.authRevision}\n".encode()
+
+    return show(settings, "AuthStatus", simple)

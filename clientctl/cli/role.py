@@ -4,11 +4,9 @@ from typing import TYPE_CHECKING
 
 import click
 
-from clientctl.cli.auth import call, change
-from clientctl.cli.command import subgroup, verb, with_client
-from clientctl.cli.formats import refuse_formats, write_reply
+from clientctl.cli.auth import change, one_per_line, show
+from clientctl.cli.command import subgroup, verb
 from clientctl.cli.options import FROM_KEY, PREFIX, check_range, combined, parse_text
-from clientctl.cli.output_streams import DONE
 from clientctl.cli.settings import Settings
 from clientctl.key_ranges import key_range
 
@@ -37,26 +35,17 @@ def add_verbs(group: click.Group) -> None:
 
 def _add(settings: Settings, role: str) -> int:
     """Add a role."""
-    from raftd.shared.auth_pb2 import AuthRoleAddRequest
-
-    return change(settings, "RoleAdd", AuthRoleAddRequest(name=role), f"Role {role} created")
+    return change(settings, "RoleAdd", f"Role {role} created", name=role)
 
 
 def _delete(settings: Settings, role: str) -> int:
     """Delete a role."""
-    from raftd.shared.auth_pb2 import AuthRoleDeleteRequest
-
-    return change(settings, "RoleDelete", AuthRoleDeleteRequest(role=role), f"Role {role} deleted")
+    return change(settings, "RoleDelete", f"Role {role} deleted", role=role)
 
 
 def _get(settings: Settings, role: str) -> int:
     """Show the keys that a role may read and write."""
-    from raftd.shared.auth_pb2 import AuthRoleGetRequest
-
-    refuse_formats(settings, "table")
-    reply = with_client(settings, lambda client: call(client, "RoleGet", AuthRoleGetRequest(role=role)))
-    write_reply(settings, reply, lambda: simple_role(settings, role, reply))
-    return DONE
+    return show(settings, "RoleGet", lambda reply: simple_role(settings, role, reply), role=role)
 
 
 def simple_role(settings: Settings, role: str, reply: "AuthRoleGetResponse") -> bytes:
@@ -85,40 +74,31 @@ def shown_keys(permission: "Permission", *, as_etcdctl: bool = False) -> bytes:
 
 def _list(settings: Settings) -> int:
     """Show the names of all roles."""
-    from raftd.shared.auth_pb2 import AuthRoleListRequest
-
-    refuse_formats(settings, "table")
-    reply = with_client(settings, lambda client: call(client, "RoleList", AuthRoleListRequest()))
-    write_reply(settings, reply, lambda: "".join(f"{name}\n" for name in reply.roles).encode())
-    return DONE
+    return show(settings, "RoleList", lambda reply: one_per_line(reply.roles))
 
 
 def _grant(
     settings: Settings, role: str, kind: str, key: str, range_end: str | None, prefix: bool, from_key: bool
 ) -> int:
     """Permit a role to read or write KEY, or a range of keys."""
-    from raftd.shared.auth_pb2 import AuthRoleGrantPermissionRequest, Permission
+    from raftd.shared.auth_pb2 import Permission
 
     start, end = key_and_end(key, range_end, prefix, from_key)
     permission = Permission(permType=Permission.Type.Value(kind.upper()), key=start, range_end=end)
-    request = AuthRoleGrantPermissionRequest(name=role, perm=permission)
-    return change(settings, "RoleGrantPermission", request, f"Role {role} updated")
+    return change(settings, "RoleGrantPermission", f"Role {role} updated", name=role, perm=permission)
 
 
 def _revoke(
     settings: Settings, role: str, key: str, range_end: str | None, prefix: bool, from_key: bool
 ) -> int:
     """Take a permission from a role. Name the same keys as when it was granted."""
-    from raftd.shared.auth_pb2 import AuthRoleRevokePermissionRequest
-
     start, end = key_and_end(key, range_end, prefix, from_key)
     shown = end.decode("utf-8", "replace")
     what = f"key {key}"
     if end:
         what = f"range [{key}, <open ended>" if end == _OPEN_END else f"range [{key}, {shown})"
-    request = AuthRoleRevokePermissionRequest(role=role, key=start, range_end=end)
     done = f"Permission of {what} is revoked from role {role}"
-    return change(settings, "RoleRevokePermission", request, done)
+    return change(settings, "RoleRevokePermission", done, role=role, key=start, range_end=end)
 
 
 def key_and_end(key: str, range_end: str | None, prefix: bool, from_key: bool) -> tuple[bytes, bytes]:

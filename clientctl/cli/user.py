@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 import click
 
 from clientctl.cli import user_rights
-from clientctl.cli.auth import call, change
+from clientctl.cli.auth import call, change, one_per_line, show
 from clientctl.cli.command import read_input, subgroup, verb, with_client
 from clientctl.cli.formats import refuse_formats, write_reply
 from clientctl.cli.options import combined, parse_text
@@ -56,8 +56,6 @@ def _add(
     settings: Settings, user: str, interactive: bool, new_user_password: str | None, no_password: bool
 ) -> int:
     """Add a user."""
-    from raftd.shared.auth_pb2 import AuthUserAddRequest, UserAddOptions
-
     refuse_formats(settings, "table")
     name, separator, password = user.partition(":")
     if not name:
@@ -66,30 +64,24 @@ def _add(
         name, password = user, new_user_password
     elif not separator and not no_password:
         password = _read_password(name, interactive=interactive)
-    request = AuthUserAddRequest(
-        name=name, password=password, options=UserAddOptions(no_password=no_password)
-    )
-    return change(settings, "UserAdd", request, f"User {name} created")
+    options = {"no_password": no_password}
+    return change(settings, "UserAdd", f"User {name} created", name=name, password=password, options=options)
 
 
 def _delete(settings: Settings, user: str) -> int:
     """Delete a user."""
-    from raftd.shared.auth_pb2 import AuthUserDeleteRequest
-
-    return change(settings, "UserDelete", AuthUserDeleteRequest(name=user), f"User {user} deleted")
+    return change(settings, "UserDelete", f"User {user} deleted", name=user)
 
 
 def _get(settings: Settings, user: str, detail: bool) -> int:
     """Show the roles of a user."""
-    from raftd.shared.auth_pb2 import AuthRoleGetRequest, AuthUserGetRequest
-
     refuse_formats(settings, "table")
 
     async def get(client: "Client") -> "tuple[AuthUserGetResponse, bytes]":
-        found = await call(client, "UserGet", AuthUserGetRequest(name=user))
+        found = await call(client, "UserGet", name=user)
         roles = b""
         for role in found.roles if detail else ():
-            reply = await call(client, "RoleGet", AuthRoleGetRequest(role=role))
+            reply = await call(client, "RoleGet", role=role)
             roles += b"\n" + simple_role(settings, role, reply)
         return found, roles
 
@@ -103,38 +95,26 @@ def _get(settings: Settings, user: str, detail: bool) -> int:
 
 def _list(settings: Settings) -> int:
     """Show the names of all users."""
-    from raftd.shared.auth_pb2 import AuthUserListRequest
-
-    refuse_formats(settings, "table")
-    reply = with_client(settings, lambda client: call(client, "UserList", AuthUserListRequest()))
-    write_reply(settings, reply, lambda: "".join(f"{name}\n" for name in reply.users).encode())
-    return DONE
+    return show(settings, "UserList", lambda reply: one_per_line(reply.users))
 
 
 def _change_password(settings: Settings, user: str, interactive: bool) -> int:
     """Change the password of a user."""
-    from raftd.shared.auth_pb2 import AuthUserChangePasswordRequest
-
     refuse_formats(settings, "table")
     password = _read_password(user, interactive=interactive)
-    request = AuthUserChangePasswordRequest(name=user, password=password)
-    return change(settings, "UserChangePassword", request, "Password updated")
+    return change(settings, "UserChangePassword", "Password updated", name=user, password=password)
 
 
 def _grant_role(settings: Settings, user: str, role: str) -> int:
     """Give a role to a user."""
-    from raftd.shared.auth_pb2 import AuthUserGrantRoleRequest
-
-    request = AuthUserGrantRoleRequest(user=user, role=role)
-    return change(settings, "UserGrantRole", request, f"Role {role} is granted to user {user}")
+    return change(settings, "UserGrantRole", f"Role {role} is granted to user {user}", user=user, role=role)
 
 
 def _revoke_role(settings: Settings, user: str, role: str) -> int:
     """Take a role from a user."""
-    from raftd.shared.auth_pb2 import AuthUserRevokeRoleRequest
-
-    request = AuthUserRevokeRoleRequest(name=user, role=role)
-    return change(settings, "UserRevokeRole", request, f"Role {role} is revoked from user {user}")
+    return change(
+        settings, "UserRevokeRole", f"Role {role} is revoked from user {user}", name=user, role=role
+    )
 
 
 def _read_password(user: str, *, interactive: bool) -> str:

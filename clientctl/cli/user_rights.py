@@ -26,18 +26,16 @@ def add_verb(user: click.Group) -> None:
 
 def _may(settings: Settings, user: str, key: str, range_end: str | None, prefix: bool, from_key: bool) -> int:
     """Say if a user may read and write KEY, or all keys of a range, and what the user's roles permit."""
-    from raftd.shared.auth_pb2 import AuthRoleGetRequest, AuthUserGetRequest, Permission
+    from raftd.shared.auth_pb2 import Permission
 
     refuse_formats(settings, "fields", "json", "protobuf", "table")
     start, end = key_and_end(key, range_end, prefix, from_key)
 
     async def roles_of_user(client: "Client") -> "dict[str, list[Permission]]":
-        found = await call(client, "UserGet", AuthUserGetRequest(name=user))
+        found = await call(client, "UserGet", name=user)
         return {
             # The role root may do everything, and need not exist as a role of its own.
-            role: []
-            if role == _ROOT
-            else list((await call(client, "RoleGet", AuthRoleGetRequest(role=role))).perm)
+            role: [] if role == _ROOT else list((await call(client, "RoleGet", role=role)).perm)
             for role in found.roles
         }
 
