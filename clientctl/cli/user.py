@@ -7,12 +7,13 @@ import click
 
 from clientctl.cli import user_rights
 from clientctl.cli.auth import call, change, one_per_line, show
-from clientctl.cli.command import read_input, subgroup, verb, with_client
+from clientctl.cli.command import subgroup, verb, with_client
 from clientctl.cli.formats import refuse_formats, write_reply
+from clientctl.cli.input_lines import InputLines
 from clientctl.cli.options import combined, parse_text
 from clientctl.cli.output_streams import DONE, write
 from clientctl.cli.role import simple_role
-from clientctl.cli.settings import Settings
+from clientctl.cli.settings import Settings, is_text
 from clientctl.config import PASSWORD_BYTES_MAX
 
 if TYPE_CHECKING:
@@ -120,7 +121,8 @@ def _revoke_role(settings: Settings, user: str, role: str) -> int:
 def _read_password(user: str, *, interactive: bool) -> str:
     """Return the password that the user types, or the first word on standard input. Raises UsageError."""
     if not interactive:
-        words = read_input(lambda stream: stream.readline(PASSWORD_BYTES_MAX)).split()
+        # As bytes, which only the white space of ASCII divides.
+        words = InputLines(PASSWORD_BYTES_MAX).read().encode("utf-8", "surrogateescape").split()
         password = words[0].decode("utf-8", "surrogateescape") if words else ""
     elif sys.stdin is None or not sys.stdin.isatty():
         raise click.UsageError("there is no terminal to ask for the password: give --interactive=false")
@@ -131,4 +133,6 @@ def _read_password(user: str, *, interactive: bool) -> str:
             raise click.UsageError("given passwords are different")
     if not password:
         raise click.UsageError("empty password")
+    if not is_text(password):
+        raise click.UsageError("the password is not UTF-8 text; save it as UTF-8")
     return password

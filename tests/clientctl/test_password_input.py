@@ -1,0 +1,46 @@
+"""The password that `user add` and `user passwd` read from standard input."""
+
+import codecs
+
+import pytest
+
+from clientctl.cli import user
+from clientctl.config import PASSWORD_BYTES_MAX
+from tests.clientctl.command_line import CommandLine
+
+pytestmark = pytest.mark.parametrize("verb", ["add", "passwd"])
+
+
+@pytest.fixture
+def sent(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """The passwords that would go to the server."""
+    passwords = []
+    monkeypatch.setattr(user, "change", lambda *_, password, **__: passwords.append(password) or 0)
+    return passwords
+
+
+@pytest.mark.parametrize(
+    "saved",
+    [
+        "grün\n".encode(),
+        "grün\r\n".encode(),
+        codecs.BOM_UTF8 + "grün".encode(),
+        "grün\r\n".encode("utf-16"),
+        "grün\n".encode("utf-16-be"),
+    ],
+)
+def test_a_file_as_people_save_it(clientctl: CommandLine, sent: list[str], verb: str, saved: bytes) -> None:
+    assert clientctl("user", verb, "joe", "--interactive=false", stdin=saved) == (0, b"")
+    assert sent == ["grün"]
+
+
+@pytest.mark.parametrize(
+    ("saved", "cause"),
+    [("grün\n".encode("latin-1"), "UTF-8"), (b"x" * (PASSWORD_BYTES_MAX + 1), "more than"), (b"\n", "empty")],
+    ids=["latin-1", "long", "empty"],
+)
+def test_a_refusal_names_the_cause(clientctl: CommandLine, sent: list[str], verb: str, saved, cause) -> None:
+    status, _ = clientctl("user", verb, "joe", "--interactive=false", stdin=saved)
+    assert status != 0
+    assert cause in clientctl.stderr
+    assert not sent
