@@ -1,5 +1,6 @@
 """A cluster with all who act on it, and the passing of time."""
 
+import math
 from collections.abc import Callable
 from functools import partial
 
@@ -29,7 +30,11 @@ def check(script: Script) -> None:
             raise ValueError(f"there is no setting {name}: see tests/whole_path/bounds.py")
         if name == "nodes" and not 1 <= value <= NODES_MAX:
             raise ValueError(f"a cluster has 1 to {NODES_MAX} nodes, not {value}")
+    if not script.steps:
+        raise ValueError("the story has no step")
     for step in script.steps:
+        if not 0 <= step.at < math.inf:
+            raise ValueError(f"{step.at} is no time of a step")
         if step.who not in (*MACHINES, *NODES, *GROUPS):
             raise ValueError(f"there is no {step.who}: see tests/whole_path/addresses.py")
         actor = Administrator if step.who == ADMINISTRATOR else Client if step.who in CLIENTS else Faults

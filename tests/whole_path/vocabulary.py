@@ -1,5 +1,6 @@
 """The sentences of scripts. A method that `@means` one is called with what stands in its blanks."""
 
+import math
 import re
 from collections.abc import Callable
 from random import Random
@@ -54,5 +55,8 @@ def understand(actor: type, words: str) -> tuple[Sentence, dict[str, object]]:
     """Return the sentence and what stands in its blanks. Raises ValueError."""
     for sentence in sentences(actor):
         if found := re.fullmatch(_BLANK.sub(r"(?P<\1>\\S+)", sentence.pattern), words):
-            return sentence, {name: type(min(BLANKS[name]))(text) for name, text in found.groupdict().items()}
+            blanks = {name: type(min(BLANKS[name]))(text) for name, text in found.groupdict().items()}
+            if not all(isinstance(it, str) or 0 <= it < math.inf for it in blanks.values()):
+                raise ValueError(f"the numbers in {words!r} must be finite, and not negative")
+            return sentence, blanks
     raise ValueError(f"{actor.__name__} has no sentence {words!r}")
