@@ -5,7 +5,7 @@ begins at its own `next_revision`, wherever the former one broke off: clients no
 """
 
 import random
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 
 import trio
@@ -268,18 +268,8 @@ class Upstream:
 
     async def _receive(self, stream: MessageStream) -> None:
         """Receive until the stream ends (which raises), or the node breaks the protocol."""
-        is_sound = True
-
-        def take_single(responses: Sequence[WatchResponse]) -> Sequence[WatchResponse] | None:
-            """Take a response that comes alone, as most do, without waking this task."""
-            nonlocal is_sound
-            if len(responses) > 1:
-                return responses
-            is_sound = self._take(responses[0])
-            return None if is_sound else ()
-
-        while is_sound:
-            for response in await stream.pass_all(take_single):
+        while True:
+            for response in await stream.receive_all():
                 if not self._take(response):
                     return
                 # Clients' writers run in between, and so does all other work.
