@@ -361,6 +361,21 @@ def test_content_length_is_not_compared() -> None:
     assert len(server().receive(headers(block=block) + data(message(b"abc"), flags=frames.END_STREAM))) == 2
 
 
+@pytest.mark.parametrize("order", [1, -1])
+def test_settings_are_acknowledged_before_what_they_allow_and_it_obeys_them_all(order: int) -> None:
+    """grpcio holds data against the settings that were acknowledged, and drops the stream otherwise."""
+    connection = server()
+    narrow = setting(Setting.INITIAL_WINDOW_SIZE, 0) + setting(Setting.MAX_FRAME_SIZE, 1 << 20)
+    connection.receive(narrow + headers(flags=ENDED))
+    connection.reply(connection.streams[1], bytes(20_000))
+    sent(connection)
+    values = [(Setting.INITIAL_WINDOW_SIZE, 65_535), (Setting.MAX_FRAME_SIZE, frames.FRAME_BYTES_MIN)]
+    payload = b"".join(name.to_bytes(2, "big") + frames.number(value) for name, value in values[::order])
+    connection.receive(frames.frame(frames.SETTINGS, 0, 0, payload))
+    kinds = [frame.kind for frame in sent(connection)]
+    assert kinds == [frames.SETTINGS, frames.DATA, frames.DATA, frames.HEADERS]
+
+
 def test_reply_waits_for_windows() -> None:
     """6.9.1 and 6.9.2: windows of a byte, of nothing, and below."""
     connection = server()

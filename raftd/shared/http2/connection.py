@@ -318,10 +318,15 @@ class Connection(Generic[T]):
             self._blocks.table_size_acknowledged()
             return
         # Of a setting that comes many times the last counts: each can cost a walk over all streams.
-        for name, value in dict(_SETTING.iter_unpack(payload)).items():
+        settings = dict(_SETTING.iter_unpack(payload))
+        for name, value in settings.items():
             self._set(name, value)
         self.is_greeted = True
         self.outgoing.frames.append(frames.frame(frames.SETTINGS, frames.ACK, 0))
+        # Only behind the acknowledgement: grpcio drops a stream that exceeds the window acknowledged so far.
+        if Setting.INITIAL_WINDOW_SIZE in settings:
+            for stream in list(self.streams.values()):
+                self._go_on(stream)
 
     def _set(self, name: int, value: int) -> None:
         if name == Setting.INITIAL_WINDOW_SIZE:
@@ -329,11 +334,10 @@ class Connection(Generic[T]):
                 raise Failure(ErrorCode.FLOW_CONTROL_ERROR, "an initial window over the maximum")
             change, self.outgoing.stream_window = value - self.outgoing.stream_window, value
             self._idle_frames += len(self.streams)
-            for stream in list(self.streams.values()):
+            for stream in self.streams.values():
                 stream.window += change  # which may make it negative
                 if stream.window > frames.STREAM_MAX:
                     raise Failure(ErrorCode.FLOW_CONTROL_ERROR, "a stream's window over the maximum")
-                self._go_on(stream)
         elif name == Setting.MAX_FRAME_SIZE:
             if not frames.FRAME_BYTES_MIN <= value <= frames.FRAME_BYTES_MAX:
                 raise Failure(ErrorCode.PROTOCOL_ERROR, f"frames of at most {value} bytes")
