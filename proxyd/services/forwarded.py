@@ -94,10 +94,12 @@ class Forwarded:
         return reply + rpc_pb2.StatusResponse(errors=self._warnings()).SerializeToString()
 
     async def _member_list(self, method: MethodDescriptor, request: bytes, call: Call) -> bytes:
-        """If no node can be reached, answer with the members of the leader table, unless the client asks for
-        the present state."""
+        """Ask the leader, which has seen any change that was answered; or else another node. If none can be
+        reached, answer with the members of the leader table, unless the client asks for the present state."""
         table = self._table
         is_linearizable = parse(rpc_pb2.MemberListRequest, request).linearizable
+        if self._nodes.links_to_leader():
+            return await self._nodes.ask_leader(method, request, call)
         if self._endpoints.links or not table.members or is_linearizable:
             return await self._nodes.ask_any(method, request, call)
         header = rpc_pb2.ResponseHeader(
@@ -120,7 +122,7 @@ class Forwarded:
     async def _observe(self, method: MethodDescriptor, request: LeaderRequest, call: Call) -> None:
         """Send the leaders of an election until the client leaves. A value that it was shown is not repeated
         by the next node."""
-        shown_revision = 0
+        shown = (0, 0)
         while True:
             link = await self._nodes.leader_link(call)
             try:
@@ -128,8 +130,10 @@ class Forwarded:
                     while True:
                         responses: list[LeaderResponse] = await stream.receive_all()
                         for response in responses:
-                            if response.kv.mod_revision > shown_revision:
-                                shown_revision = response.kv.mod_revision
+                            # A successor's key is younger, but may be unchanged since before the last value.
+                            position = response.kv.create_revision, response.kv.mod_revision
+                            if position > shown:
+                                shown = position
                                 await call.send(response)
             except StreamEnded:
                 pass  # the node has left; the next one goes on

@@ -70,3 +70,27 @@ async def test_observers_are_shown_nothing_twice(autojump_clock: MockClock, sett
     while len(seen) < 3:
         seen += [response.kv.mod_revision for response in await ours.receive_all()]
     assert seen == [3, 5, 8]
+
+
+@pytest.mark.parametrize("repeated", [1, 2, 3])
+async def test_observers_see_a_successor_that_stood_before_the_last_proclamation(
+    autojump_clock: MockClock, setting: Setting, repeated: int
+) -> None:
+    """A leads from revision 3 and proclaims at 5; B has waited since 4, and proclaims at 8. The first node is
+    lost after so many of these, and the next one begins with the last of them."""
+    history = [
+        LeaderResponse(kv=KeyValue(create_revision=created, mod_revision=changed))
+        for created, changed in ((3, 3), (3, 5), (4, 4), (4, 8))
+    ]
+    ours, theirs = in_memory_pair()
+    theirs.deadline = math.inf
+    setting.cluster.observed = history[:repeated]
+    setting.start(setting.handler("Observe"), LeaderRequest(name=b"e"), theirs)
+    await wait_all_tasks_blocked()
+    setting.cluster.observed = history[repeated - 1 :]
+    setting.cluster.nodes[1].kill()
+    setting.cluster.elect(2, term=2, told=(2, 3))
+    seen = []
+    while history[-1] not in seen:
+        seen += await ours.receive_all()
+    assert seen == history

@@ -53,9 +53,14 @@ async def test_status_waits_for_a_node(autojump_clock: MockClock, bare: Setting)
 async def test_members_come_from_a_node_or_from_the_table(
     autojump_clock: MockClock, setting: Setting
 ) -> None:
-    reply = MemberListResponse.FromString(await setting.handler("MemberList")(b"", call()))
-    assert reply.header.member_id in (1, 2, 3)
+    for _ in range(3):  # the leader alone surely knows of a change that it has just answered
+        reply = MemberListResponse.FromString(await setting.handler("MemberList")(b"", call()))
+        assert reply.header.member_id == 1
     assert [member.ID for member in reply.members] == [1, 2, 3]
+    setting.cluster.nodes[1].kill()
+    await wait_all_tasks_blocked()
+    reply = MemberListResponse.FromString(await setting.handler("MemberList")(b"", call()))
+    assert reply.header.member_id in (2, 3)
     for node in setting.cluster.nodes.values():
         node.kill()
     await wait_all_tasks_blocked()
