@@ -133,6 +133,7 @@ def _read_password(user: str, *, interactive: bool) -> str:
             raise click.UsageError("given passwords are different")
     if not password:
         raise click.UsageError("empty password")
-    if not is_text(password):
-        raise click.UsageError("the password is not UTF-8 text; save it as UTF-8")
+    # UTF-16 without a byte-order mark may pass for UTF-8, but then has control characters.
+    if not is_text(password) or min(password) < " ":
+        raise click.UsageError("the password is not UTF-8 text, or has control characters; save it as UTF-8")
     return password

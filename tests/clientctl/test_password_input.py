@@ -36,8 +36,13 @@ def test_a_file_as_people_save_it(clientctl: CommandLine, sent: list[str], verb:
 
 @pytest.mark.parametrize(
     ("saved", "cause"),
-    [("grün\n".encode("latin-1"), "UTF-8"), (b"x" * (PASSWORD_BYTES_MAX + 1), "more than"), (b"\n", "empty")],
-    ids=["latin-1", "long", "empty"],
+    [
+        ("grün\n".encode("latin-1"), "UTF-8"),
+        ("пароль\n".encode("utf-16-le"), "UTF-8"),
+        (b"x" * (PASSWORD_BYTES_MAX + 1), "more than"),
+        (b"\n", "empty"),
+    ],
+    ids=["latin-1", "utf-16 that does not show it", "long", "empty"],
 )
 def test_a_refusal_names_the_cause(clientctl: CommandLine, sent: list[str], verb: str, saved, cause) -> None:
     status, _ = clientctl("user", verb, "joe", "--interactive=false", stdin=saved)
