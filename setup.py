@@ -57,7 +57,7 @@ COLD = {
     "raftd/peers": "bootstrap joining service",
     "raftd/services": "alarm auth cluster downgrade election lock maintenance passwords snapshots tokens",
     "raftd/shared/front": "health",
-    "raftd/shared/transport": "pages",
+    "raftd/shared/transport": "asgi pages",
     "raftd/store": "directory fence membership offline salvage snapshot verify",
 }
 """Modules that no frequent call passes through. They would make the build a quarter longer."""

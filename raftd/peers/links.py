@@ -28,8 +28,9 @@ from raftd.peers.codec import MalformedMessage, decode, encode
 from raftd.shared import errors, peer_pb2
 from raftd.shared.errors import Status
 from raftd.shared.log import get_logger
-from raftd.shared.transport.call import Call, Stream
+from raftd.shared.transport.call import Call
 from raftd.shared.transport.channel import Channel, connect, stream_alone
+from raftd.shared.transport.client_connection import DialedStream
 from raftd.shared.transport.options import PEER_OPTIONS
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 from raftd.shared.transport.tls.handshakes import is_refusal
@@ -427,7 +428,9 @@ class PeerLinks:
             _PEER[method], request, timeout=timeout, metadata=self._metadata(peer)
         )
 
-    def snapshot(self, sender: int, request: peer_pb2.SnapshotRequest) -> AbstractAsyncContextManager[Stream]:
+    def snapshot(
+        self, sender: int, request: peer_pb2.SnapshotRequest
+    ) -> AbstractAsyncContextManager[DialedStream]:
         """Ask a peer for a copy of its tables, on a connection of its own. Raises Status."""
         peer = self._peers.get(sender)
         if peer is None or not (address := peer.reached_address or peer.address or peer.told_address):

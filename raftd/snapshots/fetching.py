@@ -10,7 +10,7 @@ from raftd.peers.links import PeerLinks
 from raftd.shared import errors, peer_pb2
 from raftd.shared.errors import Status
 from raftd.shared.log import get_logger
-from raftd.shared.transport.call import Stream
+from raftd.shared.transport.client_connection import DialedStream
 from raftd.shared.transport.stream import StreamEnded
 from raftd.snapshots.copies import missing_bytes
 from raftd.store import Store, StoreRefused
@@ -140,7 +140,7 @@ class SnapshotFetcher:
         self.is_ready.set()
 
 
-async def _received_parts(stream: Stream) -> list[peer_pb2.SnapshotPart]:
+async def _received_parts(stream: DialedStream) -> list[peer_pb2.SnapshotPart]:
     """Return what has arrived, at least one part. Raises Status after a long silence, and StreamEnded."""
     with trio.move_on_after(config.SNAPSHOT_SILENCE_S):
         return await stream.receive_all()

@@ -23,10 +23,11 @@ from raftd.shared import errors, rpc_pb2
 from raftd.shared.errors import Status
 from raftd.shared.session_pb2 import NotLeader, Reply, Request
 from raftd.shared.session_stream.messages import Command, Kind, ReadResult, Result, encode_reply
-from raftd.shared.transport.stream import InMemoryStream, StreamEnded, in_memory_pair
+from raftd.shared.transport.stream import StreamEnded
 from tests.kv.replica import named
 from tests.memory_transaction import MemoryTransaction
 from tests.session_messages import asked
+from tests.streams import InMemoryStream, in_memory_pair
 
 CLUSTER_ID, TERM = 0xC1, 7
 

@@ -13,10 +13,10 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.session_pb2 import NotLeader, Reply, Request
 from raftd.shared.session_stream.messages import Kind, Outcome, ReadResult, Result, encode_reply
-from raftd.shared.transport.stream import InMemoryStream, in_memory_pair
 from tests.clientctl.model import Cluster, StoredSession
 from tests.clientctl.pending import into
 from tests.session_messages import asked
+from tests.streams import InMemoryStream, in_memory_pair
 
 
 def take(

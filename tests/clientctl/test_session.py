@@ -13,9 +13,9 @@ from clientctl.session_stream.session import Session
 from raftd.shared import errors
 from raftd.shared.session_pb2 import Reply, Request
 from raftd.shared.session_stream.messages import Kind, Outcome, Result
-from raftd.shared.transport.stream import in_memory_pair
 from tests.clientctl.model import Cluster
 from tests.session_messages import asked
+from tests.streams import in_memory_pair
 
 
 @asynccontextmanager

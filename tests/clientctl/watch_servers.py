@@ -19,7 +19,8 @@ from raftd.shared.rpc_pb2 import (
     WatchRequest,
     WatchResponse,
 )
-from raftd.shared.transport.stream import InMemoryStream, StreamEnded, in_memory_pair
+from raftd.shared.transport.stream import StreamEnded
+from tests.streams import InMemoryStream, in_memory_pair
 
 
 @dataclass

@@ -30,10 +30,10 @@ from raftd.shared.session_stream.messages import (
     encode_request,
 )
 from raftd.shared.transport.options import STREAM_MESSAGES
-from raftd.shared.transport.stream import InMemoryStream, in_memory_pair
 from raftd.store import ClusterIdentity, Member
 from tests.node.harness import Nodes, running_nodes
 from tests.session_messages import answered
+from tests.streams import InMemoryStream, in_memory_pair
 
 
 class Client:

@@ -19,12 +19,12 @@ from raftd.shared.errors import Status
 from raftd.shared.front.send_pacing import SendPacing, send_at_once
 from raftd.shared.front.watch_rules import DUPLICATE_ID_TEXT, EMPTY_RANGE_TEXT
 from raftd.shared.session_stream.messages import Kind
-from raftd.shared.transport.stream import InMemoryStream, in_memory_pair
 from raftd.watch.applied import AppliedEvents
 from raftd.watch.hub import Batch, CatchUp, Hub, Watcher, WatchersOutbox
 from raftd.watch.publisher import Publisher
 from raftd.watch.ranges import key_range
 from tests.node.harness import Nodes, running_nodes, submit
+from tests.streams import InMemoryStream, in_memory_pair
 
 CLUSTER_ID = 5
 ELECTION_TIMEOUT_MS = 300

@@ -38,9 +38,10 @@ from raftd.shared.session_stream.messages import (
 )
 from raftd.shared.table_pb2 import TableMember, TableUpdate
 from raftd.shared.transport.service import Service
-from raftd.shared.transport.stream import InMemoryStream, MessageStream, StreamEnded, in_memory_pair
+from raftd.shared.transport.stream import MessageStream, StreamEnded
 from tests.proxyd.fake_watching import FakeHistory, FakeWatching
 from tests.session_messages import asked
+from tests.streams import InMemoryStream, in_memory_pair
 
 HEARTBEAT_S = 0.1
 ELECTION_TIMEOUT_MS = 300

@@ -14,7 +14,8 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.kv_pb2 import Event, KeyValue
 from raftd.shared.rpc_pb2 import ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse
-from raftd.shared.transport.stream import InMemoryStream, MessageStream, StreamEnded
+from raftd.shared.transport.stream import MessageStream, StreamEnded
+from tests.streams import InMemoryStream
 
 EVENTS_PER_FRAGMENT = 3
 

@@ -15,9 +15,10 @@ from raftd.shared.session_stream.messages import (
     Result,
     encode_request,
 )
-from raftd.shared.transport.stream import InMemoryStream, StreamEnded, in_memory_pair
+from raftd.shared.transport.stream import StreamEnded
 from tests.proxyd.conftest import Running, Setting
 from tests.session_messages import answered
+from tests.streams import InMemoryStream, in_memory_pair
 
 
 class FakeClient:

@@ -18,8 +18,9 @@ from raftd.shared.rpc_pb2 import (
     LeaseRevokeResponse,
 )
 from raftd.shared.session_stream.messages import Kind
-from raftd.shared.transport.stream import StreamEnded, in_memory_pair
+from raftd.shared.transport.stream import StreamEnded
 from tests.proxyd.conftest import FakeCall, Setting
+from tests.streams import in_memory_pair
 
 
 def call(timeout_s: float = math.inf) -> Any:

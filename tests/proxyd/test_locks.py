@@ -12,8 +12,8 @@ from raftd.shared.election_pb2 import LeaderRequest, LeaderResponse
 from raftd.shared.errors import Status
 from raftd.shared.kv_pb2 import KeyValue
 from raftd.shared.lock_pb2 import LockRequest
-from raftd.shared.transport.stream import in_memory_pair
 from tests.proxyd.conftest import FakeCall, Setting
+from tests.streams import in_memory_pair
 
 
 def call() -> Any:

@@ -13,8 +13,8 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.rpc_pb2 import MemberListRequest, MemberListResponse, StatusResponse
 from raftd.shared.table_pb2 import TableUpdate, WatchTableRequest
-from raftd.shared.transport.stream import in_memory_pair
 from tests.proxyd.conftest import FakeCall, Setting
+from tests.streams import in_memory_pair
 
 
 def call(timeout_s: float = math.inf) -> Any:

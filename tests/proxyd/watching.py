@@ -8,8 +8,9 @@ import trio
 from raftd.shared.errors import Status
 from raftd.shared.kv_pb2 import Event
 from raftd.shared.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
-from raftd.shared.transport.stream import StreamEnded, in_memory_pair
+from raftd.shared.transport.stream import StreamEnded
 from tests.proxyd.conftest import Setting
+from tests.streams import in_memory_pair
 
 
 class WatchClient:

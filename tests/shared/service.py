@@ -15,8 +15,9 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto
 from raftd.shared import kv_pb2, peer_pb2, rpc_pb2
 from raftd.shared.errors import NOT_FOUND, Status
 from raftd.shared.message_classes import POOL
-from raftd.shared.transport.call import Call, Stream
+from raftd.shared.transport.call import Call
 from raftd.shared.transport.channel import Channel, connect
+from raftd.shared.transport.client_connection import DialedStream
 from raftd.shared.transport.server import serve
 from raftd.shared.transport.service import Service
 from raftd.shared.transport.stream import StreamEnded
@@ -162,7 +163,7 @@ async def hosting_and_calling() -> AsyncIterator[tuple[Host, Channel]]:
         yield host, channel
 
 
-async def received(stream: Stream) -> list[Any]:
+async def received(stream: DialedStream) -> list[Any]:
     """All messages until the clean end of the stream. Raises `Status`."""
     messages = []
     try:
@@ -188,6 +189,6 @@ async def call(
         return await received(stream)
 
 
-async def receive_into(got: list[Any], stream: Stream) -> None:
+async def receive_into(got: list[Any], stream: DialedStream) -> None:
     while True:
         got += await stream.receive_all()

@@ -109,7 +109,8 @@ async def test_what_that_function_leaves_goes_to_the_caller_before_what_comes_la
 
 
 async def test_what_a_cancelled_caller_has_not_taken_comes_first() -> None:
-    messages = StreamMessages(Mock(), Mock())
+    messages = StreamMessages(bytes, bytes)
+    messages.carry(Mock(), Mock())
     async with trio.open_nursery() as nursery:
         nursery.start_soon(messages.pass_all, list)
         await wait_all_tasks_blocked()

@@ -17,8 +17,8 @@ from raftd.shared.gateway.calls import call_stream, call_unary, http_call, statu
 from raftd.shared.gateway.encoding import compact, parse, render
 from raftd.shared.gateway.exchange import ClientLeft, Exchange
 from raftd.shared.gateway.routes import Route
+from raftd.shared.transport.asgi import Receive, Scope, Send
 from raftd.shared.transport.call import Call
-from raftd.shared.transport.http1 import Receive, Scope, Send
 from raftd.shared.transport.options import CERTIFICATES_POLL_S
 
 HealthPage = Callable[[bytes], Awaitable[tuple[int, str]]]

@@ -1,9 +1,7 @@
 """Presents an HTTP request to a handler in the same form as a gRPC call."""
 
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
-from typing import Any
 
 import trio
 from google.protobuf.message import Message
@@ -12,11 +10,11 @@ from raftd.shared import errors
 from raftd.shared.errors import Status, status_for
 from raftd.shared.gateway import limits
 from raftd.shared.gateway.routes import Route
+from raftd.shared.http2.outgoing import Stream
 from raftd.shared.http2.parts import Serialized
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.server import log_unexpected
 from raftd.shared.transport.service import Method
-from raftd.shared.transport.stream import InMemoryStream, StreamClosed, StreamEnded, in_memory_pair
 from raftd.shared.transport.tls.identity import Identity
 
 
@@ -34,47 +32,25 @@ def own_call(peer: str, deadline: float) -> Call:
     return call
 
 
-class _MessagesInMemory:
-    """The `Messages` of a call, which pass to the task that writes the response."""
+class _Replies:
+    """Carries a stream's replies to the task that writes the response."""
 
-    received_bytes = 0
+    def __init__(self) -> None:
+        self.waiting: list[Serialized] = []
+        self.unsent_bytes = 0
+        self.changed = trio.Event()
 
-    def __init__(self, stream: InMemoryStream) -> None:
-        self._stream = stream
-        self.takes_now = stream.takes_now
-        self.idle = stream.idle
-        self.close_sending = stream.close_sending
-        self.close = stream.close
+    def send_messages(self, stream: Stream, messages: Sequence[Serialized]) -> None:
+        self.waiting += messages
+        self.unsent_bytes += _size_bytes(messages)
+        self.changed.set()
 
-    async def receive_all(self) -> list[bytes]:
-        with _until_closed():
-            return await self._stream.receive_all()
-
-    async def pass_all(self, take: Callable[[list[bytes]], Sequence[Any] | None]) -> Sequence[Any]:
-        with _until_closed():
-            return await self._stream.pass_all(take)
-
-    def drop_arrived(self) -> None:
-        raise AssertionError("a call by HTTP has a task from its beginning")
-
-    async def send(self, message: Serialized) -> None:
-        await self.send_all([message])
-
-    async def send_all(self, messages: Sequence[Serialized]) -> None:
-        with _until_closed():
-            await self._stream.send_all(messages)
-
-    def offer(self, message: Serialized) -> bool:
-        with _until_closed():
-            return self._stream.offer(message)
+    def taken(self, stream: Stream, size: int) -> None:
+        """All requests are there already."""
 
 
-@contextmanager
-def _until_closed() -> Iterator[None]:
-    try:
-        yield
-    except StreamEnded:
-        raise StreamClosed from None
+def _size_bytes(messages: Sequence[Serialized]) -> int:
+    return sum(limits.REPLY_OVERHEAD_BYTES + len(message) for message in messages)
 
 
 async def call_unary(route: Route, request: Message, call: Call, path: str) -> Message:
@@ -95,20 +71,27 @@ async def call_stream(
     Status."""
     serialized = [request.SerializeToString() for request in requests]
     only_request = None if route.method.client_streaming else serialized.pop(0)
-    ours, theirs = in_memory_pair(message_limit=limits.STREAM_MESSAGES)
-    call.messages = _MessagesInMemory(theirs)
+    replies, has_ended = _Replies(), trio.Event()
+    call.carry(replies, Stream(0, 0))
+    call.arrived(serialized, True)
 
     async def answer() -> None:
         await _answer(route, only_request, call, route.method.path)
-        theirs.close(call.status)
+        call.over()
+        has_ended.set()
+        replies.changed.set()
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(answer)
-        nursery.start_soon(_ask, ours, serialized)
-        with suppress(StreamEnded):
-            while True:
-                await reply([route.reply.FromString(bytes(it)) for it in await ours.receive_all()])
-        nursery.cancel_scope.cancel()
+        while replies.waiting or not has_ended.is_set():
+            await replies.changed.wait()
+            together, replies.waiting, replies.changed = replies.waiting, [], trio.Event()
+            if together:
+                await reply([route.reply.FromString(bytes(it)) for it in together])
+                replies.unsent_bytes -= _size_bytes(together)
+                call.has_room()
+    if call.status is not None:
+        raise call.status
 
 
 async def _answer(route: Route, request: bytes | None, call: Call, path: str) -> None:
@@ -118,7 +101,8 @@ async def _answer(route: Route, request: bytes | None, call: Call, path: str) ->
         return
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_end_when_cancelled, call)  # the handler is shielded
-        await call.answer(route.handler, request, lambda _, error: log_unexpected(path, error))
+        call.log_failure = lambda _, error: log_unexpected(path, error)
+        await call.answer(route.handler, request)
         nursery.cancel_scope.cancel()
 
 
@@ -127,13 +111,6 @@ async def _end_when_cancelled(call: Call) -> None:
         await trio.sleep_forever()
     finally:
         call.end(Status(errors.CANCELLED, "the client has left"))
-
-
-async def _ask(stream: InMemoryStream, requests: Sequence[Any]) -> None:
-    with suppress(StreamEnded, Status):  # then whoever receives meets the same end
-        for request in requests:
-            await stream.send(request)
-        stream.close_sending()
 
 
 def status_of(error: Exception, path: str) -> Status:

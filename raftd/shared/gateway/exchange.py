@@ -12,7 +12,7 @@ from raftd.shared.gateway import limits
 from raftd.shared.gateway.browsers import check_site
 from raftd.shared.gateway.encoding import compact, render
 from raftd.shared.token_names import TOKEN_METADATA
-from raftd.shared.transport.http1 import Receive, Scope, Send
+from raftd.shared.transport.asgi import Receive, Scope, Send
 from raftd.shared.transport.options import HTTP_IDLE_S
 from raftd.shared.transport.tls.identity import Identity
 

@@ -18,7 +18,7 @@ from raftd.shared.process.histogram import Histogram
 from raftd.shared.process.metrics import histogram, rendered
 from raftd.shared.process.web import serve_http
 from raftd.shared.transport import options
-from raftd.shared.transport.http1 import Receive, Scope, Send
+from raftd.shared.transport.asgi import Receive, Scope, Send
 
 Check = Callable[[], Awaitable[str]]
 """Returns why the check fails, or nothing. May raise Status."""

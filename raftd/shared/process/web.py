@@ -5,7 +5,8 @@ from functools import partial
 
 import trio
 
-from raftd.shared.transport.http1 import Application, Http1Connection
+from raftd.shared.transport.asgi import Application
+from raftd.shared.transport.http1 import Http1Connection
 from raftd.shared.transport.listening import listen
 from raftd.shared.transport.options import DEAD_CLIENT_S
 from raftd.shared.transport.sockets import Socket, taken_over

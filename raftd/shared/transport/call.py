@@ -1,14 +1,10 @@
-"""A call as its two ends see it: what a server's handler is given, and what a client's stream is.
+"""A call as a server's handler is given it. Its connection carries the messages and takes the status."""
 
-The connections (`served_connection.py`, `client_connection.py`) carry the messages and take the status.
-"""
-
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from functools import lru_cache
 from typing import Any, Final
 
 import trio
-from google.protobuf.message import DecodeError
 
 from raftd.shared.errors import (
     CANCELLED,
@@ -19,8 +15,9 @@ from raftd.shared.errors import (
     without_groups,
 )
 from raftd.shared.http2.parts import Serialized
+from raftd.shared.transport.http2_stream import StreamMessages, decoded
 from raftd.shared.transport.service import Handler, Method, Start
-from raftd.shared.transport.stream import Messages, StreamClosed, StreamEnded
+from raftd.shared.transport.stream import StreamEnded
 from raftd.shared.transport.tls.identity import Identity
 
 Metadata = tuple[tuple[str, str | bytes], ...]
@@ -50,69 +47,7 @@ class EndOfRequests(StreamEnded):
         self.call = call
 
 
-class CodedStream:
-    """A `MessageStream` on `messages`, which hold its bytes; set by whoever carries them, but not for a unary
-    call."""
-
-    messages: Messages
-
-    def __init__(self, encode: Callable[[Any], Serialized], decode: Callable[[bytes], Any]) -> None:
-        self._encode, self._decode = encode, decode
-
-    @property
-    def received_bytes(self) -> int:
-        """See `MessageStream`."""
-        return self.messages.received_bytes
-
-    async def receive_all(self) -> list[Any]:
-        """See `MessageStream`."""
-        try:
-            messages = await self.messages.receive_all()
-        except StreamClosed:
-            raise self._end() from None
-        return decoded(self._decode, messages)
-
-    async def pass_all(self, take: Callable[[list[Any]], Sequence[Any] | None]) -> Sequence[Any]:
-        """See `MessageStream`."""
-        try:
-            return await self.messages.pass_all(lambda messages: take(decoded(self._decode, messages)))
-        except StreamClosed:
-            raise self._end() from None
-
-    async def send(self, message: Any) -> None:
-        """See `MessageStream`."""
-        try:
-            await self.messages.send(self._encode(message))
-        except StreamClosed:
-            raise self._end() from None
-
-    async def send_all(self, messages: Sequence[Any]) -> None:
-        """See `MessageStream`."""
-        try:
-            await self.messages.send_all([self._encode(message) for message in messages])
-        except StreamClosed:
-            raise self._end() from None
-
-    async def idle(self) -> None:
-        """See `MessageStream`."""
-        await self.messages.idle()
-
-    def takes_now(self) -> bool:
-        """See `MessageStream`."""
-        return self.messages.takes_now()
-
-    def offer(self, message: Any) -> bool:
-        """See `MessageStream`."""
-        try:
-            return self.messages.offer(self._encode(message))
-        except StreamClosed:
-            raise self._end() from None
-
-    def _end(self) -> Exception:
-        raise NotImplementedError
-
-
-class Call(CodedStream):
+class Call(StreamMessages):
     """A call that a handler serves, and its stream of messages where it has one.
 
     `deadline` is on Trio's clock (inf when the client gave none); when it passes, or the client leaves, or
@@ -135,15 +70,15 @@ class Call(CodedStream):
     """Set by a `Start` that has taken the call: called when the answer is not wanted any more."""
     at_end: Callable[[], None] | None = None
     """Called when the call has ended in any way."""
+    log_failure: LogFailure | None = None
+    has_no_task = False
+    """True while a `Start` answers the call."""
     _metadata: Mapping[str, str] | None = None
     _scope: trio.CancelScope | None = None
     _ended_by: Status | None = None
-    _settle: Callable[[], None] | None = None
-    _run_handler: Callable[[], None] | None = None
-    _log_failure: LogFailure | None = None
 
     def __init__(self, method: Method, metadata: Metadata, remaining_s: float | None, peer: str) -> None:
-        self._encode, self._decode = method.encode_reply, method.decode_request
+        super().__init__(method.encode_reply, method.decode_request)
         self.method = method
         self.peer = peer
         self.reply: Serialized | None = None
@@ -170,7 +105,7 @@ class Call(CodedStream):
         self._ended_by = status
         if self._scope is not None:
             self._scope.cancel()
-        elif self._settle is not None:
+        elif self.has_no_task:
             if self.withdraw is not None:
                 try:
                     self.withdraw()
@@ -187,75 +122,35 @@ class Call(CodedStream):
         return status_for(error, self._log)
 
     def _log(self, error: Exception) -> None:
-        if self._log_failure is not None:
-            self._log_failure(self.method.path, error)
+        if self.log_failure is not None:
+            self.log_failure(self.method.path, error)
 
-    def start(
-        self,
-        start: Start,
-        request: bytes,
-        settle: Callable[[], None],
-        run_handler: Callable[[], None],
-        log_failure: LogFailure,
-    ) -> bool:
-        """Have `start` take the call, without a task, and say whether it did.
+    # Without a task.
 
-        `settle` is called at the call's end, `run_handler` when it needs a task after all.
-        """
-        self._settle, self._run_handler, self._log_failure = settle, run_handler, log_failure
+    def start(self, start: Start, request: bytes) -> None:
+        """Have `start` take the request, or a stream's only message that waits; or else run the handler."""
         try:
-            if start(self._decode(request), self):
-                return True
+            [message] = decoded(self._decode, (request,))
+            if not start(message, self):
+                self.run_handler()
         except Exception as error:
             self.fail(error)
-            return True
-        self._settle = self._run_handler = None
-        return False
-
-    @property
-    def has_no_task(self) -> bool:
-        """True while a `Start` answers the call."""
-        return self._settle is not None
-
-    def wait_for_messages(self, settle: Callable[[], None], run_handler: Callable[[], None]) -> None:
-        """Have a stream's messages answered by `start_message`; the functions are as for `start`."""
-        self._settle, self._run_handler = settle, run_handler
-
-    def start_message(
-        self, start: Start, messages: list[bytes], ended: bool, log_failure: LogFailure
-    ) -> None:
-        """Have `start` take the only message that waits, or run the handler."""
-        self._log_failure = log_failure
-        if self.withdraw is not None:
-            self.withdraw()
-        elif len(messages) == 1 and not ended:
-            try:
-                [message] = decoded(self._decode, messages)
-                if start(message, self):
-                    return
-            except Exception as error:
-                self.fail(error)
-                return
-        self.run_handler()
 
     def answer_message(self, reply: Any) -> None:
         """Reply to the message that a `Start` took. Ignored when the call has ended meanwhile."""
-        if self._settle is None:
-            return
-        self.withdraw = None
-        if self.messages.offer(self._encode(reply)):
-            self.messages.drop_arrived()
-        else:
-            self.run_handler()
+        if self.has_no_task:
+            self.withdraw = None
+            if self.offer(reply):
+                self._taken()
+            else:
+                self.run_handler()
 
     def finish(self, answer: Any) -> None:
-        """The reply, or a `Status`, of a call that a `Start` took. Ignored when the call has ended
-        meanwhile."""
-        if self._settle is None:
+        """End a call that a `Start` took with a reply or a `Status`. Ignored when it has ended meanwhile."""
+        if not self.has_no_task:
             return
-        settle, self._settle = self._settle, None
-        # They name this call, which would stay until a garbage collection.
-        self._run_handler = self.withdraw = None
+        self.has_no_task = False
+        self.withdraw = None  # it may name this call, which would stay until a garbage collection
         if isinstance(answer, Status):
             self.status = answer
         else:
@@ -263,21 +158,29 @@ class Call(CodedStream):
                 self.reply = self._encode(answer)
             except Exception as error:
                 self.status = self.status_of(error)
-        settle()
+        self._conclude()
 
     def run_handler(self) -> None:
-        """Have a call that a `Start` took answered by its handler after all."""
-        if self._settle is not None and self._run_handler is not None:
-            self._settle = self.withdraw = None
-            self._run_handler()
+        """Have a call that has no task answered by its handler after all."""
+        if self.has_no_task:
+            self.has_no_task, self.withdraw = False, None
+            self._start_task()
 
-    async def answer(self, handler: Handler, request: bytes | None, log_failure: LogFailure) -> None:
+    def _conclude(self) -> None:
+        """Tell the client. This and the next one are for a subclass that sets `has_no_task`."""
+        raise NotImplementedError
+
+    def _start_task(self) -> None:
+        raise NotImplementedError
+
+    # With a task.
+
+    async def answer(self, handler: Handler, request: bytes | None) -> None:
         """Run `handler` to its end and leave its result in `reply` or `status`. Never raises an Exception.
 
         The call's own scope is shielded: a server that is cancelled decides itself when its calls end.
         """
         self.status = Status(INTERNAL, "the handler ended abnormally")
-        self._log_failure = log_failure
         self._scope = trio.CancelScope(deadline=self.deadline, shield=True)
         if self._ended_by is not None:
             self._scope.cancel()
@@ -307,40 +210,6 @@ class Call(CodedStream):
 
     def _end(self) -> Exception:
         return EndOfRequests(self)
-
-
-class Stream(CodedStream):
-    """The client's end of a streaming call; `Channel.stream` yields it."""
-
-    metadata: Mapping[str, str] = _NO_METADATA
-
-    def __init__(self, method: Method) -> None:
-        super().__init__(method.encode_request, method.decode_reply)
-        self.trailing_metadata: Mapping[str, str] = {}
-        self._over = False
-        self._error: Status | None = None
-
-    def close_sending(self) -> None:
-        """Nothing more will be sent; what waits still goes out, and the server may go on answering."""
-        self.messages.close_sending()
-
-    def finish(self, error: Status | None, trailing_metadata: Mapping[str, str]) -> None:
-        """The call is over; called by who carries it."""
-        self._over, self._error, self.trailing_metadata = True, error, trailing_metadata
-        self.messages.close()
-
-    def _end(self) -> Exception:
-        assert self._over, "message sent after close_sending()"
-        error = self._error
-        return StreamEnded() if error is None else Status(error.code, error.text, error.outcome)
-
-
-def decoded(decode: Callable[[Any], Any], messages: Sequence[Serialized]) -> list[Any]:
-    """The messages as objects. Raises `Status` INTERNAL if one is malformed, as all of gRPC does."""
-    try:
-        return [decode(message) for message in messages]
-    except DecodeError:
-        raise Status(INTERNAL, "the message cannot be decoded") from None
 
 
 @lru_cache(maxsize=METADATA_REMEMBERED)

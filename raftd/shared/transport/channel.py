@@ -1,18 +1,20 @@
 """Calling gRPC on Trio's own sockets: a channel to an address, unary calls and streams."""
 
+import math
 import os
 import socket
 import ssl
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import trio
 from google.protobuf.descriptor import MethodDescriptor
 
 from raftd.shared.errors import DEADLINE_EXCEEDED, NOT_DONE_OUTCOME, UNAVAILABLE, Status
-from raftd.shared.transport.call import NOT_CONNECTED_TEXT, NOT_RESOLVED_TEXT, Stream, decoded
-from raftd.shared.transport.client_connection import DialedConnection, NotTaken
+from raftd.shared.transport.call import NOT_CONNECTED_TEXT, NOT_RESOLVED_TEXT
+from raftd.shared.transport.client_connection import DialedConnection, DialedStream, NotTaken
+from raftd.shared.transport.http2_stream import decoded
 from raftd.shared.transport.options import (
     CALL_ATTEMPTS,
     CLIENT_OPTIONS,
@@ -27,6 +29,7 @@ from raftd.shared.transport.tls.contexts import client_context
 from raftd.shared.transport.tls.credentials import TlsCredentials
 from raftd.shared.transport.tls.handshakes import FAILED, explained
 
+_Result = TypeVar("_Result")
 _CLOSED: Final = "the channel was closed"
 
 
@@ -168,7 +171,12 @@ class Channel:
         """
         known = self._method(method, raw)
         encoded = known.encode_request(request)
-        reply, _ = await self._unary(known.path, encoded, timeout, metadata, wait_for_ready, keeps_parts)
+        deadline = _deadline(timeout)
+        reply = await self._attempt(
+            lambda connection: connection.unary(known.path, encoded, deadline, metadata, keeps_parts),
+            deadline,
+            wait_for_ready,
+        )
         return decoded(known.decode_reply, [reply])[0]
 
     @asynccontextmanager
@@ -181,26 +189,17 @@ class Channel:
         metadata: Mapping[str, str] | None = None,
         raw: bool = False,
         wait_for_ready: bool = False,
-    ) -> AsyncIterator[Stream]:
+    ) -> AsyncIterator[DialedStream]:
         """Call a streaming method; `request` is for those whose client does not stream.
 
         Leaving ends the call, and what had not been sent by then is not sent.
         A method that only the client streams gives its reply as the one message received.
         """
         known = self._method(method, raw)
-        stream = Stream(known)
-        deadline = float("inf") if timeout is None else trio.current_time() + timeout
-        with trio.CancelScope(deadline=deadline) as scope:
-            for attempt in range(CALL_ATTEMPTS):
-                connection = await self._server.connection(wait_for_ready=wait_for_ready)
-                try:
-                    await connection.stream(known.path, stream, deadline, metadata)
-                    break
-                except NotTaken:
-                    if attempt + 1 == CALL_ATTEMPTS:
-                        raise
-        if scope.cancelled_caught:
-            raise Status(DEADLINE_EXCEEDED, "Deadline Exceeded", NOT_DONE_OUTCOME)
+        deadline = _deadline(timeout)
+        stream = await self._attempt(
+            lambda connection: connection.stream(known, deadline, metadata), deadline, wait_for_ready
+        )
         timer = None
         if timeout is not None:
             timer = trio.CancelScope()
@@ -213,29 +212,23 @@ class Channel:
         finally:
             if timer is not None:
                 timer.cancel()
-            stream.messages.close()
+            stream.close()
 
     async def ready(self) -> None:
         """Connect, and wait until there is a connection."""
         await self._server.connection(wait_for_ready=True)
 
-    async def _unary(
-        self,
-        path: str,
-        request: bytes,
-        timeout: float | None,
-        metadata: Mapping[str, str] | None,
-        wait_for_ready: bool = False,
-        keeps_parts: bool = False,
-    ) -> tuple[Any, Any]:
-        deadline = float("inf") if timeout is None else trio.current_time() + timeout
+    async def _attempt(
+        self, call: Callable[[DialedConnection], Awaitable[_Result]], deadline: float, wait_for_ready: bool
+    ) -> _Result:
+        """Make a call, and again on a new connection if the server has surely not looked at it."""
         outcome: str | None = NOT_DONE_OUTCOME
         with trio.CancelScope(deadline=deadline):
             for attempt in range(CALL_ATTEMPTS):
                 connection = await self._server.connection(wait_for_ready=wait_for_ready)
                 outcome = None
                 try:
-                    return await connection.unary(path, request, deadline, metadata, keeps_parts)
+                    return await call(connection)
                 except NotTaken:
                     outcome = NOT_DONE_OUTCOME
                     if attempt + 1 == CALL_ATTEMPTS:
@@ -291,16 +284,20 @@ async def stream_alone(
     method: MethodDescriptor,
     request: Any,
     metadata: Mapping[str, str],
-) -> AsyncIterator[Stream]:
+) -> AsyncIterator[DialedStream]:
     """Call a streaming method on a connection that ends with the call."""
     async with dialled as channel, channel.stream(method, request, metadata=metadata) as stream:
         yield stream
 
 
-async def _expire(stream: Stream, deadline: float, timer: trio.CancelScope) -> None:
+async def _expire(stream: DialedStream, deadline: float, timer: trio.CancelScope) -> None:
     with timer:
         await trio.sleep_until(deadline)
         stream.finish(Status(DEADLINE_EXCEEDED, "Deadline Exceeded"), {})
+
+
+def _deadline(timeout: float | None) -> float:
+    return math.inf if timeout is None else trio.current_time() + timeout
 
 
 def _copy(failure: Status) -> Status:

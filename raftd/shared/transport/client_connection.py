@@ -3,7 +3,7 @@
 import math
 import time
 from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from typing import Final
 
 import trio
 
@@ -15,14 +15,15 @@ from raftd.shared.http2.grpc import Metadata, request_block, timeout_header
 from raftd.shared.http2.header_blocks import encoded
 from raftd.shared.http2.outgoing import Stream
 from raftd.shared.http2.parts import Serialized
-from raftd.shared.transport import call
 from raftd.shared.transport.call import OUTCOME_TRAILER, text_metadata
 from raftd.shared.transport.http2_stream import StreamMessages
 from raftd.shared.transport.interrupts import uninterrupted
 from raftd.shared.transport.options import CALL_BLOCKS_REMEMBERED, Liveness
 from raftd.shared.transport.output import Output
 from raftd.shared.transport.ping_pauses import COMPLAINT, complained, ping_pause_s
+from raftd.shared.transport.service import Method
 from raftd.shared.transport.sockets import REPLIES_READ_BYTES, Socket
+from raftd.shared.transport.stream import StreamEnded
 
 _LOST: Final = Status(UNAVAILABLE, "the connection was lost")
 
@@ -34,13 +35,46 @@ class NotTaken(Status):
 class _Unary:
     """A unary call that waits for its end."""
 
-    __slots__ = ("done", "failure", "metadata", "reply")
+    __slots__ = ("done", "failure", "reply")
 
     def __init__(self) -> None:
         self.done = trio.Event()
-        self.reply: Any = None
+        self.reply: Serialized | None = None
         self.failure: Status | None = None
-        self.metadata: Metadata = ()
+
+
+class DialedStream(StreamMessages):
+    """The client's end of a streaming call; `Channel.stream` yields it."""
+
+    def __init__(self, method: Method, connection: "DialedConnection", stream: Stream) -> None:
+        super().__init__(method.encode_request, method.decode_reply)
+        self.carry(connection, stream)
+        self.metadata: Mapping[str, str] = {}
+        self.trailing_metadata: Mapping[str, str] = {}
+        self._connection = connection
+        self._is_finished = False
+        self._error: Status | None = None
+
+    def close_sending(self) -> None:
+        """Nothing more will be sent; what waits still goes out, and the server may go on answering."""
+        self._connection.end_stream(self._stream)
+
+    def finish(self, error: Status | None, trailing_metadata: Mapping[str, str]) -> None:
+        """End the call with an error, or without one."""
+        self._is_finished, self._error, self.trailing_metadata = True, error, trailing_metadata
+        self.close()
+
+    @uninterrupted
+    def close(self) -> None:
+        """Cancel the call unless it has ended. What has arrived may still be taken."""
+        if not self._is_closed:
+            self.over()
+            self._connection.leave_stream(self._stream)
+
+    def _end(self) -> Exception:
+        assert self._is_finished, "the stream is used after its block"
+        error = self._error
+        return StreamEnded() if error is None else Status(error.code, error.text, error.outcome)
 
 
 class DialedConnection:
@@ -106,16 +140,15 @@ class DialedConnection:
         deadline: float,
         metadata: Mapping[str, str] | None,
         keeps_parts: bool = False,
-    ) -> tuple[Any, Metadata]:
-        """Call a unary method; return its reply and trailers. Raises Status, NotTaken. When it is cancelled,
-        so is the call."""
+    ) -> Serialized:
+        """Call a unary method. Raises Status, NotTaken. When it is cancelled, so is the call."""
         waiting = _Unary()
-        stream = await self._open(path, deadline, metadata, waiting)
+        stream = await self._open(path, deadline, metadata)
+        stream.call = waiting
         if keeps_parts:
             self._http2.expect_large_reply(stream)
         self._http2.send(stream, request)
-        self._http2.end(stream)
-        self._output.send_soon(alone=len(self._http2.streams) <= 1)
+        self.end_stream(stream)
         try:
             await waiting.done.wait()
         finally:
@@ -124,19 +157,18 @@ class DialedConnection:
             raise waiting.failure
         if waiting.reply is None:
             raise Status(UNAVAILABLE, "the server has sent no reply")
-        return waiting.reply, waiting.metadata
+        return waiting.reply
 
     async def stream(
-        self, path: str, stream: call.Stream, deadline: float, metadata: Mapping[str, str] | None
-    ) -> None:
-        """Begin a streaming call, and give `stream` its messages. Raises NotTaken."""
-        opened = await self._open(path, deadline, metadata, stream)
-        stream.messages = StreamMessages(self, opened)
-        self._output.send_soon(alone=len(self._http2.streams) <= 1)
+        self, method: Method, deadline: float, metadata: Mapping[str, str] | None
+    ) -> DialedStream:
+        """Begin a streaming call. Raises NotTaken."""
+        opened = await self._open(method.path, deadline, metadata)
+        opened.call = stream = DialedStream(method, self, opened)
+        self._send_soon()
+        return stream
 
-    async def _open(
-        self, path: str, deadline: float, metadata: Mapping[str, str] | None, owner: object
-    ) -> Stream:
+    async def _open(self, path: str, deadline: float, metadata: Mapping[str, str] | None) -> Stream:
         while self.takes_calls and not self._http2.has_room:
             await self._slots.park()
         if not self.takes_calls:
@@ -144,9 +176,7 @@ class DialedConnection:
         block = self._block(path, tuple(metadata.items()) if metadata else ())
         if deadline != float("inf"):
             block += encoded([timeout_header(max(0.0, deadline - trio.current_time()))])
-        stream = self._http2.open(block)
-        stream.call = owner
-        return stream
+        return self._http2.open(block)
 
     def _block(self, path: str, metadata: tuple[tuple[str, str], ...]) -> bytes:
         block = self._blocks.get((path, metadata))
@@ -171,7 +201,7 @@ class DialedConnection:
                     if event.messages:
                         owner.reply = event.messages[0]
                 elif owner is not None:  # or the caller has left
-                    owner.messages.arrived(event.messages, False)
+                    owner.arrived(event.messages, False)
             elif kind is Ended:
                 failure = None if event.code == 0 else _status(event.code, event.text, event.metadata)
                 self._finish(event.stream, failure, event.metadata)
@@ -204,7 +234,7 @@ class DialedConnection:
     def _finish(self, stream: Stream, failure: Status | None, metadata: Metadata = ()) -> None:
         owner = stream.call
         if type(owner) is _Unary:
-            owner.failure, owner.metadata = failure, metadata
+            owner.failure = failure
             owner.done.set()
         elif owner is not None:
             owner.finish(failure, text_metadata(metadata))
@@ -238,21 +268,25 @@ class DialedConnection:
             else:
                 await trio.sleep(max(after_s, pause_s))
 
-    # For `StreamMessages`.
+    def _send_soon(self) -> None:
+        self._output.send_soon(alone=len(self._http2.streams) <= 1)
+
+    # For `DialedStream`.
 
     def send_messages(self, stream: Stream, messages: Sequence[Serialized]) -> None:
         assert not stream.has_ended_here, "message sent after close_sending()"
         self._http2.send_all(stream, messages)
-        self._output.send_soon(alone=len(self._http2.streams) <= 1)
+        self._send_soon()
 
     def taken(self, stream: Stream, size: int) -> None:
         self._http2.taken(stream, size)
         if self._http2.outgoing.frames:
-            self._output.send_soon(alone=len(self._http2.streams) <= 1)
+            self._send_soon()
 
+    @uninterrupted
     def end_stream(self, stream: Stream) -> None:
         self._http2.end(stream)
-        self._output.send_soon(alone=len(self._http2.streams) <= 1)
+        self._send_soon()
 
     @uninterrupted
     def leave_stream(self, stream: Stream) -> None:
@@ -260,7 +294,7 @@ class DialedConnection:
         stream.call = None
         if stream.id in self._http2.streams:
             self._http2.reset(stream, ErrorCode.CANCEL)
-            self._output.send_soon(alone=len(self._http2.streams) <= 1)
+            self._send_soon()
             if self._slots:
                 self._slots.unpark()
 
@@ -310,4 +344,4 @@ def _said_in_http1(data: bytes) -> str:
 
 def _tell_of_room(stream: Stream) -> None:
     if stream.call is not None and type(stream.call) is not _Unary:
-        stream.call.messages.has_room()
+        stream.call.has_room()

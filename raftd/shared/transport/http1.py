@@ -4,20 +4,16 @@ One request is answered after the other; a client that sends the next one too ea
 """
 
 import math
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Mapping
 from typing import Any, Final
 
 import h11
 import trio
 
+from raftd.shared.http2.header_blocks import Headers
+from raftd.shared.transport import asgi
 from raftd.shared.transport.options import HTTP_HEADERS_BYTES, HTTP_IDLE_S, STREAM_BYTES
 from raftd.shared.transport.sockets import Socket
-
-Scope = Mapping[str, Any]
-Receive = Callable[[], Awaitable[Mapping[str, Any]]]
-Send = Callable[[dict[str, Any]], Awaitable[None]]
-Application = Callable[[Scope, Receive, Send], Awaitable[None]]
-"""An ASGI application."""
 
 _METHODS: Final = (
     b"GET ",
@@ -44,18 +40,10 @@ def answer_in_text(reason: str) -> bytes:
     return head.encode() + b"connection: close\r\n\r\n" + text
 
 
-def log_failure(path: str, error: Exception) -> None:
-    """Log the unexpected exception of an application."""
-    # Not at the top: importing structlog costs a command-line client 60 ms.
-    from raftd.shared.log import get_logger
-
-    get_logger().error("unexpected error in a page", path=path, exc_info=error)
-
-
 class Http1Connection:
     """`scope` is what the application learns of the connection, besides the request."""
 
-    def __init__(self, connected: Socket, application: Application, scope: Mapping[str, Any]) -> None:
+    def __init__(self, connected: Socket, application: asgi.Application, scope: asgi.Scope) -> None:
         self._idle: trio.CancelScope | None = None
         """While the next request is waited for."""
         self._is_stopping = False
@@ -63,10 +51,7 @@ class Http1Connection:
         self._serving = trio.CancelScope()
         self._malformed: h11.RemoteProtocolError | None = None
         """Why the rest of the request cannot be read."""
-        self._wants_body = True
         self.has_ended = trio.Event()
-        self._start: dict[str, Any] = {}
-        """The message that begins the response, until there is a body."""
         self._socket = connected
         self._application = application
         self._scope = scope
@@ -125,27 +110,15 @@ class Http1Connection:
         """True unless a client that has been served may be keeping the connection for later."""
         return not self._has_served or bool(self._http.trailing_data[0])
 
-    async def _answer(self, request: Any) -> None:
-        path, _, query = request.target.partition(b"?")
-        self._wants_body = request.method != b"HEAD"
-        scope = {
-            "type": "http",
-            "http_version": "1.1",
-            "method": request.method.decode(),
-            "path": path.decode("latin-1"),
-            "query_string": query,
-            "headers": list(request.headers),
-            **self._scope,
-        }
-        try:
-            await self._application(scope, self._receive, self._send)
-        except Exception as error:
-            log_failure(scope["path"], error)
-            if self._http.our_state is h11.SEND_RESPONSE:
-                self._start = {"status": 500, "headers": [(b"content-type", b"text/plain")]}
-                await self._send({"type": "http.response.body", "body": b"Internal Server Error\n"})
+    async def _answer(self, request: h11.Request) -> None:
+        scope = asgi.scope_of(
+            "1.1", request.method.decode(), request.target.decode("latin-1"), request.headers
+        )
+        await asgi.answer(self._application, {**scope, **self._scope}, self)
 
-    async def _receive(self) -> Mapping[str, Any]:
+    # For `asgi.answer`.
+
+    async def receive(self) -> Mapping[str, Any]:
         if self._http.they_are_waiting_for_100_continue:
             self._write(h11.InformationalResponse(status_code=100, headers=[]))
         while True:
@@ -165,20 +138,13 @@ class Http1Connection:
                 return {"type": "http.disconnect"}
             self._http.receive_data(data)
 
-    async def _send(self, message: dict[str, Any]) -> None:
-        if message["type"] == "http.response.start":
-            self._start = message
-            return
-        body, has_more = message.get("body", b""), message.get("more_body", False)
-        if self._start:
-            headers = [*self._start["headers"]]
-            if not has_more:
-                headers.append((b"content-length", b"%d" % len(body)))
-            self._write(h11.Response(status_code=self._start["status"], headers=headers))
-            self._start = {}
-        if body and self._wants_body:
+    def begin(self, status: int, headers: Headers) -> None:
+        self._write(h11.Response(status_code=status, headers=list(headers)))
+
+    async def write(self, body: bytes, *, is_last: bool) -> None:
+        if body:
             self._write(h11.Data(data=body))
-        if not has_more:
+        if is_last:
             self._write(h11.EndOfMessage())
         await self._drained(STREAM_BYTES)
 
@@ -194,12 +160,9 @@ class Http1Connection:
     async def _refuse(self, error: h11.RemoteProtocolError) -> None:
         if self._http.our_state in (h11.IDLE, h11.SEND_RESPONSE):
             text = f"{error}\n".encode()
-            headers = [
-                ("content-type", "text/plain"),
-                ("content-length", str(len(text))),
-                ("connection", "close"),
-            ]
-            self._write(h11.Response(status_code=error.error_status_hint, headers=headers))
-            self._write(h11.Data(data=text))
-            self._write(h11.EndOfMessage())
+            length = b"content-length", b"%d" % len(text)
+            self.begin(
+                error.error_status_hint, [(b"content-type", b"text/plain"), length, (b"connection", b"close")]
+            )
+            await self.write(text, is_last=True)
             await self._drained(0)

@@ -1,16 +1,19 @@
-"""The messages of one stream on a connection of HTTP/2, for the task that reads or writes them."""
+"""The messages of one stream, between the connection that carries them and the task that reads or writes."""
 
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
 import outcome
 import trio
+from google.protobuf.message import DecodeError
 
+from raftd.shared.errors import INTERNAL, Status
 from raftd.shared.http2.outgoing import Stream
 from raftd.shared.http2.parts import Serialized
 from raftd.shared.transport.interrupts import uninterrupted
 from raftd.shared.transport.options import STREAM_BYTES, STREAM_MESSAGES
-from raftd.shared.transport.stream import StreamClosed
+
+_Take = Callable[[list[Any]], Sequence[Any] | None]
 
 
 class Carrier(Protocol):
@@ -24,15 +27,23 @@ class Carrier(Protocol):
 
     def taken(self, stream: Stream, size: int) -> None: ...
 
-    def end_stream(self, stream: Stream) -> None: ...
-
-    def leave_stream(self, stream: Stream) -> None: ...
-
 
 class StreamMessages:
-    """See `raftd.shared.transport.stream.Messages`."""
+    """A `raftd.shared.transport.stream.MessageStream`, from `carry` on. A unary call has no messages."""
 
-    def __init__(self, carrier: Carrier, stream: Stream) -> None:
+    is_carried = False
+
+    def __init__(self, encode: Callable[[Any], Serialized], decode: Callable[[bytes], Any]) -> None:
+        self._encode, self._decode = encode, decode
+
+    def _end(self) -> Exception:
+        """Return what is raised once a direction is over."""
+        raise NotImplementedError
+
+    # For the connection.
+
+    def carry(self, carrier: Carrier, stream: Stream) -> None:
+        self.is_carried = True
         self._carrier = carrier
         self._stream = stream
         self._arrived: list[bytes] = []
@@ -40,12 +51,10 @@ class StreamMessages:
         self._room = trio.lowlevel.ParkingLot()
         self._has_ended = self._is_closed = False
         self._sent_in_a_row = 0
-        self._take: Callable[[list[bytes]], Sequence[Any] | None] | None = None
+        self._take: _Take | None = None
         self._outcomes: list[outcome.Outcome[Sequence[Any]]] = []
         """The messages that `_take` has left to the caller of `pass_all`, or the exception that it has
         raised."""
-
-    # For the connection.
 
     def arrived(self, messages: list[bytes], ended: bool) -> None:
         self._arrived += messages
@@ -71,18 +80,16 @@ class StreamMessages:
     def received_bytes(self) -> int:
         return self._stream.received_bytes
 
-    async def receive_all(self) -> list[bytes]:
+    async def receive_all(self) -> list[Any]:
         """Does not yield to other tasks when messages are waiting."""
         await trio.lowlevel.checkpoint_if_cancelled()
         while not self._arrived:
             if self._has_ended:
-                raise StreamClosed
+                raise self._end()
             await self._arrival.park()
-        return self._taken()
+        return decoded(self._decode, self._taken())
 
-    async def pass_all(self, take: Callable[[list[bytes]], Sequence[Any] | None]) -> Sequence[Any]:
-        """Call `take` with the messages as they arrive, until it returns a sequence, which this returns too.
-        Its exceptions come out here."""
+    async def pass_all(self, take: _Take) -> Sequence[Any]:
         await trio.lowlevel.checkpoint_if_cancelled()
         self._take = take
         try:
@@ -91,15 +98,15 @@ class StreamMessages:
                 self._pass_on(take)
             while not self._outcomes:
                 if self._has_ended:
-                    raise StreamClosed
+                    raise self._end()
                 await self._arrival.park()
             return self._outcomes.pop().unwrap()
         finally:
             self._take = None
 
-    def _pass_on(self, take: Callable[[list[bytes]], Sequence[Any] | None]) -> None:
+    def _pass_on(self, take: _Take) -> None:
         try:
-            left = take(self._taken())
+            left = take(decoded(self._decode, self._taken()))
         except Exception as error:
             self._outcomes.append(outcome.Error(error))
         else:
@@ -109,21 +116,18 @@ class StreamMessages:
         self._take = None
         self._arrival.unpark_all()
 
-    def drop_arrived(self) -> None:
-        self._taken()
-
     def _taken(self) -> list[bytes]:
         messages, self._arrived = self._arrived, []
         self._carrier.taken(self._stream, self._stream.untaken_bytes)
         return messages
 
-    def offer(self, message: Serialized) -> bool:
-        return self._offer((message,))
+    def offer(self, message: Any) -> bool:
+        return self._offer((self._encode(message),))
 
     @uninterrupted
     def _offer(self, messages: Sequence[Serialized]) -> bool:
         if self._is_closed:
-            raise StreamClosed
+            raise self._end()
         stream = self._stream
         if (
             stream.unsent_bytes >= STREAM_BYTES
@@ -134,18 +138,19 @@ class StreamMessages:
         self._carrier.send_messages(stream, messages)
         return True
 
-    async def send(self, message: Serialized) -> None:
+    async def send(self, message: Any) -> None:
         """Yields to other tasks when there is no room, and now and then."""
         await self.send_all((message,))
 
-    async def send_all(self, messages: Sequence[Serialized]) -> None:
+    async def send_all(self, messages: Sequence[Any]) -> None:
         """Yields as `send` does."""
+        encoded = [self._encode(message) for message in messages]
         if self._sent_in_a_row < STREAM_MESSAGES:
             await trio.lowlevel.checkpoint_if_cancelled()
         else:
             self._sent_in_a_row = 0
             await trio.lowlevel.checkpoint()
-        while not self._offer(messages):
+        while not self._offer(encoded):
             self._sent_in_a_row = 0
             await self._room.park()
         self._sent_in_a_row += 1
@@ -159,12 +164,10 @@ class StreamMessages:
     def takes_now(self) -> bool:
         return not self._stream.unsent and self._carrier.unsent_bytes == 0
 
-    @uninterrupted
-    def close_sending(self) -> None:
-        self._carrier.end_stream(self._stream)
 
-    @uninterrupted
-    def close(self) -> None:
-        if not self._is_closed:
-            self.over()
-            self._carrier.leave_stream(self._stream)
+def decoded(decode: Callable[[Any], Any], messages: Sequence[Serialized]) -> list[Any]:
+    """Return the messages as objects. Raises `Status` INTERNAL if one is malformed, as all of gRPC does."""
+    try:
+        return [decode(message) for message in messages]
+    except DecodeError:
+        raise Status(INTERNAL, "the message cannot be decoded") from None

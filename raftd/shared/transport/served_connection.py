@@ -1,7 +1,6 @@
 """A client's connection at a server: its requests become calls, and their ends replies."""
 
 from collections.abc import Sequence
-from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -23,9 +22,8 @@ from raftd.shared.http2.header_blocks import Headers
 from raftd.shared.http2.outgoing import Stream
 from raftd.shared.http2.parts import Serialized
 from raftd.shared.http2.server import Requested, ServerConnection
-from raftd.shared.transport import options
+from raftd.shared.transport import asgi, options
 from raftd.shared.transport.call import NOT_SENT_TEXTS, OUTCOME_TRAILER, Call, Metadata
-from raftd.shared.transport.http2_stream import StreamMessages
 from raftd.shared.transport.open_calls import stopping
 from raftd.shared.transport.output import Output
 from raftd.shared.transport.pages import Page
@@ -43,17 +41,29 @@ class _ServedCall(Call):
     """A call with its method and its stream. `request` is the message of a client that does not stream."""
 
     request: bytes | None = None
-    stream_messages: StreamMessages | None = None
     has_begun = False
     is_page = False
     """True if the request is not gRPC."""
 
     def __init__(
-        self, route: "Route", stream: Stream, metadata: Metadata, remaining_s: float | None, peer: str
+        self,
+        connection: "ServedConnection",
+        route: "Route",
+        stream: Stream,
+        metadata: Metadata,
+        remaining_s: float | None,
     ) -> None:
-        super().__init__(route.method, metadata, remaining_s, peer)
+        super().__init__(route.method, metadata, remaining_s, connection.peer)
+        self.certificate = connection.certificate
+        self.connection = connection
         self.route = route
         self.stream = stream
+
+    def _conclude(self) -> None:
+        self.connection.conclude(self)
+
+    def _start_task(self) -> None:
+        self.connection.start_task(self)
 
 
 class ServedConnection:
@@ -63,7 +73,7 @@ class ServedConnection:
     def __init__(self, server: "Server", connected: Socket, peer: str, certificate: bytes) -> None:
         self.has_ended = trio.Event()
         self._server = server
-        self._peer = peer
+        self.peer = peer
         self.certificate = certificate
         self._http2 = ServerConnection(
             server.receive_bytes, options.PENDING_CALLS, has_pages=server.application is not None
@@ -115,7 +125,7 @@ class ServedConnection:
                 self._is_paused = True
                 self._socket.pause()
         except Exception as error:
-            self._server.log_failure(f"the connection of {self._peer}", error)
+            self._server.log_failure(f"the connection of {self.peer}", error)
             self.close()
 
     def _slow_down(self) -> None:
@@ -125,7 +135,7 @@ class ServedConnection:
             self._interval_began = now
             self._http2.new_interval()
             return
-        self._server.refused("slowed down: too many frames that bring nothing", self._peer)
+        self._server.refused("slowed down: too many frames that bring nothing", self.peer)
         self._socket.pause()
         self._server.tasks.start_soon(self._go_on_later, self._interval_began + _INTERVAL_S)
 
@@ -192,7 +202,7 @@ class ServedConnection:
                 self._http2.take_no_more()
                 self._finish_if_idle()
             elif kind is Broken:
-                self._server.refused(f"not HTTP/2: {event.text}", self._peer)
+                self._server.refused(f"not HTTP/2: {event.text}", self.peer)
         self._output.send()
 
     def _begin(self, event: Requested) -> None:
@@ -226,16 +236,12 @@ class ServedConnection:
             self._end(stream, refused)
             return
         route.calls.started += 1
-        stream.call = call = _ServedCall(route, stream, request.metadata, timeout_s, self._peer)
-        if server.guard is not None:
-            call.identity = identity
-            call.certificate = certificate
+        stream.call = call = _ServedCall(self, route, stream, request.metadata, timeout_s)
+        call.identity = identity
         if method.is_stream:
-            call.messages = call.stream_messages = StreamMessages(self, stream)
-            if route.start is not None:
-                self._wait_for_messages(call)
-            elif method.client_streaming:
-                self._run_handler(call)
+            call.carry(self, stream)
+            if method.client_streaming:
+                self._open(call)
         else:
             self._unary_calls += 1
 
@@ -245,32 +251,33 @@ class ServedConnection:
         if self._server.refuses_all:
             self._http2.reset(stream, ErrorCode.REFUSED_STREAM)
             return
-        messages = StreamMessages(self, stream)
-        page = Page(self, stream, messages, request)
-        scope = self._server.scope_of(self._peer, self.certificate)
+        scope = asgi.scope_of("2", request.http_method, request.path, request.headers)
+        scope |= self._server.scope_of(self.peer, self.certificate)
 
-        async def answer(_: Call) -> None:
-            await page.answer(application, scope)
+        async def answer(call: Call) -> None:
+            await asgi.answer(application, scope, Page(self, stream, call))
 
         stream.call = call = _ServedCall(
-            self._server.page_route(request.path, answer), stream, (), None, self._peer
+            self, self._server.page_route(request.path, answer), stream, (), None
         )
-        call.certificate = self.certificate
-        call.is_page, call.stream_messages = True, messages
+        call.is_page = True
+        call.carry(self, stream)
         self._unary_calls += 1
-        self._run_handler(call)
+        self._open(call)
 
     def _take_messages(self, stream: Stream, messages: list[bytes], ended: bool) -> None:
         call: _ServedCall | None = stream.call
         if call is None:
             return  # refused already
-        if call.is_page and call.stream_messages is not None:
-            call.stream_messages.arrived(messages, ended)
-            return
-        if call.stream_messages is not None and call.route.method.client_streaming:
-            call.stream_messages.arrived(messages, ended)
+        if call.is_page or call.method.client_streaming:
+            call.arrived(messages, ended)
             if call.has_no_task and call.route.start is not None and (messages or ended):
-                call.start_message(call.route.start, messages, ended, self._server.log_failure)
+                if call.withdraw is None and len(messages) == 1 and not ended:
+                    call.start(call.route.start, messages[0])
+                    return
+                if call.withdraw is not None:
+                    call.withdraw()
+                call.run_handler()
             return
         stream.untaken_bytes = 0
         if call.request is None and len(messages) == 1:
@@ -279,45 +286,35 @@ class ServedConnection:
             self._refuse(stream, Status(INTERNAL, "this method takes one message"))
             return
         if ended and call.request is not None and not call.has_begun:
-            self._answer(call, call.request)
+            self._open(call)
+            if call.route.start is not None:
+                call.start(call.route.start, call.request)
 
-    def _answer(self, call: _ServedCall, request: bytes) -> None:
-        """Answer a call whose client does not stream, without a task if that can be."""
-        start = call.route.start
-        if start is None:
-            self._run_handler(call)
-            return
+    def _open(self, call: _ServedCall) -> None:
+        """Begin to answer a call: without a task, if its method has a `Start`."""
         call.has_begun = True
+        call.log_failure = self._server.log_failure
         call.start_clock()
         self._server.calls.add(call)
-        settle, run_handler = partial(self._conclude, call), partial(self._run_handler, call)
-        if not call.start(start, request, settle, run_handler, self._server.log_failure):
-            self._run_handler(call)
+        if call.route.start is None:
+            self.start_task(call)
+        else:
+            call.has_no_task = True
 
-    def _wait_for_messages(self, call: _ServedCall) -> None:
-        """Answer a stream's messages without a task, as long as they come one by one."""
-        call.has_begun = True
-        call.start_clock()
-        self._server.calls.add(call)
-        call.wait_for_messages(partial(self._conclude, call), partial(self._run_handler, call))
-
-    def _run_handler(self, call: _ServedCall) -> None:
-        call.has_begun = True
-        call.start_clock()
-        self._server.calls.add(call)
+    def start_task(self, call: _ServedCall) -> None:
         self._server.tasks.start_soon(self._handle, call, name=call.route.method.path)
 
     async def _handle(self, call: _ServedCall) -> None:
         handler = call.route.handler
         assert handler is not None, "a call without one was refused"
         try:
-            await call.answer(handler, call.request, self._server.log_failure)
+            await call.answer(handler, call.request)
         finally:
-            self._conclude(call)
+            self.conclude(call)
 
     # What leaves.
 
-    def _conclude(self, call: _ServedCall) -> None:
+    def conclude(self, call: _ServedCall) -> None:
         """A call has ended: tell its client, if that is still there."""
         stream = call.stream
         self._server.calls.discard(call)
@@ -338,8 +335,8 @@ class ServedConnection:
             else:
                 self._http2.reply(stream, call.reply)
             self._output.send_soon(alone=not self._unary_calls)
-        if call.stream_messages is not None:
-            call.stream_messages.over()
+        if call.is_carried:
+            call.over()
         else:
             # Call and stream name one another: a large reply would stay until a full garbage collection.
             stream.call = call.reply = None
@@ -369,12 +366,6 @@ class ServedConnection:
     def taken(self, stream: Stream, size: int) -> None:
         self._http2.taken(stream, size)
         self._output.send_soon(alone=not self._unary_calls)
-
-    def end_stream(self, stream: Stream) -> None:
-        """A handler ends its stream by returning."""
-
-    def leave_stream(self, stream: Stream) -> None:
-        """The same."""
 
     def has_room(self) -> None:
         """The socket takes more."""
@@ -432,8 +423,8 @@ class ServedConnection:
         if call is None:
             return
         if call.has_begun:
-            if call.stream_messages is not None:
-                call.stream_messages.over()
+            if call.is_carried:
+                call.over()
             call.end(Status(CANCELLED, "the client has left"))
         else:
             self._drop(call, CANCELLED)
@@ -446,5 +437,5 @@ class ServedConnection:
 
 
 def _tell_of_room(stream: Stream) -> None:
-    if stream.call is not None and stream.call.stream_messages is not None:
-        stream.call.stream_messages.has_room()
+    if stream.call is not None and stream.call.is_carried:
+        stream.call.has_room()

@@ -14,8 +14,9 @@ import trio
 
 from raftd.shared.http2.frames import PREFACE
 from raftd.shared.transport import options
+from raftd.shared.transport.asgi import Application
 from raftd.shared.transport.call import LogFailure
-from raftd.shared.transport.http1 import Application, Http1Connection, answer_in_text, is_http1
+from raftd.shared.transport.http1 import Http1Connection, answer_in_text, is_http1
 from raftd.shared.transport.listening import Listener, listen
 from raftd.shared.transport.open_calls import Calls
 from raftd.shared.transport.pages import page_method

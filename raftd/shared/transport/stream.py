@@ -1,18 +1,13 @@
-"""A two-way stream of messages as node, proxy and client see it, and an in-memory pair of them.
+"""A two-way stream of messages as node, proxy and client see it.
 
-The real streams are a server's `Call` and a client's `Stream`; logic that
-is written against `MessageStream` runs in tests on `in_memory_pair()` under Trio's autojump clock.
+The real streams are a server's `Call` and a client's `DialedStream`; tests have a pair in memory.
 """
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import wraps
 from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, cast
 
-import trio
-
-from raftd.shared.errors import Status, unexpected
-from raftd.shared.http2.parts import Serialized
-from raftd.shared.transport.options import STREAM_MESSAGES
+from raftd.shared.errors import Status
 
 _P = ParamSpec("_P")
 
@@ -23,41 +18,6 @@ class StreamEnded(Exception):
     A cancelled or expired call may look the same (grpc reports the end of requests first), so this proves
     nothing: whatever must be complete carries its own end mark.
     """
-
-
-class StreamClosed(Exception):
-    """Nothing more comes out of a `Messages`, or nothing more goes in."""
-
-
-class Messages(Protocol):
-    """Both directions of one stream, as bytes: what carries a `MessageStream`, whose
-    rules hold. Once a direction is over, its methods raise `StreamClosed`."""
-
-    @property
-    def received_bytes(self) -> int: ...
-
-    async def receive_all(self) -> list[bytes]: ...
-
-    async def pass_all(self, take: Callable[[list[bytes]], Sequence[Any] | None]) -> Sequence[Any]: ...
-
-    def drop_arrived(self) -> None:
-        """Drop the messages that have arrived, because they are answered."""
-
-    async def send(self, message: Serialized) -> None: ...
-
-    async def send_all(self, messages: Sequence[Serialized]) -> None: ...
-
-    async def idle(self) -> None: ...
-
-    def takes_now(self) -> bool: ...
-
-    def offer(self, message: Serialized) -> bool: ...
-
-    def close_sending(self) -> None:
-        """Nothing more will be sent; what waits still goes out."""
-
-    def close(self) -> None:
-        """Nothing more goes out; what has arrived may still be taken."""
 
 
 class MessageStream(Protocol):
@@ -153,101 +113,3 @@ def ends_its_call(
             return cast(_Done, False)
 
     return guarded
-
-
-class InMemoryStream:
-    """A `MessageStream` whose other end is in the same process. Messages are passed on, not copied."""
-
-    user = ""
-    rights_changed: Callable[[], None] | None = None
-
-    def __init__(self, metadata: Mapping[str, str], message_limit: int) -> None:
-        self.metadata: Mapping[str, str] = dict(metadata)
-        self.received_bytes = 0
-        """One for each message."""
-        self.other: InMemoryStream
-        self._message_limit = message_limit
-        self._arrived: list[Any] = []
-        self._arrival = trio.lowlevel.ParkingLot()
-        self._room = trio.lowlevel.ParkingLot()
-        self._half_closed = False
-        self._over = False
-        self._error: Status | None = None
-
-    async def receive_all(self) -> list[Any]:
-        await trio.lowlevel.checkpoint()
-        while not self._arrived:
-            if self._half_closed or self._over:
-                raise self._end()
-            await self._arrival.park()
-        messages, self._arrived = self._arrived, []
-        self.received_bytes += len(messages)
-        self._room.unpark_all()
-        return messages
-
-    async def pass_all(self, take: Callable[[list[Any]], Sequence[Any] | None]) -> Sequence[Any]:
-        while True:
-            if (left := take(await self.receive_all())) is not None:
-                return left
-
-    async def send(self, message: Any) -> None:
-        await trio.lowlevel.checkpoint()
-        while not self.offer(message):
-            await self.other._room.park()
-
-    async def send_all(self, messages: Sequence[Any]) -> None:
-        if messages:
-            await self.send(messages[0])
-            self.other._arrived += messages[1:]
-
-    async def idle(self) -> None:
-        await trio.lowlevel.checkpoint()
-
-    def takes_now(self) -> bool:
-        return len(self.other._arrived) < self._message_limit
-
-    def offer(self, message: Any) -> bool:
-        if self._over:
-            raise self._end()
-        other = self.other
-        assert not other._half_closed, "message sent after close_sending()"
-        if len(other._arrived) >= self._message_limit:
-            return False
-        other._arrived.append(message)
-        other._arrival.unpark_all()
-        return True
-
-    def close_sending(self) -> None:
-        """Nothing more will be sent from here; the other end may still send."""
-        self.other._half_closed = True
-        self.other._arrival.unpark_all()
-
-    def close(self, error: Status | None = None) -> None:
-        """End the stream for both ends: cleanly, or as a call that failed with `error`."""
-        for end in (self, self.other):
-            if not end._over:
-                end._over, end._error = True, error
-                end._arrival.unpark_all()
-                end._room.unpark_all()
-
-    def fail(self, error: Exception) -> None:
-        self.close(self.status_of(error))
-
-    def status_of(self, error: Exception) -> Status:
-        return error if isinstance(error, Status) else unexpected(error)
-
-    def _end(self) -> Exception:
-        error = self._error
-        return StreamEnded() if error is None else Status(error.code, error.text, error.outcome)
-
-
-def in_memory_pair(
-    metadata: Mapping[str, str] | None = None, *, message_limit: int = STREAM_MESSAGES
-) -> tuple[InMemoryStream, InMemoryStream]:
-    """The two ends of one stream: first the one that opened it (with `metadata`), then the one that answers.
-
-    `message_limit` bounds what may wait in each direction.
-    """
-    opener, answerer = InMemoryStream({}, message_limit), InMemoryStream(metadata or {}, message_limit)
-    opener.other, answerer.other = answerer, opener
-    return opener, answerer

@@ -1,0 +1,61 @@
+"""Has an ASGI application answer one request, in any version of HTTP."""
+
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from typing import Any, Protocol
+
+from raftd.shared.http2.header_blocks import Headers
+
+Scope = Mapping[str, Any]
+Receive = Callable[[], Awaitable[Mapping[str, Any]]]
+Send = Callable[[dict[str, Any]], Awaitable[None]]
+Application = Callable[[Scope, Receive, Send], Awaitable[None]]
+
+
+class Exchange(Protocol):
+    """Reads a request's body, and writes its response."""
+
+    async def receive(self) -> Mapping[str, Any]:
+        """Return ASGI's next message about the request."""
+
+    def begin(self, status: int, headers: Headers) -> None: ...
+
+    async def write(self, body: bytes, *, is_last: bool) -> None:
+        """Send a part of the body, and wait while the client is far behind."""
+
+
+def scope_of(
+    version: str, method: str, target: str, headers: Iterable[tuple[bytes, bytes]]
+) -> dict[str, Any]:
+    """Return what an application learns of a request."""
+    path, _, query = target.partition("?")
+    scope = {"type": "http", "http_version": version, "method": method, "path": path}
+    return {**scope, "query_string": query.encode("latin-1"), "headers": list(headers)}
+
+
+async def answer(application: Application, scope: Scope, exchange: Exchange) -> None:
+    """Run the application. Its exception is logged, and answered with 500 unless the response has begun."""
+    start: dict[str, Any] = {}
+    has_begun = False
+
+    async def send(message: dict[str, Any]) -> None:
+        nonlocal start, has_begun
+        if message["type"] == "http.response.start":
+            start = message  # the length of the body may be known soon
+            return
+        body, has_more = message.get("body", b""), message.get("more_body", False)
+        if not has_begun:
+            length = [] if has_more else [(b"content-length", b"%d" % len(body))]
+            exchange.begin(start["status"], [*start["headers"], *length])
+            has_begun = True
+        await exchange.write(b"" if scope["method"] == "HEAD" else body, is_last=not has_more)
+
+    try:
+        await application(scope, exchange.receive, send)
+    except Exception as error:
+        # Not at the top: importing structlog costs a command-line client 60 ms.
+        from raftd.shared.log import get_logger
+
+        get_logger().error("unexpected error in a page", path=scope["path"], exc_info=error)
+        if not has_begun:
+            start = {"status": 500, "headers": [(b"content-type", b"text/plain")]}
+            await send({"type": "http.response.body", "body": b"Internal Server Error\n"})
