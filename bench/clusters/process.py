@@ -3,16 +3,20 @@
 The launcher, the demonstration and the tests call this module.
 """
 
+import ctypes
 import os
 import signal
 import subprocess
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import trio
 
 _PARENT_DEATH = str(Path(__file__).with_name("parent_death.py"))
+# By their numbers, because a Python that is built for old kernels too, as conda's, has no functions for them.
+_PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434
 
 
 def start(
@@ -45,12 +49,7 @@ def start(
 async def wait(process: "subprocess.Popen[bytes]") -> int:
     """Wait for a child and return its exit status, negative for a signal."""
     if process.returncode is None:
-        # A pidfd becomes readable when the process ends: no thread, no polling.
-        descriptor = os.pidfd_open(process.pid)
-        try:
-            await trio.lowlevel.wait_readable(descriptor)
-        finally:
-            os.close(descriptor)
+        await until_ended(process.pid)
     return process.wait()
 
 
@@ -71,25 +70,40 @@ async def stop(process: "subprocess.Popen[bytes]", timeout_s: float) -> int:
 async def stop_stranger(pid: int, argv: Sequence[str], timeout_s: float) -> bool:
     """Stop a process that is not our child, if `pid` still is the process that `argv` started. Return True if
     that took a SIGKILL."""
-    with trio.CancelScope(shield=True):
-        try:
-            descriptor = os.pidfd_open(pid)
-        except ProcessLookupError:
+    with trio.CancelScope(shield=True), suppress(ProcessLookupError), _pidfd(pid) as descriptor:
+        if not _runs(pid, argv):
             return False
-        try:
-            if not _runs(pid, argv):
-                return False
-            signal.pidfd_send_signal(descriptor, signal.SIGTERM)
-            with trio.move_on_after(timeout_s):
-                await trio.lowlevel.wait_readable(descriptor)
-                return False
-            signal.pidfd_send_signal(descriptor, signal.SIGKILL)
+        _system_call(_PIDFD_SEND_SIGNAL, descriptor, signal.SIGTERM, 0, 0)
+        with trio.move_on_after(timeout_s):
             await trio.lowlevel.wait_readable(descriptor)
-        except ProcessLookupError:
             return False
-        finally:
-            os.close(descriptor)
-    return True
+        _system_call(_PIDFD_SEND_SIGNAL, descriptor, signal.SIGKILL, 0, 0)
+        await trio.lowlevel.wait_readable(descriptor)
+        return True
+    return False
+
+
+async def until_ended(pid: int) -> None:
+    """Wait until a process has ended, whoever its parent is."""
+    with suppress(ProcessLookupError), _pidfd(pid) as descriptor:
+        await trio.lowlevel.wait_readable(descriptor)
+
+
+@contextmanager
+def _pidfd(pid: int) -> Iterator[int]:
+    """Hold a descriptor that names the process for good, and becomes readable when it ends."""
+    descriptor = _system_call(_PIDFD_OPEN, pid, 0)
+    try:
+        yield descriptor
+    finally:
+        os.close(descriptor)
+
+
+def _system_call(*arguments: int) -> int:
+    result: int = ctypes.CDLL(None, use_errno=True).syscall(*map(ctypes.c_long, arguments))
+    if result < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return result
 
 
 def _runs(pid: int, argv: Sequence[str]) -> bool:

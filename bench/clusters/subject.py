@@ -62,15 +62,8 @@ class Subject:
     async def until_gone(self, name: str) -> None:
         if (child := self.children.get(name)) is not None:
             await process.wait(child)
-            return
-        try:
-            descriptor = os.pidfd_open(self.record.node(name).pid)
-        except ProcessLookupError:
-            return
-        try:
-            await trio.lowlevel.wait_readable(descriptor)
-        finally:
-            os.close(descriptor)
+        else:
+            await process.until_ended(self.record.node(name).pid)
 
     def restart(self, name: str) -> None:
         """Start a node again that has ended. Raises ClusterFailed."""

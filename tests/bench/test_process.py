@@ -6,6 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 import trio
 
 from bench.clusters import process
@@ -34,11 +35,14 @@ async def until_text(path: Path, text: str) -> None:
 
 async def until_gone(pid: int) -> None:
     with trio.fail_after(BOUND_S):
-        descriptor = os.pidfd_open(pid)
-        try:
-            await trio.lowlevel.wait_readable(descriptor)
-        finally:
-            os.close(descriptor)
+        await process.until_ended(pid)
+
+
+@pytest.fixture(autouse=True)
+def python_without_pidfds(monkeypatch):
+    """As conda builds it."""
+    monkeypatch.delattr(os, "pidfd_open", raising=False)
+    monkeypatch.delattr(signal, "pidfd_send_signal", raising=False)
 
 
 async def test_a_child_dies_with_a_parent_that_is_killed(tmp_path: Path) -> None:

@@ -56,15 +56,8 @@ async def run_python(module: str, *arguments: str, stdin: bytes = b"") -> Ended:
 
 
 async def until_dead(pid: int) -> None:
-    try:
-        descriptor = os.pidfd_open(pid)
-    except ProcessLookupError:
-        return
-    try:
-        with trio.fail_after(BOUND_S):
-            await trio.lowlevel.wait_readable(descriptor)
-    finally:
-        os.close(descriptor)
+    with trio.fail_after(BOUND_S):
+        await process.until_ended(pid)
 
 
 async def until_text(path: Path, text: str, start: int = 0) -> None:
