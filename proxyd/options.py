@@ -1,6 +1,6 @@
 """proxyd's flags. Each also comes from the environment (`PROXYD_…`) and from the TOML file."""
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
@@ -16,7 +16,6 @@ from raftd.shared.configuration import (
     port_if_any,
     retired,
 )
-from raftd.shared.limits import WATCH_NOTIFY_S
 from raftd.shared.transport.tls.options import (
     CLIENT_PORT_TLS,
     CertificateFiles,
@@ -25,7 +24,6 @@ from raftd.shared.transport.tls.options import (
     client_port_files,
     file_option,
     is_loopback,
-    required_option,
 )
 from raftd.shared.watch_options import notify_option
 
@@ -43,81 +41,59 @@ def node_address(value: str) -> str:
 class ProxyConfiguration(Configuration):
     """The configuration of one proxyd."""
 
-    endpoints: tuple[str, ...] = field(
-        metadata=option(
-            "endpoints",
-            listing(node_address),
-            "Client addresses of the nodes, separated by commas; those of a few are enough.",
-            "HOST:PORT,…",
-        )
+    endpoints: tuple[str, ...] = option(
+        "endpoints",
+        listing(node_address),
+        "Client addresses of the nodes, separated by commas; those of a few are enough.",
+        "HOST:PORT,…",
     )
-    listen_addr: str = field(
+    listen_addr: str = option(
+        "listen-addr",
+        host_port,
+        "Address to serve clients on; port 0 takes a free one.",
+        "HOST:PORT",
         default="127.0.0.1:2379",
-        metadata=option(
-            "listen-addr", host_port, "Address to serve clients on; port 0 takes a free one.", "HOST:PORT"
-        ),
     )
-    stream_port: int | None = field(
-        default=0,
-        metadata=retired("stream-port", port_if_any, "streams go by the port of --listen-addr.", "PORT"),
+    stream_port: int | None = retired(
+        "stream-port", port_if_any, "streams go by the port of --listen-addr.", "PORT"
     )
-    listen_http_addr: str = field(
+    listen_http_addr: str = option(
+        "listen-http-addr",
+        host_port,
+        "Address to serve etcd's JSON gateway on, by HTTP; port 0 takes a free one.",
+        "HOST:PORT",
         default="",
-        metadata=option(
-            "listen-http-addr",
-            host_port,
-            "Address to serve etcd's JSON gateway on, by HTTP; port 0 takes a free one.",
-            "HOST:PORT",
-        ),
     )
-    notify_s: float = field(default=WATCH_NOTIFY_S, metadata=notify_option())
-    page_may_change: bool = field(
+    notify_s: float = notify_option()
+    page_may_change: bool = option(
+        "page-may-change",
+        boolean,
+        "Let the page /keys change keys while authentication is off.",
         default=False,
-        metadata=option(
-            "page-may-change",
-            boolean,
-            "Let the page /keys change keys while authentication is off.",
-        ),
     )
 
-    cert_file: Path | None = field(
-        default=None,
-        metadata=file_option(
-            "cert-file", "This proxy's certificate for clients; with it clients are served by TLS."
-        ),
+    cert_file: Path | None = file_option(
+        "cert-file", "This proxy's certificate for clients; with it clients are served by TLS."
     )
-    key_file: Path | None = field(
-        default=None, metadata=file_option("key-file", "The key of --cert-file, readable by its owner alone.")
+    key_file: Path | None = file_option("key-file", "The key of --cert-file, readable by its owner alone.")
+    trusted_ca_file: Path | None = file_option(
+        "trusted-ca-file", "The authorities whose certificates clients must have."
     )
-    trusted_ca_file: Path | None = field(
-        default=None,
-        metadata=file_option("trusted-ca-file", "The authorities whose certificates clients must have."),
-    )
-    client_cert_auth: bool = field(
+    client_cert_auth: bool = option(
+        "client-cert-auth",
+        boolean,
+        "The common name of a client's certificate is its user's name; clients need one in any case with "
+        "--trusted-ca-file.",
         default=False,
-        metadata=required_option(
-            "client-cert-auth",
-            "The common name of a client's certificate is its user's name; clients need one in any case with "
-            "--trusted-ca-file.",
-        ),
     )
-    client_crl_file: Path | None = field(
-        default=None,
-        metadata=file_option(
-            "client-crl-file", "Revoked certificates of clients, lists signed by their authorities."
-        ),
+    client_crl_file: Path | None = file_option(
+        "client-crl-file", "Revoked certificates of clients, lists signed by their authorities."
     )
-    cert: Path | None = field(
-        default=None,
-        metadata=file_option("cert", "This proxy's certificate for the nodes, with the role of a proxy."),
+    cert: Path | None = file_option(
+        "cert", "This proxy's certificate for the nodes, with the role of a proxy."
     )
-    key: Path | None = field(
-        default=None, metadata=file_option("key", "The key of --cert, readable by its owner alone.")
-    )
-    cacert: Path | None = field(
-        default=None,
-        metadata=file_option("cacert", "The authorities whose certificates the nodes must have."),
-    )
+    key: Path | None = file_option("key", "The key of --cert, readable by its owner alone.")
+    cacert: Path | None = file_option("cacert", "The authorities whose certificates the nodes must have.")
 
     @property
     def addresses(self) -> tuple[str, ...]:

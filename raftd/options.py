@@ -1,7 +1,7 @@
 """raftd's flags, under etcd's names. Each also comes from the environment (`RAFTD_…`) or the TOML file."""
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import ClassVar, Final
 from urllib.parse import urlsplit
@@ -25,7 +25,7 @@ from raftd.shared.configuration import (
     text,
     url,
 )
-from raftd.shared.limits import BUMP_REVISION_MAX, WATCH_NOTIFY_S
+from raftd.shared.limits import BUMP_REVISION_MAX
 from raftd.shared.transport.tls.options import (
     CLIENT_PORT_TLS,
     CertificateFiles,
@@ -34,7 +34,6 @@ from raftd.shared.transport.tls.options import (
     check_urls,
     client_port_files,
     file_option,
-    required_option,
 )
 from raftd.shared.watch_options import notify_option
 from raftd.store.limits import KEPT_ENTRIES, MAP_SIZE_BYTES
@@ -68,261 +67,192 @@ class NodeConfiguration(Configuration):
 
     foreign: ClassVar = ETCD
 
-    name: str = field(
-        default="default", metadata=option("name", text, "This member's name in --initial-cluster.")
+    name: str = option("name", text, "This member's name in --initial-cluster.", default="default")
+    data_dir: Path | None = option(
+        "data-dir", path, "Where term, vote, log and data are kept; NAME.raftd if not given.", default=None
     )
-    data_dir: Path | None = field(
-        default=None,
-        metadata=option(
-            "data-dir", path, "Where term, vote, log and data are kept; NAME.raftd if not given."
-        ),
-    )
-    listen_client_urls: tuple[str, ...] = field(
+    listen_client_urls: tuple[str, ...] = option(
+        "listen-client-urls",
+        listing(url),
+        "Addresses to serve clients and proxies on.",
         default=("http://127.0.0.1:2379",),
-        metadata=option("listen-client-urls", listing(url), "Addresses to serve clients and proxies on."),
     )
-    advertise_client_urls: tuple[str, ...] = field(
+    advertise_client_urls: tuple[str, ...] = option(
+        "advertise-client-urls",
+        listing(url),
+        "Addresses under which clients and proxies reach this member; those it listens on if not given.",
         default=(),
-        metadata=option(
-            "advertise-client-urls",
-            listing(url),
-            "Addresses under which clients and proxies reach this member; those it listens on if not given.",
-        ),
     )
-    listen_peer_urls: tuple[str, ...] = field(
+    listen_peer_urls: tuple[str, ...] = option(
+        "listen-peer-urls",
+        listing(url),
+        "Addresses to serve the other members on.",
         default=("http://127.0.0.1:2380",),
-        metadata=option("listen-peer-urls", listing(url), "Addresses to serve the other members on."),
     )
-    client_stream_port: int | None = field(
-        default=0,
-        metadata=retired(
-            "client-stream-port", port_if_any, "streams go by the ports of --listen-client-urls.", "PORT"
-        ),
+    client_stream_port: int | None = retired(
+        "client-stream-port", port_if_any, "streams go by the ports of --listen-client-urls.", "PORT"
     )
-    peer_stream_port: int | None = field(
-        default=0,
-        metadata=retired(
-            "peer-stream-port", port_if_any, "streams go by the ports of --listen-peer-urls.", "PORT"
-        ),
+    peer_stream_port: int | None = retired(
+        "peer-stream-port", port_if_any, "streams go by the ports of --listen-peer-urls.", "PORT"
     )
-    initial_advertise_peer_urls: tuple[str, ...] = field(
+    initial_advertise_peer_urls: tuple[str, ...] = option(
+        "initial-advertise-peer-urls",
+        listing(url),
+        "Address under which the other members reach this one; the one it listens on if not given.",
         default=(),
-        metadata=option(
-            "initial-advertise-peer-urls",
-            listing(url),
-            "Address under which the other members reach this one; the one it listens on if not given.",
-        ),
     )
-    initial_cluster: tuple[tuple[str, str], ...] = field(
+    initial_cluster: tuple[tuple[str, str], ...] = option(
+        "initial-cluster",
+        member_urls,
+        "Every member's name and peer address, NAME=URL separated by commas; this member alone if not "
+        "given. Used once, when the cluster forms.",
+        "NAME=URL,…",
         default=(),
-        metadata=option(
-            "initial-cluster",
-            member_urls,
-            "Every member's name and peer address, NAME=URL separated by commas; this member alone if not "
-            "given. Used once, when the cluster forms.",
-            "NAME=URL,…",
-        ),
     )
-    initial_cluster_token: str = field(
+    initial_cluster_token: str = option(
+        "initial-cluster-token",
+        text,
+        "A name for the cluster: nodes with different ones do not form one together. Used once.",
         default="raftd-cluster",
-        metadata=option(
-            "initial-cluster-token",
-            text,
-            "A name for the cluster: nodes with different ones do not form one together. Used once.",
-        ),
     )
-    initial_cluster_state: str = field(
+    initial_cluster_state: str = option(
+        "initial-cluster-state",
+        choice("new", "existing"),
+        "new: form a cluster, or return to it; existing: an empty directory must not form one.",
         default="new",
-        metadata=option(
-            "initial-cluster-state",
-            choice("new", "existing"),
-            "new: form a cluster, or return to it; existing: an empty directory must not form one.",
-        ),
     )
-    force_new_cluster: bool = field(
+    force_new_cluster: bool = option(
+        "force-new-cluster",
+        boolean,
+        "Go on with this member alone, because the majority is lost for good. What only the others had "
+        "is lost too.",
         default=False,
-        metadata=option(
-            "force-new-cluster",
-            boolean,
-            "Go on with this member alone, because the majority is lost for good. What only the others had "
-            "is lost too.",
-        ),
     )
-    restore: Path | None = field(
-        default=None,
-        metadata=file_option(
-            "restore",
-            "A snapshot of raftd or etcd with which a new cluster begins; the same file for each member. "
-            "Used once, at the first start.",
-        ),
+    restore: Path | None = file_option(
+        "restore",
+        "A snapshot of raftd or etcd with which a new cluster begins; the same file for each member. "
+        "Used once, at the first start.",
     )
-    bump_revision: int = field(
+    bump_revision: int = option(
+        "bump-revision",
+        integer(0, BUMP_REVISION_MAX),
+        "With --restore and --mark-compacted, to go back to a backup: the new cluster begins so many "
+        "revisions later, more than have been written since the backup.",
+        "REVISIONS",
         default=0,
-        metadata=option(
-            "bump-revision",
-            integer(0, BUMP_REVISION_MAX),
-            "With --restore and --mark-compacted, to go back to a backup: the new cluster begins so many "
-            "revisions later, more than have been written since the backup.",
-            "REVISIONS",
-        ),
     )
-    mark_compacted: bool = field(
+    mark_compacted: bool = option(
+        "mark-compacted",
+        boolean,
+        "With --bump-revision: all revisions before count as compacted, so that who watches is told.",
         default=False,
-        metadata=option(
-            "mark-compacted",
-            boolean,
-            "With --bump-revision: all revisions before count as compacted, so that who watches is told.",
-        ),
     )
-    snapshot_count: int = field(
+    snapshot_count: int = option(
+        "snapshot-count",
+        integer(1, 1_000_000_000),
+        "Entries that stay in the log when their data is on disk too. A member that lacks more "
+        "than these gets all data anew.",
         default=KEPT_ENTRIES,
-        metadata=option(
-            "snapshot-count",
-            integer(1, 1_000_000_000),
-            "Entries that stay in the log when their data is on disk too. A member that lacks more "
-            "than these gets all data anew.",
-        ),
     )
-    quota_backend_bytes: int = field(
+    quota_backend_bytes: int = option(
+        "quota-backend-bytes",
+        quota,
+        "The most that the data of this member may take; above it the cluster takes no new data. "
+        "0, or less: only the disk bounds them.",
+        "BYTES",
         default=0,
-        metadata=option(
-            "quota-backend-bytes",
-            quota,
-            "The most that the data of this member may take; above it the cluster takes no new data. "
-            "0, or less: only the disk bounds them.",
-            "BYTES",
-        ),
     )
-    max_txn_operations: int = field(
+    max_txn_operations: int = option(
+        "max-txn-ops",
+        integer(1, ANY_NUMBER),
+        f"The most operations in a transaction; {LIMITS.max_txn_operations} at most.",
+        "NUMBER",
         default=ADMITTED.max_txn_operations,
-        metadata=option(
-            "max-txn-ops",
-            integer(1, ANY_NUMBER),
-            f"The most operations in a transaction; {LIMITS.max_txn_operations} at most.",
-            "NUMBER",
-        ),
     )
-    max_request_bytes: int = field(
+    max_request_bytes: int = option(
+        "max-request-bytes",
+        integer(1, ANY_NUMBER),
+        f"The largest request that writes; {LIMITS.max_request_bytes} at most.",
+        "BYTES",
         default=ADMITTED.max_request_bytes,
-        metadata=option(
-            "max-request-bytes",
-            integer(1, ANY_NUMBER),
-            f"The largest request that writes; {LIMITS.max_request_bytes} at most.",
-            "BYTES",
-        ),
     )
-    verify_data: bool = field(
+    verify_data: bool = option(
+        "verify-data",
+        boolean,
+        "Before serving, read and check all of the data directory; status 3 when it is damaged.",
         default=False,
-        metadata=option(
-            "verify-data",
-            boolean,
-            "Before serving, read and check all of the data directory; status 3 when it is damaged.",
-        ),
     )
-    heartbeat_interval_ms: int = field(
+    heartbeat_interval_ms: int = option(
+        "heartbeat-interval",
+        integer(config.TICK_MS, 10_000),
+        "Milliseconds between a leader's heartbeats; up to twice that while no client asks.",
+        "MS",
         default=50,
-        metadata=option(
-            "heartbeat-interval",
-            integer(config.TICK_MS, 10_000),
-            "Milliseconds between a leader's heartbeats; up to twice that while no client asks.",
-            "MS",
-        ),
     )
-    election_timeout_ms: int = field(
+    election_timeout_ms: int = option(
+        "election-timeout",
+        integer(10 * config.TICK_MS, 50_000),
+        "Milliseconds without a heartbeat until an election, up to twice that.",
+        "MS",
         default=300,
-        metadata=option(
-            "election-timeout",
-            integer(10 * config.TICK_MS, 50_000),
-            "Milliseconds without a heartbeat until an election, up to twice that.",
-            "MS",
-        ),
     )
-    auto_compaction_mode: str = field(
+    auto_compaction_mode: str = option(
+        "auto-compaction-mode",
+        choice("periodic", "revision"),
+        "What --auto-compaction-retention counts: time, or revisions.",
         default="periodic",
-        metadata=option(
-            "auto-compaction-mode",
-            choice("periodic", "revision"),
-            "What --auto-compaction-retention counts: time, or revisions.",
-        ),
     )
-    auto_compaction_retention: str = field(
+    auto_compaction_retention: str = option(
+        "auto-compaction-retention",
+        text,
+        "How much history the leader keeps: hours or a duration such as 90m, or with mode revision a "
+        "number of revisions; 0 keeps all.",
         default="0",
-        metadata=option(
-            "auto-compaction-retention",
-            text,
-            "How much history the leader keeps: hours or a duration such as 90m, or with mode revision a "
-            "number of revisions; 0 keeps all.",
-        ),
     )
-    corrupt_check_s: float = field(
+    corrupt_check_s: float = option(
+        "corrupt-check-time",
+        seconds_of,
+        "How often the leader compares the members' data; 0: never.",
+        "DURATION",
         default=12 * 3600.0,
-        metadata=option(
-            "corrupt-check-time",
-            seconds_of,
-            "How often the leader compares the members' data; 0: never.",
-            "DURATION",
-        ),
     )
 
-    watch_progress_s: float = field(default=WATCH_NOTIFY_S, metadata=notify_option())
+    watch_progress_s: float = notify_option()
 
-    cert_file: Path | None = field(
-        default=None,
-        metadata=file_option(
-            "cert-file", "This node's certificate for clients and proxies; with it clients are served by TLS."
-        ),
+    cert_file: Path | None = file_option(
+        "cert-file", "This node's certificate for clients and proxies; with it clients are served by TLS."
     )
-    key_file: Path | None = field(
-        default=None, metadata=file_option("key-file", "The key of --cert-file, readable by its owner alone.")
+    key_file: Path | None = file_option("key-file", "The key of --cert-file, readable by its owner alone.")
+    trusted_ca_file: Path | None = file_option(
+        "trusted-ca-file", "The authorities whose certificates clients and proxies must have."
     )
-    trusted_ca_file: Path | None = field(
-        default=None,
-        metadata=file_option(
-            "trusted-ca-file", "The authorities whose certificates clients and proxies must have."
-        ),
-    )
-    client_cert_auth: bool = field(
+    client_cert_auth: bool = option(
+        "client-cert-auth",
+        boolean,
+        "The common name of a client's certificate is its user's name; clients need one in any case with "
+        "--trusted-ca-file.",
         default=False,
-        metadata=required_option(
-            "client-cert-auth",
-            "The common name of a client's certificate is its user's name; clients need one in any case with "
-            "--trusted-ca-file.",
-        ),
     )
-    client_crl_file: Path | None = field(
-        default=None,
-        metadata=file_option(
-            "client-crl-file",
-            "Revoked certificates of clients and proxies, lists signed by their authorities.",
-        ),
+    client_crl_file: Path | None = file_option(
+        "client-crl-file", "Revoked certificates of clients and proxies, lists signed by their authorities."
     )
-    peer_cert_file: Path | None = field(
-        default=None,
-        metadata=file_option(
-            "peer-cert-file", "This node's certificate for the other members, on both sides of a connection."
-        ),
+    peer_cert_file: Path | None = file_option(
+        "peer-cert-file", "This node's certificate for the other members, on both sides of a connection."
     )
-    peer_key_file: Path | None = field(
-        default=None,
-        metadata=file_option("peer-key-file", "The key of --peer-cert-file, readable by its owner alone."),
+    peer_key_file: Path | None = file_option(
+        "peer-key-file", "The key of --peer-cert-file, readable by its owner alone."
     )
-    peer_trusted_ca_file: Path | None = field(
-        default=None,
-        metadata=file_option(
-            "peer-trusted-ca-file", "The authorities whose certificates the other members must have."
-        ),
+    peer_trusted_ca_file: Path | None = file_option(
+        "peer-trusted-ca-file", "The authorities whose certificates the other members must have."
     )
-    peer_client_cert_auth: bool = field(
+    peer_client_cert_auth: bool = option(
+        "peer-client-cert-auth",
+        boolean,
+        "Members need certificates; always so with --peer-cert-file.",
         default=True,
-        metadata=required_option(
-            "peer-client-cert-auth", "Members need certificates; always so with --peer-cert-file."
-        ),
     )
-    peer_crl_file: Path | None = field(
-        default=None,
-        metadata=file_option(
-            "peer-crl-file", "Revoked certificates of members, lists signed by their authorities."
-        ),
+    peer_crl_file: Path | None = file_option(
+        "peer-crl-file", "Revoked certificates of members, lists signed by their authorities."
     )
 
     # Values that follow from the options.

@@ -1,6 +1,6 @@
 """Reads a program's options from flags, environment, TOML file and defaults into one frozen dataclass.
 
-The dataclass is the declaration: each field's metadata is an `option`. Precedence: flag, environment
+The dataclass is the declaration: each field is an `option`. Precedence: flag, environment
 variable, file, default. A mistake becomes a `ConfigurationError`, one line that names the place and says what
 to do. `raftd.shared.process.shell` calls this module for both daemons.
 """
@@ -13,7 +13,7 @@ import textwrap
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, ClassVar, Final, TypeVar
+from typing import Any, ClassVar, Final, TypeVar, cast
 
 from raftd.shared.configuration_files import YAML_ENDINGS, read_options
 from raftd.shared.configuration_files import ConfigurationError as ConfigurationError
@@ -37,20 +37,29 @@ class Answered(Exception):
     """`--help` or `--version` was given: the text is to be printed, and nothing to be run."""
 
 
-def option(flag: str, parse: Callable[[str], Any], help: str, metavar: str = "") -> Mapping[str, Any]:
-    """The metadata of a field: `name: str = field(default="default", metadata=option("name", text, "..."))`.
+def option(
+    flag: str,
+    parse: Callable[[str], _T],
+    help: str,
+    metavar: str = "",
+    *,
+    default: Any = dataclasses.MISSING,
+    retired: str = "",
+) -> _T:
+    """Return the field for an option: `name: str = option("name", text, "...", default="default")`.
 
     `flag` without dashes ("data-dir") is also the key in the file; the environment variable comes from it
     (RAFTD_DATA_DIR). `parse` turns text into the value or raises ValueError saying what is wanted ("a whole
     number from 1"). With `boolean` for `parse`, a bare flag means true. A field without default must be
     given.
     """
-    return {"flag": flag, "parse": parse, "help": help, "metavar": metavar or flag.split("-")[-1].upper()}
+    metadata = {"flag": flag, "parse": parse, "help": help, "metavar": metavar or flag.split("-")[-1].upper()}
+    return cast(_T, field(default=default, metadata={**metadata, "retired": retired}))
 
 
-def retired(flag: str, parse: Callable[[str], Any], why: str, metavar: str) -> Mapping[str, Any]:
-    """The metadata of a field that is still accepted and has no effect; programs say so when it is given."""
-    return {**option(flag, parse, f"Has no effect any more: {why}", metavar), "retired": why}
+def retired(flag: str, parse: Callable[[str], _T], why: str, metavar: str) -> _T:
+    """Return the field for an option that is still accepted; programs say that it has no effect."""
+    return option(flag, parse, f"Has no effect any more: {why}", metavar, default=0, retired=why)
 
 
 # Parsers for options.
@@ -188,20 +197,14 @@ class Configuration:
 
     ignored: Mapping[str, str] = field(default_factory=dict)
     """Options of another program that were given and have no effect here, and why."""
-    config_file: Path | None = field(
-        default=None, metadata=option("config-file", path, "TOML file to read options from.")
-    )
-    log_level: str = field(
-        default="info", metadata=option("log-level", log_level, f"{'|'.join(LOG_LEVELS)}.")
-    )
-    listen_metrics_urls: tuple[str, ...] = field(
+    config_file: Path | None = option("config-file", path, "TOML file to read options from.", default=None)
+    log_level: str = option("log-level", log_level, f"{'|'.join(LOG_LEVELS)}.", default="info")
+    listen_metrics_urls: tuple[str, ...] = option(
+        "listen-metrics-urls",
+        listing(local_url),
+        "Addresses of this machine to serve /metrics, /livez, /readyz and /health on, by HTTP, and by "
+        "proxyd a page for the browser; port 0 takes a free one.",
         default=(),
-        metadata=option(
-            "listen-metrics-urls",
-            listing(local_url),
-            "Addresses of this machine to serve /metrics, /livez, /readyz and /health on, by HTTP, and by "
-            "proxyd a page for the browser; port 0 takes a free one.",
-        ),
     )
 
     def check(self) -> None:
@@ -298,7 +301,7 @@ def without_effect(configuration: Configuration) -> dict[str, str]:
     """Return the options that were given and have no effect, or none any more, and why."""
     given = changed(configuration)
     metadata = {it.metadata["flag"]: it.metadata for it in _options_of(configuration)}
-    retired = {flag: metadata[flag]["retired"] for flag in given if "retired" in metadata[flag]}
+    retired = {flag: metadata[flag]["retired"] for flag in given if metadata[flag]["retired"]}
     return {**retired, **configuration.ignored}
 
 

@@ -1,7 +1,5 @@
 """The flag of nodes and proxies that says how often idle watches hear of their progress."""
 
-from typing import Any
-
 from raftd.shared.configuration import option, seconds_of
 from raftd.shared.limits import WATCH_NOTIFY_MIN_S, WATCH_NOTIFY_S
 
@@ -11,11 +9,12 @@ def notify_interval(value: str) -> float:
     return max(seconds_of(value), WATCH_NOTIFY_MIN_S) if seconds_of(value) else WATCH_NOTIFY_S
 
 
-def notify_option() -> Any:
-    """Return the metadata of the field."""
+def notify_option() -> float:
+    """Return the field for the option."""
     return option(
         "watch-progress-notify-interval",
         notify_interval,
         "How often a watch that has asked for it is told how far it is while nothing happens.",
         "DURATION",
+        default=WATCH_NOTIFY_S,
     )

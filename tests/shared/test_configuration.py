@@ -1,6 +1,6 @@
 """Options: where they come from, which wins, and that whatever is wrong is said in one line."""
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
@@ -25,18 +25,18 @@ from raftd.shared.configuration import (
 
 @dataclass(frozen=True, kw_only=True)
 class Demo(Configuration):
-    name: str = field(default="default", metadata=option("name", text, "Name of the node."))
-    data_dir: Path = field(metadata=option("data-dir", path, "Where the data are.", "DIRECTORY"))
-    election_timeout_ms: int = field(
-        default=300, metadata=option("election-timeout", integer(10, 50_000), "Milliseconds.", "MS")
+    name: str = option("name", text, "Name of the node.", default="default")
+    data_dir: Path = option("data-dir", path, "Where the data are.", "DIRECTORY")
+    election_timeout_ms: int = option(
+        "election-timeout", integer(10, 50_000), "Milliseconds.", "MS", default=300
     )
-    heartbeat_interval_ms: int = field(
-        default=50, metadata=option("heartbeat-interval", integer(1, 10_000), "Milliseconds.", "MS")
+    heartbeat_interval_ms: int = option(
+        "heartbeat-interval", integer(1, 10_000), "Milliseconds.", "MS", default=50
     )
-    client_urls: tuple[str, ...] = field(
-        default=("http://127.0.0.1:2379",), metadata=option("listen-client-urls", listing(url), "Addresses.")
+    client_urls: tuple[str, ...] = option(
+        "listen-client-urls", listing(url), "Addresses.", default=("http://127.0.0.1:2379",)
     )
-    verify: bool = field(default=False, metadata=option("verify", boolean, "Read all of it at the start."))
+    verify: bool = option("verify", boolean, "Read all of it at the start.", default=False)
 
     def check(self) -> None:
         if self.election_timeout_ms < 5 * self.heartbeat_interval_ms:

@@ -4,13 +4,13 @@ With certificates a listener speaks only TLS; plaintext is for loopback only. Th
 use this module.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 from urllib.parse import urlsplit
 
-from raftd.shared.configuration import ConfigurationError, boolean, option, path
+from raftd.shared.configuration import ConfigurationError, option, path
 from raftd.shared.loopback import is_loopback as is_loopback
 
 CLIENT_PORT_TLS: Final = ("cert-file", "key-file", "trusted-ca-file")
@@ -34,14 +34,9 @@ class CertificateFiles:
         return tuple(file for file in files if file is not None)
 
 
-def file_option(flag: str, about: str) -> Mapping[str, Any]:
-    """Return the metadata of a field for a file in PEM."""
-    return option(flag, path, about, "FILE")
-
-
-def required_option(flag: str, about: str) -> Mapping[str, Any]:
-    """Return the metadata of a field for etcd's flag that demands certificates."""
-    return option(flag, boolean, about)
+def file_option(flag: str, about: str) -> Path | None:
+    """Return the field for the name of a file."""
+    return option(flag, path, about, "FILE", default=None)
 
 
 def certificate_files(
