@@ -45,7 +45,7 @@ longer."""
 
 
 def _chunks(key: bytes) -> list[bytes]:
-    """Yield the chunks of the escaped key. Each cut depends only on the bytes before it."""
+    """Return the chunks of the escaped key. Each cut depends only on the bytes before it."""
     escaped = key.replace(b"\x00", b"\x00\xff")
     if len(escaped) <= CHUNK_BYTES:
         return [escaped]
@@ -93,9 +93,6 @@ def places(transaction: Transaction, keys: Sequence[bytes], state: State) -> lis
 
 def place(transaction: Transaction, key: bytes, state: State) -> bytes:
     """Return the physical key of `key`, and make its path if it is missing."""
-    escaped = key.replace(b"\x00", b"\x00\xff")
-    if len(escaped) <= CHUNK_BYTES:
-        return _ROOT + escaped + _END
     *links, last = _chunks(key)
     node = _ROOT
     for chunk in links:

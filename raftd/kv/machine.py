@@ -8,7 +8,7 @@ transaction.
 """
 
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final
 
 from raftd.core.messages import Entry, EntryKind
@@ -112,13 +112,19 @@ class StateMachine:
         """Return users, roles and permissions."""
         return self._policies.of(reader, State.load(reader))
 
-    def rights(self, reader: Reader, state: State, user: str | None) -> Rights | None:
-        """Return what a user may do; None if everything is allowed, as it is for this program itself, whose
-        `user` is None."""
-        if user is None or not state.policy_changes:
-            return None
-        policy = self._policies.of(reader, state)
-        return Rights(policy, user, View(reader, state)) if policy.enabled else None
+    def _view_for(self, reader: Reader, user: str | None, check: Callable[[Rights], None]) -> View:
+        """Return the store, if `check` lets the user read; it raises Status otherwise. Everything is allowed
+        to this program itself, whose `user` is None."""
+        state = State.load(reader)
+        view = View(reader, state, self._counts, self._recent)
+        if user is not None and state.policy_changes and (policy := self._policies.of(reader, state)).enabled:
+            check(Rights(policy, user, view))
+        return view
+
+    def _view_of_range(self, reader: Reader, user: str | None, request: rpc_pb2.RangeRequest) -> View:
+        return self._view_for(
+            reader, user, lambda it: it.check_range(Access.READ, request.key, request.range_end)
+        )
 
     # Reading functions check the rights of `user` in the snapshot that they read.
 
@@ -133,20 +139,15 @@ class StateMachine:
         revision only. Raises Status, REPLY_TOO_LARGE also if more than `likely_bytes_max` are to be
         expected."""
         check_range(request)
-        state = State.load(reader)
-        if (rights := self.rights(reader, state, user)) is not None:
-            rights.check_range(Access.READ, request.key, request.range_end)
-        view = View(reader, state, self._counts, self._recent)
+        view = self._view_of_range(reader, user, request)
         return execute_range(view, request, self.limits.max_reply_bytes, likely_bytes_max)
 
     def borders(
         self, reader: BlockReader, request: rpc_pb2.RangeRequest, parts: int, user: str | None = None
     ) -> bytes | None:
         """Return the serialized response of `find_borders`."""
-        state = State.load(reader)
-        if (rights := self.rights(reader, state, user)) is not None:
-            rights.check_range(Access.READ, request.key, request.range_end)
-        found = find_borders(View(reader, state, self._counts, self._recent), reader, request, parts)
+        view = self._view_of_range(reader, user, request)
+        found = find_borders(view, reader, request, parts)
         return None if found is None else found.SerializeToString()
 
     def view(self, reader: Reader) -> View:
@@ -154,10 +155,8 @@ class StateMachine:
 
     def get_all(self, reader: Reader, keys: Sequence[bytes], user: str | None = None) -> list[bytes]:
         """Return the serialized reply to a Range for each of these keys alone."""
-        state = State.load(reader)
-        if (rights := self.rights(reader, state, user)) is not None:
-            rights.check_keys(Access.READ, keys)
-        return execute_gets(View(reader, state, recent=self._recent), keys)
+        view = self._view_for(reader, user, lambda it: it.check_keys(Access.READ, keys))
+        return execute_gets(view, keys)
 
     def read_txn(
         self,
@@ -169,10 +168,7 @@ class StateMachine:
         """The same for a Txn that changes nothing."""
         assert is_read_only(request)
         check_txn(request, self.limits)
-        state = State.load(reader)
-        if (rights := self.rights(reader, state, user)) is not None:
-            rights.check_txn(request)
-        view = View(reader, state, self._counts, self._recent)
+        view = self._view_for(reader, user, lambda it: it.check_txn(request))
         return execute_read_txn(view, request, self.limits.max_reply_bytes, likely_bytes_max)
 
     def small_range(
@@ -181,36 +177,28 @@ class StateMachine:
         """Return what `range` returns, or None if that would take long. Raises Status."""
         if request.revision > 0:
             return None
-        state = State.load(reader)
-        if (rights := self.rights(reader, state, user)) is not None:
-            rights.check_range(Access.READ, request.key, request.range_end)
-        return execute_small_range(View(reader, state, self._counts, self._recent), request)
+        view = self._view_of_range(reader, user, request)
+        return execute_small_range(view, request)
 
     def small_read_txn(
         self, reader: Reader, request: rpc_pb2.TxnRequest, user: str | None = None
     ) -> list[bytes] | None:
         """Return what `read_txn` returns, or None if that may take long. Raises Status."""
-        state = State.load(reader)
-        if (rights := self.rights(reader, state, user)) is not None:
-            rights.check_txn(request)
-        return execute_small_txn(View(reader, state, self._counts, self._recent), request)
+        view = self._view_for(reader, user, lambda it: it.check_txn(request))
+        return execute_small_txn(view, request)
 
     def lease_time_to_live(
         self, reader: Reader, request: rpc_pb2.LeaseTimeToLiveRequest, user: str | None = None
     ) -> rpc_pb2.LeaseTimeToLiveResponse:
         """Return everything about a lease but `TTL`, the time left, which only the leader knows; -1 there
         means that the lease does not exist. `header` has the revision only."""
-        state = State.load(reader)
-        if (rights := self.rights(reader, state, user)) is not None:
-            rights.check_time_to_live(request)
-        return execute_time_to_live(View(reader, state), request)
+        view = self._view_for(reader, user, lambda it: it.check_time_to_live(request))
+        return execute_time_to_live(view, request)
 
     def lease_leases(self, reader: Reader, user: str | None = None) -> rpc_pb2.LeaseLeasesResponse:
         """Return the ids of all leases; `header` has the revision only."""
-        state = State.load(reader)
-        if (rights := self.rights(reader, state, user)) is not None:
-            rights.check_leases()
-        return execute_leases(View(reader, state))
+        view = self._view_for(reader, user, lambda it: it.check_leases())
+        return execute_leases(view)
 
     def leases(self, reader: Reader) -> Iterator[Lease]:
         """Yield the leases that a new leader counts down. Later changes are in `Applied.lease_changes`."""

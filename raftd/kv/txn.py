@@ -7,10 +7,11 @@ The outer response's header has the revision, the header of a nested one is empt
 from collections.abc import Callable
 from dataclasses import dataclass
 from operator import attrgetter, eq, gt, lt, ne
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 from raftd.kv.budget import Budget
 from raftd.kv.key_writes import Compare
+from raftd.kv.latest import Version
 from raftd.kv.limits import Limits
 from raftd.kv.mvcc import Store, View
 from raftd.kv.ranges import execute_range
@@ -52,11 +53,16 @@ def _nothing(_: object) -> int:
 
 @dataclass(slots=True)
 class _Path:
-    """A transaction whose compares are decided. `nested` has one path per nested operation, in order."""
+    """A transaction whose compares are decided. Its steps are operations, and the paths of nested ones."""
 
     succeeded: bool
-    operations: list[rpc_pb2.RequestOp]
-    nested: list["_Path"]
+    steps: list["rpc_pb2.RequestOp | _Path"]
+
+    def operations(self) -> list[rpc_pb2.RequestOp]:
+        """Return the ranges, puts and deletes of all levels, in order."""
+        return [
+            it for step in self.steps for it in (step.operations() if isinstance(step, _Path) else [step])
+        ]
 
 
 def execute_txn(view: Store, request: rpc_pb2.TxnRequest, limits: Limits) -> rpc_pb2.TxnResponse:
@@ -68,9 +74,10 @@ def execute_txn(view: Store, request: rpc_pb2.TxnRequest, limits: Limits) -> rpc
     budget = Budget(view, limits)
     path = _choose(view, request, budget)
     response = rpc_pb2.TxnResponse()
-    _check_puts(view, path)
-    _check_ranges(view, path)
-    _spend(budget, path)
+    operations = path.operations()
+    _check_puts(view, operations)
+    _check_ranges(view, operations)
+    _spend(budget, operations)
     _execute(view, path, response)
     response.header.revision = view.revision
     return response
@@ -82,7 +89,7 @@ def execute_read_txn(
     """Return the serialized response to a transaction that changes nothing, in parts, with the bounds of
     `execute_range`. It has no budget, because nobody waits for it. Raises Status."""
     path = _choose(view, request, None)
-    _check_ranges(view, path)
+    _check_ranges(view, path.operations())
     return [header_only(view.revision), *_read(view, path, _Room(bytes_max, likely_bytes_max))]
 
 
@@ -97,13 +104,12 @@ class _Room:
 def _read(view: View, path: _Path, room: _Room) -> list[bytes]:
     """Return the fields of a TxnResponse that follow its header."""
     parts = [_SUCCEEDED] if path.succeeded else []
-    nested = iter(path.nested)
-    for operation in path.operations:
-        if operation.HasField("request_txn"):
-            tag, reply = _RESPONSE_TXN, [_EMPTY_HEADER, *_read(view, next(nested), room)]
+    for step in path.steps:
+        if isinstance(step, _Path):
+            tag, reply = _RESPONSE_TXN, [_EMPTY_HEADER, *_read(view, step, room)]
         else:
             tag = _RESPONSE_RANGE
-            reply = execute_range(view, operation.request_range, room.left_bytes, room.likely_left_bytes)
+            reply = execute_range(view, step.request_range, room.left_bytes, room.likely_left_bytes)
             size_bytes = sum(map(len, reply))
             room.left_bytes -= size_bytes
             room.likely_left_bytes -= size_bytes
@@ -120,13 +126,11 @@ def response_head(tag: bytes, size_bytes: int) -> bytes:
 
 def _choose(view: View, request: rpc_pb2.TxnRequest, budget: Budget | None) -> _Path:
     succeeded = all(_holds(view, compare, budget) for compare in request.compare)
-    operations = list(request.success if succeeded else request.failure)
-    nested = [
-        _choose(view, operation.request_txn, budget)
-        for operation in operations
-        if operation.WhichOneof("request") == "request_txn"
-    ]
-    return _Path(succeeded, operations, nested)
+    chosen = request.success if succeeded else request.failure
+    return _Path(
+        succeeded,
+        [_choose(view, it.request_txn, budget) if it.HasField("request_txn") else it for it in chosen],
+    )
 
 
 def _holds(view: View, compare: rpc_pb2.Compare, budget: Budget | None) -> bool:
@@ -138,22 +142,7 @@ def _holds(view: View, compare: rpc_pb2.Compare, budget: Budget | None) -> bool:
     )
 
 
-class _KeyValue(Protocol):
-    """The fields of a KeyValue that can be compared."""
-
-    @property
-    def create_revision(self) -> int: ...
-    @property
-    def mod_revision(self) -> int: ...
-    @property
-    def version(self) -> int: ...
-    @property
-    def value(self) -> bytes: ...
-    @property
-    def lease(self) -> int: ...
-
-
-def holds(compare: rpc_pb2.Compare | Compare, key_value: _KeyValue | None) -> bool:
+def holds(compare: rpc_pb2.Compare | Compare, key_value: kv_pb2.KeyValue | Version | None) -> bool:
     """True if a compare holds for one key; None: the key does not exist. An operand that belongs to another
     target than the named one counts as absent: 0 or empty."""
     if key_value is None:
@@ -165,15 +154,14 @@ def holds(compare: rpc_pb2.Compare | Compare, key_value: _KeyValue | None) -> bo
     return test is None or test(field(key_value), field(compare))
 
 
-def _check_puts(view: View, path: _Path, deleted_from: bytes | None = None) -> bytes | None:
-    """Check that every put on the path can be executed. Earlier operations will have deleted all keys from
-    `deleted_from` on; return the same for later operations.
+def _check_puts(view: View, operations: list[rpc_pb2.RequestOp]) -> None:
+    """Check that every put can be executed.
 
     `check_txn` lets no put follow a delete of the same key, except for a delete to "\0" (no end), as etcd
     3.4, which panics if that put has ignore_value. Here it is refused like any other put to an absent key.
     """
-    nested = iter(path.nested)
-    for operation in path.operations:
+    deleted_from: bytes | None = None
+    for operation in operations:
         match operation.WhichOneof("request"):
             case "request_put":
                 request = operation.request_put
@@ -187,30 +175,21 @@ def _check_puts(view: View, path: _Path, deleted_from: bytes | None = None) -> b
                 delete = operation.request_delete_range
                 if delete.range_end == b"\x00":
                     deleted_from = delete.key if deleted_from is None else min(deleted_from, delete.key)
-            case "request_txn":
-                deleted_from = _check_puts(view, next(nested), deleted_from)
-    return deleted_from
 
 
-def _check_ranges(view: View, path: _Path) -> None:
+def _check_ranges(view: View, operations: list[rpc_pb2.RequestOp]) -> None:
     """Check the revisions of all ranges. Unlike a Range alone, one in a transaction is refused for a revision
     below "never compacted" (-1)."""
-    nested = iter(path.nested)
-    for operation in path.operations:
-        match operation.WhichOneof("request"):
-            case "request_range":
-                revision = operation.request_range.revision
-                if revision > view.revision:
-                    raise Status(*FUTURE_REVISION)
-                if revision != 0 and revision < view.compacted_revision:
-                    raise Status(*COMPACTED)
-            case "request_txn":
-                _check_ranges(view, next(nested))
+    for operation in operations:
+        revision = operation.request_range.revision  # 0 in other operations
+        if revision > view.revision:
+            raise Status(*FUTURE_REVISION)
+        if revision != 0 and revision < view.compacted_revision:
+            raise Status(*COMPACTED)
 
 
-def _spend(budget: Budget, path: _Path) -> None:
-    nested = iter(path.nested)
-    for operation in path.operations:
+def _spend(budget: Budget, operations: list[rpc_pb2.RequestOp]) -> None:
+    for operation in operations:
         match operation.WhichOneof("request"):
             case "request_range":
                 budget.range(operation.request_range)
@@ -218,16 +197,18 @@ def _spend(budget: Budget, path: _Path) -> None:
                 budget.put(operation.request_put)
             case "request_delete_range":
                 budget.delete_range(operation.request_delete_range)
-            case "request_txn":
-                _spend(budget, next(nested))
 
 
 def _execute(view: Store, path: _Path, response: rpc_pb2.TxnResponse) -> None:
     response.succeeded = path.succeeded
-    nested = iter(path.nested)
     puts: list[rpc_pb2.PutRequest] = []
-    for operation in path.operations:
+    for operation in path.steps:
         answer = response.responses.add()
+        if isinstance(operation, _Path):
+            _write(view, puts)
+            answer.response_txn.header.SetInParent()
+            _execute(view, operation, answer.response_txn)
+            continue
         kind = operation.WhichOneof("request")
         if kind == "request_put" and _is_plain(operation.request_put):
             if puts and puts[0].lease != operation.request_put.lease:
@@ -244,9 +225,6 @@ def _execute(view: Store, path: _Path, response: rpc_pb2.TxnResponse) -> None:
                 execute_put(view, operation.request_put, answer.response_put)
             case "request_delete_range":
                 execute_delete_range(view, operation.request_delete_range, answer.response_delete_range)
-            case "request_txn":
-                answer.response_txn.header.SetInParent()
-                _execute(view, next(nested), answer.response_txn)
     _write(view, puts)
 
 
