@@ -18,7 +18,7 @@ from bench.clusters.records import ClusterRecord
 from bench.clusters.subject import ClusterFailed, Subject, booted
 from bench.disk import DiskRefused, measure
 from bench.failover import failover_run, own_directory
-from bench.flags import FiniteRange, first_error
+from bench.flags import BESIDE_ETCD, FiniteRange, first_error
 from bench.generator.connections import NoServer
 from bench.generator.peer_load import PeerLoad
 from bench.generator.processes import LoadFailed
@@ -53,7 +53,6 @@ FAILOVER_WAYS = ("proxy", "stock", "etcd")
     metavar="COMMAND",
     help="A compiled load generator: etcd's benchmark, or one with etcdload's flags and JSON.",
 )
-@click.option("--peer-flags", default="", metavar="FLAGS", help="For etcd, such as '--election-timeout=300'.")
 @click.option("--rounds", type=click.IntRange(1, 1000), help=f"[{FULL['rounds']}, quick {QUICK['rounds']}]")
 @click.option(
     "--seconds",
@@ -77,12 +76,7 @@ FAILOVER_WAYS = ("proxy", "stock", "etcd")
     show_default=True,
     help="Generator processes for 2 clients and more.",
 )
-@click.option(
-    "--data-dir",
-    "directory",
-    type=click.Path(exists=True, file_okay=False, path_type=Path),
-    help="Directory for the data of both clusters [the temporary directory].",
-)
+@BESIDE_ETCD
 @output_options
 def compare(
     peer: str,

@@ -22,7 +22,7 @@ from bench.clusters.netns import Partition, check_possible, network
 from bench.clusters.records import ClusterRecord
 from bench.clusters.subject import ClusterFailed, Subject, adopted, booted
 from bench.disk import DiskRefused, measure
-from bench.flags import FiniteRange, first_error
+from bench.flags import FiniteRange, directory_option, first_error
 from bench.generator.connections import open_connections
 from bench.generator.workload import PROTOCOLS, Protocol, Workload
 from bench.results.document import heading
@@ -72,17 +72,13 @@ ALL = "all"
     show_default=True,
     help="Seconds for one write.",
 )
-@click.option(
+@directory_option(
     "--cluster",
     "cluster_directory",
-    type=click.Path(exists=True, file_okay=False, path_type=Path),
-    help="Use the cluster that `bench cluster --data-dir` runs there [one of its own].",
+    "Use the cluster that `bench cluster --data-dir` runs there [one of its own].",
 )
-@click.option(
-    "--data-dir",
-    "directory",
-    type=click.Path(exists=True, file_okay=False, path_type=Path),
-    help="Directory for the data of its own cluster [the temporary directory].",
+@directory_option(
+    "--data-dir", "directory", "Directory for the data of its own cluster [the temporary directory]."
 )
 @click.option("--seed", type=int, default=1, show_default=True, help="Seed for the moments of the faults.")
 @click.option("--tls", is_flag=True, help="Its own cluster has certificates; with a partition it always has.")

@@ -1,6 +1,8 @@
-"""Types of command line values that click lacks."""
+"""Types of command line values that click lacks, and options that several verbs have."""
 
 import math
+from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
 import click
@@ -14,6 +16,32 @@ class FiniteRange(click.FloatRange):
         if not math.isfinite(number):
             self.fail(f"{value} is not a finite number.", parameter, context)
         return number
+
+
+def with_options(*options: Callable[[Any], Any]) -> Callable[[Any], Any]:
+    """Return a decorator that adds these options to a command, in this order."""
+
+    def decorate(function: Any) -> Any:
+        for option in reversed(options):
+            function = option(function)
+        return function
+
+    return decorate
+
+
+def directory_option(flag: str, name: str, about: str) -> Callable[[Any], Any]:
+    """Return an option for a directory that exists."""
+    return click.option(flag, name, type=click.Path(exists=True, file_okay=False, path_type=Path), help=about)
+
+
+BESIDE_ETCD = with_options(
+    click.option(
+        "--peer-flags", default="", metavar="FLAGS", help="For etcd, such as '--election-timeout=300'."
+    ),
+    directory_option(
+        "--data-dir", "directory", "Directory for the data of both clusters [the temporary directory]."
+    ),
+)
 
 
 def first_error(group: BaseExceptionGroup[Any]) -> str:

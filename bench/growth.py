@@ -22,7 +22,7 @@ from bench.clusters.serving import until_reads_served
 from bench.clusters.subject import ClusterFailed, Subject, address, booted
 from bench.disk import DiskRefused, measure
 from bench.failover import own_directory
-from bench.flags import FiniteRange, first_error
+from bench.flags import BESIDE_ETCD, FiniteRange, first_error
 from bench.generator.connections import NoServer, fill
 from bench.generator.processes import LoadFailed, generate
 from bench.generator.recorder import Interval
@@ -109,13 +109,7 @@ SIDE_BY_SIDE = (*OPERATIONS, RESTART)
     show_default=True,
     help="Seconds for one operation on all keys.",
 )
-@click.option("--peer-flags", default="", metavar="FLAGS", help="For etcd, such as '--election-timeout=300'.")
-@click.option(
-    "--data-dir",
-    "directory",
-    type=click.Path(exists=True, file_okay=False, path_type=Path),
-    help="Directory for the data of both clusters [the temporary directory].",
-)
+@BESIDE_ETCD
 @output_options
 def growth(
     wanted: Sequence[str],

@@ -8,13 +8,14 @@ import click
 import trio
 
 from bench import config
-from bench.flags import FiniteRange, first_error
+from bench.flags import FiniteRange, first_error, with_options
 from bench.generator.kubernetes import Simulation, Size
 from bench.generator.recorder import Recording
-from bench.results.document import check_writable, heading, write_document
+from bench.results.document import heading, write_document
+from bench.results.publish import JSON_OPTION
 from bench.results.statistics import summarize_ns
 from bench.results.tables import aligned, number
-from bench.server_options import SERVERS, take_tls, with_options
+from bench.server_options import SERVERS, take_tls
 from raftd.shared.errors import Status
 
 
@@ -36,13 +37,7 @@ _COUNT = click.IntRange(0, config.KEY_SPACE_MAX)
     _option("seconds", FiniteRange(1, config.SECONDS_MAX), 30.0, "How long."),
     _option("timeout", FiniteRange(0, 3600, min_open=True), 10.0, "Seconds for one operation."),
 )
-@click.option(
-    "--json",
-    "json_path",
-    type=click.Path(dir_okay=False, path_type=Path),
-    callback=check_writable,
-    help="Write all figures as JSON; - is standard output.",
-)
+@JSON_OPTION
 def kubernetes(json_path: Path | None, timeout: float, endpoints: tuple[str, ...], **flags: Any) -> None:
     """Do at raftd or etcd what the API servers of a large Kubernetes cluster do there.
 

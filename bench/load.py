@@ -10,17 +10,18 @@ import trio
 
 from bench import config
 from bench.disk import DiskFigures, DiskRefused, measure
-from bench.flags import FiniteRange, first_error
+from bench.flags import FiniteRange, directory_option, first_error, with_options
 from bench.generator.connections import NoServer, check_endpoints, fill
 from bench.generator.processes import LoadFailed, LoadResult, generate
 from bench.generator.recorder import Interval
 from bench.generator.watchers import HEADER
 from bench.generator.workload import CONSISTENCIES, DISTRIBUTIONS, PROTOCOLS, Operation, Workload
-from bench.results.document import check_writable, load_document, write_document
-from bench.results.plots import check_plotting, plot_load
+from bench.results.document import load_document, write_document
+from bench.results.plots import plot_load
 from bench.results.progress import Progress
+from bench.results.publish import JSON_OPTION, PLOT_OPTION
 from bench.results.tables import number
-from bench.server_options import SERVERS, take_tls, with_options
+from bench.server_options import SERVERS, take_tls
 from bench.signals import stop_at_signal
 from clientctl.endpoints import parse_endpoint
 
@@ -92,26 +93,13 @@ OPTIONS = (
         help="Seconds for one operation.",
     ),
     click.option("--seed", type=int, default=1, show_default=True, help="Seed for keys and values."),
-    click.option(
+    directory_option(
         "--disk",
         "disk_directory",
-        type=click.Path(exists=True, file_okay=False, path_type=Path),
-        help="Directory whose disk to measure [the temporary directory, if a server is on this machine].",
+        "Directory whose disk to measure [the temporary directory, if a server is on this machine].",
     ),
-    click.option(
-        "--json",
-        "json_path",
-        type=click.Path(dir_okay=False, path_type=Path),
-        callback=check_writable,
-        help="Write all figures as JSON; - is standard output.",
-    ),
-    click.option(
-        "--plot",
-        "plot_path",
-        type=click.Path(dir_okay=False, path_type=Path),
-        callback=check_plotting,
-        help="Draw the figures (.png, .svg, .pdf); needs matplotlib.",
-    ),
+    JSON_OPTION,
+    PLOT_OPTION,
 )
 
 READ_OPTIONS = (

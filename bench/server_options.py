@@ -1,6 +1,5 @@
 """The options that name the servers of a run, and the way to them."""
 
-from collections.abc import Callable
 from typing import Any, Final
 
 import click
@@ -46,14 +45,3 @@ def take_tls(flags: dict[str, Any]) -> Tls | None:
     except ValueError as error:
         raise click.UsageError(str(error)) from None
     return tls
-
-
-def with_options(*options: Callable[[Any], Any]) -> Callable[[Any], Any]:
-    """Return a decorator that adds these options to a command, in this order."""
-
-    def decorate(function: Any) -> Any:
-        for option in reversed(options):
-            function = option(function)
-        return function
-
-    return decorate

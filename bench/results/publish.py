@@ -9,6 +9,7 @@ from typing import Any
 import click
 
 from bench.disk import DiskFigures
+from bench.flags import with_options
 from bench.results.document import check_writable, now, write_document, write_result
 from bench.results.plots import check_plotting
 from bench.results.tables import Draw, aligned, markdown
@@ -21,35 +22,16 @@ Tables = Callable[[Draw], list[tuple[str, str]]]
 _ENDED_EARLY = "ended early: what was done by then is shown"
 
 
-def output_options(command: Callable[..., None]) -> Callable[..., None]:
-    """`--json`, `--markdown` and `--plot`, all noticed before the run when they cannot be written."""
-    path_type = OutputPath()
-    options = (
-        click.option(
-            "--json",
-            "json_path",
-            type=path_type,
-            callback=check_writable,
-            help="Write all figures as JSON; - is standard output.",
-        ),
-        click.option(
-            "--markdown",
-            "markdown_path",
-            type=path_type,
-            callback=check_writable,
-            help="Write the tables there.",
-        ),
-        click.option(
-            "--plot",
-            "plot_path",
-            type=path_type,
-            callback=check_plotting,
-            help="Draw the figures (.png, .svg, .pdf); needs matplotlib.",
-        ),
-    )
-    for option in reversed(options):
-        command = option(command)
-    return command
+def _file_option(name: str, check: Callable[..., Any], about: str) -> Callable[[Any], Any]:
+    """Return an option for a file. If that cannot be written, it is noticed before the run."""
+    return click.option(f"--{name}", f"{name}_path", type=OutputPath(), callback=check, help=about)
+
+
+JSON_OPTION = _file_option("json", check_writable, "Write all figures as JSON; - is standard output.")
+PLOT_OPTION = _file_option("plot", check_plotting, "Draw the figures (.png, .svg, .pdf); needs matplotlib.")
+output_options = with_options(
+    JSON_OPTION, _file_option("markdown", check_writable, "Write the tables there."), PLOT_OPTION
+)
 
 
 def publish(
