@@ -66,7 +66,7 @@ class _CatchUp:
 
     async def _drive(self, stream: MessageStream) -> None:
         watch = self._watch
-        fragments = Fragments(no_put=watch.no_put, no_delete=watch.no_delete, prev_kv=watch.prev_kv)
+        fragments = Fragments(watch.options)
         await stream.send(self._create())
         await self._ask_progress(stream)
         while True:
@@ -85,12 +85,12 @@ class _CatchUp:
             key=key,
             range_end=range_end,
             start_revision=watch.next_revision,
-            prev_kv=watch.prev_kv,
+            prev_kv=watch.options.prev_kv,
             fragment=True,
         )
-        if watch.no_put:
+        if watch.options.no_put:
             create.filters.append(WatchCreateRequest.NOPUT)
-        if watch.no_delete:
+        if watch.options.no_delete:
             create.filters.append(WatchCreateRequest.NODELETE)
         return WatchRequest(create_request=create)
 

@@ -8,34 +8,33 @@ from collections.abc import Sequence
 from functools import lru_cache
 from typing import Final
 
+from raftd.shared.front.watch_rules import PLAIN, EventOptions
 from raftd.shared.http2.parts import Serialized, joined
 from raftd.shared.kv_pb2 import Event
 from raftd.shared.limits import WATCH_FRAGMENT_BYTES
 from raftd.shared.rpc_pb2 import ResponseHeader, WatchResponse
 
-_Variant = tuple[bool, bool, bool]
-_PLAIN: Final = False, False, False
 _FRAGMENT: Final = WatchResponse(fragment=True).SerializeToString()
 
 
 class EventBatch:
     """Events of one range in the order of their revisions, complete for each revision that occurs. They are
-    in parts, as they came in fragments. `encoded` are these, serialized without anything else, and `variant`
-    the filters that they have passed: no_put, no_delete, prev_kv."""
+    in parts, as they came in fragments. `encoded` are these, serialized without anything else, and `options`
+    those of the watch that has brought them."""
 
     __slots__ = ("_encoded", "_parts", "_size_bytes", "first", "last")
 
     def __init__(
-        self, parts: Sequence[Sequence[Event]], encoded: Sequence[bytes] = (), variant: _Variant = _PLAIN
+        self, parts: Sequence[Sequence[Event]], encoded: Sequence[bytes] = (), options: EventOptions = PLAIN
     ) -> None:
         assert all(parts), "a part without events"
         self._parts = parts
         self._size_bytes = sum(map(len, encoded))
         self.first = parts[0][0].kv.mod_revision
         self.last = parts[-1][-1].kv.mod_revision
-        self._encoded: dict[tuple[_Variant, int], Sequence[bytes]] = {}
+        self._encoded: dict[tuple[bool, bool, bool, int], Sequence[bytes]] = {}
         if encoded:
-            self._encoded[variant, self.first] = encoded
+            self._encoded[options.no_put, options.no_delete, options.prev_kv, self.first] = encoded
 
     @property
     def size_bytes(self) -> int:
@@ -50,12 +49,11 @@ class EventBatch:
         parts = [[event for event in part if event.kv.mod_revision >= revision] for part in self._parts]
         return EventBatch([part for part in parts if part]) if any(parts) else None
 
-    def encoded(
-        self, since: int, *, no_put: bool, no_delete: bool, prev_kv: bool, fragment: bool
-    ) -> Sequence[bytes]:
+    def encoded(self, since: int, options: EventOptions) -> Sequence[bytes]:
         """Return the events from revision `since` on that pass the filters, as serialized WatchResponses that
         hold nothing else. With `fragment` each of these is small enough for one, unless it is one event."""
-        variant = (no_put, no_delete, prev_kv), max(since, self.first)
+        no_put, no_delete, prev_kv, fragment = options
+        variant = no_put, no_delete, prev_kv, max(since, self.first)
         encoded = self._encoded.get(variant)
         if encoded is None:
             parts = [
@@ -84,8 +82,8 @@ class Fragments:
     """Puts the events of a watch together that a node sends in fragments: a revision may have very many, and
     other work goes on between two of them. The node applies these filters."""
 
-    def __init__(self, *, no_put: bool = False, no_delete: bool = False, prev_kv: bool = False) -> None:
-        self._variant = no_put, no_delete, prev_kv
+    def __init__(self, options: EventOptions) -> None:
+        self._options = options
         self._parts: list[Sequence[Event]] = []
         self._encoded: list[bytes] = []
 
@@ -98,7 +96,7 @@ class Fragments:
         self._encoded.append(response.SerializeToString())
         if not is_last:
             return None
-        batch = EventBatch(self._parts, self._encoded, self._variant)
+        batch = EventBatch(self._parts, self._encoded, self._options)
         self._parts, self._encoded = [], []
         return batch
 

@@ -13,6 +13,7 @@ import trio
 
 from proxyd import config
 from proxyd.watch.events import EventBatch
+from raftd.shared.front.watch_rules import PLAIN, EventOptions
 from raftd.shared.rpc_pb2 import WatchResponse
 
 KeyRange = tuple[bytes, bytes]
@@ -49,34 +50,13 @@ class Sink(Protocol):
 class ClientWatch:
     """One watch of one client. `feed` is set while it is on a feed; `scope` ends its catch-up."""
 
-    __slots__ = (
-        "encoded_id",
-        "feed",
-        "fragment",
-        "id",
-        "is_plain",
-        "is_quiet",
-        "key_range",
-        "next_revision",
-        "no_delete",
-        "no_put",
-        "prev_kv",
-        "progress_notify",
-        "scope",
-        "sink",
-    )
-
     def __init__(
         self,
         sink: Sink,
         watch_id: int,
         key_range: KeyRange,
         next_revision: int,
-        *,
-        no_put: bool = False,
-        no_delete: bool = False,
-        prev_kv: bool = False,
-        fragment: bool = False,
+        options: EventOptions = PLAIN,
         progress_notify: bool = False,
     ) -> None:
         self.sink = sink
@@ -84,13 +64,9 @@ class ClientWatch:
         self.encoded_id = WatchResponse(watch_id=watch_id).SerializeToString()
         self.key_range = key_range
         self.next_revision = next_revision
-        self.no_put = no_put
-        self.no_delete = no_delete
-        self.prev_kv = prev_kv
-        self.fragment = fragment
+        self.options = options
         self.progress_notify = progress_notify
-        self.is_plain = not (no_put or no_delete or prev_kv or fragment)
-        """True if the watch is shown events as all others that are plain."""
+        self.is_plain = options == PLAIN
         self.is_quiet = True
         """True if there has been no event since the last periodic progress notification."""
         self.feed: Feed | None = None
@@ -106,13 +82,7 @@ class ClientWatch:
         has changed."""
         if batch.last < self.next_revision:
             return True
-        encoded = batch.encoded(
-            self.next_revision,
-            no_put=self.no_put,
-            no_delete=self.no_delete,
-            prev_kv=self.prev_kv,
-            fragment=self.fragment,
-        )
+        encoded = batch.encoded(self.next_revision, self.options)
         if encoded:
             if not self.sink.has_room:
                 return False
@@ -218,7 +188,7 @@ class Feed:
             else:
                 others.append(watch)
         for sink, watches in by_sink.items():
-            encoded = batch.encoded(batch.first, no_put=False, no_delete=False, prev_kv=False, fragment=False)
+            encoded = batch.encoded(batch.first, PLAIN)
             if not sink.has_room_for(sum(map(len, encoded)) * len(watches)):
                 others += watches
                 continue

@@ -174,10 +174,10 @@ class SharedWatches:
             start = self.known_revision + 1
             if start - watch.next_revision <= config.WATCH_RECENT_REVISIONS:
                 start = min(start, watch.next_revision)
-            feed = Feed(watch.key_range, start, self._kept, prev_kv=watch.prev_kv)
+            feed = Feed(watch.key_range, start, self._kept, prev_kv=watch.options.prev_kv)
             self._feeds[watch.key_range] = feed
             self.upstream.add(feed)
-        elif watch.prev_kv and not feed.prev_kv:
+        elif watch.options.prev_kv and not feed.prev_kv:
             feed.start_prev_kv()
             self.upstream.renew(feed)
         return feed

@@ -19,7 +19,7 @@ from raftd.shared import errors, limits, rpc_pb2
 from raftd.shared.errors import Status
 from raftd.shared.front.outbox import Outbox
 from raftd.shared.front.watch import WatchFront
-from raftd.shared.front.watch_rules import INVALID_WATCH_ID, control_response
+from raftd.shared.front.watch_rules import INVALID_WATCH_ID, control_response, event_options
 from raftd.shared.http2.parts import Serialized, joined
 from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.rpc_pb2 import ResponseHeader, WatchCreateRequest
@@ -95,11 +95,8 @@ class WatchStream(WatchFront):
             _key_range(request),
             # A watch from now on begins after the revision that the client has last heard of.
             request.start_revision or self._outbox.shown_revision + 1,
-            no_put=WatchCreateRequest.NOPUT in request.filters,
-            no_delete=WatchCreateRequest.NODELETE in request.filters,
-            prev_kv=request.prev_kv,
-            fragment=request.fragment,
-            progress_notify=request.progress_notify,
+            event_options(request),
+            request.progress_notify,
         )
         self._watches[watch.id] = watch
         self._shared.watches += 1
@@ -160,7 +157,7 @@ class WatchStream(WatchFront):
 
     @ends_its_call
     def put_events(self, watch: ClientWatch, encoded: Sequence[bytes], last: int) -> None:
-        fragment_bytes = limits.WATCH_FRAGMENT_BYTES if watch.fragment else None
+        fragment_bytes = limits.WATCH_FRAGMENT_BYTES if watch.options.fragment else None
         self._outbox.put(
             *events_responses(self._encoded_header(last), watch.encoded_id, encoded, fragment_bytes)
         )

@@ -19,7 +19,7 @@ from proxyd.watch.events import Fragments
 from proxyd.watch.feed import Feed
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.front.watch_rules import INVALID_WATCH_ID, MAY_NOT
+from raftd.shared.front.watch_rules import INVALID_WATCH_ID, MAY_NOT, EventOptions
 from raftd.shared.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 from raftd.shared.transport.open_calls import STOPPING_TEXT
 from raftd.shared.transport.stream import MessageStream, StreamEnded
@@ -245,7 +245,7 @@ class Upstream:
         # A number is never used twice: responses for the old one may still be on their way.
         self._last_id += 1
         feed.upstream_id = self._last_id
-        self._by_id[feed.upstream_id] = feed, Fragments(prev_kv=feed.prev_kv)
+        self._by_id[feed.upstream_id] = feed, Fragments(EventOptions(prev_kv=feed.prev_kv))
         key, range_end = feed.key_range
         return WatchRequest(
             create_request=WatchCreateRequest(

@@ -19,6 +19,7 @@ from raftd.shared.front.send_pacing import SendPacing
 from raftd.shared.front.watch import WatchFront
 from raftd.shared.front.watch_rules import (
     MAY_NOT,
+    event_options,
 )
 from raftd.shared.http2.parts import Serialized
 from raftd.shared.transport.call import Call
@@ -27,8 +28,6 @@ from raftd.shared.transport.stream import ServedStream
 from raftd.watch.hub import Watcher, WatchersOutbox
 from raftd.watch.publisher import Publisher
 from raftd.watch.ranges import NO_END, KeyRange, key_range
-
-_Create = rpc_pb2.WatchCreateRequest
 
 TOO_MANY_TEXT = f"raftd: a stream carries at most {config.MAX_STREAM_WATCHES} watches"
 STALLED_TEXT = f"raftd: the client took no events for {config.WATCH_STALLED_S:.0f} s"
@@ -156,11 +155,8 @@ class WatchStream(WatchFront):
             watch_id,
             key_range(request.key, request.range_end),
             request.start_revision or next_revision,
-            no_put=_Create.NOPUT in request.filters,
-            no_delete=_Create.NODELETE in request.filters,
-            prev_kv=request.prev_kv,
-            fragment=request.fragment,
-            progress_notify=request.progress_notify,
+            event_options(request),
+            request.progress_notify,
         )
         self._hub.add(watcher)
         if self._service.is_restored and self._is_present and request.start_revision > next_revision:

@@ -16,7 +16,7 @@ from typing import Final
 
 from raftd.kv.events import Change, Wanted
 from raftd.shared.front.outbox import Outbox
-from raftd.shared.front.watch_rules import INVALID_WATCH_ID, control_response
+from raftd.shared.front.watch_rules import INVALID_WATCH_ID, PLAIN, EventOptions, control_response
 from raftd.shared.http2.parts import Serialized
 from raftd.shared.rpc_pb2 import ResponseHeader
 from raftd.watch.messages import event_field, events_response
@@ -64,52 +64,21 @@ class WatchersOutbox(Outbox):
         self.watchers: dict[int, Watcher] = {}
 
 
+@dataclass(slots=True, eq=False)
 class Watcher:
     """One watch. It is synced when it has a group in the index, and over when it is not `active`."""
 
-    __slots__ = (
-        "active",
-        "fragment",
-        "group",
-        "id",
-        "is_quiet",
-        "key_range",
-        "next_revision",
-        "no_delete",
-        "no_put",
-        "outbox",
-        "prev_kv",
-        "progress_notify",
-        "was_synced",
-    )
-
-    def __init__(
-        self,
-        outbox: WatchersOutbox,
-        watch_id: int,
-        key_range: KeyRange,
-        next_revision: int,
-        *,
-        no_put: bool = False,
-        no_delete: bool = False,
-        prev_kv: bool = False,
-        fragment: bool = False,
-        progress_notify: bool = False,
-    ) -> None:
-        self.outbox = outbox
-        self.id = watch_id
-        self.key_range = key_range
-        self.next_revision = next_revision
-        self.no_put = no_put
-        self.no_delete = no_delete
-        self.prev_kv = prev_kv
-        self.fragment = fragment
-        self.progress_notify = progress_notify
-        self.active = True
-        self.is_quiet = True
-        """True if there has been no event since the last periodic progress notification."""
-        self.group: Group[Watcher] | None = None
-        self.was_synced = False
+    outbox: WatchersOutbox
+    id: int
+    key_range: KeyRange
+    next_revision: int
+    options: EventOptions = PLAIN
+    progress_notify: bool = False
+    active: bool = True
+    is_quiet: bool = True
+    """True if there has been no event since the last periodic progress notification."""
+    group: "Group[Watcher] | None" = None
+    was_synced: bool = False
 
     def has_all_through(self, revision: int) -> bool:
         """True if the watcher may be told that it has seen everything up to `revision`, to which the hub has
@@ -119,7 +88,7 @@ class Watcher:
     def wants(self, change: Change) -> bool:
         if change.revision < self.next_revision:
             return False
-        return not (self.no_delete if change.is_delete else self.no_put)
+        return not (self.options.no_delete if change.is_delete else self.options.no_put)
 
 
 class Hub:
@@ -166,7 +135,7 @@ class Hub:
     def add(self, watcher: Watcher) -> None:
         """Add a watcher. Its `created` reply goes into the outbox before any of its events can."""
         self._begin()
-        self.prev_kv_count += watcher.prev_kv
+        self.prev_kv_count += watcher.options.prev_kv
         outbox = watcher.outbox
         outbox.watchers[watcher.id] = watcher
         outbox.show(self._answered_revision())
@@ -194,7 +163,7 @@ class Hub:
 
     def remove(self, watcher: Watcher) -> None:
         """Idempotent."""
-        self.prev_kv_count -= watcher.prev_kv and watcher.active
+        self.prev_kv_count -= watcher.options.prev_kv and watcher.active
         watcher.active = False
         watcher.outbox.watchers.pop(watcher.id, None)
         self._unsync(watcher)
@@ -292,7 +261,7 @@ class Hub:
         if not chosen:
             return None
         first = min(watcher.next_revision for watcher in chosen)
-        return CatchUp(first, self.revision, any(watcher.prev_kv for watcher in chosen), chosen)
+        return CatchUp(first, self.revision, any(watcher.options.prev_kv for watcher in chosen), chosen)
 
     def caught_up(self, catch_up: "CatchUp", batch: Batch) -> Iterator[None]:
         """Serve the chosen watchers the events that were read. Those that have reached the others are synced
@@ -347,14 +316,14 @@ class Hub:
         self, watchers: Iterable[Watcher], changes: list[Change], last: int, stuck: set[Watcher] | None = None
     ) -> Iterator[None]:
         """`stuck` takes the watchers that had no room, if they lag already."""
-        shared: dict[tuple[bool, bool, bool, bool, int], list[bytes]] = {}
+        shared: dict[tuple[EventOptions, int], list[bytes]] = {}
         for number, watcher in enumerate(watchers):
             if number % self._limits.slice_watchers == self._limits.slice_watchers - 1:
                 yield
             if not watcher.active or (stuck is None and watcher.group is None):
                 continue
             begin = watcher.next_revision if watcher.next_revision > changes[0].revision else 0
-            variant = (watcher.no_put, watcher.no_delete, watcher.prev_kv, watcher.fragment, begin)
+            variant = watcher.options, begin
             parts = shared.get(variant)
             if parts is None:
                 parts = shared[variant] = yield from self._parts(watcher, changes)
@@ -363,7 +332,7 @@ class Hub:
             if not parts:
                 continue
             if watcher.outbox.size_bytes >= self._limits.outbox_bytes or (
-                watcher.prev_kv and any(change.with_prev is None for change in changes)
+                watcher.options.prev_kv and any(change.with_prev is None for change in changes)
             ):
                 revision = next(change.revision for change in changes if watcher.wants(change))
                 if stuck is None:
@@ -384,8 +353,8 @@ class Hub:
                 yield
             if not watcher.wants(change):
                 continue
-            event = event_field(change.with_prev or change.event if watcher.prev_kv else change.event)
-            if part and watcher.fragment and size_bytes + len(event) > self._limits.fragment_bytes:
+            event = event_field(change.with_prev or change.event if watcher.options.prev_kv else change.event)
+            if part and watcher.options.fragment and size_bytes + len(event) > self._limits.fragment_bytes:
                 parts.append(b"".join(part))
                 part, size_bytes = [], 0
             part.append(event)
@@ -469,4 +438,8 @@ class CatchUp:
     def only(self) -> Wanted | None:
         """The changes that they want, if they watch the same keys."""
         (keys, *others) = {watcher.key_range for watcher in self.watchers}
-        return None if others else Wanted(*keys, deletes=all(watcher.no_put for watcher in self.watchers))
+        return (
+            None
+            if others
+            else Wanted(*keys, deletes=all(watcher.options.no_put for watcher in self.watchers))
+        )

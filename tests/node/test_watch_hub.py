@@ -7,6 +7,7 @@ import pytest
 
 from raftd.kv.events import Wanted
 from raftd.shared import kv_pb2, rpc_pb2
+from raftd.shared.front.watch_rules import EventOptions
 from raftd.watch.hub import Batch, Change, Hub, Limits, Watcher, WatchersOutbox
 from raftd.watch.ranges import key_range
 
@@ -95,10 +96,7 @@ class Client:
             watch_id,
             key_range(key, range_end),
             start or self.bench.revision + 1,
-            no_put=no_put,
-            no_delete=no_delete,
-            prev_kv=prev_kv,
-            fragment=fragment,
+            EventOptions(no_put, no_delete, prev_kv, fragment),
             progress_notify=progress_notify,
         )
         self.bench.hub.add(watcher)

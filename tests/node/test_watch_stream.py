@@ -17,7 +17,7 @@ from raftd.services.watch import STALLED_TEXT, Watch, WatchStream
 from raftd.shared import errors, kv_pb2, limits, rpc_pb2
 from raftd.shared.errors import Status
 from raftd.shared.front.send_pacing import SendPacing, send_at_once
-from raftd.shared.front.watch_rules import DUPLICATE_ID_TEXT, EMPTY_RANGE_TEXT
+from raftd.shared.front.watch_rules import DUPLICATE_ID_TEXT, EMPTY_RANGE_TEXT, EventOptions
 from raftd.shared.session_stream.messages import Kind
 from raftd.watch.applied import AppliedEvents
 from raftd.watch.hub import Batch, CatchUp, Hub, Watcher, WatchersOutbox
@@ -274,7 +274,7 @@ async def test_a_compaction_takes_nothing_from_who_keeps_up(
         node = await nodes.leader()
         publisher = Publisher(node, nodes.stores[node.raft.node_id])
         outbox = WatchersOutbox(lambda: None)
-        publisher.hub.add(Watcher(outbox, 0, key_range(b"k", b""), 2, prev_kv=True))
+        publisher.hub.add(Watcher(outbox, 0, key_range(b"k", b""), 2, EventOptions(prev_kv=True)))
         done = 1
         for revision in compactions:
             for _ in range(done, revision):

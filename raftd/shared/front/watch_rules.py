@@ -2,7 +2,7 @@
 
 from collections.abc import Container
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftd.shared import errors
 from raftd.shared.errors import CODE_NAMES, Status
@@ -16,6 +16,23 @@ INVALID_WATCH_ID: Final = -1
 
 EMPTY_RANGE_TEXT: Final = "mvcc: watcher range is empty"
 DUPLICATE_ID_TEXT: Final = "mvcc: duplicate watch ID provided on the WatchStream"
+
+
+class EventOptions(NamedTuple):
+    """Which events a watch is shown, and how. Watches with the same ones share their messages."""
+
+    no_put: bool = False
+    no_delete: bool = False
+    prev_kv: bool = False
+    fragment: bool = False
+
+
+PLAIN: Final = EventOptions()
+
+
+def event_options(request: WatchCreateRequest) -> EventOptions:
+    no_put, no_delete = request.NOPUT in request.filters, request.NODELETE in request.filters
+    return EventOptions(no_put, no_delete, request.prev_kv, request.fragment)
 
 
 def reason_to_refuse(request: WatchCreateRequest, ids: Container[int]) -> str:
