@@ -18,18 +18,15 @@ from proxyd.routing.keep_alives import KeepAlives
 from proxyd.routing.large_ranges import LargeRanges
 from proxyd.routing.reads import ConnectionStates, Reads
 from proxyd.routing.unary_calls import Nodes
-from proxyd.routing.unary_reads import UnaryReads
 from proxyd.routing.writes import Writes
 from proxyd.security import Security
 from proxyd.services.alarms import Alarms
 from proxyd.services.backend import ClusterBackend
-from proxyd.services.durations import Durations
 from proxyd.services.forwarded import Forwarded
 from proxyd.services.health_page import HealthPage
 from proxyd.services.keys import KeysService
 from proxyd.services.leader_table import TableService
 from proxyd.services.session_stream import Relay
-from proxyd.services.starts import Starts
 from proxyd.watch.shared_watches import SharedWatches
 from proxyd.watch.stream import Watch
 from raftd.shared.front.health import Health
@@ -72,16 +69,17 @@ class Proxy:
         self.writes = Writes(self.table, self.leader_link.pipeline, connections)
         self.large_ranges = LargeRanges(self.table, links, self.reads)
         self.reads.fetch = self.large_ranges.fetch
-        self.read_durations, self.write_durations = durations = Durations(), Durations()
         self.nodes = Nodes(self.table, links, forwards=security is not None and security.forwards)
         self.keep_alives = KeepAlives(self.table, self.nodes)
         self.backend = ClusterBackend(
             self.table, self.reads, self.writes, connections, self.large_ranges, self.nodes, self.keep_alives
         )
-        self._unary_reads = UnaryReads(self.table, self.reads, connections)
-        starts = Starts(self._unary_reads, self.writes, self.keep_alives, *durations)
-        self.kv = KV(self.backend, starts.kv)
-        self.lease = Lease(self.backend, starts.lease)
+        self.read_durations, self.write_durations = durations = (
+            self.backend.read_durations,
+            self.backend.write_durations,
+        )
+        self.kv = KV(self.backend, self.backend.kv_starts)
+        self.lease = Lease(self.backend, self.backend.lease_starts)
         self.keys = KeysService(self.kv)
         self._security = security
         warnings = list if security is None else security.warnings
@@ -105,7 +103,7 @@ class Proxy:
             self.leader_link,
             self.writes,
             self.reads,
-            self._unary_reads,
+            self.backend.unary_reads,
             self.shared_watches,
             self.keep_alives,
         )

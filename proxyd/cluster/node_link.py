@@ -5,6 +5,7 @@ node does not answer ends as UNAVAILABLE, at once if the stream breaks, and `pro
 another node. Writes have a stream of their own (`proxyd.cluster.leader_link`).
 """
 
+import math
 import random
 from collections.abc import Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
@@ -65,18 +66,18 @@ class NodeLink:
     async def unary(
         self,
         method: MethodDescriptor,
-        request: Any,
-        timeout: float | None,
+        request: bytes,
+        deadline: float,
+        metadata: Mapping[str, str] | None,
         *,
-        raw: bool = False,
-        metadata: Mapping[str, str] | None = None,
         keeps_parts: bool = False,
     ) -> Any:
-        """Make one call; `timeout` in seconds. Raises Status, UNAVAILABLE if there is no connection."""
+        """Make one call and return its serialized reply. Raises Status, UNAVAILABLE without a connection."""
         if self._channel is None:
             raise Status(*MOVED)
+        timeout = None if deadline == math.inf else max(0.001, deadline - trio.current_time())
         return await self._channel.unary(
-            method, request, timeout=timeout, raw=raw, metadata=metadata, keeps_parts=keeps_parts
+            method, request, timeout=timeout, raw=True, metadata=metadata, keeps_parts=keeps_parts
         )
 
     def stream(

@@ -15,7 +15,7 @@ import trio
 
 from proxyd import config
 from proxyd.cluster.choice import NodeChoice
-from proxyd.cluster.leader_table import LeaderTable, NodeView
+from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.node_link import HasLinks
 from proxyd.routing.deadlines import waiting_deadline, why_in_vain
 from proxyd.routing.divided_ranges import PARTS_MAX, borders_of, joined_replies, parts_of
@@ -116,19 +116,12 @@ class LargeRanges:
                 link = self._endpoints.links.get(view.address)
                 if link is None:  # it was lost while the node before was asked
                     continue
-                remaining_s = caller_deadline - trio.current_time()
-                timeout_s = None if remaining_s == math.inf else max(0.001, remaining_s)
                 metadata = {MIN_REVISION: str(connection.revision)} if serializable else None
                 if parts > 1:
                     metadata = {RANGE_PARTS: str(parts)}
                 try:
                     reply: Serialized = await link.unary(
-                        _TXN if txn else _RANGE,
-                        request,
-                        timeout_s,
-                        raw=True,
-                        metadata=metadata,
-                        keeps_parts=True,
+                        _TXN if txn else _RANGE, request, caller_deadline, metadata, keeps_parts=True
                     )
                 except Status as status:
                     if status.code != errors.UNAVAILABLE:
@@ -137,18 +130,12 @@ class LargeRanges:
                 else:
                     if serializable:
                         connection.node = view.member_id
-                    self._note(view, reply, connection)
+                    self._reads.count(view.member_id, 1)
+                    connection.saw((beginning(reply),))
                     return reply
             with trio.move_on_at(min(deadline, trio.current_time() + config.READ_RETRY_S)):
                 await self._table.wait_change()
         raise Status(*why_in_vain(self._table))
-
-    def _note(self, view: NodeView, reply: Serialized, connection: ConnectionState) -> None:
-        if self._table.leader is not None and view.member_id == self._table.leader.member_id:
-            self._reads.by_leader += 1
-        else:
-            self._reads.by_followers += 1
-        connection.saw((beginning(reply),))
 
 
 async def _all_of(reads: Sequence[Callable[[], Awaitable[Serialized]]]) -> list[Serialized]:

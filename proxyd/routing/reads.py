@@ -184,6 +184,13 @@ class Reads:
         reader.held.clear()
         self._waiting_reads -= sum(len(batch.reads) for batch in self._waiting.pop(reader, ()))
 
+    def count(self, member_id: int, reads: int) -> None:
+        """Count reads that a member has answered."""
+        if self._table.leader is not None and member_id == self._table.leader.member_id:
+            self.by_leader += reads
+        else:
+            self.by_followers += reads
+
     async def run(self) -> None:
         """Send waiting reads again when the table changes or some time has passed, until cancelled."""
         async with trio.open_nursery() as self._tasks:
@@ -267,10 +274,7 @@ class Reads:
         if bodies and not reader.has_room():
             self._hold(batch, results)
             return
-        if self._table.leader is not None and member_id == self._table.leader.member_id:
-            self.by_leader += len(bodies)
-        else:
-            self.by_followers += len(bodies)
+        self.count(member_id, len(bodies))
         reader.saw(results)
         if results:
             reader.finish(results)

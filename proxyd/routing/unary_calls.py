@@ -4,7 +4,6 @@ the call at another node if it fails.
 `NodeLink` makes one call to one node.
 """
 
-import math
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 
@@ -22,6 +21,7 @@ from raftd.shared.transport.call import Call
 from raftd.shared.transport.stream import MessageStream
 from raftd.shared.transport.tls.identity import forwarded
 
+_Order = Callable[[], list[NodeView]]
 _TRY_ANOTHER = (errors.UNAVAILABLE, errors.DEADLINE_EXCEEDED)
 
 
@@ -38,17 +38,38 @@ class Nodes:
     async def ask_leader(self, method: MethodDescriptor, request: bytes, call: Call) -> bytes:
         """Make a call to the leader that may be repeated. Without a leader any node answers, with etcd's
         error for it."""
-        return await self._ask(method, request, call, self._leader_first)
+        return await self.ask_any(method, request, call, order=self._leader_first)
 
-    async def ask_any(self, method: MethodDescriptor, request: bytes, call: Call) -> bytes:
+    async def ask_any(
+        self, method: MethodDescriptor, request: bytes, call: Call, order: _Order | None = None
+    ) -> bytes:
         """Make a call that every node can answer, at a healthy one if there is any."""
-        return await self._ask(method, request, call, self._choice.in_turn)
+        check_leader_wanted(self._table, call.metadata)
+        return await self.ask_as(method, request, self.on_behalf_of(call), call.deadline, order)
 
     async def ask_as(
-        self, method: MethodDescriptor, request: bytes, metadata: Mapping[str, str], deadline: float
+        self,
+        method: MethodDescriptor,
+        request: bytes,
+        metadata: Mapping[str, str] | None,
+        deadline: float,
+        order: _Order | None = None,
     ) -> bytes:
-        """As `ask_any`, with this metadata."""
-        return await self._answer(method, request, metadata, deadline, self._choice.in_turn)
+        """Return the first answer of the nodes in `order`, by default the best first. Nodes that do not
+        answer are passed over until the deadline."""
+        deadline = waiting_deadline(self._table, deadline)
+        with trio.move_on_at(deadline):
+            while True:
+                for link in self._links((order or self._choice.in_turn)()):
+                    try:
+                        reply: bytes = await link.unary(method, request, deadline, metadata)
+                    except Status as status:
+                        if status.code not in _TRY_ANOTHER:
+                            raise
+                    else:
+                        return reply
+                await self.wait_change()
+        raise Status(*why_in_vain(self._table), outcome=errors.NOT_DONE_OUTCOME)
 
     async def call_leader(
         self, method: MethodDescriptor, request: bytes, call: Call, *, again: bool
@@ -58,16 +79,9 @@ class Nodes:
         lost."""
         check_leader_wanted(self._table, call.metadata)
         while True:
-            link = await self._leader_link(waiting_deadline(self._table, call.deadline))
-            remaining_s = call.deadline - trio.current_time()
+            link = await self.leader_link(call)
             try:
-                reply: bytes = await link.unary(
-                    method,
-                    request,
-                    None if remaining_s == math.inf else max(0.001, remaining_s),
-                    raw=True,
-                    metadata=self.on_behalf_of(call),
-                )
+                reply: bytes = await link.unary(method, request, call.deadline, self.on_behalf_of(call))
             except Status as status:
                 if status.code != errors.UNAVAILABLE or not again:
                     raise
@@ -90,7 +104,13 @@ class Nodes:
 
     async def leader_link(self, call: Call) -> NodeLink:
         """Return the link to the leader, waiting for one. Raises Status if that takes too long."""
-        return await self._leader_link(waiting_deadline(self._table, call.deadline))
+        with trio.move_on_at(waiting_deadline(self._table, call.deadline)):
+            while True:
+                for link in self.links_to_leader():
+                    if link.connected:
+                        return link
+                await self.wait_change()
+        raise Status(*why_in_vain(self._table), outcome=errors.NOT_DONE_OUTCOME)
 
     def on_behalf_of(self, call: Call) -> Mapping[str, str] | None:
         """Return the metadata by which the node knows for whom the call is."""
@@ -104,48 +124,6 @@ class Nodes:
         """Wait until the table changes, or the pause before another attempt is over."""
         with trio.move_on_after(redial_pause_s()):
             await self._table.wait_change()
-
-    async def _leader_link(self, deadline: float) -> NodeLink:
-        with trio.move_on_at(deadline):
-            while True:
-                for link in self.links_to_leader():
-                    if link.connected:
-                        return link
-                await self.wait_change()
-        raise Status(*why_in_vain(self._table), outcome=errors.NOT_DONE_OUTCOME)
-
-    async def _ask(
-        self, method: MethodDescriptor, request: bytes, call: Call, order: Callable[[], list[NodeView]]
-    ) -> bytes:
-        """Return the first answer of the nodes in `order`. Nodes that do not answer are passed over until the
-        deadline."""
-        check_leader_wanted(self._table, call.metadata)
-        return await self._answer(method, request, self.on_behalf_of(call), call.deadline, order)
-
-    async def _answer(
-        self,
-        method: MethodDescriptor,
-        request: bytes,
-        metadata: Mapping[str, str] | None,
-        deadline: float,
-        order: Callable[[], list[NodeView]],
-    ) -> bytes:
-        deadline = waiting_deadline(self._table, deadline)
-        with trio.move_on_at(deadline):
-            while True:
-                for link in self._links(order()):
-                    try:
-                        timeout_s = max(0.001, deadline - trio.current_time())
-                        reply: bytes = await link.unary(
-                            method, request, timeout_s, raw=True, metadata=metadata
-                        )
-                    except Status as status:
-                        if status.code not in _TRY_ANOTHER:
-                            raise
-                    else:
-                        return reply
-                await self.wait_change()
-        raise Status(*why_in_vain(self._table), outcome=errors.NOT_DONE_OUTCOME)
 
     def _links(self, views: list[NodeView]) -> list[NodeLink]:
         links = self._endpoints.links

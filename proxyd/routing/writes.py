@@ -50,12 +50,7 @@ class Writes:
     """Writes go to a session until it is full, in number or in bytes, then to the next one. If all sessions
     are full, writes are refused."""
 
-    def __init__(
-        self,
-        table: LeaderTable,
-        pipeline: Pipeline,
-        connections: ConnectionStates,
-    ) -> None:
+    def __init__(self, table: LeaderTable, pipeline: Pipeline, connections: ConnectionStates) -> None:
         self._table = table
         self._pipeline = pipeline
         self._connections = connections
@@ -64,18 +59,6 @@ class Writes:
         """Calls whose writes are sent next: kind, request."""
         self._gathering = Gathering(lambda: len(self._gathered), self._begin_gathered)
         self.executed = 0
-
-    async def serve(self, kind: Kind, request: bytes, call: Caller) -> bytes:
-        """Execute the write of a unary call. Its client's serializable reads show it from then on, as they do
-        if a client stays at one node of etcd."""
-        check_leader_wanted(self._table, call.metadata)
-        reply = await self.execute(kind, request, waiting_deadline(self._table, call.deadline))
-        self._show(call, reply)
-        return reply
-
-    def _show(self, call: Caller, reply: bytes) -> None:
-        connection = self._connections.of(call.peer)
-        connection.revision = max(connection.revision, revision_of(reply))
 
     def start(self, kind: Kind, request: bytes, call: Call) -> bool:
         """Begin a write without a task. Return False if that cannot be: no leader is known, or no session has
@@ -141,21 +124,17 @@ class Writes:
             self._gathering.answered(message.sent_at)
         if result.outcome == Outcome.SESSION_EXPIRED:
             call.run_handler()
-        elif result.outcome == Outcome.DECIDED and result.code == errors.OK:
-            self.executed += 1
-            self._show(call, result.body)
-            call.finish(result.body)
         else:
-            call.finish(self._status_of(result))
+            call.finish(self._answer_of(result, call))
 
-    async def execute(self, kind: Kind, request: bytes, deadline: float) -> bytes:
-        """Execute one command and return the serialized etcd reply. `deadline` is on Trio's clock, and
-        finite.
+    async def execute(self, kind: Kind, request: bytes, call: Caller) -> bytes:
+        """Execute the write of a unary call, and return the serialized etcd reply.
 
         Raises Status with an outcome: raftd's code and text as they came, UNAVAILABLE if the time is up,
         RESOURCE_EXHAUSTED if too much is pending (hazard 95), or INVALID_ARGUMENT for a request that is too
         large to go with others.
         """
+        check_leader_wanted(self._table, call.metadata)
         if len(request) > REQUEST_BYTES_MAX:
             raise Status(*errors.REQUEST_TOO_LARGE, outcome=NOT_DONE_OUTCOME)
         window = self._window_with_room(len(request))
@@ -163,13 +142,13 @@ class Writes:
             raise Status(*errors.TOO_MANY_REQUESTS, outcome=NOT_DONE_OUTCOME)
         window.under_way += 1
         try:
-            result = await window.session.execute(kind, request, deadline)
+            result = await window.session.execute(kind, request, waiting_deadline(self._table, call.deadline))
         finally:
             window.under_way -= 1
-        if result.outcome == Outcome.DECIDED and result.code == errors.OK:
-            self.executed += 1
-            return result.body
-        raise self._status_of(result)
+        answer = self._answer_of(result, call)
+        if isinstance(answer, Status):
+            raise answer
+        return answer
 
     async def close(self) -> None:
         """End the sessions, so that the cluster can forget them at once. Best effort, bounded in time."""
@@ -190,7 +169,13 @@ class Writes:
         self._windows.append(_Window(Session(self._pipeline, config.SESSION_LIMITS)))
         return self._windows[-1]
 
-    def _status_of(self, result: Result) -> Status:
+    def _answer_of(self, result: Result, call: Caller) -> bytes | Status:
+        if result.outcome == Outcome.DECIDED and result.code == errors.OK:
+            self.executed += 1
+            # The client's serializable reads show its write from now on, as at one node of etcd.
+            connection = self._connections.of(call.peer)
+            connection.revision = max(connection.revision, revision_of(result.body))
+            return result.body
         # A decided error has changed nothing, because every check comes before every write.
         outcome = UNKNOWN_OUTCOME if result.outcome == Outcome.UNKNOWN else NOT_DONE_OUTCOME
         if result.outcome == Outcome.NOT_DONE and (result.code, result.text) == errors.TIMEOUT:

@@ -1,10 +1,11 @@
 """A proxy's answers to the unary calls of the front: each is passed on, and its wait is bounded.
 
 Writes are commands in proxyd's sessions, so they are executed exactly once. Nodes check the requests and word
-the errors.
+the errors. The usual calls begin without a task, which would cost as much as all the rest of a call.
 """
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
 from proxyd.cluster.leader_table import LeaderTable
@@ -13,14 +14,20 @@ from proxyd.routing.keep_alives import KeepAlives
 from proxyd.routing.large_ranges import LargeRanges, may_have_many, may_take_long
 from proxyd.routing.reads import ConnectionStates, Reads
 from proxyd.routing.unary_calls import Nodes
+from proxyd.routing.unary_reads import UnaryReads
 from proxyd.routing.writes import Writes
+from proxyd.services.durations import Durations
 from raftd.shared import errors, rpc_pb2
 from raftd.shared.errors import Status
+from raftd.shared.front.kv import read_only_txn
+from raftd.shared.front.parsing import parse
 from raftd.shared.http2.parts import Serialized
 from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.session_stream.messages import Kind
+from raftd.shared.session_stream.plain_requests import plain_get
 from raftd.shared.transactions import is_serializable
 from raftd.shared.transport.call import Call
+from raftd.shared.transport.service import Start
 
 _KV: Final = rpc_pb2.DESCRIPTOR.services_by_name["KV"].methods_by_name
 _LEASE: Final = rpc_pb2.DESCRIPTOR.services_by_name["Lease"].methods_by_name
@@ -28,7 +35,7 @@ _MAY_BE_LARGE: Final = {Kind.PUT: _KV["Put"], Kind.DELETE_RANGE: _KV["DeleteRang
 
 
 class ClusterBackend:
-    """See `raftd.shared.front.backend.Backend`."""
+    """See `raftd.shared.front.backend.Backend`. The starts are by the names of their methods."""
 
     def __init__(
         self,
@@ -47,13 +54,54 @@ class ClusterBackend:
         self._large_ranges = large_ranges
         self._nodes = nodes
         self._keep_alives = keep_alives
+        self.unary_reads = UnaryReads(table, reads, connections)
+        self.read_durations, self.write_durations = Durations(), Durations()
+        self.kv_starts: dict[str, Start] = {
+            "Range": self._start_range,
+            "Put": partial(self._start_write, Kind.PUT),
+            "DeleteRange": partial(self._start_write, Kind.DELETE_RANGE),
+            "Txn": self._start_txn,
+        }
+        self.lease_starts: dict[str, Start] = {
+            "LeaseGrant": partial(writes.start, Kind.LEASE_GRANT),
+            "LeaseRevoke": partial(writes.start, Kind.LEASE_REVOKE),
+            "LeaseKeepAlive": keep_alives.start,
+        }
+
+    # Without a task.
+
+    def _start_write(self, kind: Kind, request: bytes, call: Call) -> bool:
+        self.write_durations.begins(call)
+        return self._writes.start(kind, request, call)
+
+    def _start_range(self, request: bytes, call: Call) -> bool:
+        if (get := plain_get(request)) is None:
+            return self._start_read(request, parse(rpc_pb2.RangeRequest, request), call)
+        self.read_durations.begins(call)
+        _, serializable = get
+        return self.unary_reads.start(request, call, txn=False, serializable=serializable)
+
+    def _start_txn(self, request: bytes, call: Call) -> bool:
+        if (read := read_only_txn(request)) is None:
+            return self._start_write(Kind.TXN, request, call)
+        return self._start_read(request, read, call)
+
+    def _start_read(
+        self, request: bytes, parsed: rpc_pb2.RangeRequest | rpc_pb2.TxnRequest, call: Call
+    ) -> bool:
+        self.read_durations.begins(call)
+        return not may_take_long(parsed) and self.unary_reads.start(
+            request, call, txn=isinstance(parsed, rpc_pb2.TxnRequest), serializable=is_serializable(parsed)
+        )
+
+    # With a task: calls by HTTP, and those that have to wait for something.
 
     async def write(self, kind: Kind, request: bytes, call: Call) -> bytes:
         if len(request) > REQUEST_BYTES_MAX and kind in _MAY_BE_LARGE:
             # It cannot share a stream. The leader says if it takes it, and without a session the outcome is
             # unknown if the connection is lost.
             return await self._nodes.call_leader(_MAY_BE_LARGE[kind], request, call, again=False)
-        reply = await self._writes.serve(kind, request, call)
+        reply = await self._writes.execute(kind, request, call)
         if kind is Kind.COMPACT:  # the leader table would tell of it a little after this reply
             self._table.compacted(rpc_pb2.CompactionRequest.FromString(request).revision)
         return reply

@@ -3,10 +3,10 @@
 A method that is not named here goes to the leader, and is not repeated: that is right for any change.
 """
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from google.protobuf.descriptor import MethodDescriptor
 
@@ -19,9 +19,10 @@ from raftd.shared.errors import Status
 from raftd.shared.front.parsing import parse
 from raftd.shared.token_names import CALLER_METADATA
 from raftd.shared.transport.call import Call
-from raftd.shared.transport.service import Handler, Service
+from raftd.shared.transport.service import Service
 from raftd.shared.transport.stream import StreamEnded
 
+_Forward = Callable[[MethodDescriptor, Any, Call], Awaitable[bytes | None]]
 _SERVICES: Final = (
     rpc_pb2.DESCRIPTOR.services_by_name["Maintenance"],
     rpc_pb2.DESCRIPTOR.services_by_name["Cluster"],
@@ -46,15 +47,15 @@ class Forwarded:
         return [
             Service(
                 service,
-                {method.name: partial(self._route(method.name), method) for method in service.methods},
+                {method.name: partial(self._route(method), method) for method in service.methods},
                 raw=[method.name for method in service.methods if not method.server_streaming],
             )
             for service in _SERVICES
         ]
 
-    def _route(self, name: str) -> Handler:
-        """Return the function that takes the method, a request and its call."""
-        match name:
+    def _route(self, method: MethodDescriptor) -> _Forward:
+        """Return the function that forwards a method. No two services have methods of the same name."""
+        match method.name:
             case "AuthStatus" | "UserGet" | "UserList" | "RoleGet" | "RoleList":
                 return self._nodes.ask_any
             case "Alarm" | "Hash" | "HashKV" | "Defragment" | "Downgrade":

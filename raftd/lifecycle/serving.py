@@ -23,7 +23,7 @@ from raftd.node.writer_link import WriterThread
 from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import address_of
 from raftd.peers.links import Identity, PeerLinks
-from raftd.peers.service import PeerService
+from raftd.peers.service import MemberParts, PeerService
 from raftd.security import Security
 from raftd.services.alarm import AlarmCalls
 from raftd.services.auth import Auth
@@ -181,7 +181,7 @@ class Server:
                 *(self._copies, self._fetcher, self._defragmenter),
             ):
                 nursery.start_soon(kept_running, part.run, concerns_all_data)
-            self._peer_service.join(
+            self._peer_service.parts = MemberParts(
                 self._links,
                 self._writes,
                 self._leases,

@@ -9,6 +9,7 @@ before the entry is proposed (`raftd.kv.decisions`) and given when it is committ
 `raftd.node.node` alone calls this module, on the Trio thread.
 """
 
+import math
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
@@ -312,20 +313,6 @@ def in_entries(group: Group) -> Iterator[tuple[Group, int]]:
     yield group.between(start, len(group.kinds)), size_bytes
 
 
-def submission_of(
-    command: Group, done: Callable[[GroupResults | Refusal], None], user: str = ""
-) -> Submission:
-    """Return the submission of a single command that is not a plain put."""
-    (request,) = command.requests
-    return Submission(command, COMMAND_OVERHEAD_BYTES + len(request), done, user)
-
-
-def only_result(results: GroupResults) -> Result:
-    """Return the result of a single command that belongs to no session."""
-    (fields,) = one_by_one(results)
-    return Result(*fields)
-
-
 class Proposer(Protocol):
     """The node, as far as `execute` needs it."""
 
@@ -334,25 +321,29 @@ class Proposer(Protocol):
     def withdraw(self, submission: Submission) -> bool: ...
 
 
-async def execute(proposer: Proposer, command: Group, user: str = "") -> Result | Refusal:
-    """Return the result of one command, however long it takes."""
+async def execute(
+    proposer: Proposer, command: Group, user: str = "", deadline: float = math.inf
+) -> Result | Refusal:
+    """Return the result of one command without a session. Raises Status with an outcome at the deadline."""
     answer = Answer[GroupResults | Refusal]()
-    submission = submission_of(command, answer.set, user)
+    (request,) = command.requests
+    submission = Submission(command, COMMAND_OVERHEAD_BYTES + len(request), answer.set, user)
     proposer.submit(submission)
     try:
-        results = await answer.wait()
+        results = await answer.wait(deadline)
     finally:
-        if answer.value is None:
-            proposer.withdraw(submission)
-    assert results is not None, "a wait without a deadline ends with an answer"
-    return results if isinstance(results, Refusal) else only_result(results)
+        is_withdrawn = answer.value is None and proposer.withdraw(submission)
+    if results is None:
+        raise errors.Status(
+            *errors.TIMEOUT, errors.NOT_DONE_OUTCOME if is_withdrawn else errors.UNKNOWN_OUTCOME
+        )
+    if isinstance(results, Refusal):
+        return results
+    (fields,) = one_by_one(results)
+    return Result(*fields)
 
 
 def refusal_status(refusal: Refusal) -> errors.Status:
     """Return the error for the client. In each case the command is surely not done."""
-    code_and_text = {
-        Refusal.NOT_LEADER: errors.LEADER_CHANGED,
-        Refusal.OVERLOADED: errors.TOO_MANY_REQUESTS,
-        Refusal.OVERWRITTEN: errors.LEADER_CHANGED,
-    }[refusal]
-    return errors.Status(*code_and_text, outcome="not-done")
+    error = errors.TOO_MANY_REQUESTS if refusal is Refusal.OVERLOADED else errors.LEADER_CHANGED
+    return errors.Status(*error, outcome=errors.NOT_DONE_OUTCOME)

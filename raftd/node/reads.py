@@ -12,7 +12,7 @@ import math
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, TypeVar
 
 import trio
 
@@ -35,6 +35,7 @@ from raftd.store import AppliedView, CorruptRecord, ReadTransaction, Store, Writ
 
 log = get_logger()
 
+_T = TypeVar("_T")
 ReadApplied = Callable[[Callable[[WriteTransaction], None]], None]
 """Has a function called as `WriteJob.read`."""
 
@@ -370,9 +371,11 @@ class Reads:
         advances = self._advances
         batch = ReadBatch(reads)
         if early:
-            await self._execute_where_applied(batch)
+            await self._where_applied(
+                lambda applied: batch.execute(applied, run_early, self._current_revision(applied), math.inf)
+            )
         else:
-            view = await self._view_applied() if needs_view else None
+            view = await self._where_applied(lambda applied: applied.view()) if needs_view else None
             self._running.append(batch)
             # A range may take longer than there is time to stop.
             await trio.to_thread.run_sync(
@@ -408,34 +411,23 @@ class Reads:
             self._wait(self._behind, [read])
             self._wake()
 
-    async def _execute_where_applied(self, batch: ReadBatch) -> None:
+    async def _where_applied(self, function: Callable[[WriteTransaction], _T]) -> _T:
+        """Call a function on the thread that applies entries, after all that is being applied now."""
         token, ended = trio.lowlevel.current_trio_token(), trio.Event()
+        results: list[_T] = []
 
-        def execute(transaction: WriteTransaction) -> None:
-            batch.execute(transaction, run_early, self._current_revision(transaction), math.inf)
+        def call(transaction: WriteTransaction) -> None:
+            results.append(function(transaction))
             with suppress(trio.RunFinishedError):
                 token.run_sync_soon(ended.set)
 
-        self._read_applied(execute)
+        self._read_applied(call)
         await ended.wait()
+        return results.pop()
 
     def _needs_no_commit(self, read: Read[Any]) -> bool:
         """True if a read is to see entries that are applied and not committed."""
         return read.run_applied is not None and read.min_applied_index > self._durable_applied_index
-
-    async def _view_applied(self) -> AppliedView:
-        """Return the tables with all that is being applied now."""
-        token, made = trio.lowlevel.current_trio_token(), trio.Event()
-        views: list[AppliedView] = []
-
-        def view(transaction: WriteTransaction) -> None:
-            views.append(transaction.view())
-            with suppress(trio.RunFinishedError):
-                token.run_sync_soon(made.set)
-
-        self._read_applied(view)
-        await made.wait()
-        return views[0]
 
     def _execute_in_thread(self, batch: ReadBatch, view: AppliedView | None) -> None:
         try:

@@ -1,8 +1,10 @@
 """The services of a node's peer port: Raft's streams, forwarded commands, and the node's identity.
 
-The port is open before the node knows its cluster, because forming the cluster needs it; until `join` only
+The port is open before the node knows its cluster, because forming the cluster needs it; until then only
 `Identify` has an answer.
 """
+
+from typing import NamedTuple
 
 import trio
 
@@ -26,37 +28,24 @@ from raftd.snapshots.sending import CopySender
 _FROM_OUTSIDE = (peer_pb2.MemberChange.JOIN, peer_pb2.MemberChange.REPLACE)
 
 
+class MemberParts(NamedTuple):
+    """The parts of a member that answer its peers."""
+
+    links: PeerLinks
+    writes: Writes
+    leases: Leases
+    copies: CopySender
+    cluster: Cluster
+    alarms: Alarms
+    comparison: Comparison
+
+
 class PeerService:
-    """Handlers of raftd.peer.Peer."""
+    """Handlers of raftd.peer.Peer. The node takes part in the cluster once `parts` are set."""
 
     def __init__(self, introductions: Introductions) -> None:
         self._introductions = introductions
-        self._links: PeerLinks | None = None
-        self._writes: Writes | None = None
-        self._leases: Leases | None = None
-        self._copies: CopySender | None = None
-        self._cluster: Cluster | None = None
-        self._alarms: Alarms | None = None
-        self._comparison: Comparison | None = None
-
-    def join(
-        self,
-        links: PeerLinks,
-        writes: Writes,
-        leases: Leases,
-        copies: CopySender,
-        cluster: Cluster,
-        alarms: Alarms,
-        comparison: Comparison,
-    ) -> None:
-        """Take part in the cluster from now on."""
-        self._links = links
-        self._writes = writes
-        self._leases = leases
-        self._copies = copies
-        self._cluster = cluster
-        self._alarms = alarms
-        self._comparison = comparison
+        self.parts: MemberParts | None = None
 
     def service(self) -> Service:
         return Service(
@@ -76,25 +65,24 @@ class PeerService:
         )
 
     async def control(self, call: Call) -> None:
-        await self._joined_links().accept(Plane.CONTROL, call)
+        await self._joined().links.accept(Plane.CONTROL, call)
 
     async def data(self, call: Call) -> None:
-        await self._joined_links().accept(Plane.DATA, call)
+        await self._joined().links.accept(Plane.DATA, call)
 
     async def forward(self, request: peer_pb2.ForwardRequest, call: Call) -> peer_pb2.ForwardReply:
         """Execute a command here, or answer that this is not the leader: a command travels one hop, never
         two."""
-        self._joined_links().check_member(call)
-        assert self._writes is not None, "links and writes come together"
+        parts = self._for_member(call)
         Reply = peer_pb2.ForwardReply
         deadline = trio.current_time() + request.remaining_ms / 1000
         try:
             if request.kind != Kind.AUTH:  # which a client cannot send as it is
                 await off_trio_if_large(
-                    (request.request,), check_command, request.kind, request.request, self._writes.limits
+                    (request.request,), check_command, request.kind, request.request, parts.writes.limits
                 )
             command = single(request.kind, request.request)
-            answer = await self._writes.execute_here(command, deadline, request.user)
+            answer = await parts.writes.execute_here(command, deadline, request.user)
         except Status as failed:
             outcome = {None: Reply.DECIDED, NOT_DONE_OUTCOME: Reply.NOT_DONE}.get(
                 failed.outcome, Reply.UNKNOWN
@@ -110,47 +98,45 @@ class PeerService:
     async def leases(self, request: peer_pb2.LeasesRequest, call: Call) -> peer_pb2.LeasesReply:
         """Renew leases, or tell the time they have left, as the leader; or answer that this is not the
         leader. Raises Status."""
-        self._joined_links().check_member(call)
-        assert self._leases is not None, "links and leases come together"
+        parts = self._for_member(call)
         deadline = trio.current_time() + request.remaining_ms / 1000
-        ttls = await self._leases.times(request.ids, renew=request.renew, deadline=deadline)
+        ttls = await parts.leases.times(request.ids, renew=request.renew, deadline=deadline)
         return peer_pb2.LeasesReply(not_leader=ttls is None, ttls=ttls or ())
 
     async def snapshot(self, request: peer_pb2.SnapshotRequest, call: Call) -> None:
         """Send a copy of this node's tables. Raises Status."""
-        self._joined_links().check_member(call)
-        assert self._copies is not None, "links and copies come together"
-        await self._copies.send(request, call)
+        await self._for_member(call).copies.send(request, call)
 
     async def alarm(self, request: peer_pb2.AlarmRequest, call: Call) -> peer_pb2.AlarmReply:
         """Take up a member's alarm as the leader, or raise or clear this member's own. Raises Status."""
-        self._joined_links().check_member(call)
-        assert self._alarms is not None, "links and alarms come together"
-        return await self._alarms.take(request)
+        return await self._for_member(call).alarms.take(request)
 
     async def hash(self, request: peer_pb2.HashRequest, call: Call) -> peer_pb2.HashReply:
         """Compute a sum over this member's data, for the leader. Raises Status."""
-        self._joined_links().check_member(call)
-        assert self._comparison is not None, "links and comparison come together"
-        found = await self._comparison.hash(request.revision, call.deadline)
+        found = await self._for_member(call).comparison.hash(request.revision, call.deadline)
         return peer_pb2.HashReply(hash=found.hash, compacted_revision=found.compacted_revision)
 
     async def change_members(self, request: peer_pb2.MemberChange, call: Call) -> peer_pb2.MemberChangeReply:
         """Change the members as the leader, or answer that this is not the leader. A node that wants a place
         in the cluster may ask any member. Raises Status."""
-        links = self._joined_links()
-        assert self._cluster is not None, "links and cluster come together"
+        parts = self._joined()
         deadline = trio.current_time() + request.remaining_ms / 1000
         if request.action in _FROM_OUTSIDE and request.cluster_token:
             if call.identity is not None and call.identity.name != request.name:
                 text = f"the certificate is of {call.identity.name}, not of {request.name}"
                 raise Status(errors.PERMISSION_DENIED, text)
             request.cluster_token = ""  # the leader is asked by a member
-            return await self._cluster.change(request, deadline)
-        links.check_member(call)
-        return await self._cluster.change_here(request, deadline)
+            return await parts.cluster.change(request, deadline)
+        parts.links.check_member(call)
+        return await parts.cluster.change_here(request, deadline)
 
-    def _joined_links(self) -> PeerLinks:
-        if self._links is None:
+    def _for_member(self, call: Call) -> MemberParts:
+        """Return the parts. Raises Status unless the call comes from a member."""
+        parts = self._joined()
+        parts.links.check_member(call)
+        return parts
+
+    def _joined(self) -> MemberParts:
+        if self.parts is None:
             raise Status(errors.UNAVAILABLE, "this node has not formed its cluster yet", NOT_DONE_OUTCOME)
-        return self._links
+        return self.parts

@@ -9,14 +9,13 @@ unary services call this module, and the peer service does for forwarded command
 import trio
 
 from raftd import config
-from raftd.kv.command import Group, GroupResults, Result, single
+from raftd.kv.command import Group, Result, single
 from raftd.kv.limits import ADMITTED, Limits
 from raftd.node.node import Node
-from raftd.node.proposals import Refusal, only_result, refusal_status, submission_of
+from raftd.node.proposals import Refusal, execute, refusal_status
 from raftd.peers.links import PeerLinks
 from raftd.services.requests import adds_data
 from raftd.shared import errors, limits, peer_pb2
-from raftd.shared.answer import Answer
 from raftd.shared.errors import NOT_DONE_OUTCOME, UNKNOWN_OUTCOME, Status
 from raftd.shared.front.parsing import off_trio_if_large
 
@@ -67,19 +66,7 @@ class Writes:
             kinds, requests = command.kinds, command.requests
             if await off_trio_if_large(requests, lambda: any(map(adds_data, kinds, requests))):
                 raise Status(*errors.NO_SPACE, outcome=NOT_DONE_OUTCOME)
-        answer = Answer[GroupResults | Refusal]()
-        submission = submission_of(command, answer.set, user)
-        self._node.submit(submission)
-        is_withdrawn = False
-        try:
-            await answer.wait(deadline)
-        finally:
-            if answer.value is None:
-                is_withdrawn = self._node.withdraw(submission)
-        if answer.value is None:
-            outcome = NOT_DONE_OUTCOME if is_withdrawn else UNKNOWN_OUTCOME
-            raise Status(*errors.TIMEOUT, outcome=outcome)
-        return answer.value if isinstance(answer.value, Refusal) else only_result(answer.value)
+        return await execute(self._node, command, user, deadline)
 
     async def _leader(self, deadline: float) -> int:
         with trio.move_on_at(deadline):

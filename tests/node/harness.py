@@ -19,9 +19,10 @@ import trio
 from raftd.core.config import RaftConfig
 from raftd.core.messages import Entry, Envelope
 from raftd.kv import TABLES, StateMachine
-from raftd.kv.command import PAYLOAD_FORMAT, Applied, GroupResults, Result, single
+from raftd.kv.command import COMMAND_OVERHEAD_BYTES, PAYLOAD_FORMAT, Applied, GroupResults, Result, single
+from raftd.kv.decided import one_by_one
 from raftd.node.node import Node
-from raftd.node.proposals import Refusal, only_result, submission_of
+from raftd.node.proposals import Refusal, Submission
 from raftd.node.writer_link import Apply, Report, WriterThread
 from raftd.store import Completion, Logged, Member, Store, Visible, WriteJob, form_cluster
 
@@ -205,9 +206,11 @@ async def submit(node: Node, kind: int, request: bytes) -> Sequence[Result] | Re
     answers: list[Sequence[Result] | Refusal] = []
 
     def done(answer: GroupResults | Refusal) -> None:
-        answers.append(answer if isinstance(answer, Refusal) else [only_result(answer)])
+        answers.append(
+            answer if isinstance(answer, Refusal) else [Result(*fields) for fields in one_by_one(answer)]
+        )
         ended.set()
 
-    node.submit(submission_of(single(kind, request), done))
+    node.submit(Submission(single(kind, request), COMMAND_OVERHEAD_BYTES + len(request), done))
     await ended.wait()
     return answers[0]

@@ -21,7 +21,7 @@ from raftd.core.messages import (
 from raftd.peers.bootstrap import Introductions
 from raftd.peers.codec import encode
 from raftd.peers.links import Identity, PeerLinks
-from raftd.peers.service import PeerService
+from raftd.peers.service import MemberParts, PeerService
 from raftd.services.writes import Writes
 from raftd.shared import errors, peer_pb2
 from raftd.shared.errors import Status
@@ -77,7 +77,7 @@ class Peer:
             self.identity, addresses, self.ears.receive, self.ears.lose, self.ears.restored.append
         )
         writes = Writes(None, self.links, 300)
-        self.service.join(self.links, writes, None, None, None, None, None)
+        self.service.parts = MemberParts(self.links, writes, None, None, None, None, None)
 
     async def say_until_heard(self, to: "Peer", message: Message) -> None:
         """Raft repeats what is lost while streams come up; so does this."""

@@ -36,7 +36,6 @@ anything."""
 METADATA_REMEMBERED: Final = 1024
 """A client sends the same metadata again and again."""
 _NEVER: Final = float("inf")
-_NO_METADATA: Final[Mapping[str, str]] = {}
 
 
 class EndOfRequests(StreamEnded):
