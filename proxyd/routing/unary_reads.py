@@ -122,7 +122,7 @@ class UnaryReads:
         self._unanswered = 0
         """Messages without any result yet."""
         self._unanswered_reads = 0
-        self._gathering = Gathering(lambda: len(self._gathered), self._end_gathering)
+        self._gathering = Gathering(self._end_gathering)
         self._is_gathering = False
 
     def start(self, request: bytes, call: Call, *, txn: bool, serializable: bool) -> bool:

@@ -57,7 +57,7 @@ class Writes:
         self._windows: list[_Window] = []
         self._gathered: dict[Call, tuple[Kind, bytes]] = {}
         """Calls whose writes are sent next: kind, request."""
-        self._gathering = Gathering(lambda: len(self._gathered), self._begin_gathered)
+        self._gathering = Gathering(self._begin_gathered)
         self.executed = 0
 
     def start(self, kind: Kind, request: bytes, call: Call) -> bool:
