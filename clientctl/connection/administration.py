@@ -4,6 +4,7 @@ import hashlib
 import math
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from os import PathLike
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -13,6 +14,7 @@ from google.protobuf.message import Message
 
 from clientctl.config import ROUND_PAUSE_S, TIMEOUT_S
 from clientctl.connection import link as links
+from clientctl.connection.unary import call_on
 from clientctl.endpoints import parse_endpoint
 from clientctl.errors import KeyValueError, error_of_unary_write, never_sent, not_done
 from clientctl.requests import Consistency
@@ -202,7 +204,7 @@ class Administration:
         """
         tried = self.endpoints if endpoint is None else (endpoint,)
         try:
-            return await self._call_one_of(tried, method, request, timeout, never_sent)
+            return await self._at_one_of(tried, partial(call_on, method, request), timeout, never_sent)
         except Status as status:
             raise error_of_unary_write(status) from None
 
@@ -237,24 +239,11 @@ class Administration:
     ) -> Any:
         """Make a unary call that changes nothing and so may be repeated."""
         try:
-            return await self._call_one_of(endpoints, method, request, timeout, _is_unavailable)
+            return await self._at_one_of(
+                endpoints, partial(call_on, method, request), timeout, _is_unavailable
+            )
         except Status as status:
             raise not_done(status.code, status.text) from None
-
-    async def _call_one_of(
-        self,
-        endpoints: Sequence[str],
-        method: MethodDescriptor,
-        request: Any,
-        timeout: float | None,
-        may_go_on: Callable[[Status], bool],
-    ) -> Any:
-        """Make a unary call, as `_at_one_of` does."""
-
-        def call(link: links.Link, remaining_s: float) -> Awaitable[Any]:
-            return link.unary(method, request, timeout=remaining_s)
-
-        return await self._at_one_of(endpoints, call, timeout, may_go_on)
 
     async def _at_one_of(
         self,

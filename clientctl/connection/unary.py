@@ -1,6 +1,7 @@
 """Makes a unary call on a shared connection, and repeats it on the next one only if that is safe."""
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, TypeVar
 
 import trio
@@ -30,11 +31,12 @@ async def call(
     The call is repeated on the next connection if the server was unavailable and a repetition is harmless:
     the call is a read, or was never sent. Raises `NotDone` and, unless `is_read`, `OutcomeUnknown`.
     """
+    return await attempt(shared_link, limits, partial(call_on, method, request), deadline, is_read=is_read)
 
-    def on(link: Link, remaining_s: float) -> Awaitable[Any]:
-        return link.unary(method, request, timeout=remaining_s)
 
-    return await attempt(shared_link, limits, on, deadline, is_read=is_read)
+def call_on(method: MethodDescriptor, request: Any, link: Link, remaining_s: float) -> Awaitable[Any]:
+    """Make the call on one connection."""
+    return link.unary(method, request, timeout=remaining_s)
 
 
 async def attempt(

@@ -222,7 +222,7 @@ class PendingCommands:
             session = self._sessions.get(puts.session)
             numbers = set(puts.sequences)
             if session is not None and session.sent.keys() >= numbers and len(numbers) == len(puts.sequences):
-                self._settle(session, puts.sequences)
+                self._remove(session, puts.sequences)
                 summary.served = True
                 deliveries.append((session.finish, puts))
             else:
@@ -267,16 +267,6 @@ class PendingCommands:
             session.uncertain_sendings.pop(number, None)
         self._forget(session)
         return ended
-
-    def _settle(self, session: _Session, numbers: Sequence[int]) -> None:
-        """Remove commands that were sent and are done."""
-        sizes = [len(request) for _, _, request, _ in map(session.sent.pop, numbers)]
-        self.sent -= len(numbers)
-        self._totals.operations -= len(numbers)
-        self._totals.size -= sum(sizes) + COMMAND_BYTES_OVERHEAD * len(numbers)
-        for number in numbers if session.uncertain_sendings else ():
-            session.uncertain_sendings.pop(number, None)
-        self._forget(session)
 
     # Ends
 

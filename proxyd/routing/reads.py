@@ -26,6 +26,7 @@ from proxyd.cluster.leader_table import LeaderTable, NodeView
 from proxyd.cluster.node_link import NodeLink
 from proxyd.routing.deadlines import why_in_vain
 from raftd.shared import errors
+from raftd.shared.answer import Answer
 from raftd.shared.errors import Status
 from raftd.shared.http2.parts import Serialized, beginning
 from raftd.shared.limits import REQUEST_BYTES_MAX
@@ -154,24 +155,18 @@ class Reads:
         serializable: bool = False,
     ) -> ReadResult:
         """Return one result, for a caller that waits for it. Raises only what nobody expected."""
-        answered = trio.Event()
-        answers: list[ReadResult | Exception] = []
-
-        def finish(results: Sequence[ReadResult | Exception]) -> None:
-            answers.extend(results)
-            answered.set()
-
-        reader = Reader(connection, finish, lambda error: finish([error]))
-        self.start(
-            reader, [WaitingRead(0, request, txn, 0, deadline, connection.number)], serializable=serializable
-        )
+        answer = Answer[ReadResult | Exception]()
+        reader = Reader(connection, lambda results: answer.set(results[0]), answer.set)
+        read = WaitingRead(0, request, txn, 0, deadline, connection.number)
+        self.start(reader, [read], serializable=serializable)
         try:
-            await answered.wait()
+            result = await answer.wait()
         finally:
             self.withdraw(reader)
-        if isinstance(answers[0], Exception):
-            raise answers[0]
-        return answers[0]
+        if isinstance(result, Exception):
+            raise result
+        assert result is not None, "a wait without a deadline ends with an answer"
+        return result
 
     def go_on(self, reader: Reader, room_bytes: int) -> None:
         """Send held reads again, because the reader has room for so many bytes."""

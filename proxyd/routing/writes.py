@@ -24,7 +24,6 @@ from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.session_stream.messages import Kind, Outcome, Result
 from raftd.shared.session_stream.plain_requests import revision_of
 from raftd.shared.transport.call import Call
-from raftd.shared.transport.service import Caller
 
 
 @dataclass(slots=True, eq=False)
@@ -127,7 +126,7 @@ class Writes:
         else:
             call.finish(self._answer_of(result, call))
 
-    async def execute(self, kind: Kind, request: bytes, call: Caller) -> bytes:
+    async def execute(self, kind: Kind, request: bytes, call: Call) -> bytes:
         """Execute the write of a unary call, and return the serialized etcd reply.
 
         Raises Status with an outcome: raftd's code and text as they came, UNAVAILABLE if the time is up,
@@ -169,7 +168,7 @@ class Writes:
         self._windows.append(_Window(Session(self._pipeline, config.SESSION_LIMITS)))
         return self._windows[-1]
 
-    def _answer_of(self, result: Result, call: Caller) -> bytes | Status:
+    def _answer_of(self, result: Result, call: Call) -> bytes | Status:
         if result.outcome == Outcome.DECIDED and result.code == errors.OK:
             self.executed += 1
             # The client's serializable reads show its write from now on, as at one node of etcd.

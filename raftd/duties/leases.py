@@ -59,7 +59,7 @@ class Leases:
         if clock is None:
             return None
         # Until this round is answered, another node may lead and count without this one.
-        await answered(self._node.read, Read(_nothing, confirms_only=True, deadline=deadline))
+        await answered(self._node.read, Read(lambda _: b"", confirms_only=True, deadline=deadline))
         if clock is not self._clock_of(term):
             return None
         now_ms = self._node.cluster_time_ms()
@@ -183,7 +183,3 @@ class Leases:
             clock.put_back(due, self._node.cluster_time_ms())
         else:
             log.info("leases expired", count=len(due))
-
-
-def _nothing(_: ReadTransaction) -> bytes:
-    return b""

@@ -12,12 +12,13 @@ from functools import partial
 from typing import Any
 
 from raftd.kv.limits import Limits
-from raftd.kv.mvcc import Interval, Store, interval
+from raftd.kv.mvcc import Store, interval
 from raftd.kv.ranges import values_read
 from raftd.kv.transaction import Reader, in_columns
 from raftd.kv.versions import REVISIONS, size_bytes
 from raftd.shared import rpc_pb2
 from raftd.shared.errors import TOO_MUCH_TO_READ, Status
+from raftd.shared.key_areas import Area
 
 
 class Budget:
@@ -84,7 +85,7 @@ class Budget:
         elif row is not None:
             self._spend(size_bytes(row))
 
-    def _pay_for_puts(self, keys: Interval | None, key: bytes, values: float) -> None:
+    def _pay_for_puts(self, keys: Area | None, key: bytes, values: float) -> None:
         """Count the transaction's own puts that a range will meet."""
         if keys is None:
             self._spend(self._put.get(key, 0) if values else 0)

@@ -80,8 +80,8 @@ def _put_in_place(
 
 def finish_oldest(transaction: Transaction, state: State) -> None:
     """Carry out all that is left of the oldest deletion."""
-    revision = state.deletions[0][0]
-    while state.deletions and state.deletions[0][0] == revision:
+    revision = unfinished(state.deletions[0]).revision
+    while state.deletions and unfinished(state.deletions[0]).revision == revision:
         carry_on(transaction, state, ROWS_IN_COLUMNS)
 
 
@@ -94,9 +94,8 @@ def finish_lease(transaction: Transaction, state: State, lease_id: int) -> None:
 def write_ahead(transaction: Transaction, state: State, start: bytes, count: int) -> None:
     """Carry deletions on until so many rows of `revisions` from `start` on are written, or all up to the
     compacted revision. So a compaction finds the same rows on each node."""
-    while state.deletions and state.deletions[0][0] <= state.compacted_revision:
-        revision, sub, *_ = state.deletions[0]
-        there = transaction.scan(REVISIONS, start, place_of(revision, sub))
+    while state.deletions and (oldest := unfinished(state.deletions[0])).revision <= state.compacted_revision:
+        there = transaction.scan(REVISIONS, start, place_of(oldest.revision, oldest.sub))
         if sum(1 for _ in islice(there, count)) == count:
             return
         carry_on(transaction, state, count)

@@ -9,7 +9,7 @@ from itertools import chain
 from typing import Final, NamedTuple
 
 from raftd.kv.command import Applied
-from raftd.kv.mvcc import Interval, View
+from raftd.kv.mvcc import View
 from raftd.kv.state import State
 from raftd.kv.transaction import Reader
 from raftd.kv.versions import (
@@ -24,6 +24,7 @@ from raftd.kv.versions import (
     previous_of,
     varint,
 )
+from raftd.shared.key_areas import Area
 
 _DELETE: Final = b"\x08\x01"  # field 1: `Event.type`
 _KEY_VALUE: Final = b"\x12"  # field 2, length-delimited: `Event.kv`
@@ -78,7 +79,7 @@ def read_changes(
     if wanted is not None and wanted.end == wanted.start + b"\0":
         rows = view.versions_of(wanted.start, start, end)
     elif wanted is not None and wanted.deletes:
-        rows = view.deletes_of(Interval(wanted.start, wanted.end), start, end)
+        rows = view.deletes_of(Area(wanted.start, wanted.end), start, end)
     if rows is None:
         rows = view.reader.scan(REVISIONS, start, end)
     return _changes(rows, view if wants_prev else None)

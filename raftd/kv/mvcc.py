@@ -20,7 +20,7 @@ import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import chain, groupby, islice, starmap
 from operator import itemgetter
-from typing import Final, NamedTuple, cast
+from typing import Final, cast
 
 from raftd.kv import keyspace
 from raftd.kv.counts import Counts
@@ -53,6 +53,7 @@ from raftd.kv.versions import (
 from raftd.kv.whole import whole, whole_transaction
 from raftd.shared import kv_pb2
 from raftd.shared.errors import COMPACTED, FUTURE_REVISION, Status
+from raftd.shared.key_areas import Area, area_of
 
 ANCHOR_INTERVAL: Final = 8
 ANCHORS_LOOKED_AT: Final = 20_000
@@ -84,22 +85,9 @@ def has_anchor(row: bytes) -> bool:
     return change_of(row) == DELETED or parsed(row).version % ANCHOR_INTERVAL == 0
 
 
-class Interval(NamedTuple):
-    """Keys with start ≤ key < end; with `end` None, all keys from `start` on."""
-
-    start: bytes
-    end: bytes | None
-
-    def holds(self, key: bytes) -> bool:
-        return self.start <= key and (self.end is None or key < self.end)
-
-
-def interval(key: bytes, range_end: bytes) -> Interval | None:
-    """Return the interval of etcd's (key, range_end), or None for a single key (an empty range_end); b"\0"
-    means no end."""
-    if not range_end:
-        return None
-    return Interval(key, None if range_end == b"\x00" else range_end)
+def interval(key: bytes, range_end: bytes) -> Area | None:
+    """Return the keys of etcd's (key, range_end), or None for a single key."""
+    return area_of(key, range_end) if range_end else None
 
 
 class View:
@@ -244,7 +232,7 @@ class View:
         if place != NO_PLACE:
             yield place
 
-    def _versions(self, keys: Interval, revision: int) -> Iterator[bytes]:
+    def _versions(self, keys: Area, revision: int) -> Iterator[bytes]:
         past = place_of(revision + 1, 0)
         current = b""
         place, is_anchor = NO_PLACE, False
@@ -282,7 +270,7 @@ class View:
                 yield found_place, found
                 start = found_place + b"\0"
 
-    def deletes_of(self, keys: Interval, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]] | None:
+    def deletes_of(self, keys: Area, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]] | None:
         """Return the rows that `revisions` has for deletes of these keys, with start ≤ place < end; None if
         there may be so many that all rows are as quickly looked through. `start` is not compacted."""
         anchors = list(islice(keyspace.walk(self.reader, HISTORY, *keys), ANCHORS_LOOKED_AT + 1))
@@ -345,7 +333,7 @@ class Store(View):
         self._changes = 0
         self._new_versions: list[dict[bytes, bytes]] = []
         self._version_count = 0
-        self.deleted: Interval | None = None
+        self.deleted: Area | None = None
         """Keys that were deleted in steps."""
         self._ended_versions = 0
         """Elements of `_new_versions` that belong to write transactions which have ended."""
@@ -470,7 +458,8 @@ class Store(View):
         lease: int,
         changes: Sequence[tuple[int, int]],
     ) -> None:
-        """Write the first versions of different keys, given with their rows in `keys`."""
+        """Write the first versions of different keys, given with their rows in `keys`. A key takes 1.5 µs
+        here, and 2.5 by the way of all puts."""
         revisions = [revision for revision, _ in changes]
         live = {
             row: (revision, revision, sub, 1, lease)
@@ -510,13 +499,13 @@ class Store(View):
             physicals, lives = next_rows(found, DELETED_AT_ONCE)
         return self._changes - before
 
-    def _are_short(self, keys: Interval) -> bool:
+    def _are_short(self, keys: Area) -> bool:
         """True if no key of the interval has a path, or ever had one."""
         if not self.has_links:
             return True
         return next(self.reader.scan(keyspace.LINKS, *keyspace.bounds(*keys)), None) is None
 
-    def _delete_in_steps(self, keys: Interval, count: int, lease_id: int = 0) -> int:
+    def _delete_in_steps(self, keys: Area, count: int, lease_id: int = 0) -> int:
         """Delete all keys of the interval, or those that are attached to a lease, given their number; none of
         the interval has a path. Return the number."""
         assert not self._changes
@@ -543,7 +532,7 @@ class Store(View):
             and keyspace.are_short([found.last])  # the others sort before it
         ):
             start, last = keyspace.short_keys([found.first, found.last])
-            keys = Interval(start, last + b"\0")
+            keys = Area(start, last + b"\0")
             if self._are_short(keys):
                 # To delete a range is quicker; but counting takes long while other deletions are under way.
                 are_all = (

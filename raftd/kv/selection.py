@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from raftd.kv import keyspace
 from raftd.kv.counts import Counts
-from raftd.kv.mvcc import Interval, View, interval
+from raftd.kv.mvcc import View, interval
 from raftd.kv.transaction import ROWS_IN_COLUMNS, in_columns
 from raftd.kv.versions import (
     DELETED,
@@ -28,6 +28,7 @@ from raftd.kv.versions import (
     place_of,
     previous_of,
 )
+from raftd.shared.key_areas import Area
 
 Row = tuple[bytes, Live]
 """A row of `keys`: the physical key, and the numbers of the version."""
@@ -136,7 +137,7 @@ class Selection:
             merged = up_to
         yield from in_columns(self._rows_at(iter([place for _, place in then[merged:]])))
 
-    def _count_from_before(self, keys: Interval) -> int | None:
+    def _count_from_before(self, keys: Area) -> int | None:
         """Return the count if a range that began at most a page before has been counted."""
         if keys.end is not None and keys.end <= keys.start:
             return 0
@@ -178,7 +179,7 @@ class Selection:
                 ]
         return found + [row for _, row in sorted(together)]
 
-    def _changes_since(self, keys: Interval) -> dict[bytes, _Changed] | None:
+    def _changes_since(self, keys: Area) -> dict[bytes, _Changed] | None:
         """Return None if there are too many."""
         if self._revision <= self._counts.far_revision:
             return None

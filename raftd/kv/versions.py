@@ -113,8 +113,8 @@ def _usual_rows(
     revisions: Sequence[int],
     attachment: bytes,
 ) -> list[bytes]:
-    """Return the rows of puts whose values are not empty. Written out, because a call for each row would take
-    as long as all the rest. Raises IndexError for numbers of more than 28 bits, or 14 for some."""
+    """Return the rows of puts whose values are not empty. Written out, because with `put_row` a put takes 4.3
+    instead of 2.4 µs. Raises IndexError for numbers of more than 28 bits, or 14 for some."""
     created = _varints([create_revision for create_revision, _, _, _, _ in before])
     return [
         b"%b%c\x0a%b%b\x10%b\x18%b\x20%b\x2a%b%b%b"

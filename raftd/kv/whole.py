@@ -55,7 +55,9 @@ class WholeReader:
     @property
     def _deletion(self) -> Unfinished | None:
         """None once it is done."""
-        return next((unfinished(it) for it in self._state.deletions if it[0] == self._revision), None)
+        return next(
+            (it for it in map(unfinished, self._state.deletions) if it.revision == self._revision), None
+        )
 
     def get(self, table: str, key: bytes) -> Any:
         if (deletion := self._deletion) is None:
@@ -162,12 +164,10 @@ class WholeReader:
     def _near(self, deletion: Unfinished, start: bytes) -> tuple[int, bytes]:
         """Return a sub-revision that is not far before `start`, and the first row of `keys` from it on."""
         revision, sub, low, high = deletion.revision, deletion.sub, deletion.start, deletion.end
-        if (
-            self._reached is not None
-            and sub <= self._reached[0]
-            and place_of(revision, self._reached[0]) <= start
-        ):
-            return self._reached
+        if self._reached is not None:
+            reached_sub, _ = self._reached
+            if sub <= reached_sub and place_of(revision, reached_sub) <= start:
+                return self._reached
         _, start_sub = main_and_sub(start[:REVISION_BYTES])
         passed = start_sub - sub
         if passed < ROWS_PASSED_MAX or not isinstance(self._reader, BlockReader):

@@ -17,17 +17,15 @@ from raftd.shared.errors import Status
 from raftd.shared.front.backend import check_leader_wanted
 from raftd.shared.front.send_pacing import SendPacing
 from raftd.shared.front.watch import WatchFront
-from raftd.shared.front.watch_rules import (
-    MAY_NOT,
-    event_options,
-)
+from raftd.shared.front.watch_rules import MAY_NOT, event_options
 from raftd.shared.http2.parts import Serialized
+from raftd.shared.key_areas import NO_END
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
 from raftd.shared.transport.stream import ServedStream
 from raftd.watch.hub import Watcher, WatchersOutbox
 from raftd.watch.publisher import Publisher
-from raftd.watch.ranges import NO_END, KeyRange, key_range
+from raftd.watch.ranges import KeyRange, key_range
 
 TOO_MANY_TEXT = f"raftd: a stream carries at most {config.MAX_STREAM_WATCHES} watches"
 STALLED_TEXT = f"raftd: the client took no events for {config.WATCH_STALLED_S:.0f} s"

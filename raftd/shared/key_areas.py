@@ -1,10 +1,11 @@
-"""Areas of keys: what permissions allow together, and whether that holds a request's keys."""
+"""Areas of keys: those that a request names, and whether permissions allow them together."""
 
 from bisect import bisect_right
 from collections.abc import Iterable
 from typing import NamedTuple
 
-_OPEN_END = b"\0"
+NO_END = b"\0"
+"""etcd's `range_end` for all keys from `key` on."""
 
 
 class Area(NamedTuple):
@@ -13,12 +14,15 @@ class Area(NamedTuple):
     start: bytes
     end: bytes | None
 
+    def holds(self, key: bytes) -> bool:
+        return self.start <= key and (self.end is None or key < self.end)
+
 
 def area_of(key: bytes, range_end: bytes) -> Area:
     """Return the keys that etcd's (key, range_end) means."""
     if not range_end:
         return Area(key, key + b"\0")
-    return Area(key, None if range_end == _OPEN_END else range_end)
+    return Area(key, None if range_end == NO_END else range_end)
 
 
 def joined(areas: Iterable[Area]) -> list[Area]:

@@ -8,12 +8,12 @@ list and is built anew now and then; ranges that were added since are looked thr
 from collections.abc import Iterator
 from typing import Final, Generic, TypeVar
 
+from raftd.shared.key_areas import area_of
+
 T = TypeVar("T")
 
 KeyRange = tuple[bytes, bytes | None]
 
-NO_END: Final = b"\x00"
-"""etcd's `range_end` for all keys from `key` on."""
 REBUILD_AFTER: Final = 64
 """Ranges that are looked through one by one before the tree is built anew, or an eighth of its size."""
 
@@ -21,10 +21,7 @@ REBUILD_AFTER: Final = 64
 def key_range(key: bytes, range_end: bytes) -> KeyRange:
     """Return the range for etcd's (key, range_end): no `range_end` means the one key, b"\0" no end; an empty
     key is the least one."""
-    key = key or b"\x00"
-    if not range_end:
-        return key, key + b"\x00"
-    return key, None if range_end == NO_END else range_end
+    return area_of(key or b"\x00", range_end)
 
 
 class Group(Generic[T]):

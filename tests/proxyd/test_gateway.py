@@ -317,7 +317,7 @@ async def test_a_stop_leaves_time_to_calls_but_not_to_streams(
     async def hang(*arguments: object) -> None:
         await trio.sleep_forever()
 
-    monkeypatch.setattr(setting.proxy.kv, "put", hang)
+    monkeypatch.setattr(setting.proxy.backend, "write", hang)
     for path, wait_s in (("/v3/watch", 0), ("/v3/kv/put", 2)):
         exchange = post(setting, path, {})
         await trio.testing.wait_all_tasks_blocked()
@@ -344,7 +344,7 @@ async def test_a_mistake_of_ours_is_logged_and_told(
     async def fail(*arguments: object) -> bytes:
         raise ZeroDivisionError
 
-    monkeypatch.setattr(setting.proxy.kv, "put", fail)
+    monkeypatch.setattr(setting.proxy.backend, "write", fail)
     exchange = post(setting, "/v3/kv/put", {"key": b64(b"k")})
     reply = await exchange.reply()
     assert (exchange.status, reply["code"]) == (500, errors.INTERNAL)

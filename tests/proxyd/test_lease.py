@@ -23,6 +23,11 @@ from tests.proxyd.conftest import FakeCall, Setting
 from tests.streams import in_memory_pair
 
 
+def handler(setting, name):
+    _, found = setting.proxy.lease.service().methods[name]
+    return found
+
+
 def call(timeout_s: float = math.inf) -> Any:
     return FakeCall(trio.current_time() + timeout_s)
 
@@ -65,9 +70,11 @@ async def test_grant_and_revoke_are_commands_of_a_session(
 ) -> None:
     """Hazard 87: a grant whose reply was lost is not made twice."""
     grant = LeaseGrantRequest(TTL=10).SerializeToString()
-    await setting.proxy.lease.grant(grant, call())
+    await handler(setting, "LeaseGrant")(grant, call())
     setting.cluster.nodes[1].forgets_replies = True
-    revoke = setting.start(setting.proxy.lease.revoke, LeaseRevokeRequest(ID=7).SerializeToString(), call())
+    revoke = setting.start(
+        handler(setting, "LeaseRevoke"), LeaseRevokeRequest(ID=7).SerializeToString(), call()
+    )
     await setting.until(lambda: len(setting.cluster.executed) == 2)
     setting.cluster.nodes[1].kill()
     setting.cluster.elect(2, term=2, told=(2, 3))
@@ -87,7 +94,7 @@ async def test_a_revocation_binds_later_serializable_reads(
 ) -> None:
     """Hazard 40: its client sees no key that it has taken away."""
     request = LeaseRevokeRequest(ID=7).SerializeToString()
-    revoked = LeaseRevokeResponse.FromString(await setting.proxy.lease.revoke(request, call()))
+    revoked = LeaseRevokeResponse.FromString(await handler(setting, "LeaseRevoke")(request, call()))
     reply = await setting.get(b"k", serializable=True)
     assert setting.cluster.nodes[reply.header.member_id].reads[-1].min_revision == revoked.header.revision > 1
 

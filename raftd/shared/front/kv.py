@@ -1,6 +1,7 @@
 """etcd's KV service: tells reads from writes. Requests and replies pass as bytes."""
 
 from collections.abc import Mapping
+from functools import partial
 
 from raftd.shared import rpc_pb2
 from raftd.shared.front.backend import Backend
@@ -23,31 +24,22 @@ class KV:
     def service(self) -> Service:
         handlers: dict[str, Handler] = {
             "Range": self.range,
-            "Put": self.put,
-            "DeleteRange": self.delete_range,
+            "Put": partial(self._backend.write, Kind.PUT),
+            "DeleteRange": partial(self._backend.write, Kind.DELETE_RANGE),
             "Txn": self.txn,
-            "Compact": self.compact,
+            # `physical` asks to wait until old versions are removed, which no reader can notice.
+            "Compact": partial(self._backend.write, Kind.COMPACT),
         }
         return Service(rpc_pb2.DESCRIPTOR.services_by_name["KV"], handlers, raw=handlers, starts=self._starts)
 
     async def range(self, request: bytes, call: Call) -> Serialized:
         return await self._backend.read(request, parse(rpc_pb2.RangeRequest, request), call)
 
-    async def put(self, request: bytes, call: Call) -> bytes:
-        return await self._backend.write(Kind.PUT, request, call)
-
-    async def delete_range(self, request: bytes, call: Call) -> bytes:
-        return await self._backend.write(Kind.DELETE_RANGE, request, call)
-
     async def txn(self, request: bytes, call: Call) -> Serialized:
         read = await off_trio_if_large((request,), read_only_txn, request)
         if read is None:
             return await self._backend.write(Kind.TXN, request, call)
         return await self._backend.read(request, read, call)
-
-    async def compact(self, request: bytes, call: Call) -> bytes:
-        """`physical` asks to wait until old versions are removed, which no reader can notice."""
-        return await self._backend.write(Kind.COMPACT, request, call)
 
 
 def read_only_txn(request: bytes) -> rpc_pb2.TxnRequest | None:

@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import partial
 
 from raftd.shared import limits, rpc_pb2
 from raftd.shared.front.backend import Backend
@@ -20,19 +21,13 @@ class Lease:
 
     def service(self) -> Service:
         unary: dict[str, Handler] = {
-            "LeaseGrant": self.grant,
-            "LeaseRevoke": self.revoke,
+            "LeaseGrant": partial(self._backend.write, Kind.LEASE_GRANT),
+            "LeaseRevoke": partial(self._backend.write, Kind.LEASE_REVOKE),
             "LeaseTimeToLive": self._backend.time_to_live,
             "LeaseLeases": self._backend.leases,
         }
         handlers = {**unary, "LeaseKeepAlive": self.keep_alive}
         return Service(rpc_pb2.DESCRIPTOR.services_by_name["Lease"], handlers, raw=unary, starts=self._starts)
-
-    async def grant(self, request: bytes, call: Call) -> bytes:
-        return await self._backend.write(Kind.LEASE_GRANT, request, call)
-
-    async def revoke(self, request: bytes, call: Call) -> bytes:
-        return await self._backend.write(Kind.LEASE_REVOKE, request, call)
 
     async def keep_alive(self, call: Call) -> None:
         """Answer in the order of the requests, until the client ends its side."""

@@ -21,18 +21,12 @@ class Calls:
 
     def __init__(self, guard: "Guard | None") -> None:
         self._guard = guard
-        self._under_way: set[Call] = set()
-
-    def add(self, call: Call) -> None:
-        self._under_way.add(call)
-
-    def discard(self, call: Call) -> None:
-        self._under_way.discard(call)
+        self.under_way: set[Call] = set()
 
     def stop(self, *, streams_only: bool = False) -> None:
         """End them, because the server stops."""
-        for call in list(self._under_way):
-            if not streams_only or call.method.server_streaming or call.method.client_streaming:
+        for call in list(self.under_way):
+            if not streams_only or call.method.is_stream:
                 call.end(stopping())
 
     async def expel(self) -> None:
@@ -42,7 +36,7 @@ class Calls:
         while True:
             with trio.move_on_after(CERTIFICATES_POLL_S):
                 await self._guard.certificates.changed.wait()
-            for call in list(self._under_way):
+            for call in list(self.under_way):
                 if reason := self._guard.why_not(call.certificate):
                     call.end(self._guard.expelled(call.method.path, call.certificate, reason))
 

@@ -5,25 +5,17 @@ A client that speaks both versions of HTTP, such as curl, chooses HTTP/2 with TL
 """
 
 from collections.abc import Mapping
-from typing import Any, Protocol
+from typing import Any
 
 import trio
 
 from raftd.shared.http2.header_blocks import Headers
 from raftd.shared.http2.outgoing import Stream
+from raftd.shared.http2.server import ServerConnection
 from raftd.shared.transport.call import Call
+from raftd.shared.transport.output import Output
 from raftd.shared.transport.service import Method
 from raftd.shared.transport.stream import StreamEnded
-
-
-class PageCarrier(Protocol):
-    """The connection of a request."""
-
-    def begin_page(self, stream: Stream, status: int, headers: Headers) -> None: ...
-
-    def send_page(self, stream: Stream, data: bytes) -> None: ...
-
-    def end_page(self, stream: Stream) -> None: ...
 
 
 def page_method(path: str) -> Method:
@@ -34,8 +26,9 @@ def page_method(path: str) -> Method:
 class Page:
     """See `asgi.Exchange`. The messages of `call` are the request's body as it arrives."""
 
-    def __init__(self, carrier: PageCarrier, stream: Stream, call: Call) -> None:
-        self._carrier = carrier
+    def __init__(self, http2: ServerConnection, output: Output, stream: Stream, call: Call) -> None:
+        self._http2 = http2
+        self._output = output
         self._stream = stream
         self._call = call
         self._has_all = False
@@ -53,11 +46,13 @@ class Page:
         return {"type": "http.request", "body": body, "more_body": True}
 
     def begin(self, status: int, headers: Headers) -> None:
-        self._carrier.begin_page(self._stream, status, headers)
+        self._http2.begin_page(self._stream, status, headers)
 
     async def write(self, body: bytes, *, is_last: bool) -> None:
         if body:
-            self._carrier.send_page(self._stream, body)
+            self._http2.send_page(self._stream, body)
+            self._output.send()
         await self._call.idle()
         if is_last:
-            self._carrier.end_page(self._stream)
+            self._http2.end_page(self._stream)
+            self._output.send()

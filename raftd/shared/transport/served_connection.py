@@ -18,7 +18,6 @@ from raftd.shared.http2 import grpc
 from raftd.shared.http2.events import Broken, HasRoom, Ponged, Received, Refused, Reset
 from raftd.shared.http2.frames import STREAM_MAX, ErrorCode
 from raftd.shared.http2.grpc import Request
-from raftd.shared.http2.header_blocks import Headers
 from raftd.shared.http2.outgoing import Stream
 from raftd.shared.http2.parts import Serialized
 from raftd.shared.http2.server import Requested, ServerConnection
@@ -255,7 +254,7 @@ class ServedConnection:
         scope |= self._server.scope_of(self.peer, self.certificate)
 
         async def answer(call: Call) -> None:
-            await asgi.answer(application, scope, Page(self, stream, call))
+            await asgi.answer(application, scope, Page(self._http2, self._output, stream, call))
 
         stream.call = call = _ServedCall(
             self, self._server.page_route(request.path, answer), stream, (), None
@@ -295,7 +294,7 @@ class ServedConnection:
         call.has_begun = True
         call.log_failure = self._server.log_failure
         call.start_clock()
-        self._server.calls.add(call)
+        self._server.calls.under_way.add(call)
         if call.route.start is None:
             self.start_task(call)
         else:
@@ -317,7 +316,7 @@ class ServedConnection:
     def conclude(self, call: _ServedCall) -> None:
         """A call has ended: tell its client, if that is still there."""
         stream = call.stream
-        self._server.calls.discard(call)
+        self._server.calls.under_way.discard(call)
         call.route.calls.ended[OK if call.status is None else call.status.code] += 1
         if call.at_end is not None:
             call.at_end()
@@ -375,22 +374,6 @@ class ServedConnection:
             self._socket.read_by(self.arrived)
         for stream in self._http2.streams.values():
             _tell_of_room(stream)
-
-    # For `Page`.
-
-    def begin_page(self, stream: Stream, status: int, headers: Headers) -> None:
-        """Send the headers of a response."""
-        self._http2.begin_page(stream, status, headers)
-
-    def send_page(self, stream: Stream, data: bytes) -> None:
-        """Send a part of its body."""
-        self._http2.send_page(stream, data)
-        self._output.send()
-
-    def end_page(self, stream: Stream) -> None:
-        """End it."""
-        self._http2.end_page(stream)
-        self._output.send()
 
     # The end.
 

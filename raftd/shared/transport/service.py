@@ -6,7 +6,7 @@ Programs build a `Service` per descriptor; `raftd.shared.transport.server` serve
 
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import Any
 
 from google.protobuf.descriptor import MethodDescriptor, ServiceDescriptor
 from google.protobuf.message import Message
@@ -25,19 +25,6 @@ then somebody calls `call.finish` once. If it returns False, the handler is run 
 
 For bidirectional methods: takes a message that arrives alone; then somebody calls `call.answer_message`. If
 more arrives before that, or the requests end, the handler is run, and receives all that is unanswered."""
-
-
-class Caller(Protocol):
-    """What the handler of a unary method may ask of its call, which has come by gRPC or as JSON."""
-
-    @property
-    def peer(self) -> str: ...
-
-    @property
-    def metadata(self) -> Mapping[str, str]: ...
-
-    @property
-    def deadline(self) -> float: ...
 
 
 @dataclass(frozen=True, slots=True)
