@@ -32,7 +32,7 @@ class Gathering:
         if count >= self.expected:
             self._is_complete = True
             self._poller.call_soon(self._end)
-        elif count == 1 or count % config.CALLS_OF_A_CROWD == 0:
+        elif count % config.CALLS_OF_A_CROWD == 1:
             # Clients that have just been answered come back in a crowd. Calls that come by themselves, as
             # those of Kubernetes' nodes, would trickle in for ever.
             now = trio.current_time()

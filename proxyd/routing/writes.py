@@ -78,6 +78,8 @@ class Writes:
         await self._gathering.run()
 
     def _begin_gathered(self) -> None:
+        if not self._gathered:
+            return  # they have left; no message, and so no reason to expect fewer clients
         gathered, self._gathered = self._gathered, {}
         try:
             self._begin(gathered)
