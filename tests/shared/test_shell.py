@@ -30,7 +30,7 @@ from raftd.shared.process import shell
 
 import structlog
 import trio
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from raftd.shared.configuration import Configuration, choice, option
 
 DEEDS = ("serve", "return", "fail", "refuse", "group", "bug", "stick", "shield", "drain", "linger", "ail")
@@ -40,7 +40,7 @@ class Refused(Exception):
 
 @dataclass(frozen=True, kw_only=True)
 class Demo(Configuration):
-    deed: str = field(default="serve", metadata=option("deed", choice(*DEEDS), "What to do."))
+    deed: str = option("deed", choice(*DEEDS), "What to do.", default="serve")
 
 async def main(configuration, shell_of_it):
     log = structlog.get_logger()
