@@ -11,7 +11,7 @@ Send = Callable[[dict[str, Any]], Awaitable[None]]
 Application = Callable[[Scope, Receive, Send], Awaitable[None]]
 
 
-class Exchange(Protocol):
+class Responder(Protocol):
     """Reads a request's body, and writes its response."""
 
     async def receive(self) -> Mapping[str, Any]:
@@ -32,7 +32,7 @@ def scope_of(
     return {**scope, "query_string": query.encode("latin-1"), "headers": list(headers)}
 
 
-async def answer(application: Application, scope: Scope, exchange: Exchange) -> None:
+async def answer(application: Application, scope: Scope, responder: Responder) -> None:
     """Run the application. Its exception is logged, and answered with 500 unless the response has begun."""
     start: dict[str, Any] = {}
     has_begun = False
@@ -45,12 +45,12 @@ async def answer(application: Application, scope: Scope, exchange: Exchange) -> 
         body, has_more = message.get("body", b""), message.get("more_body", False)
         if not has_begun:
             length = [] if has_more else [(b"content-length", b"%d" % len(body))]
-            exchange.begin(start["status"], [*start["headers"], *length])
+            responder.begin(start["status"], [*start["headers"], *length])
             has_begun = True
-        await exchange.write(b"" if scope["method"] == "HEAD" else body, is_last=not has_more)
+        await responder.write(b"" if scope["method"] == "HEAD" else body, is_last=not has_more)
 
     try:
-        await application(scope, exchange.receive, send)
+        await application(scope, responder.receive, send)
     except Exception as error:
         # Not at the top: importing structlog costs a command-line client 60 ms.
         from raftd.shared.log import get_logger

@@ -24,7 +24,7 @@ def page_method(path: str) -> Method:
 
 
 class Page:
-    """See `asgi.Exchange`. The messages of `call` are the request's body as it arrives."""
+    """See `asgi.Responder`. The messages of `call` are the request's body as it arrives."""
 
     def __init__(self, http2: ServerConnection, output: Output, stream: Stream, call: Call) -> None:
         self._http2 = http2
