@@ -7,6 +7,8 @@ from typing import Any
 
 import click
 
+from clientctl.cli.options import combined
+
 
 class FiniteRange(click.FloatRange):
     """A number within a range; unlike in click's, `nan` is refused."""
@@ -18,23 +20,12 @@ class FiniteRange(click.FloatRange):
         return number
 
 
-def with_options(*options: Callable[[Any], Any]) -> Callable[[Any], Any]:
-    """Return a decorator that adds these options to a command, in this order."""
-
-    def decorate(function: Any) -> Any:
-        for option in reversed(options):
-            function = option(function)
-        return function
-
-    return decorate
-
-
 def directory_option(flag: str, name: str, about: str) -> Callable[[Any], Any]:
     """Return an option for a directory that exists."""
     return click.option(flag, name, type=click.Path(exists=True, file_okay=False, path_type=Path), help=about)
 
 
-BESIDE_ETCD = with_options(
+BESIDE_ETCD = combined(
     click.option(
         "--peer-flags", default="", metavar="FLAGS", help="For etcd, such as '--election-timeout=300'."
     ),

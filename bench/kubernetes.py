@@ -8,7 +8,7 @@ import click
 import trio
 
 from bench import config
-from bench.flags import FiniteRange, first_error, with_options
+from bench.flags import FiniteRange, first_error
 from bench.generator.kubernetes import Simulation, Size
 from bench.generator.recorder import Recording
 from bench.results.document import heading, write_document
@@ -16,6 +16,7 @@ from bench.results.publish import JSON_OPTION
 from bench.results.statistics import summarize_ns
 from bench.results.tables import aligned, number
 from bench.server_options import SERVERS, take_tls
+from clientctl.cli.options import combined
 from raftd.shared.errors import Status
 
 
@@ -27,7 +28,7 @@ _COUNT = click.IntRange(0, config.KEY_SPACE_MAX)
 
 
 @click.command()
-@with_options(
+@combined(
     *SERVERS,
     _option("nodes", _COUNT, 10_000, "Each renews its lease every ten seconds."),
     _option("pods", _COUNT, 100_000, "Of 2 KB each."),

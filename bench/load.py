@@ -10,7 +10,7 @@ import trio
 
 from bench import config
 from bench.disk import DiskFigures, DiskRefused, measure
-from bench.flags import FiniteRange, directory_option, first_error, with_options
+from bench.flags import FiniteRange, directory_option, first_error
 from bench.generator.connections import NoServer, check_endpoints, fill
 from bench.generator.processes import LoadFailed, LoadResult, generate
 from bench.generator.recorder import Interval
@@ -23,6 +23,7 @@ from bench.results.publish import JSON_OPTION, PLOT_OPTION
 from bench.results.tables import number
 from bench.server_options import SERVERS, take_tls
 from bench.signals import stop_at_signal
+from clientctl.cli.options import combined
 from clientctl.endpoints import parse_endpoint
 
 LOOPBACK = ("127.", "localhost:", "[::1]:")
@@ -119,21 +120,21 @@ READ_OPTIONS = (
 
 
 @click.command()
-@with_options(*OPTIONS)
+@combined(*OPTIONS)
 def put(**flags: Any) -> None:
     """Write keys, and measure throughput and latency."""
     _run("put", fill_keys=False, **flags)
 
 
 @click.command()
-@with_options(*OPTIONS, *READ_OPTIONS)
+@combined(*OPTIONS, *READ_OPTIONS)
 def get(fill: bool, **flags: Any) -> None:
     """Read keys, and measure throughput and latency."""
     _run("get", fill_keys=fill, **flags)
 
 
 @click.command()
-@with_options(
+@combined(
     *OPTIONS,
     *READ_OPTIONS,
     click.option(
@@ -150,7 +151,7 @@ def mixed(fill: bool, **flags: Any) -> None:
 
 
 @click.command()
-@with_options(*(option for option in OPTIONS if option not in (TOTAL, DISTRIBUTION)))
+@combined(*(option for option in OPTIONS if option not in (TOTAL, DISTRIBUTION)))
 def watch(rate: float | None, **flags: Any) -> None:
     """Watch keys that one writer puts, and measure how long an event takes to each watcher.
 

@@ -9,10 +9,10 @@ from typing import Any
 import click
 
 from bench.disk import DiskFigures
-from bench.flags import with_options
 from bench.results.document import check_writable, now, write_document, write_result
 from bench.results.plots import check_plotting
 from bench.results.tables import Draw, aligned, markdown
+from clientctl.cli.options import combined
 from clientctl.cli.output_path import OutputPath
 from raftd.shared.output_file import names_standard_output
 
@@ -29,7 +29,7 @@ def _file_option(name: str, check: Callable[..., Any], about: str) -> Callable[[
 
 JSON_OPTION = _file_option("json", check_writable, "Write all figures as JSON; - is standard output.")
 PLOT_OPTION = _file_option("plot", check_plotting, "Draw the figures (.png, .svg, .pdf); needs matplotlib.")
-output_options = with_options(
+output_options = combined(
     JSON_OPTION, _file_option("markdown", check_writable, "Write the tables there."), PLOT_OPTION
 )
 

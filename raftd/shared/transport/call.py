@@ -166,10 +166,11 @@ class Call(StreamMessages):
             self._start_task()
 
     def _conclude(self) -> None:
-        """Tell the client. This and the next one are for a subclass that sets `has_no_task`."""
+        """Tell the client. Only a subclass that sets `has_no_task` needs this: calls by HTTP have a task."""
         raise NotImplementedError
 
     def _start_task(self) -> None:
+        """Run the handler in a task; likewise."""
         raise NotImplementedError
 
     # With a task.

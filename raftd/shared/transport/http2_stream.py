@@ -37,7 +37,7 @@ class StreamMessages:
         self._encode, self._decode = encode, decode
 
     def _end(self) -> Exception:
-        """Return what is raised once a direction is over."""
+        """Return what is raised once a direction is over; a server's end and a client's differ in it."""
         raise NotImplementedError
 
     # For the connection.
