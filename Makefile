@@ -82,7 +82,8 @@ STATES ?= 10000
 torture: export PYTHONDONTWRITEBYTECODE =
 torture: $(READY)
 	@echo 'make torture: real clusters under faults for MINUTES=$(MINUTES), then STATES=$(STATES) power losses of the store'
-	@$(BIN)/python -m tests.torture --minutes $(MINUTES) $(ARGS)
+	@deploy/install.sh --root $(INSTALLED) --python $(BIN)/python $(INSTALL)
+	@RAFTD_INSTALLED=$(INSTALLED)/opt/raftd/venv $(BIN)/python -m tests.torture --minutes $(MINUTES) $(ARGS)
 	@$(BIN)/python -m tests.torture.crashes --states $(STATES)
 
 lint: $(READY)

@@ -17,6 +17,7 @@ from hypothesis import settings
 from raftd.shared.process.shell import GC_THRESHOLDS
 from tests import steady_clock
 from tests.needs import reason_to_skip
+from tests.programs import environment_of, installed_packages
 
 RUN = "RUN_OF_TESTS"
 """Environment variable by which processes that a test started are found."""
@@ -109,12 +110,11 @@ def order_of_tasks(request: pytest.FixtureRequest) -> None:
 def installed_programs(request: pytest.FixtureRequest) -> Iterator[None]:
     """Let tests of processes start the programs of the installation that RAFTD_INSTALLED names, which
     `make test-processes` has compiled if it could. The tests themselves run this checkout."""
-    installed = os.environ.get("RAFTD_INSTALLED")
+    packages = installed_packages()
     with pytest.MonkeyPatch.context() as patch:
-        if installed and request.path.relative_to(TESTS).parts[0] in OF_PROGRAMS:
-            (packages,) = Path(installed).resolve().glob("lib/python*/site-packages")
-            patch.setenv("PYTHONPATH", os.pathsep.join((str(packages), str(TESTS.parent))))
-            patch.setenv("PYTHONSAFEPATH", "1")  # or the folder in which they start would come first
+        if packages and request.path.relative_to(TESTS).parts[0] in OF_PROGRAMS:
+            for name, value in environment_of(packages).items():
+                patch.setenv(name, value)
         yield
 
 

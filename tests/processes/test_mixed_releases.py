@@ -3,7 +3,6 @@
 import os
 import subprocess
 import sys
-import tarfile
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -17,6 +16,7 @@ from clientctl.requests import compare, put_request, range_request
 from clientctl.sync import Client
 from raftd.shared.process.ports import PortGuard
 from tests.processes.cluster import BOUND_S
+from tests.programs import unpack_release
 
 pytestmark = pytest.mark.processes
 
@@ -112,10 +112,8 @@ def of(release: Path) -> dict[str, str]:
 
 @pytest.fixture(params=REFUSALS)
 def mixture(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Mixture]:
-    programs = ROOT / f"tests/releases/{request.param}-programs.tar.xz"
-    with ExitStack() as stack, tarfile.open(programs) as archive:
-        earlier = tmp_path / request.param
-        archive.extractall(earlier, filter="data")
+    earlier = unpack_release(request.param, tmp_path)
+    with ExitStack() as stack:
         ports = PortGuard()
         stack.callback(ports.close)
         made = Mixture(tmp_path, earlier, ports)

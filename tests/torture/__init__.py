@@ -6,6 +6,7 @@
 `hardware`   the library that is loaded into them; `trace` is what it notes, `disk` what a power loss leaves.
 `links`      packets between the machines; `delay_line` holds some back.
 `load`       the clients' work: `requests` sent by `clients`, and `watchers`.
+`users`      their passwords and roles, which change meanwhile.
 `report`     what a run leaves behind; `picture` draws it.
 `crashes`    the store alone, with power losses in each of its syncs.
 `bugs`       known bugs, put back, which these checks must catch.

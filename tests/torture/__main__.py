@@ -11,9 +11,13 @@ from pathlib import Path
 import trio
 
 from tests.needs import reason_to_skip
+from tests.programs import installed_packages
 from tests.torture.nemesis import FAULTS, named
 from tests.torture.report import Summary
 from tests.torture.run import NEEDS, Plan, interrupt_on_signals, run
+
+EARLIER = "490e3d1"
+MIXED_EVERY = 3
 
 
 def fault(text: str) -> str:
@@ -33,6 +37,12 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--faults", type=fault, nargs="+", default=FAULTS, help="such as ring kill:leader")
     parser.add_argument("--rate", type=float, default=200, help="calls per second in each run, at most")
     parser.add_argument("--election-timeout", type=int, default=300, metavar="MS")
+    parser.add_argument("--no-users", dest="users", action="store_false", help="leave authentication off")
+    parser.add_argument(
+        "--mixed",
+        action=argparse.BooleanOptionalAction,
+        help=f"n1 runs release {EARLIER}; by default for seeds that are multiples of {MIXED_EVERY}",
+    )
     parser.add_argument("--side-by-side", type=int, default=1, metavar="RUNS")
     parser.add_argument("--folder", type=Path, default=Path("build/torture"))
     options = parser.parse_args()
@@ -48,7 +58,12 @@ async def campaign(options: argparse.Namespace, summaries: list[Summary]) -> Non
     async def work(seeds: Iterator[int]) -> None:
         for seed in seeds:
             nodes = options.nodes or (3 if seed % 2 else 5)
-            plan = Plan(seed, nodes, tuple(options.faults), seconds, options.rate, options.election_timeout)
+            is_mixed = seed % MIXED_EVERY == 0 if options.mixed is None else options.mixed
+            plan = Plan(
+                *(seed, nodes, tuple(options.faults), seconds, options.rate, options.election_timeout),
+                users=options.users,
+                earlier=EARLIER if is_mixed else "",
+            )
             folder = options.folder / str(seed)
             summary = await run(plan, folder)
             summaries.append(summary)
@@ -77,6 +92,10 @@ def main() -> None:
     options = parse_options()
     if missing := [reason for reason in map(reason_to_skip, NEEDS) if reason]:
         sys.exit("\n".join(missing))
+    packages = installed_packages() or Path.cwd()
+    print(
+        "compiled" if any(packages.glob("raftd/core/*.so")) else "plain", "programs in", packages, flush=True
+    )
     interrupt_on_signals()
     summaries: list[Summary] = []
     try:

@@ -2,7 +2,9 @@
 
 import subprocess
 from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
+from typing import Self
 
 import grpc
 import trio
@@ -13,11 +15,14 @@ from clientctl.client import Client
 from clientctl.connection.link import LEASE, METHOD_OF
 from clientctl.errors import OutcomeUnknown, error_of_unary_write
 from clientctl.tls import Tls
+from clientctl.user import AUTH
+from raftd.shared import auth_pb2 as auth
 from raftd.shared import errors
 from raftd.shared import rpc_pb2 as rpc
 from raftd.shared.transport.call import OUTCOME_TRAILER
 
 CALL_TIMEOUT_S = 3.0
+PASSWORD = "the same for all users"
 GRPC_OPTIONS = (
     ("grpc.enable_http_proxy", 0),
     ("grpc.initial_reconnect_backoff_ms", 200),
@@ -44,37 +49,56 @@ async def by_library(client: Client, request: Message) -> Message:
     return await client.lease_keep_alive(request.ID)
 
 
-def stock_channel(address: str, tls: Tls) -> grpc.Channel:
-    files = (Path(path).read_bytes() for path in (tls.cacert, tls.key, tls.cert))
-    return grpc.secure_channel(address, grpc.ssl_channel_credentials(*files), GRPC_OPTIONS)
+class Stock:
+    """A grpcio channel, as a context manager. With a `user` it signs in whenever it has no valid token."""
 
+    def __init__(self, address: str, tls: Tls, user: str = "") -> None:
+        files = (Path(path).read_bytes() for path in (tls.cacert, tls.key, tls.cert))
+        self._channel = grpc.secure_channel(address, grpc.ssl_channel_credentials(*files), GRPC_OPTIONS)
+        self._user = user
+        self._metadata: tuple[tuple[str, str], ...] = ()
 
-def stock_method(channel: grpc.Channel, method: MethodDescriptor) -> Callable:
-    make = channel.stream_stream if method.client_streaming else channel.unary_unary
-    path = f"/{method.containing_service.full_name}/{method.name}"
-    return make(path, lambda request: request.SerializeToString(), _response_class(method).FromString)
+    def __enter__(self) -> Self:
+        return self
 
+    def __exit__(self, *_: object) -> None:
+        self._channel.close()
 
-async def by_grpcio(channel: grpc.Channel, request: Message) -> Message:
-    def call() -> Message:
+    def method(self, method: MethodDescriptor) -> Callable:
+        make = self._channel.stream_stream if method.client_streaming else self._channel.unary_unary
+        path = f"/{method.containing_service.full_name}/{method.name}"
+        call = make(path, lambda request: request.SerializeToString(), _response_class(method).FromString)
+        return partial(call, metadata=self._metadata)
+
+    async def send(self, request: Message) -> Message:
+        try:
+            return await trio.to_thread.run_sync(self._call, request)
+        except grpc.RpcError as error:
+            code, _ = error.code().value
+            if code == errors.UNAUTHENTICATED:
+                self._metadata = ()
+            outcome = dict(error.trailing_metadata() or ()).get(OUTCOME_TRAILER)
+            raise error_of_unary_write(errors.Status(code, error.details(), outcome)) from None
+
+    def _call(self, request: Message) -> Message:
+        if self._user and not self._metadata:
+            credentials = auth.AuthenticateRequest(name=self._user, password=PASSWORD)
+            reply = self.method(AUTH["Authenticate"])(credentials, timeout=CALL_TIMEOUT_S)
+            self._metadata = (("token", reply.token),)
         if not isinstance(request, rpc.LeaseKeepAliveRequest):
-            return stock_method(channel, METHOD_OF[type(request)])(request, timeout=CALL_TIMEOUT_S)
-        (response,) = stock_method(channel, LEASE["LeaseKeepAlive"])(iter([request]), timeout=CALL_TIMEOUT_S)
+            return self.method(METHOD_OF[type(request)])(request, timeout=CALL_TIMEOUT_S)
+        (response,) = self.method(LEASE["LeaseKeepAlive"])(iter([request]), timeout=CALL_TIMEOUT_S)
         return response
 
-    try:
-        return await trio.to_thread.run_sync(call)
-    except grpc.RpcError as error:
-        code, _ = error.code().value
-        outcome = dict(error.trailing_metadata() or ()).get(OUTCOME_TRAILER)
-        raise error_of_unary_write(errors.Status(code, error.details(), outcome)) from None
 
-
-async def by_etcdctl(endpoints: str, tls: Tls, request: rpc.PutRequest | rpc.RangeRequest) -> Message:
+async def by_etcdctl(
+    endpoints: str, tls: Tls, user: str, request: rpc.PutRequest | rpc.RangeRequest
+) -> Message:
     """Put or get one key."""
     is_put = isinstance(request, rpc.PutRequest)
     command = [
         *("etcdctl", "--endpoints", endpoints, "--cacert", tls.cacert, "--cert", tls.cert, "--key", tls.key),
+        *(("--user", f"{user}:{PASSWORD}") if user else ()),
         *("--write-out", "protobuf", "--command-timeout", f"{CALL_TIMEOUT_S}s"),
         *(("put", request.key, request.value) if is_put else ("get", request.key)),
     ]
@@ -85,4 +109,4 @@ async def by_etcdctl(endpoints: str, tls: Tls, request: rpc.PutRequest | rpc.Ran
 
 
 def _response_class(method: MethodDescriptor) -> type[Message]:
-    return getattr(rpc, method.output_type.name)
+    return getattr(auth if method is AUTH["Authenticate"] else rpc, method.output_type.name)

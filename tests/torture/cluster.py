@@ -18,7 +18,8 @@ from clientctl.connection.link import CLUSTER, KV, MAINTENANCE, Link, dialling
 from clientctl.errors import KeyValueError
 from raftd.shared.errors import Status
 from raftd.shared.rpc_pb2 import AlarmRequest, DeleteRangeRequest, Member, MemberListRequest, RangeRequest
-from tests.torture.clients import CALL_TIMEOUT_S
+from tests.programs import installed_packages, unpack_release
+from tests.torture.clients import CALL_TIMEOUT_S, PASSWORD
 from tests.torture.hardware import build_library
 from tests.torture.links import Links
 from tests.torture.machine import Machine
@@ -38,9 +39,9 @@ T = TypeVar("T")
 
 
 class Cluster:
-    """`operator` is a client of the proxies whose calls change no key."""
+    """`operator` is a client of the proxies whose calls change no key. `earlier` is n1's release, if set."""
 
-    def __init__(self, network: Network, report: Report, election_timeout_ms: int) -> None:
+    def __init__(self, network: Network, report: Report, election_timeout_ms: int, earlier: str) -> None:
         self.report, self.links = report, Links(network)
         folder = self.folder = report.folder / "machines"
         folder.mkdir()
@@ -53,18 +54,26 @@ class Cluster:
             f"--heartbeat-interval={heartbeat_ms}",
         )
         self._connections: dict[Machine, Link] = {}
+        packages = installed_packages()
+        others = {"n1": unpack_release(earlier, folder)} if earlier else {}
         self.nodes = [
-            Machine(replace(node, argv=(*node.argv, *flags)), network.prefixes[node.name], library)
+            Machine(
+                replace(node, argv=(*node.argv, *flags)),
+                network.prefixes[node.name],
+                library,
+                others.get(node.name, packages),
+            )
             for node in record.nodes
         ]
-        self.proxies = [Machine(proxy, (), library) for proxy in record.proxies]
+        self.proxies = [Machine(proxy, (), library, packages) for proxy in record.proxies]
         self.machines = [*self.nodes, *self.proxies]
         self.leader = self.nodes[0]
         self._leading: dict[Machine, Span] = {}
         self.operator = self.client_of(self.proxies)
 
-    def client_of(self, machines: Sequence[Machine]) -> Client:
-        return Client([machine.address for machine in machines], tls=self.tls, timeout=CALL_TIMEOUT_S)
+    def client_of(self, machines: Sequence[Machine], user: str = "") -> Client:
+        addresses = [machine.address for machine in machines]
+        return Client(addresses, tls=self.tls, timeout=CALL_TIMEOUT_S, user=user, password=PASSWORD)
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
@@ -100,9 +109,17 @@ class Cluster:
         await self.until_served(self.machines)
         await eventually("all nodes as voters, without an alarm", self._is_whole)
 
-    async def ask(self, machine: Machine, method: MethodDescriptor, request: Message) -> Message:
+    async def ask(
+        self,
+        machine: Machine,
+        method: MethodDescriptor,
+        request: Message,
+        metadata: dict[str, str] | None = None,
+    ) -> Message:
         """Raises Status."""
-        return await self._connections[machine].unary(method, request, timeout=PROBE_TIMEOUT_S)
+        return await self._connections[machine].unary(
+            method, request, timeout=PROBE_TIMEOUT_S, metadata=metadata
+        )
 
     async def members(self) -> Sequence[Member]:
         """Raises Status."""

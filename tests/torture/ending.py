@@ -5,7 +5,7 @@ from functools import partial
 from clientctl.connection.link import MAINTENANCE
 from raftd.shared.rpc_pb2 import HashKVRequest, RangeRequest
 from tests.histories.check import check
-from tests.torture.clients import by_grpcio, stock_channel
+from tests.torture.clients import Stock
 from tests.torture.cluster import Cluster, eventually
 from tests.torture.load import recorded
 from tests.torture.report import Report
@@ -34,9 +34,8 @@ async def settle(cluster: Cluster, watchers: Watchers) -> None:
 
     await eventually("the end of all leases", has_no_leases)
     for node in cluster.nodes:
-        with stock_channel(node.address, cluster.tls) as channel:
-            send = partial(by_grpcio, channel)
-            read = partial(recorded, report, f"grpcio@{node.name}", send, RangeRequest(**ALL_KEYS))
+        with Stock(node.address, cluster.tls) as stock:
+            read = partial(recorded, report, f"grpcio@{node.name}", stock.send, RangeRequest(**ALL_KEYS))
             revision = (await eventually(f"all keys of {node.name}", read)).header.revision
     await eventually("equal hashes of all nodes", have_one_hash)
     await eventually(f"the events up to revision {revision}", has_all_events)

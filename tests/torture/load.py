@@ -1,8 +1,9 @@
 """Clients at every proxy and node that note all their calls, and compactions behind them."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
+from itertools import cycle
 from random import Random
 
 import trio
@@ -11,7 +12,7 @@ from google.protobuf.message import Message
 from clientctl.errors import KeyValueError, NotDone
 from raftd.shared import errors
 from tests.histories.records import Outcome
-from tests.torture.clients import Send, by_etcdctl, by_grpcio, by_library, stock_channel
+from tests.torture.clients import Send, Stock, by_etcdctl, by_library
 from tests.torture.cluster import Cluster
 from tests.torture.report import Report
 from tests.torture.requests import Requests
@@ -32,6 +33,8 @@ async def recorded(report: Report, client: str, send: Send, request: Message) ->
         call.answer(await send(request), report.now())
     except NotDone as error:
         lacks_lease = (error.code, error.text) == errors.LEASE_NOT_FOUND
+        if error.code in (errors.PERMISSION_DENIED, errors.UNAUTHENTICATED):
+            report.counts["calls refused for their user"] += 1
         call.refuse(report.now(), Outcome.NO_LEASE if lacks_lease else Outcome.NOT_DONE)
     except KeyValueError:
         call.refuse(report.now(), Outcome.UNKNOWN)
@@ -39,28 +42,31 @@ async def recorded(report: Report, client: str, send: Send, request: Message) ->
 
 
 @asynccontextmanager
-async def load(cluster: Cluster, watchers: Watchers, seed: int, rate: float) -> AsyncIterator[None]:
-    """Make up to `rate` calls per second while the block runs."""
+async def load(
+    cluster: Cluster, watchers: Watchers, seed: int, rate: float, users: Sequence[str]
+) -> AsyncIterator[trio.Nursery]:
+    """Make up to `rate` calls per second while the block runs. Clients sign in as `users`, if any."""
+    names = cycle(users or [""])
     async with AsyncExitStack() as stack:
         sessions = {
-            f"library@{name}": await stack.enter_async_context(cluster.client_of(machines))
+            f"library@{name}": await stack.enter_async_context(cluster.client_of(machines, next(names)))
             for name, machines in (("proxies", cluster.proxies[::-1]), ("nodes", cluster.nodes))
         }
         channels = {
-            f"grpcio@{machine.name}": stack.enter_context(stock_channel(machine.address, cluster.tls))
+            f"grpcio@{machine.name}": stack.enter_context(Stock(machine.address, cluster.tls, next(names)))
             for machine in cluster.machines
         }
         nursery = await stack.enter_async_context(trio.open_nursery())
-        senders = {name: partial(by_grpcio, channel) for name, channel in channels.items()}
+        senders = {name: channel.send for name, channel in channels.items()}
         for name, client in sessions.items():
             senders |= {f"{name}.{task}": partial(by_library, client) for task in range(TASKS_PER_SESSION)}
             nursery.start_soon(watchers.by_library, name, client)
         for name, send in senders.items():
             nursery.start_soon(_call_in_bursts, cluster.report, name, send, seed, rate / len(senders))
-        nursery.start_soon(_call_by_etcdctl, cluster, seed)
+        nursery.start_soon(_call_by_etcdctl, cluster, seed, next(names))
         nursery.start_soon(watchers.by_grpcio, channels)
         nursery.start_soon(_compact, cluster, watchers)
-        yield
+        yield nursery
         nursery.cancel_scope.cancel()
 
 
@@ -75,9 +81,11 @@ async def _call_in_bursts(report: Report, name: str, send: Send, seed: int, rate
             report.answers.unpark_all()
 
 
-async def _call_by_etcdctl(cluster: Cluster, seed: int) -> None:
+async def _call_by_etcdctl(cluster: Cluster, seed: int, user: str) -> None:
     requests = Requests("etcdctl", Random(seed))
-    send = partial(by_etcdctl, ",".join(proxy.record.client_url for proxy in cluster.proxies), cluster.tls)
+    send = partial(
+        by_etcdctl, ",".join(proxy.record.client_url for proxy in cluster.proxies), cluster.tls, user
+    )
     while True:
         await recorded(cluster.report, "etcdctl", send, requests.plain())
         await trio.sleep(ETCDCTL_PAUSE_S)

@@ -13,6 +13,7 @@ from bench.clusters import process
 from bench.clusters.records import NodeRecord, ProxyRecord
 from bench.clusters.subject import address
 from raftd.store.directory import FENCE_FILE
+from tests.programs import environment_of
 from tests.torture.disk import Disk, Image, lay_out
 from tests.torture.hardware import Hardware
 
@@ -21,9 +22,11 @@ USUAL_SYNC_US = 1000
 
 class Machine:
     """`may_end` is true while a fault gives the process a reason to end, `has_lost_data` once a fault has
-    taken what was synced."""
+    taken what was synced. It runs the code in `packages`, or else this checkout."""
 
-    def __init__(self, record: NodeRecord | ProxyRecord, namespace: Sequence[str], library: Path) -> None:
+    def __init__(
+        self, record: NodeRecord | ProxyRecord, namespace: Sequence[str], library: Path, packages: Path | None
+    ) -> None:
         self.record, self.name, self.address = record, record.name, address(record)
         self.log = Path(record.log)
         self.logged: list[dict] = []
@@ -36,7 +39,8 @@ class Machine:
         self.has_lost_data = False
         self._runtime = self.log.with_suffix(".run")
         self._runtime.mkdir()
-        self._prefix = (*namespace, *self._hardware.prefix, f"RUNTIME_DIRECTORY={self._runtime}")
+        variables = {"RUNTIME_DIRECTORY": self._runtime, **(environment_of(packages) if packages else {})}
+        self._prefix = (*namespace, *self._hardware.prefix, *(f"{it}={variables[it]}" for it in variables))
         self.child: subprocess.Popen[bytes] | None = None
 
     @property

@@ -5,6 +5,7 @@ import signal
 import sys
 import traceback
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from random import Random
 
@@ -18,6 +19,7 @@ from tests.torture import ending, nemesis, picture
 from tests.torture.cluster import Cluster
 from tests.torture.load import load
 from tests.torture.report import Report, Summary
+from tests.torture.users import USERS, Users
 from tests.torture.watchers import Watchers
 
 NEEDS = ("root", "ip", "nft", "gcc", "etcdctl")
@@ -26,7 +28,8 @@ CLEANUP_S = 30.0
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """Faults go on for `seconds`; with 0, until each has had its turn. `rate` is calls per second."""
+    """Faults go on for `seconds`; with 0, until each has had its turn. `rate` is calls per second.
+    `earlier` names the release of one member, if that is not this one."""
 
     seed: int
     nodes: int
@@ -34,9 +37,11 @@ class Plan:
     seconds: float
     rate: float
     election_timeout_ms: int
+    users: bool = True
+    earlier: str = ""
 
     def __str__(self) -> str:
-        return f"seed {self.seed}, {self.nodes} nodes"
+        return f"seed {self.seed}, {self.nodes} nodes" + (f", n1 of {self.earlier}" if self.earlier else "")
 
 
 async def run(plan: Plan, folder: Path) -> Summary:
@@ -58,8 +63,14 @@ async def _torture(plan: Plan, cluster: Cluster) -> None:
     report = cluster.report
     watchers = Watchers(report, Random(plan.seed))
     async with cluster.running(), trio.open_nursery() as nursery:
+        users = Users(cluster, Random(plan.seed))
+        if plan.users:
+            await users.enable()
         nursery.start_soon(watchers.witness, cluster.operator)
-        async with load(cluster, watchers, plan.seed, plan.rate):
+        async with load(cluster, watchers, plan.seed, plan.rate, USERS if plan.users else ()) as clients:
+            if plan.users:
+                # A member of 490e3d1 diverges if a password changes while its user writes.
+                clients.start_soon(partial(users.keep_changing, passwords=plan.earlier != "490e3d1"))
             begun = report.now()
             for number, episode in enumerate(nemesis.episodes(plan.seed, plan.faults), 1):
                 await nemesis.play(cluster, episode)
@@ -71,7 +82,7 @@ async def _torture(plan: Plan, cluster: Cluster) -> None:
 
 
 async def _run_and_judge(plan: Plan, network: netns.Network, report: Report) -> None:
-    cluster = Cluster(network, report, plan.election_timeout_ms)
+    cluster = Cluster(network, report, plan.election_timeout_ms, plan.earlier)
     try:
         await _torture(plan, cluster)
     except Exception as error:

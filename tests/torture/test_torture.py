@@ -63,3 +63,4 @@ async def test_a_cluster_keeps_its_word_under_faults(tmp_path):
     assert summary.problems == []
     assert set(summary.faults) == set(SLICE)
     assert summary.counts["revisions of answered writes"]
+    assert summary.counts.keys() & {"passwords changed", "roles replaced"}

@@ -8,11 +8,12 @@ import trio
 
 from clientctl.client import Client
 from clientctl.connection.link import WATCH
-from clientctl.errors import Compacted
+from clientctl.errors import Compacted, KeyValueError
+from raftd.shared import errors
 from raftd.shared import rpc_pb2 as rpc
 from tests.histories.records import Delivery, Watch
 from tests.histories.revisions import EMPTY_REVISION
-from tests.torture.clients import stock_method
+from tests.torture.clients import Stock
 from tests.torture.report import Report
 from tests.torture.requests import ALL_KEYS, KEYS, PAST_REVISIONS_MAX
 
@@ -42,18 +43,23 @@ class Watchers:
     async def by_library(self, name: str, client: Client) -> None:
         while True:
             request = self._request()
-            with trio.move_on_after(WATCH_S), suppress(Compacted):
-                async with client.watch_request(request) as watch:
-                    noted = self._begin(name, request, watch.created_revision)
-                    while True:
-                        self._note(noted, await watch.receive())
+            try:
+                with trio.move_on_after(WATCH_S), suppress(Compacted):
+                    async with client.watch_request(request) as watch:
+                        noted = self._begin(name, request, watch.created_revision)
+                        while True:
+                            self._note(noted, await watch.receive())
+            except KeyValueError as error:
+                if errors.PERMISSION_DENIED_ERROR.text not in error.text:
+                    raise
+                await trio.sleep(PAUSE_S)  # Its user has no role at the moment.
 
-    async def by_grpcio(self, channels: dict[str, grpc.Channel]) -> None:
+    async def by_grpcio(self, channels: dict[str, Stock]) -> None:
         """Watch at one server after the other. No library hides gaps or repetitions here."""
         while True:
             name, request = self._random.choice(list(channels)), self._request()
             sent = iter([rpc.WatchRequest(create_request=request)])
-            stream = stock_method(channels[name], WATCH["Watch"])(sent, timeout=WATCH_S)
+            stream = channels[name].method(WATCH["Watch"])(sent, timeout=WATCH_S)
             try:
                 while response := await trio.to_thread.run_sync(next, stream, None, abandon_on_cancel=True):
                     if response.canceled:
