@@ -59,7 +59,10 @@ MAY_NOT: Final = refusal_text(Status(*errors.PERMISSION_DENIED_ERROR))
 
 async def refuse_watches(stream: ServedStream, reason: Status) -> None:
     """Answer each request for a watch that its caller may not have any, until the client leaves. `stream` is
-    that of a raw method."""
+    that of a raw method. A transient `reason` ends the stream instead: clients resume their watches after
+    that, but never one that was canceled."""
+    if reason.code in (errors.UNAVAILABLE, errors.DEADLINE_EXCEEDED, errors.RESOURCE_EXHAUSTED):
+        raise Status(errors.UNAVAILABLE, reason.text)
     response = control_response(
         ResponseHeader(), INVALID_WATCH_ID, created=True, canceled=True, cancel_reason=refusal_text(reason)
     )
