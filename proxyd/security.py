@@ -47,7 +47,7 @@ class Security(OwnCertificates):
     def dial(self, address: str) -> AbstractAsyncContextManager[Channel]:
         """Open a connection to a node for one link alone, so that bulk never delays another link's
         heartbeats."""
-        credentials = None if self._calling is None else self._calling.material.credentials
+        credentials = None if self._calling is None else self._calling.credentials
         return connect(address, credentials=credentials, options=LINK_OPTIONS, isolated=True)
 
 

@@ -50,5 +50,5 @@ class Security(OwnCertificates):
         self, address: str, *, options: ClientOptions = CLIENT_OPTIONS, isolated: bool = False
     ) -> AbstractAsyncContextManager[Channel]:
         """Connect to a member with the certificates that are valid now."""
-        credentials = None if self._peer is None else self._peer.material.credentials
+        credentials = None if self._peer is None else self._peer.credentials
         return connect(address, credentials=credentials, options=options, isolated=isolated)

@@ -105,6 +105,13 @@ async def test_an_admins_method_is_refused_to_a_client(tmp_path: Path, program: 
     async with serving(tmp_path, program) as port:
         refused = await port.post("/v3/maintenance/hash", {})
         assert (refused.status, json.loads(refused.text)["code"]) == (403, errors.PERMISSION_DENIED)
+        alarm = await port.post("/v3/maintenance/alarm", {"action": "DEACTIVATE"})
+        for text in (refused.text, alarm.text):
+            message = json.loads(text)["message"]
+            assert message.startswith(
+                "etcdserver: permission denied: this needs a certificate with the role admin"
+            )
+            assert message.endswith("clientctl certs issue --admin NAME")
         assert "hash" in json.loads((await port.post("/v3/maintenance/hash", {}, ADMIN)).text)
 
 

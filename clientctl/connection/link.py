@@ -3,8 +3,9 @@
 `raftd.shared.transport.channel.Channel` is a `Link`. Tests have one with streams in memory.
 """
 
-from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from collections.abc import Callable, Mapping
+from contextlib import AbstractAsyncContextManager
+from functools import partial
 from typing import Any, Protocol
 
 from google.protobuf.descriptor import MethodDescriptor
@@ -47,14 +48,7 @@ def dialling(tls: Tls | None) -> Dial:
     """Return the function that dials with `tls`, or `dial` without. Raises ValueError for unusable files."""
     if not tls:
         return dial
-    credentials = Credentials(tls)
-
-    @asynccontextmanager
-    async def dial_by_tls(address: str) -> AsyncIterator[Link]:
-        async with connect(address, credentials=await credentials.present(), isolated=True) as link:
-            yield link
-
-    return dial_by_tls
+    return partial(connect, credentials=Credentials(tls).present, isolated=True)
 
 
 def _methods(services: Any, name: str) -> Mapping[str, MethodDescriptor]:

@@ -44,7 +44,7 @@ services:
             clientctl certs renew --dir . --days 365
         else
             clientctl certs init --dir . --days 365 --node n1=n1 --node n2=n2 --node n3=n3 \
-                --proxy proxy=proxy,localhost,127.0.0.1 --client operator
+                --proxy proxy=proxy,localhost,127.0.0.1 --admin operator
         fi
         chown -R raftd: n1 n2 n3 proxy operator
     healthcheck:

@@ -8,6 +8,7 @@ from raftd.shared import errors, peer_pb2, rpc_pb2
 from raftd.shared.errors import NOT_DONE_OUTCOME, Status
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.tls.identity import ADMIN_ROLES
+from raftd.shared.transport.tls.rights import admin_needed
 
 Request = rpc_pb2.AlarmRequest
 _GET, _ACTIVATE, _DEACTIVATE = Request.GET, Request.ACTIVATE, Request.DEACTIVATE
@@ -39,7 +40,7 @@ class AlarmCalls:
         if request.action == _GET:
             return [it for it in self.raised() if request.alarm in (rpc_pb2.NONE, it.alarm)]
         if call.identity is not None and call.identity.role not in ADMIN_ROLES:
-            raise Status(*errors.PERMISSION_DENIED_ERROR, outcome=NOT_DONE_OUTCOME)
+            raise admin_needed(call.identity.role)
         member = request.memberID
         deadline = self._writes.deadline(call.deadline)
         if request.action == _ACTIVATE and request.alarm == rpc_pb2.NOSPACE:

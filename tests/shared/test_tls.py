@@ -33,7 +33,7 @@ from raftd.shared.transport.channel import connect
 from raftd.shared.transport.options import REFUSAL_LINES, REFUSAL_WINDOW_S
 from raftd.shared.transport.server import serve
 from raftd.shared.transport.service import path_of
-from raftd.shared.transport.tls import steady_time
+from raftd.shared.transport.tls import guard, steady_time
 from raftd.shared.transport.tls.certificates import Certificates
 from raftd.shared.transport.tls.contexts import client_context
 from raftd.shared.transport.tls.credentials import TlsCredentials
@@ -92,6 +92,14 @@ class Listener:
             self.address = f"127.0.0.1:{port}"
             yield
             nursery.cancel_scope.cancel()
+
+    async def renew_own_certificate(self) -> None:
+        """This also makes the server check its clients' certificates now, not at the next poll."""
+        renewed = issue(self.servers, Role.NODE, "n1", purposes=(SERVING,))
+        write_files(
+            self.files.key.parent, renewed, authority_pem(self.callers), revoked=list_pem(self.callers)
+        )
+        await self.certificates.reload()
 
     async def put(self, issued: Issued | None, metadata: dict[str, str] | None = None) -> Identity | None:
         """Who the handler believes to be called by. Raises Status."""
@@ -340,6 +348,27 @@ async def test_open_streams_end_with_their_certificate(
             assert ending in failure.value.text
             refusal = await refusal_of(listener, alice)
             assert refusal.code in (errors.UNAUTHENTICATED, errors.UNAVAILABLE)
+
+
+async def test_a_connection_moves_to_a_renewed_certificate_before_the_old_one_expires(
+    listener: Listener, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(guard, "RECONNECT_BEFORE_EXPIRY_S", timedelta(days=2).total_seconds())
+    current = issue(listener.callers, name="old", valid=period(-1, 1))
+
+    async def credentials() -> TlsCredentials:
+        return listener.credentials(current)
+
+    async with listener.running(), connect(listener.address, credentials=credentials) as channel:
+        with trio.fail_after(BOUND_S), pytest.raises(Status, match="about to expire") as failure:  # noqa: PT012
+            async with channel.stream(SERVER_STREAM, rpc_pb2.RangeRequest(key=b"hang")) as stream:
+                await listener.host.started.wait()
+                current = issue(listener.callers, name="renewed")
+                await listener.renew_own_certificate()
+                await stream.receive_all()
+        assert failure.value.code == errors.UNAVAILABLE
+        await channel.unary(UNARY, PUT, timeout=BOUND_S)
+        assert listener.host.calls[-1].identity.name == "renewed"
 
 
 class LaterClock(datetime):

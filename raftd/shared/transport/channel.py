@@ -30,13 +30,15 @@ from raftd.shared.transport.tls.credentials import TlsCredentials
 from raftd.shared.transport.tls.handshakes import FAILED, explained
 
 _Result = TypeVar("_Result")
+CredentialsSource = TlsCredentials | Callable[[], Awaitable[TlsCredentials]] | None
+"""A function is called for each new connection, which thus gets renewed certificates."""
 _CLOSED: Final = "the channel was closed"
 
 
 class Server:
     """An address, and the connection to it while there is one."""
 
-    def __init__(self, address: str, credentials: TlsCredentials | None, options: ClientOptions) -> None:
+    def __init__(self, address: str, credentials: CredentialsSource, options: ClientOptions) -> None:
         self.address = address
         self.channels = 0
         self._credentials = credentials
@@ -109,12 +111,13 @@ class Server:
         still. Each sign of it is told by `heard`."""
         host, _, port = self.address.rpartition(":")
         host = host.strip("[]")
+        credentials = await self._credentials() if callable(self._credentials) else self._credentials
         connected = taken_over(await trio.open_tcp_stream(host, int(port)), self._options.dead_after_s)
         heard()
         connection = None
         try:
-            if self._credentials is not None:
-                context = client_context(self._credentials)
+            if credentials is not None:
+                context = client_context(credentials)
                 connected = context.wrap_socket(
                     connected, server_hostname=host, do_handshake_on_connect=False
                 )
@@ -122,7 +125,7 @@ class Server:
             connection = DialedConnection(
                 Socket(connected, lambda: None if connection is None else connection.has_room()),
                 self.address,
-                "http" if self._credentials is None else "https",
+                "http" if credentials is None else "https",
                 self._options.receive_bytes,
                 self._options.liveness,
             )
@@ -251,7 +254,7 @@ _shared: Final[trio.lowlevel.RunVar[dict[Any, Server]]] = trio.lowlevel.RunVar("
 async def connect(
     address: str,
     *,
-    credentials: TlsCredentials | None = None,
+    credentials: CredentialsSource = None,
     options: ClientOptions = CLIENT_OPTIONS,
     isolated: bool = False,
 ) -> AsyncIterator[Channel]:

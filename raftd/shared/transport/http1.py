@@ -79,6 +79,12 @@ class Http1Connection:
         if self._idle is not None:
             self._idle.cancel()
 
+    def ask_to_reconnect(self) -> None:
+        """Close when idle. A request in flight may finish until this is called again."""
+        if self._is_stopping:
+            self.close()
+        self.stop()
+
     def has_room(self) -> None:
         """The socket takes more."""
         self._room.set()

@@ -123,6 +123,8 @@ LAG_PROBE_S: Final = 0.5
 CERTIFICATES_POLL_S: Final = 5.0
 """So often certificate files are looked at for changes, and open streams for certificates that have expired
 or were revoked: within twice this a revoked certificate is served nothing any more."""
+RECONNECT_BEFORE_EXPIRY_S: Final = 3 * CERTIFICATES_POLL_S
+"""A client is made to reconnect this long before its certificate expires, so that it shows a renewed one."""
 
 RENEWAL_DUE: Final = 1 / 3
 """A certificate with less than this part of its lifetime left is warned of, and renewed by

@@ -10,6 +10,7 @@ from raftd.shared.errors import (
     INTERNAL,
     OK,
     RESOURCE_EXHAUSTED,
+    UNAVAILABLE,
     UNIMPLEMENTED,
     UNKNOWN_OUTCOME,
     Status,
@@ -386,6 +387,17 @@ class ServedConnection:
         self._http2.go_away(STREAM_MAX)
         self._http2.ping()
         self._output.send()
+
+    def ask_to_reconnect(self) -> None:
+        """Move the client to a new connection. Streams end now, with a status that clients retry. Unary calls
+        may finish until this is called again."""
+        ends_all = self._is_leaving
+        if not ends_all:
+            self.say_goodbye()
+        for stream in list(self._http2.streams.values()):
+            call: _ServedCall | None = stream.call
+            if call is not None and call.has_begun and (ends_all or call.method.is_stream):
+                call.end(Status(UNAVAILABLE, "the client's certificate is about to expire: reconnect"))
 
     def _finish_if_idle(self) -> None:
         if not self._http2.streams:

@@ -76,6 +76,7 @@ async def serve(
                     accept = partial(trio.serve_listeners, handler_nursery=server.tasks)
                     accepting.start_soon(accept, server.welcome, listeners)
                     accepting.start_soon(server.ping_silent_clients)
+                    accepting.start_soon(server.close_before_expiry)
                     task_status.started(ports)
                     await server.calls.expel()
             finally:
@@ -121,7 +122,8 @@ class Server:
         self.refuses_streams = self.refuses_all = False
         self.application = application
         self.connections: set[ServedConnection] = set()
-        self._web_connections: set[Http1Connection] = set()
+        self._web_connections: dict[Http1Connection, bytes] = {}
+        """Each with its client's certificate."""
         self._silent: set[trio.CancelScope] = set()
         """One for each connection on which nothing has been said yet. Browsers open some in advance."""
 
@@ -202,9 +204,9 @@ class Server:
             if is_http1(data) and self.application is not None:
                 opening.deadline = float("inf")
                 connection = Http1Connection(written, self.application, self.scope_of(peer, certificate))
-                self._web_connections.add(connection)
+                self._web_connections[connection] = certificate
                 await connection.run(data)
-                self._web_connections.discard(connection)
+                del self._web_connections[connection]
             elif data.startswith(TLS_RECORD):
                 written.send(answer_in_text("this port is plaintext: use http://"))
                 self.refused("speaks TLS, and this port is plaintext", peer)
@@ -240,6 +242,19 @@ class Server:
                 if self._why_not(connection.certificate):
                     connection.say_goodbye()
                 connection.drop_stuck_replies()
+
+    async def close_before_expiry(self) -> None:
+        """Until cancelled: close connections gracefully before their clients' certificates expire."""
+        guard = self.guard
+        while guard is not None and guard.certificates is not None:
+            with trio.move_on_after(options.CERTIFICATES_POLL_S):
+                await guard.certificates.changed.wait()
+            for served in list(self.connections):
+                if guard.expires_soon(served.certificate):
+                    served.ask_to_reconnect()
+            for web_connection, certificate in list(self._web_connections.items()):
+                if guard.expires_soon(certificate):
+                    web_connection.ask_to_reconnect()
 
     def refused(self, reason: str, peer: str) -> None:
         """Note a connection on which nothing can be called."""

@@ -13,6 +13,7 @@ import trio
 
 from raftd.shared.log import get_logger
 from raftd.shared.transport.options import CERTIFICATES_POLL_S, EXPIRY_REPEAT_S, RENEWAL_DUE
+from raftd.shared.transport.tls.credentials import TlsCredentials
 from raftd.shared.transport.tls.identity import Identity
 from raftd.shared.transport.tls.material import CertificateRefused, Material, Usage, as_text, load
 from raftd.shared.transport.tls.options import CertificateFiles
@@ -58,6 +59,10 @@ class Certificates:
     ) -> "Certificates | None":
         """Return None if no files are given: then everything is plaintext."""
         return None if files is None else cls(files, usages, objection, needs_identity=needs_identity)
+
+    async def credentials(self) -> TlsCredentials:
+        """Return the current credentials, for a new connection."""
+        return self.material.credentials
 
     async def run(self) -> None:
         """Follow the files and the time, until cancelled."""

@@ -15,7 +15,7 @@ from typing import Final
 from raftd.shared import errors
 from raftd.shared.errors import NOT_DONE_OUTCOME, Status
 from raftd.shared.log import get_logger
-from raftd.shared.transport.options import CERTIFICATES_REMEMBERED
+from raftd.shared.transport.options import CERTIFICATES_REMEMBERED, RECONNECT_BEFORE_EXPIRY_S
 from raftd.shared.transport.tls.certificates import Certificates
 from raftd.shared.transport.tls.identity import (
     CLIENT_ROLES,
@@ -35,7 +35,7 @@ from raftd.shared.transport.tls.material import (
     why_untimely,
 )
 from raftd.shared.transport.tls.refusals import Refusals
-from raftd.shared.transport.tls.rights import RIGHTS
+from raftd.shared.transport.tls.rights import RIGHTS, admin_needed
 
 log = get_logger()
 
@@ -112,7 +112,8 @@ class Guard:
             caller = self._known(path, certificate, self.certificates)
             subject = caller if claimed is None else self._believed(path, caller, claimed, user)
         if subject.role not in RIGHTS.get(path, ()):
-            raise self._refuse(path, "the role has no right to this method", subject)
+            refusal = self._refuse(path, "the role has no right to this method", subject)
+            raise admin_needed(subject.role) if Role.ADMIN in RIGHTS.get(path, ()) else refusal
         return subject
 
     def why_not(self, certificate: bytes) -> str:
@@ -120,6 +121,13 @@ class Guard:
         if self.certificates is None or not self._needs_certificates:
             return ""
         return self._objection(self._read(certificate), self.certificates)
+
+    def expires_soon(self, certificate: bytes) -> bool:
+        """True if a certificate that was let in is still valid, but only for a few more seconds."""
+        if self.certificates is None or not self._needs_certificates:
+            return False
+        now = min(datetime.now(UTC), self.certificates.steady_time.now())
+        return 0 <= (self._read(certificate).not_after - now).total_seconds() < RECONNECT_BEFORE_EXPIRY_S
 
     def _objection(self, held: _Certificate, own: Certificates) -> str:
         reason = held.problem or why_untimely(held.not_before, held.not_after, datetime.now(UTC))

@@ -7,11 +7,24 @@ on a proxy. A call by a proxy on behalf of a client is checked for that client's
 from collections.abc import Mapping
 from typing import Final
 
+from raftd.shared.errors import NOT_DONE_OUTCOME, PERMISSION_DENIED_ERROR, Status
 from raftd.shared.transport.tls.identity import ADMIN_ROLES, CLIENT_ROLES, Role
 
 _ALL: Final = CLIENT_ROLES | {Role.PROXY}
 _ADMINS: Final = ADMIN_ROLES
 _NODES: Final = frozenset((Role.NODE,))
+
+
+def admin_needed(role: Role) -> Status:
+    """Return the refusal for a certificate of this role at a method for administrators.
+
+    etcd has no such roles, so its clients never get this error there; it still starts with etcd's text.
+    """
+    code, text = PERMISSION_DENIED_ERROR
+    how = "issue one under a new name: clientctl certs issue --admin NAME"
+    return Status(
+        code, f"{text}: this needs a certificate with the role admin, not {role}; {how}", NOT_DONE_OUTCOME
+    )
 
 
 def _rows(service: str, roles: frozenset[Role], *methods: str) -> dict[str, frozenset[Role]]:
