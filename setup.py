@@ -51,7 +51,7 @@ INTERPRETED = {
 }
 COLD = {
     "proxyd/cluster": "dial followed_links leader_link",
-    "proxyd/services": "alarms forwarded health_page keys",
+    "proxyd/services": "alarms forwarded keys",
     "proxyd/watch": "catch_up",
     "raftd/kv": "administration upgrade",
     "raftd/peers": "bootstrap joining service",

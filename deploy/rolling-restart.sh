@@ -4,7 +4,7 @@
 #
 #   rolling-restart.sh [UNIT...]      by default all running raftd@ and proxyd services of this machine
 #
-# /etc/raftd/clientctl.toml or CLIENTCTL_… variables name the cluster's endpoints and certificates.
+# /etc/raftd/clientctl.toml or CLIENTCTL_… variables name the cluster's endpoints and certificates. No user is needed.
 # RAFTD_CATCH_UP: how long to wait for the members, 5m by default.
 set -Eeuo pipefail
 readonly clientctl=${RAFTD_CLIENTCTL:-/opt/raftd/venv/bin/clientctl}

@@ -121,14 +121,12 @@ MAX_KEEP_ALIVES: Final = 100_000
 KEEP_ALIVE_LATE_S: Final = 0.5
 """A keepalive that is not answered so soon gets a task, which waits for its time limit."""
 
-# Services (proxyd.services.leader_table, proxyd.services.health_page).
+# Services (proxyd.services.leader_table).
 MAX_TABLE_WATCHERS: Final = 1_024
-HEALTH_TIMEOUT_S: Final = 2.0
-"""Time for the questions behind one answer of /health."""
 
 # The page of the status address (proxyd.services.status_page, proxyd.services.durations).
 ALARMS_TIMEOUT_S: Final = 0.5
-"""The page waits so long for the leader's alarms; then it shows the rest."""
+"""The page and /health wait this long for the leader's alarms."""
 CALLS_PER_SAMPLE: Final = 16
 """The duration of one in so many unary calls, and messages of session streams, is measured."""
 

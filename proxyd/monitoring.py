@@ -5,11 +5,13 @@ numbers, which become metrics when Prometheus asks.
 """
 
 from collections.abc import Callable, Iterator
+from functools import partial
 from importlib import metadata
 
 import trio
 from prometheus_client import Metric
 
+from proxyd.cluster.leader_table import HEALTHY
 from proxyd.keys_page import KeysPage
 from proxyd.options import ProxyConfiguration
 from proxyd.proxy import Proxy
@@ -18,7 +20,7 @@ from raftd.shared import errors, rpc_pb2
 from raftd.shared.errors import Status
 from raftd.shared.gateway.calls import own_call
 from raftd.shared.process.metrics import counter, gauge, gauges, histogram, of_security, of_traffic
-from raftd.shared.process.monitoring import Monitoring
+from raftd.shared.process.monitoring import SERIALIZABLE_READ, Check, Monitoring
 from raftd.shared.transport.options import CHECK_TIMEOUT_S
 from raftd.shared.transport.traffic import Traffic
 
@@ -37,10 +39,19 @@ class ProxyMonitoring:
         self._why_not_alive = why_not_alive
         self._is_stopping = is_stopping
         live = {"progress": self._progress}
-        ready = {**live, "linearizable_read": self._linearizable_read, "not_stopping": self._not_stopping}
+        ready: dict[str, Check] = {
+            **live,
+            SERIALIZABLE_READ: partial(self._read, serializable=True),
+            "linearizable_read": partial(self._read, serializable=False),
+            "not_stopping": self._not_stopping,
+        }
         may_change = configuration is not None and configuration.page_may_change
         pages = {**StatusPage(proxy).pages(), **KeysPage(proxy, may_change=may_change).pages()}
-        self.pages = Monitoring(live, ready, self._collect, pages=pages)
+        hosts = () if configuration is None else configuration.host_whitelist
+        self.pages = Monitoring(live, ready, self._collect, alarms=self._alarms, pages=pages, hosts=hosts)
+
+    async def _alarms(self) -> list[str]:
+        return [name for _, name in await self._proxy.alarms.raised() or ()]
 
     async def _progress(self) -> str:
         return self._why_not_alive()
@@ -48,11 +59,12 @@ class ProxyMonitoring:
     async def _not_stopping(self) -> str:
         return "proxyd is about to stop" if self._is_stopping() else ""
 
-    async def _linearizable_read(self) -> str:
-        if self._proxy.table.leader is None:
-            return self._proxy.table.no_endpoint or errors.NO_LEADER.text
+    async def _read(self, *, serializable: bool) -> str:
+        table = self._proxy.table
+        if table.leader is None and not (serializable and table.live_nodes()):
+            return table.no_endpoint or errors.NO_LEADER.text
         call = own_call("http:monitoring", trio.current_time() + CHECK_TIMEOUT_S)
-        request = rpc_pb2.RangeRequest(key=b"health", keys_only=True)
+        request = rpc_pb2.RangeRequest(key=b"health", keys_only=True, serializable=serializable)
         try:
             await self._proxy.kv.range(request.SerializeToString(), call)
         except Status as status:
@@ -73,9 +85,9 @@ class ProxyMonitoring:
         yield gauges("proxyd_version", "1, for this program's version.", "version", version)
         yield gauge("proxyd_has_leader", "Whether a leader is known.", table.leader is not None)
         yield counter("proxyd_leader_changes_seen_total", "Leaders that came.", table.leader_changes)
-        healthy = {view.member_id for view in table.live_nodes() if table.healthy(view, now)}
+        healthy = {view.member_id for view in table.live_nodes() if table.health(view, now) == HEALTHY}
         nodes = {member.name: float(member.id in healthy) for member in table.members}
-        yield gauges("proxyd_node_healthy", "Whether reads may go to it.", "node", nodes)
+        yield gauges("proxyd_node_healthy", "Whether it keeps up and follows the leader.", "node", nodes)
 
     def _traffic(self) -> Iterator[Metric]:
         proxy = self._proxy

@@ -23,7 +23,6 @@ from proxyd.security import Security
 from proxyd.services.alarms import Alarms
 from proxyd.services.backend import ClusterBackend
 from proxyd.services.forwarded import Forwarded
-from proxyd.services.health_page import HealthPage
 from proxyd.services.keys import KeysService
 from proxyd.services.leader_table import TableService
 from proxyd.services.session_stream import Relay
@@ -32,8 +31,6 @@ from proxyd.watch.stream import Watch
 from raftd.shared.front.health import Health
 from raftd.shared.front.kv import KV
 from raftd.shared.front.lease import Lease
-from raftd.shared.gateway.application import Gateway
-from raftd.shared.gateway.routes import routes
 from raftd.shared.limits import WATCH_NOTIFY_S
 from raftd.shared.process.kept_running import kept_running
 from raftd.shared.transport.service import Service
@@ -84,7 +81,7 @@ class Proxy:
         self._security = security
         warnings = list if security is None else security.warnings
         self._forwarded = Forwarded(self.table, links, self.nodes, warnings)
-        self.alarms = Alarms(self.nodes)
+        self.alarms = Alarms(self.table, self.nodes)
         self.relay = Relay(self.table, self.leader_link.pipeline, self.reads, *durations)
         self.shared_watches: SharedWatches = SharedWatches(
             self.table,
@@ -130,10 +127,6 @@ class Proxy:
             self.lease.service(),
             *self._forwarded.services(),
         ]
-
-    def gateway(self, services: Sequence[Service] | None = None) -> Gateway:
-        """Return these services, or the proxy's own, for HTTP and JSON."""
-        return Gateway(routes(services or self.services()), HealthPage(self.table, self.kv, self.alarms).page)
 
     def counters(self) -> dict[str, int]:
         """Return counters since the start of this process."""

@@ -15,7 +15,9 @@ from proxyd.proxy import Proxy
 from proxyd.security import Security
 from proxyd.users import Users
 from raftd.shared.events import any_of
+from raftd.shared.gateway.application import Gateway
 from raftd.shared.gateway.client_port import ClientPort
+from raftd.shared.gateway.routes import routes
 from raftd.shared.limits import LARGE_MESSAGE_BYTES_MAX
 from raftd.shared.process import shell
 from raftd.shared.process.web import serve_http
@@ -54,10 +56,10 @@ async def _serve(
     proxy = Proxy(configuration.addresses, security.dial, log, security, notify_s=configuration.notify_s)
     users = Users(proxy, security.dial, lambda dial: Proxy((), dial, log, security, shared=proxy))
     services = users.services()
-    gateway = proxy.gateway(services)
     stopping = process.shutdown_requested.is_set
     watched = ProxyMonitoring(proxy, lambda: process.why_not_alive(), stopping, configuration)
     monitoring = watched.pages
+    gateway = Gateway(routes(services), monitoring.health, configuration.host_whitelist)
     async with trio.open_nursery() as nursery:
         async with trio.open_nursery() as serving:
             bind = partial(

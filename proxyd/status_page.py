@@ -10,11 +10,8 @@ from typing import Any
 
 import trio
 
-from proxyd import config
-from proxyd.cluster.leader_table import NodeView
 from proxyd.html_pages import html_page, json_page
 from proxyd.proxy import Proxy
-from raftd.shared.errors import Status
 from raftd.shared.process.histogram import Histogram
 from raftd.shared.process.monitoring import Page
 from raftd.shared.table_pb2 import TableMember
@@ -54,11 +51,7 @@ class StatusPage:
         }
 
     async def _alarms(self) -> list[dict[str, str]] | None:
-        if self._proxy.table.leader is None:
-            return None
-        try:
-            raised = await self._proxy.alarms.raised(trio.current_time() + config.ALARMS_TIMEOUT_S)
-        except Status:
+        if (raised := await self._proxy.alarms.raised()) is None:
             return None
         name_of = self._proxy.table.name_of
         return [
@@ -75,20 +68,10 @@ class StatusPage:
             "name": table.name_of(member.id),
             "client_urls": list(member.client_urls),
             "role": "leader" if leads else "follower" if answers else None,
-            "state": "unreachable" if view is None else self._state(view, now),
+            "state": table.health(view, now),
             "entries_behind": table.entries_behind(view) if view is not None and answers else None,
             "heard_ago_s": None if view is None else now - view.heard_at,
         }
-
-    def _state(self, view: NodeView, now: float) -> str:
-        if not view.live:
-            return "unreachable"
-        if view.leaving:
-            return "leaving"
-        if self._proxy.table.healthy(view, now):
-            return "healthy"
-        is_behind = self._proxy.table.entries_behind(view) >= config.MAX_ENTRIES_BEHIND
-        return "behind" if is_behind and not view.silent else "silent"
 
 
 def _counted(durations: Histogram) -> dict[str, Any]:

@@ -99,7 +99,6 @@ ETCD: Final = Foreign(
         "client-cert-file": "the JSON gateway needs no connection of its own",
         "client-key-file": "the JSON gateway needs no connection of its own",
         "cors": "browsers of other sites are not served",
-        "host-whitelist": "plaintext is served on loopback only",
         "auth-token": "all tokens are of one kind",
         "auth-token-ttl": "tokens last 24 hours",
         "bcrypt-cost": "it is always 10",

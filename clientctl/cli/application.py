@@ -153,7 +153,10 @@ def run(arguments: Sequence[str], session: int = 0, *, as_etcdctl: bool = False)
         raise
     except Exception as error:
         status = _failed(error)
-        return _etcdctl_status(error) if as_etcdctl else status
+        if as_etcdctl:
+            return _etcdctl_status(error)
+        _say_what_is_needed(error)
+        return status
     return status if isinstance(status, int) else 0
 
 
@@ -191,6 +194,19 @@ def _etcdctl_status(error: Exception) -> int:
     from clientctl.user import SignInFailed
 
     return ETCDCTL_BAD_CONNECTION if isinstance(error, SignInFailed) else ETCDCTL_ERROR
+
+
+def _say_what_is_needed(error: Exception) -> None:
+    """Explain the refusals whose texts servers keep as etcd has them, because its clients match on them."""
+    from raftd.shared import errors
+
+    if str(error) == errors.USER_EMPTY.text:
+        say("Authentication is on: give --user NAME, or a certificate whose common name is a user's.")
+    elif str(error) == errors.PERMISSION_DENIED_ERROR.text:
+        say(
+            "The user (--user, or the certificate's common name) needs a role with permission for the keys, "
+            "or the role root to administer. Root grants one with `clientctl user grant-role NAME ROLE`."
+        )
 
 
 def _failed(error: Exception) -> int:

@@ -1,6 +1,7 @@
 """The verbs that inspect servers: endpoint status, health and hashkv, version."""
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
@@ -100,13 +101,16 @@ def _status_json(answer: _Answer) -> dict[str, Any]:
 
 
 def _health(settings: Settings, cluster: bool) -> int:
-    """Do a linearizable read on each server. Exits with 3 if a server cannot serve it."""
+    """Do a linearizable read on each server. Exits with 3 if one fails, or there is an alarm."""
     from clientctl.cli import output
+    from clientctl.errors import KeyValueError
 
     refuse_formats(settings, "protobuf")
 
     async def ask(client: "Client", answer: _Answer) -> None:
         await client.health(answer.endpoint)
+        with suppress(KeyValueError):
+            answer.error = await _active_alarms(client, answer.endpoint)
 
     answers = _ask_each(settings, cluster, ask)
     if settings.write_out == "json":
@@ -134,6 +138,16 @@ def _health(settings: Settings, cluster: bool) -> int:
         say_error("unhealthy cluster")
         return settings.not_done
     return DONE
+
+
+async def _active_alarms(client: "Client", endpoint: str) -> str:
+    """Return a server's alarms in etcdctl's words, or nothing."""
+    from clientctl.connection.link import MAINTENANCE
+    from raftd.shared.rpc_pb2 import AlarmRequest, AlarmType
+
+    reply = await client.call_once(MAINTENANCE["Alarm"], AlarmRequest(), endpoint=endpoint)
+    names = dict.fromkeys(AlarmType.Name(it.alarm) for it in reply.alarms)
+    return f"Active Alarm(s): {' '.join(names)}" if names else ""
 
 
 def _health_json(answer: _Answer) -> dict[str, Any]:

@@ -20,6 +20,7 @@ from clientctl.cli.settings import Settings
 if TYPE_CHECKING:
     from google.protobuf.message import Message
 
+    from clientctl.cli.connecting import VerbClient
     from clientctl.client import Client
     from raftd.shared.session_stream.kinds import Kind
 
@@ -54,7 +55,7 @@ def subgroup(name: str, about: str) -> click.Group:
 
 
 def with_client(
-    settings: Settings, operate: "Callable[[Client], Awaitable[_Value]]", *, writes: bool = False
+    settings: Settings, operate: "Callable[[VerbClient], Awaitable[_Value]]", *, writes: bool = False
 ) -> _Value:
     """Run `operate` with a client, in a Trio program of its own, and return its result.
 

@@ -1,7 +1,7 @@
 """Makes the client of a verb from the global flags: its certificates, and the user whose calls it makes."""
 
 import sys
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, suppress
 from typing import TYPE_CHECKING
 
 import click
@@ -9,9 +9,14 @@ import click
 from clientctl.cli.output_streams import say
 from clientctl.cli.settings import FLAGS, Settings
 from clientctl.client import Client
+from clientctl.config import CATCH_UP_ASK_S
 from clientctl.connection import link as links
 from clientctl.endpoints import scheme_of
+from clientctl.errors import KeyValueError
 from clientctl.tls import check_transport
+from raftd.shared import errors
+from raftd.shared.rpc_pb2 import ResponseHeader, StatusResponse
+from raftd.shared.table_pb2 import TableUpdate
 from raftd.shared.transport.channel import connect
 from raftd.shared.transport.tls.credentials import TlsCredentials
 
@@ -44,6 +49,42 @@ class VerbClient(Client):
         """Sign in the user of --user, if one is given. Raises what `User.sign_in` does."""
         if self._user is not None:
             await self._user.sign_in(self)
+
+    async def progress(self, endpoint: str, timeout: float) -> StatusResponse:
+        """Return a server's status. A caller who is no user gets only the leader and the log indexes."""
+        try:
+            return await self.status(endpoint, timeout=timeout)
+        except KeyValueError as error:
+            table = await self._table_instead(error, endpoint, timeout)
+        return StatusResponse(
+            header=ResponseHeader(
+                member_id=table.member_id or table.leader
+            ),  # A proxy speaks for the leader.
+            leader=table.leader,
+            raftIndex=table.commit_index,
+            raftAppliedIndex=table.applied_index,
+        )
+
+    async def member_urls(self) -> list[str]:
+        """Return a client URL of each member that has one, also to a caller who is no user."""
+        try:
+            urls = [it.clientURLs for it in (await self.member_list(consistency="serializable")).members]
+        except KeyValueError as error:
+            urls = [it.client_urls for it in (await self._any_table_instead(error)).members]
+        return [of_member[0] for of_member in urls if of_member]
+
+    async def _any_table_instead(self, error: KeyValueError) -> TableUpdate:
+        for endpoint in self.endpoints:
+            with suppress(KeyValueError):
+                return await self._table_instead(error, endpoint, CATCH_UP_ASK_S)
+        raise error
+
+    async def _table_instead(self, error: KeyValueError, endpoint: str, timeout: float) -> TableUpdate:
+        """Return a server's leader table if `error` is a refusal for lack of a user. Otherwise raise it."""
+        lacks_user = (error.code, error.text) in (errors.USER_EMPTY, errors.PERMISSION_DENIED_ERROR)
+        if lacks_user and (table := await self._leader_table(endpoint, timeout)) is not None:
+            return table
+        raise error
 
 
 def dialling(settings: Settings, user: "User | None" = None) -> links.Dial | None:

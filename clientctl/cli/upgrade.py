@@ -11,7 +11,7 @@ from clientctl.cli.settings import Settings
 from clientctl.config import CATCH_UP_ASK_S, CATCH_UP_RETRY_S
 
 if TYPE_CHECKING:
-    from clientctl.client import Client
+    from clientctl.cli.connecting import VerbClient
     from raftd.shared.rpc_pb2 import StatusResponse
 
 
@@ -26,7 +26,7 @@ def _caught_up(settings: Settings, cluster: bool) -> int:
     command.
 
     In a rolling restart, run it before each server's restart, and after the last one. Exits with 3 if a
-    server has not caught up within --timeout.
+    server has not caught up within --timeout. It needs no user, even with authentication on.
     """
     import trio
 
@@ -34,9 +34,9 @@ def _caught_up(settings: Settings, cluster: bool) -> int:
 
     progress = _Progress()
 
-    async def wait(client: "Client") -> None:
+    async def wait(client: "VerbClient") -> None:
         with trio.move_on_after(settings.timeout):
-            endpoints = await _endpoints(client, settings, cluster)
+            endpoints = await client.member_urls() if cluster else settings.endpoints
             while not progress.is_reached:
                 progress.take(await _ask(client, endpoints))
                 if not progress.is_reached:
@@ -92,14 +92,7 @@ class _Progress:
         return found
 
 
-async def _endpoints(client: "Client", settings: Settings, cluster: bool) -> Sequence[str]:
-    if not cluster:
-        return settings.endpoints
-    listed = await client.member_list(consistency="serializable")
-    return [member.clientURLs[0] for member in listed.members]
-
-
-async def _ask(client: "Client", endpoints: Sequence[str]) -> "Mapping[str, StatusResponse | str]":
+async def _ask(client: "VerbClient", endpoints: Sequence[str]) -> "Mapping[str, StatusResponse | str]":
     """Return each server's status, or an error message instead of one."""
     import trio
 
@@ -109,7 +102,7 @@ async def _ask(client: "Client", endpoints: Sequence[str]) -> "Mapping[str, Stat
 
     async def one(endpoint: str) -> None:
         try:
-            answers[endpoint] = await client.status(endpoint, timeout=CATCH_UP_ASK_S)
+            answers[endpoint] = await client.progress(endpoint, CATCH_UP_ASK_S)
         except KeyValueError as error:
             answers[endpoint] = str(error)
 

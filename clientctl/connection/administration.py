@@ -43,7 +43,7 @@ from raftd.shared.rpc_pb2 import (
     StatusRequest,
     StatusResponse,
 )
-from raftd.shared.table_pb2 import CountersReply, CountersRequest
+from raftd.shared.table_pb2 import CountersReply, CountersRequest, TableUpdate, WatchTableRequest
 from raftd.shared.transport.stream import StreamEnded
 
 if TYPE_CHECKING:
@@ -103,6 +103,26 @@ class Administration:
         except KeyValueError as error:
             if error.code != errors.PERMISSION_DENIED:
                 raise
+            # A node may refuse the caller without consulting the leader, so the refusal proves nothing.
+            table = await self._leader_table(endpoint, timeout)
+            if table is not None and not table.leader:
+                raise not_done(*errors.NO_LEADER) from None
+
+    async def _leader_table(self, endpoint: str, timeout: float | None) -> TableUpdate | None:
+        """Return a server's view of the cluster, for which callers need no user; None from an etcd."""
+        try:
+            with trio.move_on_after(self._timeout if timeout is None else timeout):
+                async with (
+                    self._dial(parse_endpoint(endpoint)) as link,
+                    link.stream(links.LEADER_TABLE["Watch"], WatchTableRequest()) as stream,
+                ):
+                    first: TableUpdate = (await stream.receive_all())[0]
+                    return first
+        except Status as status:
+            if status.code == errors.UNIMPLEMENTED:
+                return None
+            raise not_done(status.code, status.text) from None
+        raise not_done(errors.DEADLINE_EXCEEDED, "Deadline Exceeded")
 
     async def hash_kv(
         self, endpoint: str, *, revision: int = 0, timeout: float | None = None

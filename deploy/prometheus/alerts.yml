@@ -110,4 +110,4 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "Proxy {{ $labels.instance }} finds node {{ $labels.node }} down, unresponsive or far behind."
+          summary: "Proxy {{ $labels.instance }} finds node {{ $labels.node }} down, unresponsive, far behind or without a leader."

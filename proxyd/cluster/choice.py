@@ -60,7 +60,7 @@ class NodeChoice:
 
     def _rank(self, view: NodeView) -> Rank:
         leader = self._table.leader
-        if not self._table.healthy(view, trio.current_time()):
+        if not self._table.is_usable(view, trio.current_time()):
             return Rank.UNHEALTHY
         if leader is not None and view.member_id == leader.member_id:
             return Rank.LEADER

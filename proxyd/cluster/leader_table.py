@@ -12,19 +12,24 @@ import math
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from typing import Final
 
 import trio
 
 from proxyd.cluster.dial import address_of_url
 from proxyd.config import DEFAULT_ELECTION_TIMEOUT_MS, MAX_ENTRIES_BEHIND
-from raftd.shared.table_pb2 import TableMember, TableUpdate
+from raftd.shared.table_pb2 import TableAlarms, TableMember, TableUpdate
+
+HEALTHY: Final = "healthy"
+LEADERLESS: Final = "leaderless"
+"""There is no leader, or the node is cut off from it."""
 
 
 @dataclass(slots=True, eq=False)
 class NodeView:
     """The state of the node at one address, as it was last reported. `live` is True while its stream stands.
     `heard_at` is the time of the last update on Trio's clock. `led_term` is the last term in which the node
-    said that it leads."""
+    said that it leads. `alarms` is None if its release does not report them."""
 
     address: str
     member_id: int = 0
@@ -35,11 +40,12 @@ class NodeView:
     applied_index: int = 0
     revision: int = 0
     policy: int = 0
+    alarms: TableAlarms | None = None
     heard_at: float = -math.inf
     live: bool = False
     leaving: bool = False
     silent: bool = False
-    was_healthy: bool = False
+    was_usable: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,6 +108,7 @@ class LeaderTable:
         view.member_id, view.leaving = update.member_id, update.leaving
         notable |= view.leader != update.leader or view.policy != update.policy
         view.policy = update.policy
+        view.alarms = update.alarms if update.HasField("alarms") else None
         view.term, view.leader = update.term, update.leader
         if update.leader == update.member_id:
             view.led_term = update.term
@@ -110,9 +117,9 @@ class LeaderTable:
         self.compacted(update.compacted_revision)
         self.election_timeout_ms = update.election_timeout_ms or self.election_timeout_ms
         notable |= self._take_members(update)
-        healthy = self.healthy(view, now)
-        notable |= healthy and not view.was_healthy
-        view.was_healthy = healthy
+        usable = self.is_usable(view, now)
+        notable |= usable and not view.was_usable
+        view.was_usable = usable
         self._decide(notable)
 
     def compacted(self, revision: int) -> None:
@@ -122,14 +129,14 @@ class LeaderTable:
     def silent(self, address: str) -> None:
         """Note that nothing has come from this address for an election timeout."""
         view = self._views[address]
-        view.silent, view.was_healthy = True, False
+        view.silent, view.was_usable = True, False
         self._decide(True)
 
     def lost(self, address: str) -> None:
         """Note that the stream of this address has ended. Its member id is remembered."""
         view = self._views.get(address)
         if view is not None and view.live:
-            view.live = view.was_healthy = False
+            view.live = view.was_usable = False
             self._decide(True)
 
     def forget(self, address: str) -> None:
@@ -167,16 +174,21 @@ class LeaderTable:
             finally:
                 del self._conditions[scope]
 
-    def healthy(self, view: NodeView, now: float) -> bool:
-        """True if the node was heard within an election timeout, is less than 1,000 entries behind, and is
-        not about to leave."""
-        return (
-            view.live
-            and not view.leaving
-            and not view.silent
-            and now - view.heard_at <= self.election_timeout_s
-            and self.entries_behind(view) < MAX_ENTRIES_BEHIND
-        )
+    def health(self, view: NodeView | None, now: float) -> str:
+        """Return a node's health. Routing, metrics and the status page all go by this."""
+        if view is None or not view.live:
+            return "unreachable"
+        if view.leaving:
+            return "leaving"
+        if view.silent or now - view.heard_at > self.election_timeout_s:
+            return "silent"
+        if self.entries_behind(view) >= MAX_ENTRIES_BEHIND:
+            return "behind"
+        return HEALTHY if self.leader is not None and view.leader == self.leader.member_id else LEADERLESS
+
+    def is_usable(self, view: NodeView, now: float) -> bool:
+        """True if the node is healthy, or lacks only contact with a leader."""
+        return self.health(view, now) in (HEALTHY, LEADERLESS)
 
     def live_nodes(self) -> list[NodeView]:
         """Return one view per node that answers, ordered by member id; the newest, if a node has several

@@ -194,7 +194,7 @@ async def _serve_as_member(
         restored_from=await trio.to_thread.run_sync(restored_from, store),
     )
     peer_service = PeerService(introductions)
-    monitoring = NodeMonitoring(store)
+    monitoring = NodeMonitoring(store, configuration.host_whitelist)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(security.run)
         nursery.start_soon(monitoring.pages.watch_lag)

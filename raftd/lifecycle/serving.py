@@ -170,7 +170,7 @@ class Server:
     async def run(self, shell: Shell, monitoring: Monitoring) -> None:
         """Serve until asked to stop, then stop in order."""
         services = self._services()
-        gateway = Gateway(routes(services), monitoring.health)
+        gateway = Gateway(routes(services), monitoring.health, self._config.host_whitelist)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.node.run)
             shell.why_not_alive = lambda: why_not_alive(self._store, self.node)
@@ -279,6 +279,7 @@ class Server:
             headers,
             lambda: node.revision,
         )
+        alarms = AlarmCalls(self._alarms, self._links, self.roster, self._writes, node.raft.node_id)
         services = [
             KV(backend).service(),
             Lease(backend).service(),
@@ -294,7 +295,9 @@ class Server:
                 progress_s=self._config.watch_progress_s,
             ).service(),
             SessionStreams(node, self._writes, state_machine, headers, self.roster).service(),
-            LeaderTable(node, self.roster, self._config.election_timeout_ms, self._counters).service(),
+            LeaderTable(
+                node, self.roster, self._config.election_timeout_ms, self._counters, alarms.raised
+            ).service(),
             self._members.service(),
             Maintenance(
                 node,
@@ -303,7 +306,7 @@ class Server:
                 state_machine,
                 headers,
                 self._store,
-                AlarmCalls(self._alarms, self._links, self.roster, self._writes, node.raft.node_id),
+                alarms,
                 self._defragmenter.defragment,
                 self._security.warnings,
             ).service(),

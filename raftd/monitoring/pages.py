@@ -1,6 +1,6 @@
 """The checks and metrics of a node, served by HTTP."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 
 from prometheus_client import Metric
 
@@ -9,7 +9,7 @@ from raftd.monitoring.metrics import NodeMetrics, of_disk
 from raftd.node.node import Node
 from raftd.node.reads import Read, answered
 from raftd.shared import errors
-from raftd.shared.process.monitoring import Check, Monitoring
+from raftd.shared.process.monitoring import SERIALIZABLE_READ, Check, Monitoring
 from raftd.store import Store
 
 
@@ -17,13 +17,13 @@ class NodeMonitoring:
     """The pages of one process. Until the cluster has formed, `show` has not been called and there is no
     node."""
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: Store, hosts: Collection[str] = ()) -> None:
         self._store = store
         self._node: Node | None = None
         self._metrics: NodeMetrics | None = None
         live: Mapping[str, Check] = {
             "progress": self._progress,
-            "serializable_read": self._serializable_read,
+            SERIALIZABLE_READ: self._serializable_read,
         }
         self.pages = Monitoring(
             live=live,
@@ -36,16 +36,17 @@ class NodeMonitoring:
             collect=self._collect,
             collect_in_thread=lambda: of_disk(store),
             alarms=self._alarms,
+            hosts=hosts,
         )
 
     def show(self, node: Node, metrics: NodeMetrics) -> None:
         self._node, self._metrics = node, metrics
 
-    def _alarms(self) -> Iterator[str]:
-        if self._node is not None and self._node.lacks_space:
-            yield "NOSPACE"
-        if self._node is not None and (self._node.is_corrupt or self._node.has_wrong_data):
-            yield "CORRUPT"
+    async def _alarms(self) -> list[str]:
+        if (node := self._node) is None:
+            return []
+        alarms = {"NOSPACE": node.lacks_space, "CORRUPT": node.is_corrupt or node.has_wrong_data}
+        return [name for name, is_raised in alarms.items() if is_raised]
 
     async def _progress(self) -> str:
         return why_not_alive(self._store, self._node)

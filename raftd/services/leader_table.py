@@ -8,14 +8,21 @@ from raftd.node.node import Node
 from raftd.node.roster import Roster
 from raftd.shared import table_pb2
 from raftd.shared.front.leader_table import TableFront
+from raftd.shared.rpc_pb2 import AlarmMember
 from raftd.store import Member
 
 
 class LeaderTable(TableFront):
     def __init__(
-        self, node: Node, roster: Roster, election_timeout_ms: int, counters: Callable[[], dict[str, int]]
+        self,
+        node: Node,
+        roster: Roster,
+        election_timeout_ms: int,
+        counters: Callable[[], dict[str, int]],
+        alarms: Callable[[], list[AlarmMember]],
     ) -> None:
         super().__init__(counters)
+        self._alarms = alarms
         self._node = node
         self._roster = roster
         self._election_timeout_ms = election_timeout_ms
@@ -28,6 +35,7 @@ class LeaderTable(TableFront):
 
     def _view(self, *, with_members: bool) -> table_pb2.TableUpdate:
         state, policy = self._node.soft_state, self._node.policy
+        raised = [table_pb2.TableAlarm(member_id=it.memberID, alarm=it.alarm) for it in self._alarms()]
         return table_pb2.TableUpdate(
             cluster_id=self._roster.cluster_id,
             member_id=self._node.raft.node_id,
@@ -40,6 +48,7 @@ class LeaderTable(TableFront):
             election_timeout_ms=self._election_timeout_ms,
             compacted_revision=self._node.tables.compacted_revision,
             policy=policy.revision if policy.enabled else 0,
+            alarms=table_pb2.TableAlarms(raised=raised),
             members=map(_shown, self._roster.members) if with_members else None,
             members_index=self._roster.changed_at.entry if with_members else 0,
         )

@@ -127,6 +127,16 @@ def listing(parse: Callable[[str], _T]) -> Callable[[str], tuple[_T, ...]]:
     return lambda value: tuple(parse(part.strip()) for part in text(value).split(","))
 
 
+def host_names(value: str) -> tuple[str, ...]:
+    """Host names separated by commas, in lower case. As in etcd there may be none."""
+    names = tuple(name for part in value.lower().split(",") if (name := part.strip()))
+    for name in names:
+        is_ipv6 = name.count(":") > 1
+        if name != "*" and not is_ipv6 and any(character in name for character in ":/* "):
+            raise ValueError("host names without scheme, port or wildcard, or * alone")
+    return names
+
+
 def host_port(value: str) -> str:
     """An address such as 127.0.0.1:2379, example.org:2379 or [::1]:2379."""
     host, _, port = value.rpartition(":")
@@ -204,6 +214,14 @@ class Configuration:
         listing(local_url),
         "Addresses of this machine to serve /metrics, /livez, /readyz and /health on, by HTTP, and by "
         "proxyd a page for the browser; port 0 takes a free one.",
+        default=(),
+    )
+    host_whitelist: tuple[str, ...] = option(
+        "host-whitelist",
+        host_names,
+        "Host names that plain HTTP requests may use besides localhost and IP addresses, such as that of a "
+        "reverse proxy; * allows all.",
+        "NAME,…",
         default=(),
     )
 

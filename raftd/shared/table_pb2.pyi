@@ -64,6 +64,50 @@ class TableMember(_message.Message):
 Global___TableMember: _TypeAlias = TableMember  # noqa: Y015
 
 @_typing.final
+class TableAlarm(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    MEMBER_ID_FIELD_NUMBER: _builtins.int
+    ALARM_FIELD_NUMBER: _builtins.int
+    member_id: _builtins.int
+    """0 for an alarm of the whole cluster."""
+    alarm: _builtins.int
+    """A value of etcdserverpb.AlarmType."""
+    def __init__(
+        self,
+        *,
+        member_id: _builtins.int = ...,
+        alarm: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["alarm", b"alarm", "member_id", b"member_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TableAlarm: _TypeAlias = TableAlarm  # noqa: Y015
+
+@_typing.final
+class TableAlarms(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RAISED_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def raised(self) -> _containers.RepeatedCompositeFieldContainer[Global___TableAlarm]: ...
+    def __init__(
+        self,
+        *,
+        raised: _abc.Iterable[Global___TableAlarm] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["raised", b"raised"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TableAlarms: _TypeAlias = TableAlarms  # noqa: Y015
+
+@_typing.final
 class TableUpdate(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -80,6 +124,7 @@ class TableUpdate(_message.Message):
     COMPACTED_REVISION_FIELD_NUMBER: _builtins.int
     MEMBERS_INDEX_FIELD_NUMBER: _builtins.int
     POLICY_FIELD_NUMBER: _builtins.int
+    ALARMS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.int
     member_id: _builtins.int
     """The node that speaks."""
@@ -102,6 +147,10 @@ class TableUpdate(_message.Message):
     def members(self) -> _containers.RepeatedCompositeFieldContainer[Global___TableMember]:
         """In the first message and whenever it changed; empty otherwise."""
 
+    @_builtins.property
+    def alarms(self) -> Global___TableAlarms:
+        """The alarms that this node knows of. Absent from proxies, and from nodes of earlier releases."""
+
     def __init__(
         self,
         *,
@@ -118,10 +167,11 @@ class TableUpdate(_message.Message):
         compacted_revision: _builtins.int = ...,
         members_index: _builtins.int = ...,
         policy: _builtins.int = ...,
+        alarms: Global___TableAlarms | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["alarms", b"alarms"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "cluster_id", b"cluster_id", "commit_index", b"commit_index", "compacted_revision", b"compacted_revision", "election_timeout_ms", b"election_timeout_ms", "leader", b"leader", "leaving", b"leaving", "member_id", b"member_id", "members", b"members", "members_index", b"members_index", "policy", b"policy", "revision", b"revision", "term", b"term"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["alarms", b"alarms", "applied_index", b"applied_index", "cluster_id", b"cluster_id", "commit_index", b"commit_index", "compacted_revision", b"compacted_revision", "election_timeout_ms", b"election_timeout_ms", "leader", b"leader", "leaving", b"leaving", "member_id", b"member_id", "members", b"members", "members_index", b"members_index", "policy", b"policy", "revision", b"revision", "term", b"term"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -247,7 +247,7 @@ class _Link:
         ours, theirs = in_memory_pair()
         try:
             node = self._connected()
-            if node.sessions:
+            if node.sessions and method.containing_service.name != "LeaderTable":
                 node.streams.append(theirs)
                 self._nursery.start_soon(node.serve, theirs)
             else:

@@ -73,7 +73,7 @@ async def test_a_silent_node_is_unhealthy_and_then_dialled_anew(
     node.muted = True
     await trio.sleep(0.5)
     view = next(view for view in setting.proxy.table.live_nodes() if view.member_id == 3)
-    assert not setting.proxy.table.healthy(view, trio.current_time())
+    assert not setting.proxy.table.is_usable(view, trio.current_time())
     assert node.dials == dials
     await trio.sleep(1.0)
     assert node.dials > dials

@@ -10,10 +10,13 @@ import trio
 import trio.testing
 from trio.testing import MockClock
 
+from proxyd.monitoring import ProxyMonitoring
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.gateway import limits
+from raftd.shared.gateway.application import Gateway
 from raftd.shared.gateway.encoding import parse, render
+from raftd.shared.gateway.routes import routes
 from raftd.shared.process.web import serve_http
 from raftd.shared.rpc_pb2 import PutRequest, TxnRequest, WatchRequest
 from raftd.shared.transport.listening import AddressInUse
@@ -38,7 +41,9 @@ class Exchange:
         self._gone = trio.Event()
         self._incoming: list[Mapping[str, Any]] = [{"type": "http.request", "body": body, "more_body": False}]
         scope |= {"type": "http", "method": method, "path": path, "query_string": query, "headers": []}
-        self.gateway = setting.proxy.gateway()
+        self.gateway = Gateway(
+            routes(setting.proxy.services()), ProxyMonitoring(setting.proxy, str, bool).pages.health
+        )
         self.running = setting.start(self.gateway, scope, self._receive, self._send)
 
     async def _receive(self) -> Mapping[str, Any]:

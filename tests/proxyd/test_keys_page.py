@@ -12,6 +12,7 @@ from clientctl.requests import put_request
 from raftd.shared import auth_pb2 as auth
 from tests.browser import a_browser
 from tests.node.serving import BOUND_S
+from tests.proxyd.test_server import cluster_and_proxy
 from tests.test_authentication import a_server
 
 AUTH = auth.DESCRIPTOR.services_by_name["Auth"].methods_by_name
@@ -38,6 +39,12 @@ def rows(*expected):
 
 def says(text):
     return f"document.body.innerText.includes({json.dumps(text)})"
+
+
+async def test_the_metrics_port_says_where_the_keys_are(tmp_path):
+    async with cluster_and_proxy() as (_, proxy), a_browser(tmp_path / "profile") as browser:
+        await browser.open(f"http://{proxy.monitoring_address}/keys")
+        await browser.until(says("Open /keys at the proxy's address for clients"))
 
 
 async def test_folders_and_names(tmp_path):

@@ -108,7 +108,7 @@ async def test_readiness_and_metrics_over_http() -> None:
         address = proxy.monitoring_address
         assert (await get(address, "/livez?verbose")).text == "[+]progress ok\nok\n"
         assert (await get(address, "/readyz?verbose")).text == (
-            "[+]progress ok\n[+]linearizable_read ok\n[+]not_stopping ok\nok\n"
+            "[+]progress ok\n[+]serializable_read ok\n[+]linearizable_read ok\n[+]not_stopping ok\nok\n"
         )
         text = (await get(address, "/metrics")).text
         for line in (
@@ -122,7 +122,7 @@ async def test_readiness_and_metrics_over_http() -> None:
         await until(lambda: [entry for entry in proxy.log if entry["event"] == "no leader"])
         assert (await get(address, "/livez")).status == 200
         answer = await get(address, "/readyz")
-        assert (answer.status, answer.text.splitlines()[1]) == (
+        assert (answer.status, answer.text.splitlines()[2]) == (
             503,
             "[-]linearizable_read failed: etcdserver: no leader",
         )

@@ -14,6 +14,7 @@ import trio
 from trio.testing import MockClock
 
 from proxyd import config
+from proxyd.monitoring import ProxyMonitoring
 from proxyd.proxy import Proxy
 from proxyd.status_page import StatusPage
 from raftd.shared.rpc_pb2 import NOSPACE, AlarmMember, AlarmResponse, PutRequest, RangeRequest
@@ -53,6 +54,29 @@ async def test_members_leader_and_lag(autojump_clock: MockClock, setting: Settin
         ("n3", "follower", "silent", config.MAX_ENTRIES_BEHIND),
     ]
     assert (await status(setting))["members"][0]["heard_ago_s"] >= 0.5
+
+
+async def test_a_member_that_is_cut_off_is_not_healthy(autojump_clock: MockClock, setting: Setting) -> None:
+    setting.cluster.nodes[2].leader = 0
+    await trio.sleep(1)
+    assert [state for _, _, state, _ in await states(setting)] == ["healthy", "leaderless", "healthy"]
+    families = ProxyMonitoring(setting.proxy, str, bool)._collect()
+    (healthy,) = (family for family in families if family.name == "proxyd_node_healthy")
+    assert {it.labels["node"]: it.value for it in healthy.samples} == {"n1": 1, "n2": 0, "n3": 1}
+
+
+async def test_with_users_a_follower_reports_alarms_for_a_leader_that_cannot(
+    cluster: FakeCluster, autojump_clock: MockClock
+) -> None:
+    """Nodes of earlier releases report none."""
+    proxy = Proxy([], cluster.dial, structlog.get_logger())
+    update = TableUpdate(cluster_id=1, member_id=1, term=1, leader=1, policy=1, members=cluster.members())
+    proxy.table.observe(cluster.nodes[1].address, update, trio.current_time())
+    assert (await StatusPage(proxy).status())["alarms"] is None
+    update.member_id = 2
+    update.alarms.raised.add(member_id=3, alarm=NOSPACE)
+    proxy.table.observe(cluster.nodes[2].address, update, trio.current_time())
+    assert (await StatusPage(proxy).status())["alarms"] == [{"member": "n3", "alarm": "NOSPACE"}]
 
 
 async def test_a_member_that_has_never_answered(cluster: FakeCluster, autojump_clock: MockClock) -> None:

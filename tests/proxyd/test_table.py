@@ -137,23 +137,23 @@ def test_of_several_addresses_of_one_node_the_live_one_is_dialled() -> None:
 def test_healthy_is_heard_within_one_election_timeout() -> None:
     table = LeaderTable()
     say(table, N2, 5, 1, now=10.0)
-    assert table.healthy(view(table, N2), 10.29)
-    assert not table.healthy(view(table, N2), 10.31)
+    assert table.is_usable(view(table, N2), 10.29)
+    assert not table.is_usable(view(table, N2), 10.31)
 
 
 def test_healthy_is_less_than_a_thousand_entries_behind() -> None:
     table = LeaderTable()
     say(table, N1, 5, 1, commit=2_000, applied=2_000)
     say(table, N2, 5, 1, commit=1_990, applied=1_001)
-    assert table.healthy(view(table, N2), 0.0)
+    assert table.is_usable(view(table, N2), 0.0)
     say(table, N2, 5, 1, commit=1_990, applied=1_000)
-    assert not table.healthy(view(table, N2), 0.0)
+    assert not table.is_usable(view(table, N2), 0.0)
 
 
 def test_a_node_that_leaves_is_not_healthy() -> None:
     table = LeaderTable()
     say(table, N2, 5, 1, leaving=True)
-    assert not table.healthy(view(table, N2), 0.0)
+    assert not table.is_usable(view(table, N2), 0.0)
 
 
 def test_a_node_of_another_cluster_is_refused_and_changes_nothing() -> None:

@@ -41,7 +41,7 @@ async def ask(
 ) -> Answer:
     """Leave the response when what has come of it is `enough`."""
     connection = h11.Connection(h11.CLIENT)
-    asked = [("host", address), *headers.items()]
+    asked = list({"host": address, **headers}.items())
     if body:
         asked.append(("content-length", str(len(body))))
     sent: list[Any] = [h11.Request(method=method, target=target, headers=asked), h11.EndOfMessage()]

@@ -1,39 +1,72 @@
 """Pages of other sites do not get a browser to call the gateway."""
 
+from contextlib import nullcontext
+
 import pytest
 
-from raftd.shared import errors
+from raftd.shared.configuration import host_names
 from raftd.shared.errors import Status
-from raftd.shared.gateway.browsers import check_site
+from raftd.shared.gateway.browsers import check_host, check_site
 from tests.shared.http import get
 from tests.test_authentication import a_server
+from tests.test_health import node_and_proxy
 
 
 @pytest.mark.parametrize(
-    ("headers", "is_tls", "is_refused"),
+    ("headers", "is_refused"),
     [
-        ({}, False, False),
-        ({"host": "keys.example.org"}, False, False),  # no browser
-        ({"sec-fetch-site": "same-origin", "host": "localhost:2379"}, False, False),
-        ({"sec-fetch-site": "none", "host": "127.0.0.1:2379"}, False, False),
-        ({"sec-fetch-site": "same-origin", "host": "[::1]:2379"}, False, False),
-        ({"sec-fetch-site": "same-origin", "host": "proxies"}, False, False),
-        ({"sec-fetch-site": "same-origin", "host": "keys.example.org"}, True, False),
-        ({"sec-fetch-site": "cross-site", "host": "localhost:2379"}, False, True),
-        ({"sec-fetch-site": "same-site", "host": "keys.example.org"}, True, True),
-        ({"sec-fetch-site": "same-origin", "host": "evil.example.org:2379"}, False, True),
-        ({"origin": "http://localhost:2379", "host": "localhost:2379"}, False, False),
-        ({"origin": "http://localhost:8000", "host": "localhost:2379"}, False, True),
-        ({"origin": "null", "host": "localhost:2379"}, False, True),
+        ({}, False),
+        ({"sec-fetch-site": "same-origin", "host": "localhost:2379"}, False),
+        ({"sec-fetch-site": "none", "host": "127.0.0.1:2379"}, False),
+        ({"sec-fetch-site": "cross-site", "host": "localhost:2379"}, True),
+        ({"sec-fetch-site": "same-site", "host": "keys.example.org"}, True),
+        ({"origin": "http://localhost:2379", "host": "localhost:2379"}, False),
+        ({"origin": "http://localhost:8000", "host": "localhost:2379"}, True),
+        ({"origin": "null", "host": "localhost:2379"}, True),
+        ({"origin": "https://keys.example.org", "host": "127.0.0.1:2379"}, False),  # a reverse proxy
+        ({"origin": "https://other.example.org", "host": "127.0.0.1:2379"}, True),
     ],
 )
-def test_who_is_refused(headers, is_tls, is_refused):
-    if not is_refused:
-        check_site(headers, is_tls=is_tls)
-        return
-    with pytest.raises(Status) as raised:
-        check_site(headers, is_tls=is_tls)
-    assert raised.value.code == errors.PERMISSION_DENIED
+def test_which_sites_are_refused(headers, is_refused):
+    with pytest.raises(Status, match="another site") if is_refused else nullcontext():
+        check_site(headers, ["keys.example.org", "*"])
+
+
+@pytest.mark.parametrize(
+    ("host", "allowed", "is_refused"),
+    [
+        *((host, "", False) for host in ("", "localhost:1", "10.0.0.1:1", "[::ffff:10.0.0.1]:1", "proxies")),
+        *((host, "", True) for host in ("example.org", "10.0.0.1.example.org", "[example.org", "localhost.")),
+        ("Keys.Example.org:443", "a.example, KEYS.example.org", False),
+        ("other.example.org", "example.org", True),
+        ("other.example.org", "*", False),
+    ],
+)
+def test_which_hosts_are_refused(host, allowed, is_refused):
+    with pytest.raises(Status, match="--host-whitelist") if is_refused else nullcontext():
+        check_host("GET", "/metrics", {"host": host}, host_names(allowed))
+
+
+@pytest.mark.parametrize("value", ["https://example.org", "example.org:443", "*.example.org"])
+def test_the_whitelist_takes_only_names(value):
+    with pytest.raises(ValueError, match="without scheme, port or wildcard"):
+        host_names(value)
+
+
+async def test_every_port_checks_the_host(tmp_path):
+    async with node_and_proxy(tmp_path, whitelist=("keys.example.org",)) as ports:
+        for address in ports.all:
+            for path in ("/metrics", "/version", "/status.json", "/keys.json", "/keys", "/v3/kv/range"):
+                assert (await get(address, path, host="other.example.org")).status == 403, (address, path)
+                assert (await get(address, path, host="keys.example.org")).status != 403, (address, path)
+            assert (await get(address, "/health", host="balancer.example.org")).status == 200
+        forwarded = {
+            "host": "keys.example.org",
+            "origin": "https://keys.example.org",
+            "sec-fetch-site": "same-origin",
+        }
+        put = await get(ports.proxy, "/v3/kv/put", method="POST", body=b'{"key": "aw=="}', **forwarded)
+        assert put.status == 200
 
 
 @pytest.mark.parametrize("way", ["node", "proxy"])

@@ -3,7 +3,7 @@
 A request's body is read completely before anything is done. Replies of a stream are one JSON object per line.
 """
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import Final
 
 import trio
@@ -32,9 +32,10 @@ _STOPPING: Final = (errors.UNAVAILABLE, "the server is stopping")
 
 
 class Gateway:
-    """An ASGI application. `under_way` counts the requests."""
+    """An ASGI application. `under_way` counts the requests. `hosts` are the names of --host-whitelist."""
 
-    def __init__(self, routes: Mapping[str, Route], health: HealthPage) -> None:
+    def __init__(self, routes: Mapping[str, Route], health: HealthPage, hosts: Collection[str] = ()) -> None:
+        self._hosts = hosts
         self._routes = routes
         self._health = health
         self._stopping = trio.Event()
@@ -60,6 +61,7 @@ class Gateway:
         try:
             if self.under_way > limits.MAX_REQUESTS:
                 raise Status(*errors.TOO_MANY_REQUESTS)
+            exchange.check_host(self._hosts)
             match exchange.method, exchange.path:
                 case "OPTIONS", _:
                     # As etcd does it: HAProxy's `option httpchk` asks for `/`, and takes this for alive.
@@ -86,7 +88,7 @@ class Gateway:
             raise Status(errors.NOT_FOUND, "Not Found")
         if exchange.method != "POST":
             raise Status(*_WRONG_METHOD)
-        exchange.check_site()
+        exchange.check_site(self._hosts)
         identity = exchange.admit(route.method.path)
         requests = parse(await exchange.body(), route.request)
         call = http_call(route.method, exchange.peer, exchange.metadata, identity)

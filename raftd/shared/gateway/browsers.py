@@ -1,6 +1,7 @@
-"""Refuses what a page of another site has a browser do here, with the rights of whoever sits before it."""
+"""Rejects requests that another site's page makes a browser send, with the rights of the browser's user."""
 
-from collections.abc import Mapping
+import ipaddress
+from collections.abc import Collection, Mapping
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -9,21 +10,55 @@ from raftd.shared.errors import Status
 
 _OWN: Final = ("same-origin", "none")
 """Values of Sec-Fetch-Site for a page of this server, and for what a person has typed."""
+_PROBES: Final = ("health", "livez", "readyz")
+"""Load balancers probe these under whatever name they were configured with. They show no data."""
 
 
-def check_site(headers: Mapping[str, str], *, is_tls: bool) -> None:
-    """Raise Status if a page of another site has caused the request. Other programs than browsers send none
-    of these headers. Old browsers send `origin` alone."""
-    site, origin, host = (headers.get(name, "") for name in ("sec-fetch-site", "origin", "host"))
-    if not site and not origin:
+def check_host(method: str, path: str, headers: Mapping[str, str], allowed: Collection[str]) -> None:
+    """Raise Status if a plaintext request names a host that a stranger's DNS could point here (rebinding).
+
+    IP addresses and names without a dot, such as localhost, always pass; `allowed` has further names, or "*".
+    With TLS the check is not needed, because browsers match the name against the certificate.
+    """
+    if method == "OPTIONS" or path.removeprefix("/").partition("/")[0] in _PROBES or "*" in allowed:
         return
-    if site not in _OWN if site else urlsplit(origin).netloc != host:
+    host = headers.get("host", "")
+    name = _hostname(f"//{host}") or host
+    if "." in name and name not in allowed and not _is_ip_address(name):
+        raise _refusal(
+            f"host {name} is not allowed: use localhost or an IP address, or start the server with "
+            f"--host-whitelist {name}"
+        )
+
+
+def check_site(headers: Mapping[str, str], allowed: Collection[str]) -> None:
+    """Raise Status if a page of another site has caused the request. Other programs than browsers send none
+    of these headers. Old browsers send `origin` alone; behind a reverse proxy that terminates TLS it may
+    differ from `host`, and then has to be in `allowed`."""
+    site, origin, host = (headers.get(name, "") for name in ("sec-fetch-site", "origin", "host"))
+    if site:
+        is_own = site in _OWN
+    else:
+        scheme, _, authority = origin.partition("://")
+        is_own = not origin or authority == host or (scheme == "https" and _hostname(origin) in allowed)
+    if not is_own:
         raise _refusal("a page of another site must not call this one")
-    # Another site's name may lead to this machine, and is then the same site for a browser. With TLS the
-    # certificate rules that out.
-    name = urlsplit(f"//{host}").hostname or ""
-    if not is_tls and "." in name and not name.replace(".", "").isdecimal():
-        raise _refusal(f"a browser finds this server as localhost or by its IP address, and not as {name}")
+
+
+def _hostname(url: str) -> str:
+    """Return the host of a URL in lower case; nothing if the URL is malformed."""
+    try:
+        return urlsplit(url).hostname or ""
+    except ValueError:
+        return ""
+
+
+def _is_ip_address(name: str) -> bool:
+    try:
+        ipaddress.ip_address(name)
+    except ValueError:
+        return False
+    return True
 
 
 def _refusal(text: str) -> Status:

@@ -1,6 +1,6 @@
 """One HTTP request as the gateway sees it: who asks, the whole body, and a response in JSON."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Final
 
 import trio
@@ -9,7 +9,7 @@ from google.protobuf.message import Message
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.gateway import limits
-from raftd.shared.gateway.browsers import check_site
+from raftd.shared.gateway.browsers import check_host, check_site
 from raftd.shared.gateway.encoding import compact, render
 from raftd.shared.token_names import TOKEN_METADATA
 from raftd.shared.transport.asgi import Receive, Scope, Send
@@ -74,9 +74,14 @@ class Exchange:
         """
         return None if self._admit is None else self._admit(method_path)
 
-    def check_site(self) -> None:
+    def check_host(self, allowed: Collection[str]) -> None:
+        """Raise Status if the request is for a host name that this server does not answer to."""
+        if not self._is_tls:
+            check_host(self.method, self.path, self._headers, allowed)
+
+    def check_site(self, allowed: Collection[str]) -> None:
         """Raise Status if a page of another site has caused the request."""
-        check_site(self._headers, is_tls=self._is_tls)
+        check_site(self._headers, allowed)
 
     async def body(self) -> bytes:
         """Return the whole body. Raises Status if it is too long, or takes too long to arrive (hazard 93)."""

@@ -5,15 +5,16 @@ checks: `?verbose` shows them, /readyz/NAME is one of them, and a failure always
 pages of its own.
 """
 
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from urllib.parse import parse_qs
 
 import trio
 from prometheus_client import Metric
 
-from raftd.shared.errors import Status
+from raftd.shared.errors import NO_LEADER, Status
 from raftd.shared.gateway.encoding import compact
+from raftd.shared.gateway.exchange import Exchange
 from raftd.shared.process.histogram import Histogram
 from raftd.shared.process.metrics import histogram, rendered
 from raftd.shared.process.web import serve_http
@@ -22,6 +23,9 @@ from raftd.shared.transport.asgi import Receive, Scope, Send
 
 Check = Callable[[], Awaitable[str]]
 """Returns why the check fails, or nothing. May raise Status."""
+
+SERIALIZABLE_READ = "serializable_read"
+"""The check that /health?serializable=true runs besides those of /livez."""
 
 _TEXT = "text/plain; charset=utf-8"
 
@@ -39,7 +43,7 @@ class Monitoring:
     """An ASGI application. `live` and `ready` are checks by name. `collect` returns the program's metrics, on
     the Trio thread, and `collect_in_thread` those that need a look at a disk. `alarms` returns the names of
     etcd's alarms that are raised: they matter for /health alone, because the program serves. `pages` are
-    further pages by their paths."""
+    further pages by their paths, `hosts` the names of --host-whitelist."""
 
     def __init__(
         self,
@@ -47,9 +51,11 @@ class Monitoring:
         ready: Mapping[str, Check],
         collect: Callable[[], Iterable[Metric]],
         collect_in_thread: Callable[[], Iterable[Metric]] = tuple,
-        alarms: Callable[[], Iterable[str]] = tuple,
+        alarms: Callable[[], Awaitable[Iterable[str]]] | None = None,
         pages: Mapping[str, Page] | None = None,
+        hosts: Collection[str] = (),
     ) -> None:
+        self._hosts = hosts
         self._checks = {"livez": live, "readyz": ready}
         self._collect = collect
         self._collect_in_thread = collect_in_thread
@@ -83,17 +89,34 @@ class Monitoring:
             self._lag.observe(trio.current_time() - due)
 
     async def health(self, query: bytes) -> tuple[int, str]:
-        """Answer /health: return HTTP status and body. As in etcd, an alarm comes first, unless `exclude`
-        names it."""
-        excluded = parse_qs(query.decode("latin-1")).get("exclude", [])
-        reason = next((f"ALARM {name}" for name in self._alarms() if name not in excluded), "")
-        if not reason:
-            failures = await _failures(self._checks["livez" if b"serializable=true" in query else "readyz"])
+        """Answer /health, on every port of nodes and proxies: return HTTP status and body. As in etcd, an
+        alarm comes first, unless `exclude` names it."""
+        asked = parse_qs(query.decode("latin-1"))
+        checks = self._checks["readyz"]
+        if asked.get("serializable", [""])[-1] == "true":
+            checks = {it: checks[it] for it in checks if it in (*self._checks["livez"], SERIALIZABLE_READ)}
+
+        async def no_alarm() -> str:
+            raised = await self._alarms() if self._alarms else ()
+            return next((f"ALARM {name}" for name in raised if name not in asked.get("exclude", ())), "")
+
+        failures = await _failures({"alarms": no_alarm, **checks})
+        if failures.get("alarms", "").startswith("ALARM"):
+            reason = failures["alarms"]
+        elif NO_LEADER.text in failures.values():
+            reason = "RAFT NO LEADER"
+        else:
             reason = "; ".join(f"{name}: {why}" for name, why in failures.items())
         body = compact({"health": "false" if reason else "true", "reason": reason})
         return 503 if reason else 200, body
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        exchange = Exchange(scope, receive, send)
+        try:
+            exchange.check_host(self._hosts)
+        except Status as refusal:
+            await exchange.fail(refusal)
+            return
         page = self._pages.get(scope["path"])
         self._under_way += 1
         try:
@@ -110,7 +133,8 @@ class Monitoring:
         if scope["method"] == "OPTIONS":
             return 200, _TEXT, b""  # as on the clients' port
         if scope["method"] not in ("GET", "HEAD"):
-            return 405, _TEXT, b"Method Not Allowed\n"
+            is_api = scope["path"].startswith("/v3")  # The keys page then says where the API is served.
+            return (404, _TEXT, b"Not Found\n") if is_api else (405, _TEXT, b"Method Not Allowed\n")
         if self._under_way > options.MAX_MONITORING_REQUESTS:
             return 503, _TEXT, b"too many requests\n"
         if page is not None:
