@@ -14,6 +14,7 @@ from typing import Final
 import trio
 
 from raftd import config
+from raftd.kv.command import Applied
 from raftd.monitoring.agreement import DataAlarm
 from raftd.monitoring.space import SpaceAlarm
 from raftd.node.node import Node
@@ -21,7 +22,7 @@ from raftd.peers.links import PeerLinks
 from raftd.shared import errors, peer_pb2
 from raftd.shared.errors import Status
 from raftd.shared.log import get_logger
-from raftd.store import Space, Store
+from raftd.store import Space, Store, WriteTransaction
 
 log = get_logger()
 
@@ -57,7 +58,22 @@ class Alarms:
         self._older_leader = (0, 0)
         """The last leader whose release does not know the call, and its term."""
         # What was known before a restart counts for the first read after it.
-        node.has_wrong_data = self.own_data.verdict == peer_pb2.DIFFERS
+        self._show_own_data()
+        node.after_apply.append(self._check_divergence)
+
+    def _check_divergence(self, transaction: WriteTransaction, applied: Applied) -> None:
+        """Raise CORRUPT if an entry did not fit the tables. Runs on the apply thread, so that the alarm is
+        durable before the entry is flushed, and is in force before anything reads its effects."""
+        divergence, alarm = applied.divergence, self.own_data
+        if divergence is None or alarm.has_diverged or alarm.verdict == peer_pb2.DIFFERS:
+            return
+        alarm.judge(peer_pb2.UNDECIDED if divergence.is_ahead else peer_pb2.DIFFERS, has_diverged=True)
+        self._show_own_data()
+        log.error(_AHEAD_EVENT if divergence.is_ahead else _BEHIND_EVENT, reason=divergence.reason)
+
+    def _show_own_data(self) -> None:
+        self._node.reads.has_wrong_data = self.own_data.verdict == peer_pb2.DIFFERS
+        self._node.is_corrupt |= self.own_data.has_diverged
 
     async def run(self) -> None:
         """Watch the disk, and tell the leader, until cancelled. Raises the errors of the store, which end the
@@ -167,7 +183,8 @@ class Alarms:
             await self.exchange()
 
     async def _take_verdict(self, verdict: peer_pb2.Verdict.ValueType) -> None:
-        if verdict != self.own_data.verdict:
+        is_overruled = self.own_data.has_diverged and verdict != peer_pb2.AGREES
+        if verdict != self.own_data.verdict and not is_overruled:
             await trio.to_thread.run_sync(self.own_data.judge, verdict)
             tell = log.info if verdict == peer_pb2.AGREES else log.error
             tell(_EVENTS[verdict])
@@ -224,8 +241,8 @@ class Alarms:
         node, verdict = self._node, self.own_data.verdict
         # A learner may still be replaced by a node with more space.
         node.lacks_space = not {NOBODY, *node.raft.voters}.isdisjoint(self.raised())
-        node.has_wrong_data = verdict == peer_pb2.DIFFERS
         node.is_corrupt = bool(self._with_own(verdict == peer_pb2.UNDECIDED, self._undecided))
+        self._show_own_data()
 
 
 _EVENTS: Final = {
@@ -233,3 +250,13 @@ _EVENTS: Final = {
     peer_pb2.DIFFERS: "this member's data differ from the others': it answers no reads, and gets their data",
     peer_pb2.UNDECIDED: "the members' data differ, and no majority agrees: the cluster takes no writes",
 }
+_BEHIND_EVENT: Final = (
+    "this member lacks writes that a leader had: it serves no clients until it has fetched the data of a "
+    "member without the alarm CORRUPT. If `clientctl alarm list` names all members, restore a backup, or "
+    "accept the loss with `clientctl alarm disarm`"
+)
+_AHEAD_EVENT: Final = (
+    "this member has writes that the leader lacks, and may have acknowledged them: the cluster takes no "
+    "writes. Run `clientctl snapshot save` at this member; then restore that snapshot to keep its data, or "
+    "run `clientctl member replace` for it to keep the others'"
+)

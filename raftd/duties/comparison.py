@@ -5,17 +5,22 @@ a damaged record, gets the alarm CORRUPT, answers no reads any more, fetches the
 anew with them. It votes and replicates meanwhile, for its log is not concerned. If members differ and no
 majority agrees, nobody knows which data are right: then all that were compared get the alarm, and the cluster
 takes no writes.
+
+A member may also find by itself that it has diverged, when a log entry does not fit its tables
+(`raftd.duties.alarms`). Its hash then does not count, and it is repaired in the same way if it is behind.
 """
 
 import math
 import random
 from collections import Counter
 from collections.abc import Collection, Mapping
+from pathlib import Path
 from typing import Final
 
 import trio
 
 from raftd import config
+from raftd.backup.export import write_snapshot
 from raftd.core.quorum import majority
 from raftd.duties.alarms import NO_SUCH_CALL, Alarms
 from raftd.kv.hashes import HistoryHash, KeyValueHash
@@ -26,8 +31,10 @@ from raftd.shared import errors, peer_pb2
 from raftd.shared.errors import Status
 from raftd.shared.log import get_logger
 from raftd.shared.peer_pb2 import AGREES, DIFFERS, UNDECIDED, Verdict
+from raftd.snapshots.copies import check_room
 from raftd.snapshots.fetching import SnapshotFetcher
-from raftd.store import CorruptRecord, ReadTransaction
+from raftd.store import CorruptRecord, ReadTransaction, Store
+from raftd.store.directory import REPLACED_FILE, sync_data
 
 log = get_logger()
 
@@ -49,15 +56,18 @@ class Comparison:
         links: PeerLinks,
         alarms: Alarms,
         fetcher: SnapshotFetcher,
+        store: Store,
         interval_s: float,
     ) -> None:
         self._node = node
         self._links = links
         self._alarms = alarms
         self._fetcher = fetcher
+        self._store = store
         self._interval_s = interval_s
         self._hashing = trio.Lock()
         self._has_damage = False
+        self._is_saved = False
         node.reads.damage_found = self._damage_found
 
     async def run(self) -> None:
@@ -85,7 +95,8 @@ class Comparison:
         for _ in range(config.COMPARISON_ATTEMPTS):
             voters, revision = self._node.raft.voters, self._node.revision
             if len(voters) == 1:
-                await self._tell(dict.fromkeys(voters, AGREES), revision)
+                if not self._alarms.own_data.has_diverged:
+                    await self._tell(dict.fromkeys(voters, AGREES), revision)
                 return True
             answers = await self._sums(voters, revision)
             failures = {member: it for member, it in answers.items() if isinstance(it, Status)}
@@ -132,10 +143,12 @@ class Comparison:
 
     async def hash(self, revision: int, deadline: float) -> KeyValueHash:
         """Compute HashKV of this member in small steps with pauses, so that nobody has to wait for it. Raises
-        Status, with DATA_LOSS for a damaged record."""
+        Status, with DATA_LOSS for a damaged record or a member that has diverged."""
         history, found = HistoryHash(revision), list[KeyValueHash]()
 
         def step(reader: ReadTransaction) -> bytes:
+            if self._alarms.own_data.has_diverged:
+                raise Status(*errors.CORRUPT)
             try:
                 done = history.step(reader)
             except CorruptRecord as damaged:
@@ -178,8 +191,39 @@ class Comparison:
             if node.leads and well:
                 node.transfer_leadership(random.choice(well))
             elif leader in well:
+                await self._save_own_data()
                 # This node's log may not go back to where an older copy ends.
                 self._fetcher.need(leader, node.tables.committed_index)
+
+    async def _save_own_data(self) -> None:
+        """Save the tables before they are replaced on the word of a majority, which may be the side that is
+        wrong."""
+        if self._is_saved or self._has_damage or self._alarms.own_data.has_diverged:
+            return
+        self._is_saved = True
+        flushed = Read(lambda _: b"", linearizable=False, scan=True, internal=True)
+        flushed.min_applied_index = self._node.tables.applied_index
+        try:
+            await answered(self._node.read, flushed)
+            path = await trio.to_thread.run_sync(_save_snapshot, self._store)
+        except (Status, CorruptRecord, OSError) as error:
+            log.error("the data that are being replaced could not be saved", reason=str(error))
+        else:
+            log.warning("the data that are being replaced were saved as a snapshot", file=str(path))
+
+
+def _save_snapshot(store: Store) -> Path:
+    check_room(store)
+    path = store.directory / REPLACED_FILE
+    try:
+        with path.open("w+b") as file, store.read() as reader:
+            write_snapshot(reader, file, trio.from_thread.check_cancelled)
+            file.flush()
+            sync_data(file.fileno())
+    except BaseException:
+        path.unlink(missing_ok=True)
+        raise
+    return path
 
 
 def verdicts(voters: Collection[int], sums: Mapping[int, Sum]) -> dict[int, Verdict.ValueType]:

@@ -160,8 +160,7 @@ def _permissions(policy: Policy, role: str) -> tuple[Permission, ...]:
 
 
 def _next(policy: Policy, **changes: Any) -> Policy:
-    # What was computed for the policy before does not hold for this one.
-    return replace(policy, revision=policy.revision + 1, _areas={}, **changes)
+    return replace(policy, revision=policy.revision + 1, **changes)
 
 
 def _with_user(policy: Policy, name: str, user: User) -> Policy:

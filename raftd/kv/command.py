@@ -30,6 +30,7 @@ __all__ = [
     "Applied",
     "Command",
     "Decided",
+    "Divergence",
     "Group",
     "GroupResults",
     "Kind",
@@ -128,6 +129,14 @@ def single(kind: int, request: bytes) -> Group:
     return Group.of(0, 0, (Command(kind, 0, request),))
 
 
+class Divergence(NamedTuple):
+    """Proof that this member's tables differ from those on which the leader evaluated an entry."""
+
+    reason: str
+    is_ahead: bool
+    """True if this member has revisions that the leader lacked. It may have acknowledged them."""
+
+
 @dataclass(slots=True)
 class Applied:
     """The effects of one entry: the results of each group, in order, and the consequences for the node.
@@ -163,6 +172,9 @@ class Applied:
     """See `State`."""
     policy: "Policy | None" = None
     """Users, roles and permissions after the entry; None if it could not change them."""
+    divergence: Divergence | None = None
+    """Set if the entry did not fit the tables. It was applied as far as possible, and its results are not to
+    be trusted."""
 
 
 def encode_payload(

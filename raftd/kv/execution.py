@@ -20,7 +20,17 @@ from raftd.core.messages import Entry
 from raftd.kv.administration import changed
 from raftd.kv.budget import Budget
 from raftd.kv.check import check_delete_range, check_lease_grant, check_put, check_txn
-from raftd.kv.command import Decided, Group, GroupResults, Kind, Outcome, Payload, Result, ResultFields
+from raftd.kv.command import (
+    Decided,
+    Divergence,
+    Group,
+    GroupResults,
+    Kind,
+    Outcome,
+    Payload,
+    Result,
+    ResultFields,
+)
 from raftd.kv.compaction import begin_compaction, step_compaction
 from raftd.kv.decided import Changes
 from raftd.kv.leases import LeaseChange
@@ -88,6 +98,7 @@ class Execution:
         """As in `Applied`."""
         self._executed = 0
         """Number of commands executed so far."""
+        self.divergence: Divergence | None = None
         self.policy = policy
         self._user = ""
         """The name of whoever has sent the present group."""
@@ -111,14 +122,17 @@ class Execution:
     def run(self, payload: Payload) -> list[GroupResults]:
         """Execute the groups and return the results of each, first of those that are decided."""
         self._sessions.expire()
-        if payload.decided:
-            revision = self._state.revision
-            assert payload.revision == revision, f"decided at revision {payload.revision}, not {revision}"
+        revision = self._state.revision
         results = [self._take(group) for group in payload.decided]
         for group, self._user in zip(payload.groups, payload.users or repeat(""), strict=False):
             results.append(self._in_session(group) if group.session else self._without_session(group))
         self._write_changes()
         self._sessions.flush()
+        if payload.decided and payload.revision != revision:
+            reason = f"the leader was at revision {payload.revision}, this member at {revision}"
+            self.divergence = Divergence(reason, is_ahead=revision > payload.revision)
+        elif self._store.missed_deletes:
+            self.divergence = Divergence("the leader deleted keys that this member lacks", is_ahead=False)
         return results
 
     def _take(self, group: Decided) -> GroupResults:

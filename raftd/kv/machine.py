@@ -68,6 +68,7 @@ class StateMachine:
         new_versions: Sequence[Mapping[bytes, bytes]] | None = ()
         deleted: tuple[bytes, bytes | None] | None = None
         policy = None
+        divergence = None
         if entry.kind is EntryKind.COMMANDS:
             payload = decode_payload(entry.payload)
             state.cluster_time_ms = max(state.cluster_time_ms, payload.cluster_time_ms)
@@ -77,7 +78,7 @@ class StateMachine:
             results = execution.run(payload)
             lease_changes, mistakes = execution.lease_changes, execution.mistakes
             highest_numbers, new_versions = execution.highest_numbers, execution.new_versions
-            policy = execution.policy
+            policy, divergence = execution.policy, execution.divergence
             deleted = execution.deleted if state.revision == first_revision else None
             state.save(transaction)
         elif entry.kind is EntryKind.MEMBERSHIP:
@@ -96,6 +97,7 @@ class StateMachine:
             deleted,
             state.cluster_time_ms,
             policy,
+            divergence,
         )
 
     def go_on(self, transaction: Transaction) -> bool:

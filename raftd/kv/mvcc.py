@@ -18,7 +18,7 @@ can ask for any more. A key put under a lease has a row in `lease_keys` (`raftd.
 
 import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from itertools import chain, groupby, islice, starmap
+from itertools import chain, compress, groupby, islice, starmap
 from operator import itemgetter
 from typing import Final, cast
 
@@ -335,6 +335,8 @@ class Store(View):
         self._version_count = 0
         self.deleted: Area | None = None
         """Keys that were deleted in steps."""
+        self.missed_deletes = False
+        """True if `write` was told to delete a key that does not exist here."""
         self._ended_versions = 0
         """Elements of `_new_versions` that belong to write transactions which have ended."""
 
@@ -404,7 +406,11 @@ class Store(View):
     def _delete_decided(self, keys: Sequence[bytes], places: Sequence[tuple[int, int]]) -> None:
         physicals = keyspace.places(self._transaction, keys, self._state)
         lives = self._transaction.get_all(KEYS, physicals)
-        assert None not in lives, f"table {KEYS} lacks a key that was to be deleted"
+        if None in lives:
+            self.missed_deletes = True
+            found = [live is not None for live in lives]
+            keys, places = list(compress(keys, found)), list(compress(places, found))
+            physicals, lives = list(compress(physicals, found)), list(compress(lives, found))
         self._insert_versions(delete_live(self._transaction, physicals, lives, keys, places))
 
     def _write(

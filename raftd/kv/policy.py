@@ -60,10 +60,14 @@ class Policy:
     """The permissions of a role are in the order of their keys."""
     token_key: bytes = b""
     """Members sign the tokens of users with it; empty until somebody has signed in."""
-    _areas: dict[tuple[str, int], list[Area]] = field(default_factory=dict, compare=False, repr=False)
-    """The keys that a user may read or write, once somebody has asked."""
-    _names: dict[str, str | None] = field(default_factory=dict, compare=False, repr=False)
-    """What `name_of` has returned: it is asked for each key."""
+    # The caches are not arguments of the constructor, so `dataclasses.replace` cannot copy them: a cache
+    # that outlived its policy would make the result of a command depend on what this member was asked before.
+    _areas: dict[tuple[str, int], list[Area]] = field(
+        default_factory=dict, init=False, compare=False, repr=False
+    )
+    """Cache of the keys that a user may read or write."""
+    _names: dict[str, str | None] = field(default_factory=dict, init=False, compare=False, repr=False)
+    """Cache of `name_of`, which is called for each key."""
 
     def row(self) -> tuple[Any, ...]:
         """Return the content of the row in table `state`."""

@@ -140,7 +140,7 @@ class Server:
         self._defragmenter = Defragmenter(self.node, store, self._links, self._fetcher)
         self._alarms = Alarms(self.node, self._links, store, self._space_alarm())
         interval_s = configuration.corrupt_check_s
-        self._comparison = Comparison(self.node, self._links, self._alarms, self._fetcher, interval_s)
+        self._comparison = Comparison(self.node, self._links, self._alarms, self._fetcher, store, interval_s)
         self._changes.lack_space = self._alarms.raised
         hub = self._publisher.hub
         self.metrics = NodeMetrics(

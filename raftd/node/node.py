@@ -31,8 +31,6 @@ from raftd.node.proposals import Proposals, Submission
 from raftd.node.reads import Read, Reads
 from raftd.node.tables_progress import TablesProgress
 from raftd.node.writer_link import Report, StartWriter, WriterLink
-from raftd.shared import errors
-from raftd.shared.errors import Status
 from raftd.shared.log import get_logger
 from raftd.store import (
     Completion,
@@ -83,8 +81,6 @@ class Node:
     is_corrupt = False
     """True if members have different data and no majority tells which are right: a leader then refuses all
     writes of clients."""
-    has_wrong_data = False
-    """True if the data of this node differ from a majority's: it then answers no clients' reads."""
     is_watched = False
     """True if somebody waits for events: then an entry is applied as soon as it is committed."""
     _settled_term = 0
@@ -206,11 +202,6 @@ class Node:
         """Take reads. Their `done` is called in a later turn, or at once if they are refused. Reads that ask
         no other node see everything that this node has answered, even if the last commit of the tables is a
         second old."""
-        if self.has_wrong_data:
-            for read in reads:
-                if not read.internal:
-                    read.done(Status(*errors.WRONG_DATA))
-            reads = tuple(read for read in reads if read.internal)
         for read in reads:
             if not (read.linearizable or read.internal):
                 read.min_applied_index = max(read.min_applied_index, self.answered_index)
@@ -256,6 +247,12 @@ class Node:
     @property
     def leads(self) -> bool:
         return self.soft_state.role is Role.LEADER
+
+    @property
+    def has_wrong_data(self) -> bool:
+        """True if this node's tables are known to be wrong: it then answers no clients and proposes no
+        commands."""
+        return self.reads.has_wrong_data
 
     @property
     def has_leader(self) -> bool:
@@ -356,7 +353,7 @@ class Node:
             raise StoreRefused(OTHER_HISTORY_TEXT)  # the newest data may be here alone
         if ticks := self._clock.passed_ticks():
             self.raft.tick(ticks)
-        if self.proposals.waiting:
+        if self.proposals.waiting and not (self.has_wrong_data and self.raft.role is Role.LEADER):
             as_decided = self._links.payload_format >= DECIDED_FORMAT
             self.proposals.propose(self.raft, self.cluster_time_ms(), as_decided=as_decided)
             while self._decisions.mistakes:
@@ -481,7 +478,7 @@ class Node:
             self._log.error("a command failed unexpectedly", index=entry.index, exception=mistake)
         for follow in self.applied:
             follow(entry, applied)
-        self.proposals.applied(entry, applied)
+        self.proposals.applied(entry, applied, is_trusted=not self.has_wrong_data)
         self.raft.applied(entry.index)
 
     async def _load_log(self, log_read: LogRead) -> None:

@@ -101,7 +101,7 @@ class _Proposed:
 
 class Proposals:
     """Invariant: every submission is in exactly one of `waiting` and `_in_log` until its `done` is called,
-    once, or it is withdrawn.
+    once, or it is withdrawn, or its result is dropped.
 
     `_in_log` holds, for each index, the terms in which this node has proposed an entry there. There may be
     several: the node may have lost its entry, led again, and proposed another one at the same index before
@@ -235,9 +235,10 @@ class Proposals:
         """True if somebody waits for an entry after `applied_index` to be applied."""
         return bool(self.waiting) or self._awaited_index > applied_index
 
-    def applied(self, entry: Entry, applied: Applied) -> None:
+    def applied(self, entry: Entry, applied: Applied, *, is_trusted: bool = True) -> None:
         """Answer the commands that stood at this entry's index and have no answer yet: with their results, or
-        as overwritten by another entry."""
+        as overwritten by another entry. Results that are not trusted are dropped: their clients ask the next
+        leader, or time out with an unknown outcome."""
         pending = self._in_log.pop(entry.index, {})
         proposed = pending.pop(entry.term, None)
         for overwritten in pending.values():
@@ -252,7 +253,10 @@ class Proposals:
         if proposed is None:
             return
         assert proposed.is_answered or not proposed.decided, f"entry {entry.index} was not committed"
-        if executed := proposed.executed:
+        if not is_trusted:
+            for dropped in proposed.executed:
+                self._forget(dropped.submission)
+        elif executed := proposed.executed:
             # Those of the decided groups come first, whether the log has their outcomes or their commands.
             highest = applied.highest_numbers[-len(executed) :]
             self._decisions.learn_sessions(

@@ -65,6 +65,8 @@ class Reads:
         self.served = 0
         self.is_in_memory = False
         """True if no read has to wait for a disk: then small ones are executed on the Trio thread."""
+        self.has_wrong_data = False
+        """True while clients' reads are refused, including those in flight. The apply thread may set it."""
         self._wake = wake
         self._turn = turn
         self._store = store
@@ -105,10 +107,12 @@ class Reads:
         return any(not batch.ended for batch in self._running)
 
     def add(self, reads: Sequence[Read[Any]]) -> None:
-        """Take reads, or refuse them at once if too many are pending."""
+        """Take reads, or refuse them at once if too many are pending or the data are wrong."""
         taken, refused = [], []
         for read in reads:
-            if self.pending + read.count > config.MAX_PENDING_READS:
+            if self.has_wrong_data and not read.internal:
+                read.done(Status(*errors.WRONG_DATA))
+            elif self.pending + read.count > config.MAX_PENDING_READS:
                 refused.append(read)
             else:
                 self.pending += read.count
@@ -448,7 +452,7 @@ class Reads:
     def _finish(self, read: Read[Any], outcome: Serialized | list[bytes] | Exception) -> None:
         self.pending -= read.count
         if not read.abandoned:
-            read.done(outcome)
+            read.done(Status(*errors.WRONG_DATA) if self.has_wrong_data and not read.internal else outcome)
 
 
 def _raise(error: CorruptRecord) -> None:

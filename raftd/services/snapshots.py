@@ -32,7 +32,7 @@ class Snapshots:
     async def snapshot(self, request: rpc_pb2.SnapshotRequest, call: Call) -> None:
         """Send the keys with everything that has been answered before."""
         # This read ends when the tables of this node have all of that.
-        await self._unary.read(Read(lambda _: b""), call.deadline)
+        await self._unary.read(Read(lambda _: b"", internal=True), call.deadline)
         async with self._making:
             file, left_bytes = await trio.to_thread.run_sync(self._make)
         with file:

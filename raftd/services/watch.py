@@ -185,6 +185,8 @@ class WatchStream(WatchFront):
         return rpc_pb2.ResponseHeader(revision=self._outbox.show(self._service.node.revision))
 
     def _completed(self, message: Serialized) -> Serialized:
+        if self._service.node.has_wrong_data:
+            raise Status(*errors.WRONG_DATA)
         return self._service.headers.complete_any(message)
 
     async def _notify_progress(self) -> None:

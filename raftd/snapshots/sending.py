@@ -78,6 +78,8 @@ class CopySender:
                 if offered is not None:
                     await self._withdraw(offered)
                 offered = await self._offer()
+        if self._node.has_wrong_data:
+            raise Status(*errors.WRONG_DATA)
         offered.readers += 1
         try:
             await self._send(offered, request.offset if request.copy_id == offered.id else 0, call)

@@ -33,6 +33,8 @@ ALONE_FILE = "ALONE"
 """This file exists after --force-new-cluster, until a start without that flag."""
 CORRUPT_FILE = "CORRUPT"
 """This file exists while the member has the alarm CORRUPT: its data differ from the others'."""
+REPLACED_FILE = "replaced.db"
+"""A snapshot of the tables that were last replaced because a majority had other ones."""
 FIRST_START_FILE = "FIRST-START"
 """This file exists from the beginning of the first start to its end."""
 
@@ -40,7 +42,7 @@ _DATABASE_FILES = (LOG_FILE, DATA_FILE)
 _OWN_FILES = (
     *(file + suffix for file in _DATABASE_FILES for suffix in ("", READERS_SUFFIX, EXTENT_SUFFIX)),
     *(JOURNAL_FILE, JOURNAL_FILE + EXTENT_SUFFIX, LOCK_FILE, FENCE_FILE, FIRST_START_FILE),
-    *(SNAPSHOT_FILE, SNAPSHOT_PART_FILE, ALONE_FILE, CORRUPT_FILE),
+    *(SNAPSHOT_FILE, SNAPSHOT_PART_FILE, ALONE_FILE, CORRUPT_FILE, REPLACED_FILE),
     *(SNAPSHOT_PART_FILE + suffix for suffix in (READERS_SUFFIX, EXTENT_SUFFIX)),
 )
 _IGNORED = ("lost+found",)

@@ -298,8 +298,8 @@ def test_an_outcome_is_written_once() -> None:
     replica = Replica()
     payload = encode_payload(0, (), 1, [Decided(0, 0, (0,), (b"k",), (b"v",))])
     replica.apply_entry(Entry(2, 1, EntryKind.COMMANDS, payload))
-    with pytest.raises(AssertionError, match="decided at revision 1, not 2"):
-        replica.apply_entry(Entry(3, 1, EntryKind.COMMANDS, payload))
+    again = replica.machine.apply(replica.transaction, Entry(3, 1, EntryKind.COMMANDS, payload))
+    assert again.divergence == ("the leader was at revision 1, this member at 2", True)
 
 
 def test_nothing_is_looked_up_in_tables_that_may_be_on_disk() -> None:
@@ -328,3 +328,17 @@ def test_the_log_does_not_carry_earlier_values_without_bound() -> None:
         assert decided is not None
         assert decided.size_bytes <= COPIED_BYTES_MAX + 1000
         assert len(decided.sequences) in (3, 9)
+
+
+@pytest.mark.parametrize(
+    ("revision", "value", "is_ahead"),
+    [(5, b"v", False), (1, b"v", True), (2, None, False)],
+    ids=["behind", "ahead", "without the deleted key"],
+)
+def test_an_entry_that_does_not_fit_the_tables_is_reported_and_applied(revision, value, is_ahead):
+    replica = Replica()
+    replica.call(rpc_pb2.PutRequest(key=b"old"))
+    decided = Decided(0, 0, (0, 0), (b"absent", b"new"), (value, b"v"))
+    entry = Entry(9, 1, EntryKind.COMMANDS, encode_payload(0, [], revision, [decided]))
+    assert replica.machine.apply(replica.transaction, entry).divergence.is_ahead is is_ahead
+    assert replica.call(rpc_pb2.RangeRequest(key=b"new")).kvs

@@ -1,5 +1,6 @@
 """Who may do what: permissions side by side are one, and every member refuses the same commands."""
 
+from dataclasses import fields, replace
 from typing import cast
 
 import pytest
@@ -13,7 +14,7 @@ from raftd.kv.latest import Latest
 from raftd.kv.limits import LIMITS
 from raftd.kv.policy import Access, Permission, Policy, User
 from raftd.shared import auth_pb2, errors, rpc_pb2, session_pb2
-from tests.kv.replica import Replica
+from tests.kv.replica import Replica, replay
 
 READ, WRITE, BOTH = Access
 NO_END = b"\0"
@@ -150,6 +151,45 @@ def test_an_entry_that_takes_a_right_away_counts_for_the_next_command():
     done, refused = cluster.apply_entry(Entry(len(cluster.log) + 2, 1, EntryKind.COMMANDS, payload))
     assert not done.code
     assert error_of(refused) == errors.PERMISSION_DENIED_ERROR
+
+
+@pytest.mark.parametrize(
+    ("method", "request_"),
+    [
+        ("UserChangePassword", auth_pb2.AuthUserChangePasswordRequest(name="bob", hashedPassword="bmV3")),
+        ("UserDelete", auth_pb2.AuthUserDeleteRequest(name="bob")),
+        ("UserRevokeRole", auth_pb2.AuthUserRevokeRoleRequest(name="bob", role="r")),
+        ("RoleRevokePermission", auth_pb2.AuthRoleRevokePermissionRequest(role="r", key=b"a")),
+        ("RoleDelete", auth_pb2.AuthRoleDeleteRequest(role="r")),
+    ],
+)
+def test_a_member_with_warm_caches_refuses_what_a_cold_one_refuses(method, request_):
+    warm = Cluster()
+    for change in changes(
+        ("UserAdd", auth_pb2.AuthUserAddRequest(name="bob", hashedPassword="b2xk")),
+        ("UserGrantRole", auth_pb2.AuthUserGrantRoleRequest(user="bob", role="r")),
+    ):
+        warm.of("root", Command(Kind.AUTH, 0, change[-1]))
+    cached = warm.machine.policy(warm.transaction)
+    bob = cached.signed_in("bob")
+    assert cached.permits(bob, WRITE, b"a")
+    cold = replay(warm.log)
+    change = single(Kind.AUTH, encode_change(method, request_.SerializeToString()))
+    payload = encode_payload(1, [change, Group.of(0, 0, [put(0, b"a")])], users=["root", bob])
+    entry = Entry(len(warm.log) + 2, 1, EntryKind.COMMANDS, payload)
+    done, refused = results = warm.apply_entry(entry)
+    assert not done.code
+    assert refused.code
+    assert cold.apply_entry(entry) == results
+    assert cold.tables() == warm.tables()
+
+
+def test_a_changed_policy_inherits_no_cache():
+    old = policy(Permission(READ, b"a", b""))
+    old.permits("ann", READ, b"a")
+    caches = [it.name for it in fields(old) if not it.compare]
+    assert all(getattr(old, name) for name in caches)
+    assert not any(getattr(replace(old, revision=9), name) for name in caches)
 
 
 def test_a_leader_decides_nothing_for_those_who_may_not():

@@ -119,6 +119,8 @@ async def test_a_member_in_the_minority_gets_the_others_data(
                 with trio.move_on_after(1.0):
                     await compare(members)
         assert await read_until_served(member, b"key") == b"right"
+        if change is wrong:
+            assert b"wrong" in (member.configuration.directory / "replaced.db").read_bytes()
         await member.put(b"key", b"new")
         await compare(members)
         assert await alarms(await members.leader()) == set()
