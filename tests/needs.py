@@ -40,7 +40,10 @@ def reason_to_skip(name: str) -> str | None:
     """None if `name` is available here; otherwise what is missing and the command that provides it."""
     if name == "root":
         return None if os.geteuid() == 0 else "needs root: run it with sudo"
-    if name in MODULES:
+    if name == "kubernetes":
+        found = bool(os.environ.get("KUBERNETES_PROGRAMS"))
+        command = "tests/kubernetes/install.sh DIR; export KUBERNETES_PROGRAMS=DIR/bin"
+    elif name in MODULES:
         found, command = importlib.util.find_spec(name) is not None, "make venv EXTRAS=dev,aws"
     else:
         found = shutil.which(name, path=PATH) is not None

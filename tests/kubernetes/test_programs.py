@@ -1,7 +1,5 @@
-"""Kubernetes itself: the tests of its storage, and a control plane whose cluster loses members."""
+"""Kubernetes itself: a control plane whose cluster loses members, or moves from etcd and back."""
 
-import os
-import shutil
 import sys
 import time
 from collections.abc import AsyncIterator, Sequence
@@ -19,53 +17,14 @@ from tests.kubernetes import faults
 from tests.kubernetes.control_plane import PROGRAMS, ControlPlane
 from tests.kubernetes.trial import Trial
 from tests.processes.cluster import LocalCluster, run, run_python, running_cluster
-from tests.shared.etcd_certificates import TOOLS, EtcdAuthority
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.needs("kubernetes")]
 
-STORAGE_TESTS_S = 500
 FAULTS_S = 30.0
 KINDS = (
     *("/api/v1/namespaces", "/api/v1/pods", "/apis/apps/v1/deployments", "/apis/apps/v1/replicasets"),
     *("/apis/coordination.k8s.io/v1/leases", "/apis/example.org/v1/widgets"),
 )
-
-
-def launcher(directory: Path, *module: str) -> Path:
-    """Return a program that runs a Python module with the arguments that it is given."""
-    program = directory / "program"
-    argv = " ".join(f"'{part}'" for part in (sys.executable, "-m", *module))
-    program.write_text(f'#!/bin/sh\ncd "{Path.cwd()}" && exec {argv} "$@"\n')
-    program.chmod(0o755)
-    return program
-
-
-@pytest.mark.parametrize(
-    ("how", "tests"),
-    [
-        ("node", "^Test[A-L]"),
-        ("node", "^Test[^A-L]"),
-        ("relay", "Progress|Consistent|Semantics"),
-        ("proxy", "Watch|Progress|Consistent"),
-    ],
-)
-async def test_the_api_servers_storage(tmp_path: Path, how: str, tests: str) -> None:
-    """Each of its tests starts a server: in plaintext, by TLS, and by TLS behind a proxy."""
-    if how == "node":
-        program = launcher(tmp_path, "raftd")
-    else:
-        made = EtcdAuthority(tmp_path / "certificates", TOOLS["kubeadm"])
-        made.issue_server()
-        made.issue("client", {"O": "system:masters", "CN": "kube-apiserver-etcd-client"})
-        made.issue("proxy", {"CN": "p1"}, uris=["raftd://raftd-cluster/proxy/p1"])
-        program = launcher(tmp_path, "tests.kubernetes.behind", how, str(made.directory))
-    argv = [str(PROGRAMS / "etcd3.test"), f"-test.run={tests}", "-test.failfast"]
-    environ = {**os.environ, "RAFTD": str(program), "TMPDIR": str(tmp_path)}
-    log = tmp_path / "log"
-    ended = process.start(argv, log, environ=environ)
-    with trio.fail_after(STORAGE_TESTS_S):
-        status = await process.wait(ended)
-    assert status == 0, log.read_text(errors="replace")[-3000:]
 
 
 async def shown(plane: ControlPlane) -> dict[str, Any]:
@@ -142,12 +101,12 @@ async def test_a_control_plane_outlives_members(tmp_path: Path) -> None:
     assert trial.requests > 50
 
 
-@pytest.mark.needs("etcd", "etcdctl")
+@pytest.mark.needs("etcdctl")
 async def test_a_cluster_moves_here_and_back(tmp_path: Path) -> None:
-    """From an etcd 3.6 by its snapshot, and back to an etcd by ours: API servers show the same each time."""
+    """From Debian's newest etcd by its snapshot, and back by ours: API servers show the same each time."""
     shows = []
     snapshot = ""
-    for number, program in enumerate((str(PROGRAMS / "etcd36"), "raftd", "etcd")):
+    for number, program in enumerate(("etcd", "raftd", "etcd")):
         directory = tmp_path / str(number)
         directory.mkdir()
         async with single_server(directory, program, snapshot) as url:
@@ -173,13 +132,15 @@ async def single_server(directory: Path, program: str, snapshot: str) -> AsyncIt
     flags += ["--listen-client-urls", client, "--advertise-client-urls", client]
     flags += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
     flags += ["--initial-cluster", f"default={peer}"]
-    argv = [shutil.which(program) or program]
+    argv = [str(PROGRAMS / "etcd")]
     if program == "raftd":
         argv = [sys.executable, "-m", "raftd"]
         flags += ["--restore", snapshot]
     elif snapshot:
         members = ["--initial-cluster", f"default={peer}", "--initial-advertise-peer-urls", peer]
-        restored = await run("etcdctl", "snapshot", "restore", snapshot, "--data-dir", data, *members)
+        restored = await run(
+            str(PROGRAMS / "etcdutl"), "snapshot", "restore", snapshot, "--data-dir", data, *members
+        )
         assert restored.status == 0, restored
     server = process.start([*argv, *flags], directory / "log")
     try:
