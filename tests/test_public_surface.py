@@ -1,7 +1,8 @@
 """Programs that use the client library, and scripts that call the commands, go on working.
 
-`surface-899ffae.json` lists the public names with their parameters, and the flags of every command, as they
-were at that commit. Something new needs no entry there; something that is gone fails here.
+`surface-COMMIT.json` lists the public names with their parameters, and the flags of every command, as they
+were at that commit. Something new needs no entry there; something that is gone fails here. The data
+directories of the same releases are in `tests/node/test_releases.py`.
 """
 
 import importlib
@@ -22,9 +23,12 @@ from proxyd.options import ProxyConfiguration
 from raftd.options import NodeConfiguration
 from raftd.shared.configuration import Answered, Configuration, load
 
-SURFACE = json.loads(Path(__file__).with_name("surface-899ffae.json").read_text())
+SURFACES = {
+    release: json.loads(Path(__file__).with_name(f"surface-{release}.json").read_text())
+    for release in ("899ffae", "bb10b04", "490e3d1")
+}
 # Their classes are generated: only the names count, and messages take any field as a keyword.
-GENERATED = ("proto.rpc_pb2", "proto.kv_pb2", "proto.lock_pb2", "proto.election_pb2")
+GENERATED = "proto."
 DAEMONS: dict[str, type[Configuration]] = {"raftd": NodeConfiguration, "proxyd": ProxyConfiguration}
 COMMANDS = {"clientctl": clientctl, "bench": bench}
 
@@ -34,7 +38,9 @@ def find(name: str) -> Any:
     package, module, *attributes = name.split(".")
     thing: Any = importlib.import_module(f"{package}.{module}")
     for attribute in attributes:
-        thing = getattr(thing, attribute)
+        # `name` and `value` of an enumeration can be read only from its members.
+        is_of_member = isinstance(thing, EnumType) and attribute in ("name", "value")
+        thing = getattr(next(iter(thing)) if is_of_member else thing, attribute)
     return thing
 
 
@@ -64,9 +70,11 @@ def broken_names(names: dict[str, list[str] | None]) -> Iterator[str]:
             yield from broken_calls(name, parameters, thing)
 
 
-def test_public_names_stay() -> None:
-    assert len(SURFACE["names"]) > 100
-    assert not list(broken_names(SURFACE["names"]))
+@pytest.mark.parametrize("release", SURFACES)
+def test_public_names_stay(release: str) -> None:
+    names = SURFACES[release]["names"]
+    assert len(names) > 100
+    assert not list(broken_names(names))
 
 
 def test_removals_are_found() -> None:
@@ -92,10 +100,12 @@ def help_of(command: str) -> str:
         with pytest.raises(Answered) as answer:
             load(DAEMONS[program], program, "1", "About.", ["--help"], {})
         return str(answer.value)
+    if verbs[:1] == ["etcdctl"]:  # The entry point takes this word off before it parses the rest.
+        verbs = verbs[1:]
     return CliRunner().invoke(COMMANDS[program], [*verbs, "--help"], catch_exceptions=False).output
 
 
-@pytest.mark.parametrize("command", SURFACE["flags"])
+@pytest.mark.parametrize("command", sorted({it for surface in SURFACES.values() for it in surface["flags"]}))
 def test_flags_stay(command: str) -> None:
     shown = set(re.findall(r"(?<![\w-])--?[a-z][\w-]*", help_of(command)))
-    assert set(SURFACE["flags"][command]) <= shown
+    assert {flag for surface in SURFACES.values() for flag in surface["flags"].get(command, ())} <= shown

@@ -81,6 +81,8 @@ class Node:
     stays_full: int = 0
     """The member among them whose alarm cannot be cleared."""
     streams: list[InMemoryStream] = field(default_factory=list)
+    waiting_calls: trio.lowlevel.ParkingLot = field(default_factory=trio.lowlevel.ParkingLot)
+    """Unary calls that a silent node has not answered."""
     latency_s: Callable[[], float] | None = None
 
     async def pause(self) -> None:
@@ -94,6 +96,7 @@ class Node:
 
     def kill(self) -> None:
         self.up = False
+        self.waiting_calls.unpark_all()
         self.break_streams()
 
     # The session stream
@@ -236,7 +239,9 @@ class _Link:
         await trio.lowlevel.checkpoint()
         node = self._connected()
         if node.silent:
-            await trio.sleep(timeout or 0)
+            with trio.move_on_after(timeout or 0):
+                await node.waiting_calls.park()
+                raise Status(errors.UNAVAILABLE, "Socket closed")
             raise Status(errors.DEADLINE_EXCEEDED, "Deadline Exceeded")
         return node.unary(method.name, request)
 

@@ -271,15 +271,19 @@ async def test_a_write_survives_the_death_of_its_server(autojump_clock: MockCloc
 
 
 async def test_a_read_survives_the_death_of_its_server(autojump_clock: MockClock, node: Node) -> None:
-    first = Node(node.store, silent=True, sessions=node.sessions)
-    async with client_of(first, node, timeout=10) as client:
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(client.get, "k")
-            await trio.sleep(1)
-            if node.sessions:
-                first.kill()
-            else:
-                nursery.cancel_scope.cancel()
+    first = Node(node.store, sessions=node.sessions)
+
+    async def kill_while_the_read_waits() -> None:
+        await wait_all_tasks_blocked()
+        assert node.reads == 0
+        first.kill()
+
+    async with client_of(first, node, timeout=10) as client, trio.open_nursery() as nursery:
+        await client.put("k", "v")
+        first.silent = True
+        nursery.start_soon(kill_while_the_read_waits)
+        assert (await client.get("k")).kvs[0].value == b"v"
+    assert (first.up, node.reads) == (False, 1)
 
 
 async def test_an_unanswered_write_is_unknown(autojump_clock: MockClock) -> None:

@@ -7,7 +7,9 @@ that names the members is gone from its log (hazard 55)."""
 import hashlib
 import tarfile
 from pathlib import Path
+from typing import NamedTuple
 
+import bcrypt
 import pytest
 
 from raftd.kv import TABLES, StateMachine
@@ -21,17 +23,27 @@ from raftd.store.offline import rewrite
 from tests.node.harness import nodes_of, submit
 
 RELEASES = Path(__file__).parent.parent / "releases"
-REVISION, COMPACTED = 326, 200
-STORED = {250: (100, "a0ded1b5fe1022ad"), REVISION: (89, "83ee559315a748b4")}
-"""Revision: how many keys there were, and the digest of all that etcd's API shows of them."""
-LEASE, LEASED = 4242, b"leased"
 
 
-@pytest.fixture(params=["899ffae", "060f054", "b274d73"])
-def directories(request, tmp_path):
-    with tarfile.open(RELEASES / f"{request.param}.tar.xz") as archive:
-        archive.extractall(tmp_path, filter="data")
-    return sorted((tmp_path / "cluster").glob("n?"))
+class Content(NamedTuple):
+    """`stored` has, by revision, the number of keys and the digest of all that etcd's API shows of them."""
+
+    stored: dict[int, tuple[int, str]]
+    compacted: int
+    lease: int
+    leased: list[bytes]
+    has_users: bool = False
+
+
+FIRST = Content({250: (100, "a0ded1b5fe1022ad"), 326: (89, "83ee559315a748b4")}, 200, 4242, [b"leased"])
+LEASED = [b"leased/%d" % number for number in range(5)]
+CONTENTS = {
+    **dict.fromkeys(("899ffae", "060f054", "b274d73"), FIRST),
+    "bb10b04": Content({192: (60, "5afdeb330f0d99e0"), 233: (62, "1e1dfb5e8bccdf7b")}, 172, 777, LEASED),
+    "490e3d1": Content(
+        {193: (61, "5b2fe47bf7897443"), 234: (63, "b76e75ca0e857580")}, 173, 777, LEASED, True
+    ),
+}
 
 
 def stored(store, revision):
@@ -47,23 +59,33 @@ def stored(store, revision):
     return len(kvs), digest.hexdigest()[:16]
 
 
-async def test_a_cluster_goes_on_with_the_data_of_an_earlier_release(directories, autojump_clock):
-    opened = [Store.open(directory, tables=TABLES) for directory in directories]
+@pytest.mark.parametrize("release", CONTENTS)
+async def test_a_cluster_goes_on_with_the_data_of_an_earlier_release(tmp_path, release, autojump_clock):
+    content, last = CONTENTS[release], max(CONTENTS[release].stored)
+    with tarfile.open(RELEASES / f"{release}.tar.xz") as archive:
+        archive.extractall(tmp_path, filter="data")
+    opened = [Store.open(directory, tables=TABLES) for directory in sorted((tmp_path / "cluster").glob("n?"))]
     for store in opened:
         rewrite(store, upgrade_step)
     async with nodes_of(opened) as nodes:
         leader = await nodes.leader()
-        await nodes.until(lambda: all(node.revision >= REVISION for node in nodes.all))
+        await nodes.until(lambda: all(node.revision >= last for node in nodes.all))
         for store in opened:
-            assert {revision: stored(store, revision) for revision in STORED} == STORED
+            assert {revision: stored(store, revision) for revision in content.stored} == content.stored
             with store.read() as reader:
-                request = rpc_pb2.LeaseTimeToLiveRequest(ID=LEASE, keys=True)
+                request = rpc_pb2.LeaseTimeToLiveRequest(ID=content.lease, keys=True)
                 lease = StateMachine().lease_time_to_live(reader, request)
-            assert list(lease.keys) == [LEASED]
-        assert {node.tables.compacted_revision for node in nodes.all} == {COMPACTED}
+            assert list(lease.keys) == content.leased
+        assert {node.tables.compacted_revision for node in nodes.all} == {content.compacted}
+        if content.has_users:
+            for policy in (node.policy for node in nodes.all):
+                assert policy.is_root("root")
+                assert bcrypt.checkpw(b"old-ann", policy.users["ann"].password)
+                assert policy.permits("ann", Access.READ, b"user/", b"user0")
+                assert not policy.permits("ann", Access.WRITE, b"user/000")
         put = rpc_pb2.PutRequest(key=b"new", value=b"value").SerializeToString()
         ((result,),) = [await submit(leader, Kind.PUT, put)]
-        assert rpc_pb2.PutResponse.FromString(result.body).header.revision == leader.revision > REVISION
+        assert rpc_pb2.PutResponse.FromString(result.body).header.revision == leader.revision > last
 
 
 async def test_decided_writes_of_an_earlier_release_are_applied(tmp_path, autojump_clock):

@@ -140,3 +140,21 @@ def test_a_rolling_upgrade(mixture: Mixture) -> None:
     mixture.stop("n1")
     mixture.start(mixture.earlier, "n1")
     assert REFUSALS[mixture.earlier.name] in mixture.refusal("n1")
+
+
+@pytest.mark.parametrize("mixture", ["490e3d1"], indirect=True)
+def test_a_rolling_upgrade_with_authentication(mixture: Mixture) -> None:
+    """Between restarts it waits as rolling-restart.sh does, without a user."""
+    for name in mixture.addresses:
+        mixture.start(mixture.present if name == "p2" else mixture.earlier, name)
+    for line in ("user add root:secret", "user grant-role root root", "auth enable"):
+        mixture.command(mixture.earlier, "p1", *line.split())
+    for name in ("n1", "n2", "n3"):
+        assert (
+            mixture.command(mixture.present, name, "endpoint", "caught-up", "--cluster").count("caught up")
+            == 3
+        )
+        mixture.stop(name)
+        mixture.start(mixture.present, name)
+        mixture.command(mixture.present, "p2", "--user=root:secret", "put", "key", name)
+        assert mixture.command(mixture.earlier, "p1", "--user=root:secret", "get", "key") == f"key\n{name}"
