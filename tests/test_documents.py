@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from raftd.shared import auth_pb2, election_pb2, lock_pb2, rpc_pb2
+from raftd.shared.transport.tls.rights import RIGHTS
 
 ROOT = Path(__file__).parent.parent
 PAGES = sorted([ROOT / "README.md", ROOT / "CHANGELOG.md", *(ROOT / "docs").glob("*.md")])
@@ -67,3 +68,9 @@ def test_the_page_of_the_api_names_each_method():
     }
     rows = re.findall(r"^\| ([\w, ]+) \|", page("api.md"), re.MULTILINE)
     assert {name for row in rows for name in row.split(", ")} - {"method"} == methods
+
+
+@pytest.mark.parametrize("path", ["docs/operations.md", "deploy/container/compose.yaml"])
+def test_the_operators_certificate_may_take_a_backup(path):
+    (role,) = re.findall(r"--(\w+) operator\b", (ROOT / path).read_text())
+    assert role in RIGHTS["/etcdserverpb.Maintenance/Snapshot"]
