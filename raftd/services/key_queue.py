@@ -71,7 +71,7 @@ class KeyQueues:
         """Wait until nobody stands before the place, and return the header of the reply that shows it.
 
         Return None as soon as the place is lost: its lease may end while the caller waits. A caller that is
-        cancelled meanwhile leaves the queue.
+        cancelled meanwhile leaves the queue, unless its turn has come.
         """
         read = partial(self.range, deadline=call.deadline, user=call.user)
         try:
@@ -80,7 +80,9 @@ class KeyQueues:
             )
         except trio.Cancelled:
             with trio.move_on_after(config.LEAVE_QUEUE_S, shield=True):
-                await self.leave(place.key, place.revision, math.inf, call.user)
+                await self.execute(
+                    queue_recipe.withdrawal(name, place.key, place.revision), math.inf, call.user
+                )
             raise
 
     async def _until_deleted(self, own: bytes, other: bytes, start_revision: int) -> None:
@@ -93,16 +95,7 @@ class KeyQueues:
 
     async def leave(self, key: bytes, revision: int, deadline: float, user: str) -> rpc_pb2.ResponseHeader:
         """Give the place up; does nothing if it is lost already."""
-        reply = await self.execute(
-            rpc_pb2.TxnRequest(
-                compare=[queue_recipe.is_held(key, revision)],
-                success=[
-                    rpc_pb2.RequestOp(request_delete_range=rpc_pb2.DeleteRangeRequest(key=key)),
-                ],
-            ),
-            deadline,
-            user,
-        )
+        reply = await self.execute(queue_recipe.release(key, revision), deadline, user)
         return reply.header
 
     async def change(self, key: bytes, revision: int, lease: int, value: bytes, call: Call) -> bool:

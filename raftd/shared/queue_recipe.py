@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable
 
 from raftd.shared.rpc_pb2 import (
     Compare,
+    DeleteRangeRequest,
     PutRequest,
     RangeRequest,
     RangeResponse,
@@ -43,6 +44,24 @@ def entry(key: bytes, lease: int, value: bytes) -> TxnRequest:
     request = change(key, 0, lease, value)
     request.failure.add(request_range=RangeRequest(key=key))
     return request
+
+
+def release(key: bytes, revision: int) -> TxnRequest:
+    """Return the transaction that gives up a place, unless that is lost."""
+    delete = RequestOp(request_delete_range=DeleteRangeRequest(key=key))
+    return TxnRequest(compare=[is_held(key, revision)], success=[delete])
+
+
+def withdrawal(name: bytes, key: bytes, revision: int) -> TxnRequest:
+    """Return the transaction that gives up a place only while an older key is ahead of it.
+
+    A retry of an abandoned call has the same key. Once that is first, the retry may hold the lock.
+    """
+    prefix, end = keys_of(name)
+    is_first = Compare(
+        target=Compare.CREATE, result=Compare.GREATER, key=prefix, range_end=end, create_revision=revision - 1
+    )
+    return TxnRequest(compare=[is_first], failure=[RequestOp(request_txn=release(key, revision))])
 
 
 def first(name: bytes) -> RangeRequest:

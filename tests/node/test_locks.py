@@ -1,11 +1,14 @@
 """Locks and elections over gRPC, on any node of three."""
 
+from functools import partial
 from pathlib import Path
+from typing import Any
 
 import pytest
 import trio
 
 from raftd.services.election import EXPIRED_TEXT, MISSING_LEADER_TEXT, NO_LEADER_TEXT, NOT_LEADER_TEXT
+from raftd.services.key_queue import KeyQueues
 from raftd.services.lock import EXPIRED_TEXT as LOCK_EXPIRED_TEXT
 from raftd.shared import election_pb2, errors, lock_pb2, rpc_pb2
 from raftd.shared.errors import Status
@@ -92,6 +95,44 @@ async def test_who_stops_waiting_leaves_the_line(tmp_path: Path) -> None:
             await waiting(member, b"name", 2)
             nursery.cancel_scope.cancel()
         await waiting(member, b"name", 1)
+
+
+@pytest.mark.parametrize("kind", ["lock", "election"])
+async def test_an_abandoned_attempt_does_not_release_what_its_retry_holds(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str
+) -> None:
+    """A proxy retries at a new leader, and the old one cleans up after the first attempt only then."""
+    may_clean_up, has_cleaned_up = trio.Event(), trio.Event()
+    execute = KeyQueues.execute
+
+    async def delay_clean_up(queues: KeyQueues, request: rpc_pb2.TxnRequest, *others: Any) -> Any:
+        if "request_delete_range" not in str(request):
+            return await execute(queues, request, *others)
+        with trio.CancelScope(shield=True):
+            await may_clean_up.wait()
+            reply = await execute(queues, request, *others)
+        has_cleaned_up.set()
+        return reply
+
+    monkeypatch.setattr(KeyQueues, "execute", delay_clean_up)
+    async with serving(tmp_path, 1) as members:
+        (member,) = members.all
+        take = partial(lock, member, b"e") if kind == "lock" else partial(campaign, member, b"value")
+        first, second = await grant(member), await grant(member)
+        await take(first)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(take, second)
+            await waiting(member, b"e", 2)
+            nursery.cancel_scope.cancel()
+        await grant(member)  # follows the cancellation on the connection
+        await revoke(member, first)
+        await take(second)
+        may_clean_up.set()
+        with trio.fail_after(BOUND_S):
+            await has_cleaned_up.wait()
+        assert (
+            await member.call(ELECTION["Leader"], election_pb2.LeaderRequest(name=b"e"))
+        ).kv.lease == second
 
 
 async def test_a_lock_under_a_lease_that_is_not_there(tmp_path: Path) -> None:
