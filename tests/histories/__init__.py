@@ -1,4 +1,5 @@
-"""Checks what clients were told: linearizable, exactly once, leases that last, watches without a gap.
+"""Checks what clients were told: linearizable, exactly once, leases that last, watches without a gap,
+one holder of a lock, and permissions.
 
     history = History()
     call = history.begin("c1", PutRequest(key=b"a", value=b"c1-1"), now)

@@ -4,7 +4,9 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from raftd.shared.kv_pb2 import Event
+from tests.histories.access import access_problems
 from tests.histories.leases import Leases
+from tests.histories.locks import lock_problems
 from tests.histories.model import KEY_REQUESTS, Execution, reports_change, without_headers
 from tests.histories.records import Call, History, one_line
 from tests.histories.revisions import BrokenSequence, Revisions
@@ -45,16 +47,23 @@ def check(history: History, events: Iterable[Event]) -> Verdict:
             if other is not call:
                 verdict.problems.append(f"two writes have one revision: {other}; {call}")
     leases, unanswered = Leases(history, revisions, sightings), Unanswered(history, revisions, sightings)
+    lease_ends: dict[int, int] = {}
     for revision, changes in revisions.changes.items():
         if revision in writers:
             verdict.answered_writes += 1
+        elif all(event.kv.key.startswith(history.queues) for event in changes):
+            continue
         elif leases.explain(revision):
             verdict.ended_leases += 1
+            if not unanswered.candidates(revision):
+                lease_ends[revisions.keys[revision - 1][changes[0].kv.key].lease] = revision
         elif unanswered.explain(revision):
             verdict.unanswered_writes += 1
         elif len(verdict.problems) < PROBLEMS_MAX:
             verdict.problems.append(f"revision {revision} has no cause: {_described(changes, history)}")
     verdict.problems += leases.problems()
+    verdict.problems += lock_problems(history)
+    verdict.problems += access_problems(history, revisions, sightings, lease_ends)
     verdict.problems += filter(None, (watch_problem(watch, revisions) for watch in history.watches))
     return verdict
 

@@ -28,12 +28,13 @@ class Life:
 class Leases:
     def __init__(self, history: History, revisions: Revisions, sightings: Sightings) -> None:
         self._revisions, self._sightings = revisions, sightings
+        self._history = history
         self._lives: defaultdict[int, Life] = defaultdict(Life)
         self._calls: defaultdict[int, list[Call]] = defaultdict(list)
         for call in history.calls:
             if lease := _lease_of(call):
                 self._calls[lease].append(call)
-                _note(call, self._lives[lease])
+                _note(call, self._lives[lease], history)
         for revision, keys in revisions.keys.items():
             for pair in keys.values():
                 self._lives[pair.lease].last_revision_with_keys = revision
@@ -65,7 +66,9 @@ class Leases:
                     if life.last_renewal_begun > call.ended:
                         yield f"a lease was renewed after its revocation: {call}"
                 if _misses_lease(call) and life.granted_at < call.begun:
-                    promised = max(_promise(other) for other in calls if other.ended < call.begun)
+                    promised = max(
+                        _promise(other, self._history) for other in calls if other.ended < call.begun
+                    )
                     if call.ended < min(promised, life.revocation_begun):
                         yield f"a lease that was promised until {promised:.4f} is missing: {call}"
 
@@ -77,10 +80,10 @@ def _lease_of(call: Call) -> int:
     return getattr(call.request, "ID", 0) or getattr(call.request, "lease", 0)
 
 
-def _promise(call: Call) -> float:
+def _promise(call: Call, history: History) -> float:
     """Return until when the answer to a call says that its lease lasts."""
     ttl = getattr(call.response, "TTL", 0)
-    return call.begun + ttl if ttl > 0 else -math.inf
+    return min(call.begun + ttl, history.next_jump(call.begun)) if ttl > 0 else -math.inf
 
 
 def _misses_lease(call: Call) -> bool:
@@ -89,11 +92,11 @@ def _misses_lease(call: Call) -> bool:
     return call.outcome is Outcome.NO_LEASE
 
 
-def _note(call: Call, life: Life) -> None:
+def _note(call: Call, life: Life, history: History) -> None:
     if isinstance(call.request, rpc.LeaseRevokeRequest):
         if call.outcome in (Outcome.ANSWERED, Outcome.UNKNOWN):
             life.revocation_begun = min(life.revocation_begun, call.begun)
-    elif _promise(call) > call.begun:
+    elif (promise := _promise(call, history)) >= call.begun:
         life.granted_at = min(life.granted_at, call.ended)
-        life.promised_until = max(life.promised_until, _promise(call))
+        life.promised_until = max(life.promised_until, promise)
         life.last_renewal_begun = max(life.last_renewal_begun, call.begun)

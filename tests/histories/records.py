@@ -4,11 +4,13 @@ import math
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from enum import Enum
+from typing import NamedTuple
 
 from google.protobuf import text_format
 from google.protobuf.message import Message
 
 from raftd.shared.kv_pb2 import Event
+from tests.histories.facts import Facts
 
 
 class Outcome(Enum):
@@ -16,6 +18,15 @@ class Outcome(Enum):
     NOT_DONE = "not done"
     NO_LEASE = "lease not found"
     UNKNOWN = "unknown"
+
+
+class Credentials(NamedTuple):
+    """Who calls. `password` is the one for which `token` was issued; None if a library hides both."""
+
+    user: str = ""
+    password: str | None = None
+    token: str = ""
+    requested_at: float = -math.inf
 
 
 @dataclass(eq=False, slots=True)
@@ -28,6 +39,9 @@ class Call:
     ended: float = math.inf
     outcome: Outcome = Outcome.UNKNOWN
     response: Message | None = None
+    credentials: Credentials = field(default_factory=Credentials)
+    error: tuple[int, str] | None = None
+    """Status code and text."""
 
     def answer(self, response: Message, now: float) -> None:
         self.outcome, self.response, self.ended = Outcome.ANSWERED, response, now
@@ -63,10 +77,28 @@ class Watch:
     start_revision: int
     deliveries: list[Delivery] = field(default_factory=list)
     caught_up: bool = False
+    user: str = ""
 
     @property
     def events(self) -> list[Event]:
         return [event for delivery in self.deliveries for event in delivery.events]
+
+
+class Hold(NamedTuple):
+    """A client was told that it holds a lock or leads an election, and relied on that until `ended`."""
+
+    client: str
+    name: bytes
+    requested_at: float
+    begun: float
+    ended: float
+
+
+class Jump(NamedTuple):
+    """Cluster time jumped ahead."""
+
+    at: float
+    seconds: float
 
 
 @dataclass(slots=True)
@@ -75,6 +107,16 @@ class History:
 
     calls: list[Call] = field(default_factory=list)
     watches: list[Watch] = field(default_factory=list)
+    holds: list[Hold] = field(default_factory=list)
+    queues: tuple[bytes, ...] = ()
+    """Key prefixes of locks and elections. Servers and libraries write these keys, not recorded calls."""
+    jumps: list[Jump] = field(default_factory=list)
+    facts: Facts = field(default_factory=Facts)
+    """Users and permissions: see `tests.histories.access`."""
+
+    def next_jump(self, after: float) -> float:
+        """Return when cluster time next jumps, which may end every lease."""
+        return min((jump.at for jump in self.jumps if jump.at >= after), default=math.inf)
 
     def begin(self, client: str, request: Message, now: float) -> Call:
         call = Call(client, request, now)

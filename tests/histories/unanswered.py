@@ -30,14 +30,18 @@ class Unanswered:
 
     def explain(self, revision: int) -> bool:
         """Match the revision with a call; return whether there is one."""
+        self._candidates[revision] = self.candidates(revision)
+        return self._match(revision, set())
+
+    def candidates(self, revision: int) -> list[Call]:
+        """Return the calls that could have made the revision."""
         events = self._revisions.changes[revision]
-        self._candidates[revision] = [
+        return [
             call
             for call in self._by_value[max(event.kv.value for event in events)]
             if call.begun <= self._sightings.known_at(revision)
             and Execution(call.request, self._revisions, revision - 1).events == events
         ]
-        return self._match(revision, set())
 
     def _match(self, revision: int, tried: set[Call]) -> bool:
         """Take a free call, or one whose revision can do with another."""

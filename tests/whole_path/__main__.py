@@ -13,7 +13,7 @@ from pathlib import Path
 from raftd.shared.text_encoding import decode_text
 from tests import arguments
 from tests.whole_path.bugs import BUGS
-from tests.whole_path.generation import script_of
+from tests.whole_path.generation import features_of, script_of
 from tests.whole_path.play import play
 from tests.whole_path.script import Script
 from tests.whole_path.shrinking import shrink
@@ -36,6 +36,7 @@ def _options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m tests.whole_path")
     parser.add_argument("--seeds", type=arguments.seeds, default="0:1000", metavar="FIRST:END")
     parser.add_argument("--seconds", type=float, default=math.inf, help="begin no history after this time")
+    parser.add_argument("--keep-going", action="store_true", help="list the seeds that fail, and shrink none")
     parser.add_argument("--seed", type=int, help="print the story of this seed")
     parser.add_argument("--replay", type=_script, metavar="FILE", help="print the story of this script")
     parser.add_argument("--shrink", action="store_true", help="shrink that story, if it fails")
@@ -58,20 +59,24 @@ def _tell(script: Script, run: Play, *, shrinks: bool) -> bool:
     return report.problem is None
 
 
-def _campaign(seeds: range, seconds: float, run: Play) -> bool:
+def _campaign(seeds: range, seconds: float, run: Play, *, keeps_going: bool) -> bool:
     """Print what has happened in all histories, as JSON; or the story of the first that fails."""
     counts, end = Counter[str](), time.monotonic() + seconds
     for seed in seeds:
         report = run(script_of(seed))
-        if report.problem:
+        if report.problem and keeps_going:
+            print(f"# seed {seed} fails: {report.problem.kind}", flush=True)
+            counts["failed histories"] += 1
+        elif report.problem:
             print(f"# seed {seed} fails: {report.problem.kind}. Shrunk, and ready for --replay:", flush=True)
             _tell(script_of(seed), run, shrinks=True)
             return False
         counts.update(report.counts)
+        counts.update(f"histories with {feature}" for feature in features_of(seed))
         if time.monotonic() > end:
             break
     print(json.dumps(counts, indent=1, sort_keys=True))
-    return True
+    return not counts["failed histories"]
 
 
 def _catch(bug: str, seeds: range) -> bool:
@@ -93,7 +98,7 @@ def main() -> bool:
         return _tell(options.replay, run, shrinks=options.shrink)
     if options.seed is not None:
         return _tell(script_of(options.seed), run, shrinks=options.shrink)
-    return _campaign(options.seeds, options.seconds, run)
+    return _campaign(options.seeds, options.seconds, run, keeps_going=options.keep_going)
 
 
 if __name__ == "__main__":

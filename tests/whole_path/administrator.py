@@ -10,18 +10,21 @@ from clientctl.client import Client
 from clientctl.connection.link import MAINTENANCE
 from clientctl.errors import KeyValueError
 from raftd.shared import rpc_pb2 as rpc
+from tests.histories.access import ROOT
+from tests.whole_path.accounts import ROOT_PASSWORD
 from tests.whole_path.actor import RETRY_S, Actor
 from tests.whole_path.addresses import ADMINISTRATOR, NODE_NAMES, endpoint_of, peer_url_of
 from tests.whole_path.cluster import Cluster, Server
-from tests.whole_path.vocabulary import PROXIES, means
+from tests.whole_path.vocabulary import means
 
 TIMEOUT_S = 2.0
 
 
 class Administrator(Actor):
     def __init__(self, cluster: Cluster) -> None:
-        endpoints = [endpoint_of(name) for name in PROXIES]
-        super().__init__(ADMINISTRATOR, cluster, partial(Client, endpoints, timeout=TIMEOUT_S))
+        endpoints = [endpoint_of(name) for name in cluster.proxies]
+        user = {"user": ROOT, "password": ROOT_PASSWORD} if cluster.has_users else {}
+        super().__init__(ADMINISTRATOR, cluster, partial(Client, endpoints, timeout=TIMEOUT_S, **user))
         self.members: dict[str, rpc.Member] = {}
         """As last listed."""
         self.has_changed_members = False

@@ -32,8 +32,9 @@ OTHERS = {
     "max_sessions": (3,),
     "session_idle_ms": (2500,),
 }
-ALWAYS = {"ROOM_BYTES": 1 << 17, "JOURNAL_BYTES": 1 << 16}
-"""Small files are quicker, and a short journal lets the log's database show its trimming soon."""
+ALWAYS = {"ROOM_BYTES": 1 << 17, "JOURNAL_BYTES": 1 << 16, "DEFRAGMENT_GAIN_BYTES": 0, "OTHERS_WELL_S": 0.2}
+"""Small files are quicker, a short journal lets the log's database show its trimming soon, and every
+defragmentation rewrites the tables."""
 
 
 def set_bound(name: str, value: int) -> None:

@@ -12,30 +12,38 @@ from clientctl.errors import Compacted, KeyValueError, NotDone
 from clientctl.requests import compare, txn_request
 from raftd.shared import errors
 from raftd.shared import rpc_pb2 as rpc
+from raftd.shared.auth_pb2 import AuthenticateRequest
 from raftd.shared.limits import KIB
+from raftd.shared.transport.channel import connect
+from tests.histories.access import REFUSALS, ROOT, needs_for
 from tests.histories.records import Delivery, History, Outcome, Watch, one_line
+from tests.whole_path.accounts import Account
 from tests.whole_path.actor import RETRY_S, Actor
-from tests.whole_path.addresses import endpoint_of
+from tests.whole_path.addresses import ROOT_CLIENT, endpoint_of
 from tests.whole_path.cluster import Cluster
 from tests.whole_path.connections import Library, Plain
+from tests.whole_path.json_link import connect_json
 from tests.whole_path.story import PADDING
-from tests.whole_path.vocabulary import PROXIES, means
+from tests.whole_path.vocabulary import KEYS, PROXIES, USERS, means
 
 TIMEOUT_S = 3.0
 RENEWAL_S = 0.4
+STEADY_PUTS = 8
 
 
 @dataclass
 class Knowledge:
     """What all clients share."""
 
-    history: History = field(default_factory=History)
+    history: History
     revision: int = 1
     """The highest in any answer."""
     compacted: int = 0
     """The highest revision at which somebody has tried to compact."""
     leases: dict[int, int] = field(default_factory=dict)
     """The latest ID of each lease of the script."""
+    observed: dict[int, bytes] = field(default_factory=dict)
+    """The value that each open observer of the election has shown last."""
     numbers: Iterator[int] = field(default_factory=partial(itertools.count, 100))
     """For values and IDs, each of which is used once."""
 
@@ -48,10 +56,21 @@ def _range(keys: str) -> dict[str, bytes]:
 class Client(Actor):
     def __init__(self, name: str, cluster: Cluster, known: Knowledge) -> None:
         kind, _, first = name.partition("-at-")
-        servers = PROXIES if first in PROXIES else cluster.possible_nodes
+        servers = cluster.proxies if first in PROXIES else cluster.possible_nodes
         endpoints = [endpoint_of(server) for server in sorted(servers, key=first.__ne__)]
-        super().__init__(name, cluster, partial(Library if kind == "clientctl" else Plain.to, endpoints))
+        user = (
+            ROOT if name == ROOT_CLIENT else cluster.world.random(f"user {name}").choice((*USERS * 2, ROOT))
+        )
+        self.account = Account(cluster, user)
+        opening = (
+            Library if kind == "clientctl" else partial(Plain.to, connect_json if kind == "json" else connect)
+        )
+        super().__init__(name, cluster, partial(opening, endpoints, self.account))
+        if cluster.has_users:
+            self.story.tell(f"{name} is {user}")
         self._known = known
+        self._error: tuple[int, str] | None = None
+        """Of the last call that failed."""
 
     @means("puts {key}", 5)
     async def put(self, key: str) -> Message | None:
@@ -66,6 +85,24 @@ class Client(Actor):
         async with trio.open_nursery() as nursery:
             for _ in range(count):
                 nursery.start_soon(self.put, key)
+
+    @means("keeps putting {key} for {ms} ms", 2)
+    async def keep_putting(self, key: str, ms: int) -> None:
+        """Start puts at a steady rate, so that they share log entries with whatever else happens."""
+        async with trio.open_nursery() as nursery:
+            for _ in range(STEADY_PUTS):
+                nursery.start_soon(self.put, key)
+                await trio.sleep(ms / 1000 / STEADY_PUTS)
+
+    @means("puts and reads {key} with its {token} token", feature="users")
+    async def use_other_token(self, key: str, token: str) -> None:
+        for request in (self._put(key), rpc.RangeRequest(**_range(key))):
+            await self._call(request, token=token)
+
+    @means("signs in with its {password} password", feature="users")
+    async def sign_in(self, password: str) -> None:
+        request = AuthenticateRequest(name=self.account.user, password=self.account.password(password))
+        await self._call(request, token="missing")
 
     @means("puts {key} with {kib} KiB", 0.15)
     async def put_large(self, key: str, kib: int) -> None:
@@ -113,8 +150,19 @@ class Client(Actor):
 
     @means("puts and reads {key} until both succeed", 2)
     async def insist(self, key: str) -> None:
+        """Give up only when the user may lack the permission, or an alarm may be raised."""
+        pause_s = RETRY_S
         while not (await self.put(key) and await self.get(key)):
-            await trio.sleep(RETRY_S)
+            if (self._error in REFUSALS and not self.may_use(key)) or self._error == errors.NO_SPACE:
+                return
+            await trio.sleep(pause_s := min(1.2 * pause_s, 1.0))
+
+    async def insist_on_permitted_key(self) -> None:
+        await self.insist(next(filter(self.may_use, ("b", *KEYS)), "b"))
+
+    def may_use(self, key: str) -> bool:
+        needs = needs_for("read", key.encode()) + needs_for("write", key.encode())
+        return self.account.surely_may(needs, self.story.now)
 
     @means("compacts all but {back} revisions", 0.7)
     async def compact(self, back: int) -> None:
@@ -167,16 +215,25 @@ class Client(Actor):
     def _lease_id(self, lease: int) -> int:
         return self._known.leases.get(lease, lease)
 
-    async def _call(self, request: Message, timeout_s: float = TIMEOUT_S) -> Message | None:
-        call = self._known.history.begin(self.name, request, self.story.now)
+    async def _call(
+        self, request: Message, timeout_s: float = TIMEOUT_S, token: str = "current"
+    ) -> Message | None:
         try:
-            call.answer(await self.connection.call(request, timeout_s), self.story.now)
+            credentials = await self.connection.credentials(token)
+        except KeyValueError as error:
+            self._error = error.code, error.text
+            return self.story.tell(f"{self.name} cannot sign in: {error}")
+        call = self._known.history.begin(self.name, request, self.story.now)
+        call.credentials = credentials
+        try:
+            call.answer(await self.connection.call(request, timeout_s, credentials), self.story.now)
             self._known.revision = max(self._known.revision, call.response.header.revision)
             result = f"revision {call.response.header.revision}"
         except KeyValueError as error:
             outcome = Outcome.NOT_DONE if isinstance(error, NotDone) else Outcome.UNKNOWN
-            lacks_lease = (error.code, error.text) == errors.LEASE_NOT_FOUND
-            call.refuse(self.story.now, Outcome.NO_LEASE if lacks_lease else outcome)
+            call.error = self._error = error.code, error.text
+            call.refuse(self.story.now, Outcome.NO_LEASE if call.error == errors.LEASE_NOT_FOUND else outcome)
+            self.story.count("calls refused for their user", call.error in REFUSALS)
             result = f"{outcome.value}, {error.text}"
         self.story.count(f"calls {call.outcome.value}")
         self.story.tell(f"{self.name}: {one_line(request)} → {result}")
@@ -184,14 +241,20 @@ class Client(Actor):
 
     async def _watch(self, request: rpc.WatchCreateRequest) -> None:
         watch = Watch(self.name, request.key, request.range_end, request.start_revision, caught_up=True)
+        watch.user, begun = self.account.user, self.story.now
         self._known.history.watches.append(watch)
         try:
             await self.connection.follow(request, partial(self._take, watch))
         except Compacted as error:
             self.story.count("watches compacted")
             due = max((event.kv.mod_revision + 1 for event in watch.events), default=watch.start_revision)
-            if not due < error.compact_revision <= self._known.compacted:
+            if not (due < error.compact_revision <= self._known.compacted or self.cluster.restore_options):
                 self.story.fail("a watch is cancelled for no reason", f"{self.name} at {due}: {error}")
+        except KeyValueError as error:
+            self.story.count("watches refused")
+            self.story.tell(f"{self.name}: a watch ends, {error}")
+            if not self.account.explains(error, needs_for("read", request.key, request.range_end), begun):
+                self.story.fail("a watch is cancelled for no reason", f"{self.name}: {error}")
         finally:
             watch.caught_up = False
 

@@ -12,27 +12,37 @@ from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import FormationRefused
 from raftd.shared.process.shell import SHUTDOWN_S, Shell
 from raftd.store import StoreRefused
+from tests.histories.records import History
 from tests.whole_path.addresses import NODE_NAMES, endpoint_of, host_of, peer_url_of
 from tests.whole_path.story import Story
 from tests.whole_path.system.disks import Disks, hand_on
 from tests.whole_path.system.network import Network
 from tests.whole_path.system.process import Process
 from tests.whole_path.system.world import World
-from tests.whole_path.vocabulary import PROXIES
+from tests.whole_path.vocabulary import PROXIES, QUEUES
 
 SPARE_NODES = 2
 """So many can be added in one history."""
 KEPT_ENTRIES = 4
 NOTIFY_S = 1.0
+SHAPE = {"nodes": 3, "proxies": 2, "users": 0}
+"""The settings that describe a cluster, and their defaults. With `users 1` authentication is enabled."""
 
 
 class Cluster:
-    def __init__(self, world: World, story: Story, folder: Path, size: int) -> None:
+    def __init__(
+        self, world: World, story: Story, folder: Path, nodes: int, proxies: int, users: int
+    ) -> None:
+        self.has_users = bool(users)
+        self.proxies = PROXIES[:proxies]
+        self.history = History(queues=tuple(map(str.encode, QUEUES)))
+        self.restore_options: dict[str, object] = {}
+        """Further options of nodes, once the cluster is restored from a backup."""
         self.world, self.story, self.folder = world, story, folder
         self.network, self.disks = Network(world), Disks(world)
-        self.first_nodes = NODE_NAMES[:size]
-        self.possible_nodes = NODE_NAMES[: size + SPARE_NODES]
-        self.servers = {name: Server(self, name) for name in (*self.first_nodes, *PROXIES)}
+        self.first_nodes = NODE_NAMES[:nodes]
+        self.possible_nodes = NODE_NAMES[: nodes + SPARE_NODES]
+        self.servers = {name: Server(self, name) for name in (*self.first_nodes, *self.proxies)}
         self._random = world.random("roles")
 
     @property
@@ -94,6 +104,17 @@ class Server:
         if self.runs and not self._shell.shutdown_requested.is_set():
             self.process.call(self._shell.shutdown_requested.set)
 
+    def advance_clock(self, seconds: float) -> None:
+        """Advance a node's cluster time right now, even if the node is frozen."""
+        if self.runs and (program := self._shell.program):
+            program.node._cluster_clock.advance(int(seconds * 1000))
+            self.process.call(program.node.announce)
+
+    def lose_data(self) -> None:
+        """Kill the program. It will start with an empty directory."""
+        self.kill()
+        self._lives += 1
+
     def kill(self, *, loses_power: bool = False) -> None:
         self.process.is_alive = False
         self._cluster.network.close_all(self.host, silently=loses_power)
@@ -128,6 +149,7 @@ class Server:
             initial_cluster_state="new" if is_first else "existing",
             snapshot_count=KEPT_ENTRIES,
             watch_progress_s=NOTIFY_S,
+            **self._cluster.restore_options,
         )
 
     def _ended(self, result: outcome.Outcome) -> None:

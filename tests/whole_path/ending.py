@@ -7,40 +7,70 @@ from functools import partial
 from tests.histories.check import check
 from tests.histories.revisions import Revisions
 from tests.histories.watches import watch_problem
+from tests.whole_path.addresses import ROOT_CLIENT
+from tests.whole_path.clients import Client
+from tests.whole_path.restoring import restore
 from tests.whole_path.stage import Stage
 
-LAST_STEP_S = 0.5
+LAST_STEP_S = 0.3
 """The time that the last step has before the healing."""
-LAST_CLIENT = "plain-at-p1"
-"""It calls at the end, with all who have called before."""
+LEASES_WAITED_SHARE = 0.15
+"""So many histories wait for their last leases to expire. The others jump ahead in cluster time."""
 
 
 def end(stage: Stage) -> None:
     """Raises Failed, or notes a problem."""
     stage.wait(LAST_STEP_S)
-    _serve_by_majority(stage)
+    stage.faults.heal()
+    if stage.operator.has_raised_alarm:
+        _check_health(stage)
+        stage.operator.begin(stage.operator.await_no_alarms)
+        stage.finish_steps("an alarm cannot be cleared")
+    late_clients = _serve_by_majority(stage)
     stage.story.tell("all is healed")
     stage.faults.heal()
+    if stage.known.observed:
+        stage.client(ROOT_CLIENT).begin(stage.client(ROOT_CLIENT).lead_until_observed)
+        stage.finish_steps("an observer is silent")
+    if stage.cluster.world.random("ending").random() > LEASES_WAITED_SHARE:
+        stage.time.jump(hours=0.01)
     stage.administrator.begin(stage.administrator.await_no_leases)
     stage.finish_steps("a lease does not expire")
-    stage.administrator.begin(stage.administrator.await_equal_tables)
-    stage.finish_steps("the replicas do not become equal")
-    stage.wait_until(partial(_have_watches_ended, stage))
+    if stage.wait_until(partial(_have_watches_ended, stage)):
+        for client in late_clients:
+            client.begin(client.insist_on_permitted_key)
+        stage.finish_steps("a permitted call fails forever")
+        stage.administrator.begin(stage.administrator.await_equal_tables)
+        stage.finish_steps("the replicas do not become equal")
+        if stage.story.report.counts["health reports"]:
+            _check_health(stage)
+        stage.wait_until(partial(_have_watches_ended, stage))
     _judge(stage)
+    if stage.operator.backup and not stage.story.report.problem:
+        restore(stage, stage.operator.backup)
 
 
-def _serve_by_majority(stage: Stage) -> None:
+def _check_health(stage: Stage) -> None:
+    stage.finish_steps("a healed cluster does not serve")
+    stage.operator.begin(partial(stage.operator.await_true_health, _voters(stage)))
+    stage.finish_steps("a reported health stays wrong")
+
+
+def _serve_by_majority(stage: Stage) -> list[Client]:
+    """Return the clients that are to call later: a new token must not be what revives their watches."""
     cluster = stage.cluster
-    stage.faults.heal()
     voters = _voters(stage)
     lost = cluster.world.random("minority").sample(voters, max(0, len(voters) - 1) // 2)
     stage.story.tell(f"a majority is healed; cut off: {', '.join(lost) or 'nobody'}")
     for name in lost:
         stage.faults.isolate(cluster.servers[name], "all", math.inf)
-    stage.client(LAST_CLIENT)
-    for client in stage.clients.values():
-        client.begin(partial(client.insist, "b"))
+    watching = {watch.client for watch in cluster.history.watches if watch.caught_up and cluster.has_users}
+    stage.client(ROOT_CLIENT)
+    for name, client in stage.clients.items():
+        if name not in watching:
+            client.begin(client.insist_on_permitted_key)
     stage.finish_steps("a majority does not serve")
+    return [client for name, client in stage.clients.items() if name in watching]
 
 
 def _voters(stage: Stage) -> list[str]:

@@ -4,12 +4,26 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from itertools import product
 
+from tests.histories.records import Jump
 from tests.whole_path.addresses import CLIENTS, MACHINES, NODE_NAMES, host_of
 from tests.whole_path.cluster import Cluster, Server
 from tests.whole_path.system.network import Link
 from tests.whole_path.vocabulary import PROXIES, means
 
 GROUPS = {"all": MACHINES, "nodes": NODE_NAMES, "proxies": PROXIES, "clients": CLIENTS}
+
+
+class Time:
+    """Cluster time: the clock of leases, sessions and tokens."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+
+    @means("jumps {hours} h ahead", feature="jumps")
+    def jump(self, hours: float) -> None:
+        self._cluster.history.jumps.append(Jump(self._cluster.story.now, hours * 3600))
+        for name in self._cluster.nodes:
+            self._cluster.servers[name].advance_clock(hours * 3600)
 
 
 class Faults:
@@ -101,6 +115,7 @@ class Faults:
     def _cut(self, links: list[Link], seconds: float) -> None:
         def add(cuts: int) -> None:
             for link in links:
+                link.cut_since = link.cut_since if link.cuts else self._cluster.world.now
                 link.cuts += cuts
 
         add(1)

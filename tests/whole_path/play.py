@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from tests.whole_path.bounds import ALWAYS, set_bound
-from tests.whole_path.cluster import Cluster
+from tests.whole_path.cluster import SHAPE, Cluster
 from tests.whole_path.ending import end
 from tests.whole_path.script import Script
 from tests.whole_path.stage import Failed, Stage
@@ -18,8 +18,6 @@ from tests.whole_path.story import Problem, Report, Story
 from tests.whole_path.system import seams
 from tests.whole_path.system.world import World
 
-NODES = 3
-"""Unless the script sets `nodes`."""
 PROCESSOR_S = 120
 """A history that takes more is in an endless loop."""
 
@@ -47,10 +45,10 @@ def play(script: Script, prepare: Callable[[], object] = tuple, *, with_log: boo
 
 
 def _play_here(script: Script, folder: Path, with_log: bool) -> Report:
-    settings = ALWAYS | dict(script.settings)
+    settings = SHAPE | ALWAYS | dict(script.settings)
     world = World(script.seed)
     story = Story(world, script.heading(), with_log=with_log)
-    cluster = Cluster(world, story, folder, settings.pop("nodes", NODES))
+    cluster = Cluster(world, story, folder, **{name: settings.pop(name) for name in SHAPE})
     for name, value in settings.items():
         set_bound(name, value)
     seams.install(world, cluster.network, cluster.disks)

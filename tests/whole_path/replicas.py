@@ -1,28 +1,44 @@
-"""Looks on while nodes apply entries: all must make the same events of the same entries."""
+"""Looks on while nodes apply entries: all must make the same events and results of the same entries.
 
+Replicas get different cache histories, so that a result that depends on a cache differs between them.
+"""
+
+from itertools import cycle
 from typing import NamedTuple
 
 from raftd.core.messages import Entry
 from raftd.kv import StateMachine
 from raftd.kv.command import Applied
+from raftd.kv.decided import ResultFields, one_by_one
 from raftd.kv.events import changes_of, read_changes
 from raftd.kv.transaction import Transaction
 from raftd.shared.kv_pb2 import Event
+from tests.whole_path.addresses import NODE_NAMES, name_of
 from tests.whole_path.story import Story
+from tests.whole_path.system.world import World
+
+FLUSH_RATES = (0.0, 1.0, 0.2)
+"""Node by node, how often the state machine loses its caches before an entry, as it does in a restart."""
 
 
 class _Effect(NamedTuple):
     entry: Entry
     events: list[bytes]
+    results: list[ResultFields]
 
 
 class Replicas:
-    def __init__(self, story: Story) -> None:
+    def __init__(self, story: Story, world: World) -> None:
+        self.first_revision = 0
+        """The revision that the first entry found."""
         self._story = story
         self._effects: dict[int, _Effect] = {}
-        apply = StateMachine.apply
+        apply, random = StateMachine.apply, world.random("caches")
+        rates = dict(zip(NODE_NAMES, cycle(random.sample(FLUSH_RATES, len(FLUSH_RATES)))))
 
         def apply_and_compare(machine: StateMachine, transaction: Transaction, entry: Entry) -> Applied:
+            if random.random() < rates[name_of(world.running.host)]:
+                machine.__init__(machine.limits)
             applied = apply(machine, transaction, entry)
             self._compare(transaction, entry, applied)
             return applied
@@ -33,9 +49,16 @@ class Replicas:
         """Return all that the store has had, whatever is compacted by now."""
         return [Event.FromString(event) for effect in self._effects.values() for event in effect.events]
 
+    def forget(self) -> None:
+        """Prepare for a new cluster."""
+        self._effects.clear()
+        self.first_revision = 0
+
     def _compare(self, transaction: Transaction, entry: Entry, applied: Applied) -> None:
         changes = changes_of(transaction, applied, wants_prev=False)
         changes = changes or read_changes(transaction, applied.first_revision)
-        effect = _Effect(entry, [change.event for change in changes])
+        results = [tuple(result) for group in applied.results for result in one_by_one(group)]
+        effect = _Effect(entry, [change.event for change in changes], results)
+        self.first_revision = self.first_revision or applied.first_revision - 1
         if effect != (first := self._effects.setdefault(entry.index, effect)):
             self._story.fail("replicas differ", f"{effect} here, {first} before")

@@ -4,19 +4,27 @@ import math
 from collections.abc import Callable
 from functools import partial
 
-from tests.whole_path.addresses import ADMINISTRATOR, CLIENTS, MACHINES, NODES_MAX
+from tests.whole_path.actor import Actor
+from tests.whole_path.addresses import ADMINISTRATOR, CLIENTS, MACHINES, NODES_MAX, OPERATOR, USER_ADMIN
 from tests.whole_path.administrator import Administrator
 from tests.whole_path.bounds import ALWAYS, OTHERS, SHORT_LOG
-from tests.whole_path.clients import Client, Knowledge
-from tests.whole_path.cluster import Cluster
-from tests.whole_path.faults import GROUPS, Faults
+from tests.whole_path.clients import Knowledge
+from tests.whole_path.cluster import SHAPE, Cluster
+from tests.whole_path.faults import GROUPS, Faults, Time
+from tests.whole_path.locks import LockingClient
+from tests.whole_path.maintenance import Operator
 from tests.whole_path.replicas import Replicas
 from tests.whole_path.script import Script, Step
-from tests.whole_path.vocabulary import NODES, understand
+from tests.whole_path.user_admin import UserAdmin
+from tests.whole_path.vocabulary import NODES, PROXIES, understand
 
 PATIENCE_S = 30.0
 """Above the longest time for which a client takes a dead connection for a silent one."""
-LOOK_S = 0.05
+LOOK_S = 0.02
+TIME = "time"
+SUBJECTS = {ADMINISTRATOR: Administrator, USER_ADMIN: UserAdmin, OPERATOR: Operator, TIME: Time}
+SUBJECTS |= dict.fromkeys(CLIENTS, LockingClient)
+"""The class with the sentences of each subject. The steps of all others are `Faults`."""
 
 
 class Failed(Exception):
@@ -26,29 +34,32 @@ class Failed(Exception):
 def check(script: Script) -> None:
     """Raise ValueError for a setting or a step that means nothing."""
     for name, value in script.settings:
-        if name not in ("nodes", *ALWAYS, *SHORT_LOG, *OTHERS):
+        if name not in (*SHAPE, *ALWAYS, *SHORT_LOG, *OTHERS):
             raise ValueError(f"there is no setting {name}: see tests/whole_path/bounds.py")
         if name == "nodes" and not 1 <= value <= NODES_MAX:
             raise ValueError(f"a cluster has 1 to {NODES_MAX} nodes, not {value}")
+        if name == "proxies" and not 1 <= value <= len(PROXIES):
+            raise ValueError(f"a cluster has 1 to {len(PROXIES)} proxies, not {value}")
     if not script.steps:
         raise ValueError("the story has no step")
     for step in script.steps:
         if not 0 <= step.at < math.inf:
             raise ValueError(f"{step.at} is no time of a step")
-        if step.who not in (*MACHINES, *NODES, *GROUPS):
+        if step.who not in (*MACHINES, *NODES, *GROUPS, TIME):
             raise ValueError(f"there is no {step.who}: see tests/whole_path/addresses.py")
-        actor = Administrator if step.who == ADMINISTRATOR else Client if step.who in CLIENTS else Faults
-        understand(actor, step.words)
+        understand(SUBJECTS.get(step.who, Faults), step.words)
 
 
 class Stage:
     def __init__(self, cluster: Cluster) -> None:
         self.cluster, self.story = cluster, cluster.story
-        self.known = Knowledge()
+        self.known = Knowledge(cluster.history)
         self.faults = Faults(cluster)
-        self.replicas = Replicas(cluster.story)
+        self.time = Time(cluster)
+        self.replicas = Replicas(cluster.story, cluster.world)
+        self.user_admin, self.operator = UserAdmin(cluster), Operator(cluster)
         self.administrator = Administrator(cluster)
-        self.clients: dict[str, Client] = {}
+        self.clients: dict[str, LockingClient] = {}
 
     def open(self) -> None:
         """Start the servers, and begin the story when all listen and one leads."""
@@ -57,27 +68,33 @@ class Stage:
             server.start()
         ports = len(cluster.servers) + len(cluster.nodes)
         self.expect("no cluster forms", lambda: cluster.leader and len(cluster.network.listeners) == ports)
+        if cluster.has_users:
+            self.user_admin.begin(self.user_admin.set_up)
+            self.finish_steps("authentication cannot be enabled")
+            cluster.history.facts.settle()
         self.story.began = cluster.world.now
         self.story.tell(f"{cluster.leader} leads")
 
-    def client(self, name: str) -> Client:
+    def client(self, name: str) -> LockingClient:
         if name not in self.clients:
-            self.clients[name] = Client(name, self.cluster, self.known)
+            self.clients[name] = LockingClient(name, self.cluster, self.known)
         return self.clients[name]
 
     def take(self, step: Step) -> None:
         self.wait(max(0.0, step.at - self.story.now))
         self.story.report.lines.append(str(step))
-        if step.who in (*CLIENTS, ADMINISTRATOR):
-            actor = self.administrator if step.who == ADMINISTRATOR else self.client(step.who)
-            sentence, blanks = understand(type(actor), step.words)
+        sentence, blanks = understand(SUBJECTS.get(step.who, Faults), step.words)
+        if step.who == TIME:
+            self.story.count("jumps of time")
+            sentence.method(self.time, **blanks)
+        elif step.who in SUBJECTS:
+            actor = self.client(step.who) if step.who in CLIENTS else self._actors()[step.who]
             actor.begin(partial(sentence.method, actor, **blanks))
-            return
-        sentence, blanks = understand(Faults, step.words)
-        self.story.count("faults")
-        self.story.count(f"fault {sentence.method.__name__}")
-        for server in filter(None, map(self.cluster.servers.get, self.faults.names(step.who))):
-            sentence.method(self.faults, server, **blanks)
+        else:
+            self.story.count("faults")
+            self.story.count(f"fault {sentence.method.__name__}")
+            for server in filter(None, map(self.cluster.servers.get, self.faults.names(step.who))):
+                sentence.method(self.faults, server, **blanks)
 
     def wait(self, seconds: float) -> None:
         """Raises Failed."""
@@ -104,4 +121,7 @@ class Stage:
         self.expect(problem, lambda: not self._busy())
 
     def _busy(self) -> list[str]:
-        return [actor.name for actor in (*self.clients.values(), self.administrator) if actor.unfinished]
+        return [name for name, actor in self._actors().items() if actor.unfinished]
+
+    def _actors(self) -> dict[str, Actor]:
+        return self.clients | {it.name: it for it in (self.administrator, self.user_admin, self.operator)}

@@ -13,7 +13,6 @@ from tests.whole_path.system.world import World
 
 PADDING = "%"
 """Large values are filled up with it."""
-EXPECTED_ERROR = "the disk hangs"
 TOLD_EVENTS = ("starting anew from the snapshot", "the members have changed", "leases expired")
 """Of the servers' logs."""
 
@@ -48,6 +47,8 @@ class Story:
         self.report = Report(heading)
         self.began = 0.0
         self.leaders: list[str] = []
+        self.expected_errors: tuple[str, ...] = ("the disk hangs",)
+        """The beginnings of errors in the servers' logs that faults explain."""
         self._world = world
         self._with_log = with_log
         structlog.configure(processors=[self._logged])
@@ -71,7 +72,7 @@ class Story:
     def _logged(self, _logger: object, level: str, fields: dict[str, Any]) -> NoReturn:
         """Take a line of a server's log. An error is a problem, even if the server gets over it."""
         name, event = name_of(self._world.running.host), fields.pop("event")
-        if level in ("error", "critical") and not event.startswith(EXPECTED_ERROR):
+        if level in ("error", "critical") and not event.startswith(self.expected_errors):
             self.fail(event, fields.get("exc_info") or fields.get("exception") or f"{name}: {fields}")
         elif event == "role changed" and fields["role"] == "leader":
             self.count("elections")

@@ -39,6 +39,20 @@ def test_a_story_is_replayed_to_the_byte_under_another_hash_seed(tmp_path: Path)
     assert simulate("--replay", tmp_path / "story", hash_seed="2") == story
 
 
+def test_all_features_together_are_deterministic() -> None:
+    story = simulate("--replay", STORIES / "features.txt", hash_seed="1")
+    signs = (
+        "holds LOCK",
+        "holds ELECTION",
+        "user name is empty",
+        "ALARM NOSPACE",
+        "snapshot",
+        "are restored",
+    )
+    assert [sign for sign in signs if sign not in story] == []
+    assert simulate("--replay", STORIES / "features.txt", hash_seed="2") == story
+
+
 def test_a_short_random_history(record_property: Record) -> None:
     of_three = (it for it in map(script_of, range(30)) if ("nodes", 3) in it.settings)
     seed = min(of_three, key=lambda it: it.steps[-1].at).seed

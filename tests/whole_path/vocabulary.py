@@ -3,12 +3,17 @@
 import math
 import re
 from collections.abc import Callable
+from functools import cache
 from random import Random
 from typing import Any, NamedTuple
+
+from tests.histories.access import AREAS
 
 KEYS = ("a", "b", "c", "d")
 NODES = ("leader", "leader", "leader", "follower", "follower", "n1", "n2", "n3", "n4")
 PROXIES = ("p1", "p2")
+USERS = ("ann", "bob")
+QUEUES = ("LOCK", "ELECTION")
 BLANKS = {
     "key": KEYS,
     "other_key": KEYS,
@@ -23,6 +28,13 @@ BLANKS = {
     "node": NODES,
     "others": ("all", "all", "nodes", "nodes", "nodes", "proxies", "clients", "leader", "follower"),
     "thread": ("store-log", "store-apply", "store-apply", "store-commit", "worker"),
+    "server": (*NODES, *PROXIES, *PROXIES),
+    "user": USERS,
+    "area": AREAS,
+    "access": ("read", "write", "readwrite", "readwrite"),
+    "token": ("first", "first", "missing"),
+    "password": ("current", "first", "empty"),
+    "hours": (1, 7, 13, 13, 25, 25, 24 * 7),
 }
 """What random scripts fill in. Other scripts may have any value of the same type."""
 _BLANK = re.compile(r"\{(\w+)\}")
@@ -33,19 +45,22 @@ class Sentence(NamedTuple):
     weight: float
     """How often random scripts have it, beside the others of its class."""
     method: Callable[..., Any]
+    feature: str
+    """Random scripts have it only if their seed draws this feature. Empty: all may have it."""
 
     def draw(self, random: Random) -> str:
         return _BLANK.sub(lambda blank: str(random.choice(BLANKS[blank[1]])), self.pattern)
 
 
-def means(pattern: str, weight: float = 1) -> Callable[[Any], Any]:
+def means(pattern: str, weight: float = 1, feature: str = "") -> Callable[[Any], Any]:
     def mark(method: Any) -> Any:
-        method.sentence = Sentence(pattern, weight, method)
+        method.sentence = Sentence(pattern, weight, method, feature)
         return method
 
     return mark
 
 
+@cache
 def sentences(actor: type) -> list[Sentence]:
     members = (getattr(actor, name) for name in dir(actor))
     return [member.sentence for member in members if hasattr(member, "sentence")]

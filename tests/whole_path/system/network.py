@@ -44,6 +44,7 @@ class Link:
     random: Random
     cuts: int = 0
     """The faults that cut it now."""
+    cut_since: float = 0.0
     delay_s: float = 0.0
     """Segments take up to so much longer."""
 

@@ -1,6 +1,8 @@
 """All that is replaced under the product. Nothing is put back: a history has a real process of its own."""
 
+import base64
 import gc
+import importlib.readers  # noqa: F401 (else each history would import it again)
 import os
 import queue
 import random
@@ -14,8 +16,9 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from types import ModuleType
 
+import bcrypt
 import greenlet
-import hpack  # noqa: F401 (else each history would import it anew)
+import hpack  # noqa: F401 (likewise)
 import lmdb
 import outcome
 import trio
@@ -72,6 +75,11 @@ class _OrderedSet(set):
         return iter(sorted(super().__iter__(), key=lambda item: self._places.get(item, -1)))
 
 
+def _cheap_salt(*_: object) -> bytes:
+    """Return a salt that depends on the seed alone, with bcrypt's lowest cost: a millisecond for a hash."""
+    return b"$2b$04$" + base64.b64encode(random.randbytes(15), b"./") + b".."
+
+
 def _install_chance(world: World) -> None:
     seed = random.Random.seed
     random.Random.seed = lambda self, given: seed(self, random.random() if given is None else given)
@@ -79,6 +87,7 @@ def _install_chance(world: World) -> None:
     random.random = random._inst.random = lambda: world.running.random.random()
     random.getrandbits = random._inst.getrandbits = lambda bits: world.running.random.getrandbits(bits)
     os.urandom = random._urandom = random.randbytes
+    bcrypt.gensalt = _cheap_salt
     trio._core._run._ALLOW_DETERMINISTIC_SCHEDULING = True
     for module in product_modules():
         vars(module).setdefault("set", _OrderedSet)

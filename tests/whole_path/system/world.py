@@ -4,16 +4,10 @@ import heapq
 import itertools
 from collections.abc import Callable
 from random import Random
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from tests.whole_path.system.process import Process
-
-
-class _Event(NamedTuple):
-    at: float
-    number: int
-    happen: Callable[[], object]
 
 
 class World:
@@ -26,7 +20,7 @@ class World:
         self.kept: list[object] = []
         """All processes and threads: Python would run the `finally` of a killed one that it collects."""
         self._seed = seed
-        self._events: list[_Event] = []
+        self._events: list[tuple[float, int, Callable[[], object]]] = []
         self._numbers = itertools.count()
 
     def random(self, purpose: str) -> Random:
@@ -35,12 +29,12 @@ class World:
         return Random(f"{self._seed} {purpose}")
 
     def after(self, seconds: float, happen: Callable[[], object]) -> None:
-        heapq.heappush(self._events, _Event(self.now + seconds, next(self._numbers), happen))
+        heapq.heappush(self._events, (self.now + seconds, next(self._numbers), happen))
 
     def run(self, seconds: float) -> None:
         """Let so much time pass."""
         end = self.now + seconds
-        while self._events and self._events[0].at <= end:
+        while self._events and self._events[0][0] <= end:
             self.now, _, happen = heapq.heappop(self._events)
             happen()
         self.now = end
