@@ -32,6 +32,7 @@ COMPILED = (
     "raftd/watch",
 )
 INTERPRETED = {
+    "proxyd/cluster/user_links.py": "native classes cannot inherit from Mapping",
     "proxyd/routing/unary_calls.py": "mypyc has no asynchronous generators",
     "raftd/core/messages.py": "msgspec reads the types of the fields",
     "raftd/kv/command.py": "msgspec reads the types of the fields",
@@ -50,12 +51,13 @@ INTERPRETED = {
     "raftd/store/overlay.py": "compiled code does not let other threads in while many rows are merged",
 }
 COLD = {
-    "proxyd/cluster": "dial followed_links leader_link",
+    "proxyd/cluster": "dial leader_link",
     "proxyd/services": "alarms forwarded keys",
     "proxyd/watch": "catch_up",
     "raftd/kv": "administration upgrade",
     "raftd/peers": "bootstrap joining service",
-    "raftd/services": "alarm auth cluster downgrade election lock maintenance passwords snapshots tokens",
+    "raftd/services": "alarm auth cluster downgrade election lock maintenance passwords snapshots tokens "
+    "token_renewals",
     "raftd/shared/front": "health",
     "raftd/shared/transport": "asgi pages",
     "raftd/store": "directory fence membership offline salvage snapshot verify",

@@ -83,7 +83,7 @@ class User:
 
 def _wants_token(status: Status) -> bool:
     """True if the server does not know this token any more, or wants one since authentication is enabled."""
-    return status.code == errors.UNAUTHENTICATED or (status.code, status.text) == errors.USER_EMPTY
+    return status.code == errors.UNAUTHENTICATED or (status.code, status.text) in errors.SIGN_IN_NEEDED
 
 
 def _again(status: Status) -> Status:

@@ -107,6 +107,8 @@ WATCH_NOW_TIMEOUT_S: Final = 1.0
 WATCH_PROGRESS_S: Final = 1.0
 """Idle feeds learn this often how far the store is, if it has moved, so that a compaction never overtakes
 them."""
+WATCH_PROGRESS_TURN_S: Final = 0.01
+"""The feeds of one signed-in user do so at most this long after those of another."""
 WATCH_PROGRESS_TIMEOUT_S: Final = 1.0
 WATCH_PROGRESS_RETRY_S: Final = 0.02
 WATCH_PATIENCE_S: Final = 30.0
@@ -136,11 +138,11 @@ SHUTDOWN_STREAMS_S: Final = 1.5
 SHUTDOWN_DRAIN_S: Final = 2.5
 """Time for unary calls after that."""
 
-USERS_AT_ONCE = 256
-"""Signed-in users with connections of their own to the nodes."""
-USER_IDLE_S = 60.0
-"""A user's connections end after so long without a call."""
-TOKENS_REMEMBERED = 16_384
-TOKEN_CHECKED_S = 300.0
-"""A token that a node has accepted is asked for again after so long, or when users and roles have changed."""
-TOKEN_CHECK_TIMEOUT_S = 5.0
+# Users (proxyd.users).
+USERS_AT_ONCE: Final = 16_384
+"""Distinct tokens and certificates that are in use; calls with further ones are refused."""
+USER_IDLE_S: Final = 60.0
+"""A user's streams to the nodes and sessions end after this long without a call."""
+TOKEN_CHECK_TIMEOUT_S: Final = 5.0
+AUTH_SWITCH_S: Final = 1.0
+"""The answer to AuthEnable or AuthDisable waits at most this long for the leader table to show the change."""

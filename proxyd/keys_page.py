@@ -21,5 +21,5 @@ class KeysPage:
 
     async def rights(self) -> dict[str, bool]:
         """Return what the page may offer: changes, and to sign in."""
-        has_users = self._proxy.table.policy != 0
+        has_users = self._proxy.table.has_users
         return {"may_change": self._may_change or has_users, "has_users": has_users}

@@ -4,7 +4,7 @@ Metrics have the names of etcd's grpc-proxy where they mean the same. The parts 
 numbers, which become metrics when Prometheus asks.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from importlib import metadata
 
@@ -74,9 +74,10 @@ class ProxyMonitoring:
 
     def _collect(self) -> Iterator[Metric]:
         yield from self._cluster()
-        yield from self._traffic()
-        yield from self._watches()
-        yield from of_security(self._proxy.counters())
+        counts = self._proxy.counters()
+        yield from self._traffic(counts)
+        yield from self._watches(counts)
+        yield from of_security(counts)
         yield from of_traffic(self.traffic)
 
     def _cluster(self) -> Iterator[Metric]:
@@ -89,30 +90,36 @@ class ProxyMonitoring:
         nodes = {member.name: float(member.id in healthy) for member in table.members}
         yield gauges("proxyd_node_healthy", "Whether it keeps up and follows the leader.", "node", nodes)
 
-    def _traffic(self) -> Iterator[Metric]:
+    def _traffic(self, counts: Mapping[str, int]) -> Iterator[Metric]:
         proxy = self._proxy
-        yield counter("proxyd_reads_by_followers_total", "Reads sent to followers.", proxy.reads.by_followers)
-        yield counter("proxyd_reads_by_leader_total", "Reads sent to the leader.", proxy.reads.by_leader)
-        yield counter("proxyd_reads_moved_total", "Reads sent again, to another node.", proxy.reads.moved)
-        yield counter("proxyd_writes_total", "Writes of unary calls done.", proxy.writes.executed)
-        yield counter("proxyd_commands_relayed_total", "Commands of session streams.", proxy.relay.relayed)
+        yield counter(
+            "proxyd_reads_by_followers_total", "Reads sent to followers.", counts["reads_by_followers"]
+        )
+        yield counter("proxyd_reads_by_leader_total", "Reads sent to the leader.", counts["reads_by_leader"])
+        yield counter("proxyd_reads_moved_total", "Reads sent again, to another node.", counts["reads_moved"])
+        yield counter("proxyd_writes_total", "Writes of unary calls done.", counts["writes"])
+        yield counter(
+            "proxyd_commands_relayed_total", "Commands of session streams.", counts["commands_relayed"]
+        )
         about = "How long reads take; one in 16 calls and messages is measured."
         yield histogram("proxyd_read_duration_seconds", about, proxy.read_durations)
         about = "How long writes take; one in 16 calls and messages is measured."
         yield histogram("proxyd_write_duration_seconds", about, proxy.write_durations)
-        pending = len(proxy.leader_link.pipeline)
+        pending = counts["commands_pending"]
         yield gauge("proxyd_commands_pending", "Commands that the leader has not answered.", pending)
 
-    def _watches(self) -> Iterator[Metric]:
+    def _watches(self, counts: Mapping[str, int]) -> Iterator[Metric]:
         shared_watches = self._proxy.shared_watches
         about = "Clients' watches, which share those at the nodes."
-        yield gauge("etcd_grpc_proxy_watchers_coalescing_total", about, shared_watches.watches)
-        yield gauge("proxyd_watched_ranges", "Distinct ranges watched at the nodes.", shared_watches.feeds)
+        yield gauge("etcd_grpc_proxy_watchers_coalescing_total", about, counts["watches"])
+        yield gauge(
+            "proxyd_watched_ranges", "Distinct ranges watched at the nodes.", counts["watched_ranges"]
+        )
         yield gauge(
             "proxyd_watch_outbox_bytes", "Events that wait for clients.", shared_watches.backlog.size_bytes
         )
         yield counter(
-            "proxyd_watch_catch_ups_total", "Watches that fetched the past.", shared_watches.catch_ups
+            "proxyd_watch_catch_ups_total", "Watches that fetched the past.", counts["watch_catch_ups"]
         )
-        resumptions = shared_watches.upstream.resumptions
+        resumptions = counts["watch_resumptions"]
         yield counter("proxyd_watch_resumptions_total", "Moves of all watches to another node.", resumptions)

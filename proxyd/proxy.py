@@ -4,16 +4,21 @@
 """
 
 import secrets
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from functools import cached_property
+from typing import NamedTuple
 
 import structlog
 import trio
 
 from proxyd.cluster.dial import Dial
 from proxyd.cluster.endpoints import Endpoints
-from proxyd.cluster.followed_links import FollowedLinks
 from proxyd.cluster.leader_link import LeaderLink
 from proxyd.cluster.leader_table import LeaderTable
+from proxyd.cluster.refusals import Refused, ignore
+from proxyd.cluster.user_links import UserLinks
+from proxyd.cluster.user_streams import UserLeaderLink
 from proxyd.routing.keep_alives import KeepAlives
 from proxyd.routing.large_ranges import LargeRanges
 from proxyd.routing.reads import ConnectionStates, Reads
@@ -36,10 +41,17 @@ from raftd.shared.process.kept_running import kept_running
 from raftd.shared.transport.service import Service
 
 
+class UserOf(NamedTuple):
+    """Makes a proxy that of one user within `proxy`; the other fields are those of `UserLinks`."""
+
+    proxy: "Proxy"
+    credentials: Mapping[str, str]
+    refused: Refused
+
+
 class Proxy:
-    """One proxyd. `addresses` are "host:port" of nodes, any of which may be down. With `shared` it has
-    connections of its own, and what another one knows of the nodes. Idle watches that ask for it are told of
-    their progress every `notify_s`."""
+    """One proxyd. `addresses` are "host:port" of nodes, any of which may be down. Idle watches that ask for
+    it are told of their progress every `notify_s`."""
 
     def __init__(
         self,
@@ -48,50 +60,67 @@ class Proxy:
         log: structlog.stdlib.BoundLogger,
         security: Security | None = None,
         *,
-        shared: "Proxy | None" = None,
+        user: UserOf | None = None,
         notify_s: float = WATCH_NOTIFY_S,
     ) -> None:
-        # Random and never configured: it only distinguishes this process from every other one.
-        self.id: str = secrets.token_hex(8) if shared is None else shared.id
-        self.table: LeaderTable = LeaderTable() if shared is None else shared.table
-        links: Endpoints | FollowedLinks
-        if shared is None:
-            self.endpoints = links = Endpoints(addresses, self.table, dial, self.id, log)
+        self._links: Endpoints | UserLinks
+        self.leader_link: LeaderLink | UserLeaderLink
+        if user is None:
+            # Random and never configured: it only distinguishes this process from every other one.
+            self.id: str = secrets.token_hex(8)
+            self.table: LeaderTable = LeaderTable()
+            self.endpoints = self._links = Endpoints(addresses, self.table, dial, self.id, log)
+            self.leader_link = LeaderLink(self.table, dial)
         else:
-            self.endpoints, links = shared.endpoints, FollowedLinks(shared.endpoints, self.table, dial)
-        self._links = links
-        self.leader_link = LeaderLink(self.table, dial)
+            self.id, self.table, self.endpoints = user.proxy.id, user.proxy.table, user.proxy.endpoints
+            self._links = UserLinks(self.table, self.endpoints.links, user.credentials, user.refused)
+            self.leader_link = UserLeaderLink(self.table, self._links)
+        self._security = security
+        self.users: set[Proxy] = set()
+        """The proxies of signed-in users within this one."""
+        self._ended_users: Counter[str] = Counter()
+        self._make_routing(user)
+        self._make_services(user, notify_s)
+
+    def _make_routing(self, user: UserOf | None) -> None:
+        links, security = self._links, self._security
         self.reads = Reads(self.table, links.links)
         connections = ConnectionStates()
         self.writes = Writes(self.table, self.leader_link.pipeline, connections)
-        self.large_ranges = LargeRanges(self.table, links, self.reads)
+        self.large_ranges: LargeRanges = LargeRanges(self.table, links, self.reads)
         self.reads.fetch = self.large_ranges.fetch
         self.nodes = Nodes(self.table, links, forwards=security is not None and security.forwards)
-        self.keep_alives = KeepAlives(self.table, self.nodes)
-        self.backend = ClusterBackend(
+        self.keep_alives = KeepAlives(self.table, self.nodes, ignore if user is None else user.refused)
+        self.backend: ClusterBackend = ClusterBackend(
             self.table, self.reads, self.writes, connections, self.large_ranges, self.nodes, self.keep_alives
         )
-        self.read_durations, self.write_durations = durations = (
-            self.backend.read_durations,
-            self.backend.write_durations,
-        )
+        if user is not None:
+            self.large_ranges.unsent = user.proxy.large_ranges.unsent
+            self.backend.read_durations = user.proxy.backend.read_durations
+            self.backend.write_durations = user.proxy.backend.write_durations
+        self.read_durations, self.write_durations = self.backend.read_durations, self.backend.write_durations
+
+    def _make_services(self, user: UserOf | None, notify_s: float) -> None:
+        table, links = self.table, self._links
         self.kv = KV(self.backend, self.backend.kv_starts)
         self.lease = Lease(self.backend, self.backend.lease_starts)
         self.keys = KeysService(self.kv)
-        self._security = security
-        warnings = list if security is None else security.warnings
-        self._forwarded = Forwarded(self.table, links, self.nodes, warnings)
-        self.alarms = Alarms(self.table, self.nodes)
-        self.relay = Relay(self.table, self.leader_link.pipeline, self.reads, *durations)
-        self.shared_watches: SharedWatches = SharedWatches(
-            self.table,
-            self.reads,
-            links.links,
-            notify_s if shared is None else shared.shared_watches.notify_s,
+        warnings = list if self._security is None else self._security.warnings
+        self._forwarded = Forwarded(table, links, self.nodes, warnings)
+        self.alarms = Alarms(table, self.nodes)
+        self.relay = Relay(
+            table, self.leader_link.pipeline, self.reads, self.read_durations, self.write_durations
         )
-        self.watch = Watch(self.shared_watches, self.table)
-        self.table_service = TableService(self.table, self.id, self.counters)
-        self.health = Health(self.table, self._checked_services())
+        self.shared_watches: SharedWatches
+        if user is None:
+            self.shared_watches = SharedWatches(table, self.reads, links.links, notify_s)
+        else:
+            all_watches = user.proxy.shared_watches
+            self.shared_watches = SharedWatches(
+                table, self.reads, links.links, all_watches.notify_s, all_watches.common, user.refused
+            )
+        self.watch = Watch(self.shared_watches, table)
+        self.table_service = TableService(table, self.id, self.counters)
 
     async def run(self) -> None:
         """Run until cancelled. A proxy has nothing that an error could endanger."""
@@ -114,9 +143,13 @@ class Proxy:
 
     def services(self) -> list[Service]:
         """Return the services. Methods without a handler answer that they are not implemented."""
-        return [*self._checked_services(), self.health.service()]
+        return [*self.checked_services(), self.health.service()]
 
-    def _checked_services(self) -> list[Service]:
+    @cached_property
+    def health(self) -> Health:
+        return Health(self.table, self.checked_services())
+
+    def checked_services(self) -> list[Service]:
         """Return those for whose health clients may ask."""
         return [
             self.kv.service(),
@@ -129,17 +162,28 @@ class Proxy:
         ]
 
     def counters(self) -> dict[str, int]:
-        """Return counters since the start of this process."""
+        """Return counters since the start of this process, of all users together."""
+        counters = self._ended_users.copy()
+        for proxy in (self, *self.users):
+            counters.update(proxy._own_counters())
+        counters["leader_changes"] = self.table.leader_changes
+        return {**counters, **({} if self._security is None else self._security.counters())}
+
+    def remove_user(self, proxy: "Proxy") -> None:
+        """Forget a user's proxy that has ended, but not what it has counted."""
+        self.users.remove(proxy)
+        self._ended_users.update(proxy._own_counters())
+
+    def _own_counters(self) -> dict[str, int]:
         return {
             "reads_by_followers": self.reads.by_followers,
             "reads_by_leader": self.reads.by_leader,
             "reads_moved": self.reads.moved,
             "writes": self.writes.executed,
             "commands_relayed": self.relay.relayed,
-            "leader_changes": self.table.leader_changes,
+            "commands_pending": len(self.leader_link.pipeline),
             "watches": self.shared_watches.watches,
             "watched_ranges": self.shared_watches.feeds,
             "watch_catch_ups": self.shared_watches.catch_ups,
             "watch_resumptions": self.shared_watches.upstream.resumptions,
-            **({} if self._security is None else self._security.counters()),
         }

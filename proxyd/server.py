@@ -54,7 +54,7 @@ async def _serve(
     known here holds any more, and clients have to ask again. Return the port."""
     log = structlog.get_logger()
     proxy = Proxy(configuration.addresses, security.dial, log, security, notify_s=configuration.notify_s)
-    users = Users(proxy, security.dial, lambda dial: Proxy((), dial, log, security, shared=proxy))
+    users = Users(proxy, lambda user: Proxy((), security.dial, log, security, user=user))
     services = users.services()
     stopping = process.shutdown_requested.is_set
     watched = ProxyMonitoring(proxy, lambda: process.why_not_alive(), stopping, configuration)
@@ -97,11 +97,11 @@ async def _serve(
             await any_of(process.shutdown_requested, proxy.endpoints.is_replaced)
             if process.shutdown_requested.is_set():
                 with trio.move_on_after(config.SHUTDOWN_STREAMS_S):
-                    await proxy.relay.drain()
+                    await users.drain()
             gateway.stop(config.SHUTDOWN_DRAIN_S)
             serving.cancel_scope.cancel()  # lets unary calls finish
         if process.shutdown_requested.is_set():
-            await proxy.close()
+            await users.close()
         nursery.cancel_scope.cancel()
     return int(port)
 

@@ -1,21 +1,21 @@
-"""Keeps signed-in users apart: each has a proxy of their own within this one, with its own connections.
+"""Isolates signed-in users: each token, or user named by a certificate, has its own proxy within this one.
 
-A node sees a user's token on every stream of that user's proxy, and checks each request for itself. So
-nothing is shared across rights, and this program decides nothing. While authentication is off, everybody
-shares one proxy.
+Nodes see the credentials on every stream of that proxy and check each request themselves, so nothing is
+shared across rights, and a change of users or roles counts at once. Callers without credentials share one
+proxy.
+
+When a node refuses a user's stream, the clients' streams end as UNAVAILABLE. Clients then open them again,
+get the refusal, and sign in.
 """
 
-import math
-from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from typing import Any, Final, NamedTuple
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any, Final
 
 import trio
-from google.protobuf.descriptor import MethodDescriptor
 
 from proxyd import config
-from proxyd.cluster.dial import Channel, Dial
-from proxyd.proxy import Proxy
+from proxyd.proxy import Proxy, UserOf
 from raftd.shared import auth_pb2, errors
 from raftd.shared.errors import Status
 from raftd.shared.front.watch_rules import METHOD as WATCH_METHOD
@@ -24,127 +24,88 @@ from raftd.shared.process.kept_running import kept_running
 from raftd.shared.token_names import TOKEN_METADATA, named_in, token_in
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Handler, Service, Start
-from raftd.shared.transport.stream import MessageStream
 from raftd.shared.transport.tls.identity import Identity, forwarded
 
 _USER_GET: Final = auth_pb2.DESCRIPTOR.services_by_name["Auth"].methods_by_name["UserGet"]
 _FOR_EVERYBODY: Final = frozenset({"raftd.table.LeaderTable", "grpc.health.v1.Health"})
 """Services that tell no keys."""
+_SWITCHES: Final = {"/etcdserverpb.Auth/AuthEnable": True, "/etcdserverpb.Auth/AuthDisable": False}
 
-CHANGED_TEXT: Final = "proxyd: users or roles have changed: make the call again"
-
-_Caller = str | Identity | None
-"""Told by a token or its user's name, or by the identity in a certificate."""
-
-
-class _UserChannel:
-    """A connection to a node whose calls are a user's."""
-
-    def __init__(self, channel: Channel, metadata: Callable[[], Mapping[str, str]]) -> None:
-        self._channel = channel
-        self._metadata = metadata
-
-    async def unary(
-        self,
-        method: MethodDescriptor,
-        request: Any,
-        *,
-        timeout: float | None = None,
-        metadata: Mapping[str, str] | None = None,
-        raw: bool = False,
-        keeps_parts: bool = False,
-    ) -> Any:
-        """As `Channel.unary`."""
-        together = {**(metadata or {}), **self._metadata()}
-        return await self._channel.unary(
-            method, request, timeout=timeout, metadata=together, raw=raw, keeps_parts=keeps_parts
-        )
-
-    def stream(
-        self,
-        method: MethodDescriptor,
-        request: Any = None,
-        *,
-        timeout: float | None = None,
-        metadata: Mapping[str, str] | None = None,
-    ) -> AbstractAsyncContextManager[MessageStream]:
-        """As `Channel.stream`."""
-        together = {**(metadata or {}), **self._metadata()}
-        return self._channel.stream(method, request, timeout=timeout, metadata=together)
-
-
-class _Handlers(NamedTuple):
-    handlers: Mapping[str, Handler]
-    starts: Mapping[str, Start]
-
-    @classmethod
-    def of(cls, proxy: Proxy) -> "_Handlers":
-        """Return the handlers of a proxy by the paths of their methods."""
-        handlers, starts = {}, {}
-        for service in proxy.services():
-            for name, (method, handler) in service.methods.items():
-                if handler is not None:
-                    handlers[method.path] = handler
-                if name in service.starts:
-                    starts[method.path] = service.starts[name]
-        return cls(handlers, starts)
+_Credentials = str | Identity
+"""A token, or the identity in a certificate."""
 
 
 class _User:
-    """`metadata` shows nodes who calls."""
+    """A proxy, its handlers by the paths of their methods, and the calls that they serve."""
 
-    def __init__(self, metadata: Mapping[str, str]) -> None:
-        self.metadata = metadata
-        self.scope = trio.CancelScope()
-        self.calls = 0
+    def __init__(self, proxy: Proxy) -> None:
+        self.proxy = proxy
+        self.handlers: dict[str, Handler] = {}
+        self.starts: dict[str, Start] = {}
+        for service in proxy.checked_services():
+            for name, (method, handler) in service.methods.items():
+                if handler is not None:
+                    self.handlers[method.path] = handler
+                if name in service.starts:
+                    self.starts[method.path] = service.starts[name]
+        self.calls: dict[Call, None] = {}
         self.used_at = trio.current_time()
-        self.proxy: Proxy
-        self.handlers: _Handlers
+
+    def end_streams(self) -> None:
+        for call in list(self.calls):
+            if call.method.is_stream:
+                call.fail(Status(*errors.USERS_CHANGED))
+
+    async def wait_until_idle(self) -> None:
+        while (idle_at := self.used_at + config.USER_IDLE_S) > trio.current_time():
+            await trio.sleep_until(idle_at)
+            if self._is_busy():
+                self.used_at = trio.current_time()
+
+    def _is_busy(self) -> bool:
+        """Calls without a task are not in `calls`, and may wait for a leader for as long as they like."""
+        return bool(self.calls or len(self.proxy.leader_link.pipeline) or len(self.proxy.reads))
 
 
 class Users:
-    """`make` returns a proxy that connects as it is told. `run` has to run while calls are served."""
+    """`make` returns the proxy of a user. `run` has to run while calls are served."""
 
-    def __init__(self, everybody: Proxy, dial: Dial, make: Callable[[Dial], Proxy]) -> None:
-        self._everybody = everybody
-        self._dial = dial
+    def __init__(self, everybody: Proxy, make: Callable[[UserOf], Proxy]) -> None:
+        self._table = everybody.table
+        self._everybody = _User(everybody)
         self._make = make
-        self._users: dict[_Caller, _User] = {}
-        self._accepted: dict[_Caller, float] = {}
-        """The tokens and identities that a node has accepted, and when."""
-        self._streams: dict[Call, str | None] = {}
-        """Clients' streams, each with its token; None if it began while authentication was off."""
-        self._known_policy = 0
-        """The `LeaderTable.policy` by which it did."""
-        self._arrived = trio.Event()
-        self._new: list[_User] = []
+        self._users: dict[_Credentials, _User] = {}
+        self._nursery: trio.Nursery | None = None
+        self._runs = trio.Event()
 
     def services(self) -> list[Service]:
         """Return the services of all proxies together."""
-        return [self._divided(service) for service in self._everybody.services()]
+        return [self._divided(service) for service in self._everybody.proxy.services()]
 
     async def run(self) -> None:
         """Run the users' proxies until cancelled."""
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._follow_policy)
+        async with trio.open_nursery() as self._nursery:
+            self._runs.set()
             while True:
-                while self._new:
-                    nursery.start_soon(self._run, self._new.pop())
-                self._arrived = trio.Event()
-                with trio.move_on_after(config.USER_IDLE_S):
-                    await self._arrived.wait()
-                self._end_idle()
+                had_users = self._table.has_users
+                await self._table.wait_change()
+                if self._table.has_users and not had_users:
+                    self._everybody.end_streams()
 
-    async def _run(self, user: _User) -> None:
-        with user.scope:
-            await kept_running(user.proxy.run)
+    async def drain(self) -> None:
+        """Take nothing new on session streams; return when all that was taken is answered."""
+        async with trio.open_nursery() as nursery:
+            for proxy in self._proxies():
+                nursery.start_soon(proxy.relay.drain)
 
-    def _end_idle(self) -> None:
-        idle_since = trio.current_time() - config.USER_IDLE_S
-        for key, user in list(self._users.items()):
-            if not user.calls and user.used_at <= idle_since:
-                del self._users[key]
-                user.scope.cancel()
+    async def close(self) -> None:
+        """End the sessions of all proxies. Bounded in time."""
+        async with trio.open_nursery() as nursery:
+            for proxy in self._proxies():
+                nursery.start_soon(proxy.close)
+
+    def _proxies(self) -> list[Proxy]:
+        return [self._everybody.proxy, *self._everybody.proxy.users]
 
     def _divided(self, service: Service) -> Service:
         if service.name in _FOR_EVERYBODY:
@@ -152,144 +113,100 @@ class Users:
         for name, (method, handler) in service.methods.items():
             if handler is None or method.path == "/etcdserverpb.Auth/Authenticate":
                 continue
-            service.methods[name] = method, self._handler(method.path, handler, is_stream=method.is_stream)
-            if (start := service.starts.get(name)) is not None:
-                service.starts[name] = self._start(method.path, start, is_stream=method.is_stream)
+            service.methods[name] = method, partial(self._answer, method.path)
+            if name in service.starts:
+                service.starts[name] = partial(self._start, method.path)
         return service
 
-    def _handler(self, path: str, for_everybody: Handler, *, is_stream: bool) -> Handler:
-        async def answer(*arguments: Any) -> Any:
-            call: Call = arguments[-1]
-            if is_stream:
-                self._streams[call] = token_in(call.metadata) if self._everybody.table.policy else None
-            try:
-                if not self._everybody.table.policy:
-                    return await for_everybody(*arguments)
-                try:
-                    user = await self._user_of(call)
-                except Status as refused:
-                    if path != WATCH_METHOD:
-                        raise
-                    return await refuse_watches(call, refused)
-                return await self._answer(user, path, *arguments)
-            finally:
-                self._streams.pop(call, None)
-
-        return answer
-
-    async def _answer(self, user: _User, path: str, *arguments: Any) -> Any:
-        user.calls += 1
-        try:
-            return await user.handlers.handlers[path](*arguments)
-        finally:
-            user.calls -= 1
-            user.used_at = trio.current_time()
-
-    def _start(self, path: str, for_everybody: Start, *, is_stream: bool) -> Start:
-        def start(request: Any, call: Call) -> bool:
-            if not self._everybody.table.policy:
-                return for_everybody(request, call)
-            user = None if is_stream else self._present_user(call)
-            if user is None:
+    def _start(self, path: str, request: Any, call: Call) -> bool:
+        user = self._known_user(call)
+        if user is not self._everybody:
+            if user is None or call.method.is_stream:
                 return False
             user.used_at = trio.current_time()
-            return user.handlers.starts[path](request, call)
+        return user.starts[path](request, call)
 
-        return start
+    async def _answer(self, path: str, *arguments: Any) -> Any:
+        call: Call = arguments[-1]
+        try:
+            user = self._known_user(call) or await self._checked_user(call)
+        except Status as refused:
+            if path != WATCH_METHOD:
+                raise
+            return await refuse_watches(call, refused)
+        user.calls[call] = None
+        try:
+            reply = await user.handlers[path](*arguments)
+        finally:
+            del user.calls[call]
+            user.used_at = trio.current_time()
+        if path in _SWITCHES:  # the caller's next call may be routed by the table
+            with trio.move_on_after(config.AUTH_SWITCH_S):
+                while self._table.has_users != _SWITCHES[path]:
+                    await self._table.wait_change()
+        return reply
 
-    def _present_user(self, call: Call) -> _User | None:
-        """Return the caller, if a node has accepted them lately."""
+    def _known_user(self, call: Call) -> _User | None:
+        """Return who serves a call, or None if a node has to check its credentials first."""
         token = token_in(call.metadata)
-        if not self._is_good(token or call.identity):
-            return None
-        return self._users.get(named_in(token) if token else call.identity)
+        if token and named_in(token) is not None:
+            return self._users.get(token)  # the table may not show yet that authentication is enabled
+        if not self._table.has_users:
+            return self._everybody
+        return None if token or call.identity is None else self._users.get(call.identity)
 
-    async def _user_of(self, call: Call) -> _User:
-        """Return the caller. Raises Status for one who is no user."""
+    async def _checked_user(self, call: Call) -> _User:
+        """Have a node check the credentials of a call, and return who serves it. Raises Status."""
         token, identity = token_in(call.metadata), call.identity
-        shown: _Caller
-        key: _Caller
-        metadata: Mapping[str, str]
         if token:
             name = named_in(token)
-            if name is None:
-                raise Status(*errors.INVALID_AUTH_TOKEN, outcome=errors.NOT_DONE_OUTCOME)
-            shown, key, metadata = token, name, {TOKEN_METADATA: token}
-        elif identity is not None and identity.user:
-            # A certificate may name somebody who is no user.
-            name, metadata = identity.user, forwarded(identity) or {}
-            shown = key = identity
-        else:
-            raise Status(*errors.USER_EMPTY, outcome=errors.NOT_DONE_OUTCOME)
-        while not self._is_good(shown):
-            await self._check(shown, name, metadata)
-        return self._user(key, metadata)
+            await self._check(name or "", metadata := {TOKEN_METADATA: token})
+            return self._everybody if name is None else await self._user(token, metadata)
+        if identity is not None and identity.user:
+            await self._check(identity.user, named := forwarded(identity) or {})
+            return await self._user(identity, named)
+        await self._check("", {})  # it passes if authentication was disabled a moment ago
+        return self._everybody
 
-    def _is_good(self, shown: _Caller) -> bool:
-        """True if a node has accepted it lately."""
-        return trio.current_time() - self._accepted.get(shown, -math.inf) <= config.TOKEN_CHECKED_S
-
-    async def _check(self, shown: _Caller, name: str, metadata: Mapping[str, str]) -> None:
-        """Ask a node if it accepts calls with this metadata, by this user. Raises Status."""
-        policy = self._known_policy
+    async def _check(self, name: str, metadata: Mapping[str, str]) -> None:
+        """Raise Status unless nodes accept calls with this metadata, by this user."""
         request = auth_pb2.AuthUserGetRequest(name=name).SerializeToString()
         deadline = trio.current_time() + config.TOKEN_CHECK_TIMEOUT_S
         try:
-            await self._everybody.nodes.ask_as(_USER_GET, request, metadata, deadline)
+            await self._everybody.proxy.nodes.ask_as(_USER_GET, request, metadata, deadline)
         except Status as refused:
-            if (refused.code, refused.text) == errors.USER_NOT_FOUND:  # deleted just now
-                raise Status(*errors.INVALID_AUTH_TOKEN, outcome=errors.NOT_DONE_OUTCOME) from None
-            raise
-        if policy != self._known_policy:
-            return  # the answer may be older than the change
-        if len(self._accepted) >= config.TOKENS_REMEMBERED:
-            self._accepted.clear()
-        self._accepted[shown] = trio.current_time()
+            if (refused.code, refused.text) != errors.USER_NOT_FOUND:  # only while authentication is off
+                raise Status(refused.code, refused.text, errors.NOT_DONE_OUTCOME) from None
 
-    def _user(self, key: _Caller, metadata: Mapping[str, str]) -> _User:
-        user = self._users.get(key)
-        if user is not None:
-            user.metadata = metadata  # the newest token lasts longest
+    async def _user(self, key: _Credentials, metadata: Mapping[str, str]) -> _User:
+        await self._runs.wait()
+        assert self._nursery is not None
+        if (user := self._users.get(key)) is not None:
             return user
         if len(self._users) >= config.USERS_AT_ONCE:
-            raise Status(*errors.TOO_MANY_REQUESTS, outcome=errors.NOT_DONE_OUTCOME)
-        made = self._users[key] = _User(metadata)
+            text = f"proxyd: more than {config.USERS_AT_ONCE} tokens and certificates are in use: add a proxy"
+            raise Status(errors.RESOURCE_EXHAUSTED, text, errors.NOT_DONE_OUTCOME)
 
-        @asynccontextmanager
-        async def dial(address: str) -> AsyncIterator[Channel]:
-            async with self._dial(address) as channel:
-                yield _UserChannel(channel, lambda: made.metadata)
+        def refused(status: Status) -> None:
+            if (status.code, status.text) in errors.SIGN_IN_NEEDED:
+                self._forget(key, made)
+                made.end_streams()
 
-        made.proxy = self._make(dial)
-        made.handlers = _Handlers.of(made.proxy)
-        self._new.append(made)
-        self._arrived.set()
+        made = self._users[key] = _User(self._make(UserOf(self._everybody.proxy, metadata, refused)))
+        self._everybody.proxy.users.add(made.proxy)
+        self._nursery.start_soon(self._run, key, made)
         return made
 
-    async def _follow_policy(self) -> None:
-        """End streams whose tokens are not good any more after a change of users and roles."""
-        table = self._everybody.table
-        while True:
-            await table.wait_change()
-            if table.policy == self._known_policy:
-                continue
-            self._known_policy = table.policy
-            self._accepted.clear()
-            for token in set(self._streams.values()):
-                if await self._has_ended(token):
-                    for call, its_token in list(self._streams.items()):
-                        if its_token == token:
-                            # Clients begin the call again, and are told then if they have to sign in.
-                            call.fail(Status(errors.UNAVAILABLE, CHANGED_TEXT))
+    async def _run(self, key: _Credentials, user: _User) -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(kept_running, user.proxy.run)
+            await user.wait_until_idle()
+            self._forget(key, user)
+            await user.proxy.close()
+            nursery.cancel_scope.cancel()
+        self._everybody.proxy.remove_user(user.proxy)
 
-    async def _has_ended(self, token: str | None) -> bool:
-        """True if streams with this token must not go on."""
-        if token is None:
-            return bool(self._known_policy)
-        if not token or not self._known_policy:
-            return False  # a certificate names the user, or all are let in
-        try:
-            await self._check(token, named_in(token) or "", {TOKEN_METADATA: token})
-        except Status as refused:
-            return refused.code == errors.UNAUTHENTICATED
-        return False
+    def _forget(self, key: _Credentials, user: _User) -> None:
+        """Have the next call with these credentials checked again."""
+        if self._users.get(key) is user:
+            del self._users[key]

@@ -214,3 +214,14 @@ TURN_OVERDUE_S: Final = 10.0
 """A node takes a turn at least every three heartbeats."""
 MAX_NAMED_PROBLEMS: Final = 3
 """Problems of a damaged directory that are named in the one line that refuses it."""
+
+# Users (raftd.services.callers, raftd.services.token_renewals).
+QUORUM_LOST_TIMEOUTS: Final = 3
+"""After this many election timeouts without a leader, a node signs users in and saves snapshots from its own
+state, so that an operator can recover the cluster."""
+TOKENS_CACHED: Final = 65_536
+TOKENS_PER_RENEWAL: Final = 512
+"""Tokens that one command renews: about 10 ms of the apply thread."""
+RENEWAL_RETRY_S: Final = 1.0
+RENEWAL_CHECK_S: Final = 60.0
+"""How often the leader checks whether the cluster time in the log is stale."""

@@ -129,30 +129,18 @@ async def answer(server, request, metadata=None):
 
 
 def etcd_lets_through(request):
-    """True for what an etcd 3.4 may allow although the user has no right to it: empty ranges and
-    transactions, and the subjects of tests/test_advisories.py."""
+    """True for what an etcd 3.4 may allow although the user has no right to it: empty transactions, and the
+    subjects of tests/test_advisories.py."""
     if isinstance(request, rpc.TxnRequest):
         operations = (*request.success, *request.failure)
-        return (
-            not operations
-            or any(map(is_empty_range, request.compare))
-            or any(
-                operation.HasField("request_txn")
-                or operation.request_put.prev_kv
-                or operation.request_put.lease
-                or is_empty_range(operation.request_range)
-                or is_empty_range(operation.request_delete_range)
-                for operation in operations
-            )
+        return not operations or any(
+            operation.HasField("request_txn") or operation.request_put.prev_kv or operation.request_put.lease
+            for operation in operations
         )
     return isinstance(
         request,
         rpc.LeaseGrantRequest | rpc.LeaseRevokeRequest | rpc.LeaseTimeToLiveRequest | rpc.LeaseLeasesRequest,
-    ) or (not isinstance(request, rpc.PutRequest) and is_empty_range(request))
-
-
-def is_empty_range(request):
-    return request.range_end not in (b"", b"\0") and request.range_end <= request.key
+    )
 
 
 async def compare(directory, seed, operations):

@@ -13,6 +13,7 @@ from clientctl import Client
 from clientctl.errors import InvalidRequest, OutcomeUnknown
 from proxyd import server as proxyd
 from proxyd.options import ProxyConfiguration
+from raftd.services import passwords
 from raftd.services.callers import NEEDS
 from raftd.services.tokens import TOKEN_S
 from raftd.shared import auth_pb2 as auth
@@ -32,32 +33,47 @@ from tests.differential_rights import compare
 from tests.node.serving import BOUND_S, serving
 
 WATCH = rpc.DESCRIPTOR.services_by_name["Watch"].methods_by_name["Watch"]
-LATE = ("user with an old token", 'stranger: Range key: "0" ->', 'nobody: Range key: "0" ->')
-"""A proxy hears of changed passwords, and that authentication is off, a moment later."""
 OF_ONE_CLUSTER = re.compile(r"[0-9a-f]{8,16}|^\||^\+--|http://|^{|Revision|RaftTerm")
 """Addresses, revisions, the IDs of members and leases, and tables that are as wide as these."""
+
+
+@pytest.fixture(autouse=True)
+def cheap_hashes(monkeypatch):
+    monkeypatch.setattr(passwords, "HASH_ROUNDS", 4)
+    monkeypatch.setattr(passwords, "PAUSE_AFTER_FAILURE_S", 0.0)
 
 
 @asynccontextmanager
 async def a_server(directory, way, *more):
     """The address of one node, or of a proxy before it with `more` flags, and the node."""
-    async with serving(directory, 1) as members, trio.open_nursery() as nursery:
-        (member,) = members.all
-        if way == "node":
-            yield member.address, member.node
-            return
-        flags = ["--endpoints", member.address, "--listen-addr", "127.0.0.1:0", *more]
-        proxy = Shell({})
+    async with serving(directory, 1) as members, address_of(members, way, *more) as address:
+        yield address, members.all[0].node
+
+
+@asynccontextmanager
+async def address_of(members, way, *more):
+    """The address of the first member, or of a proxy before all with `more` flags."""
+    if way == "node":
+        yield members.all[0].address
+        return
+    endpoints = ",".join(member.address for member in members.all)
+    flags = ["--endpoints", endpoints, "--listen-addr", "127.0.0.1:0", *more]
+    proxy = Shell({})
+    async with trio.open_nursery() as nursery:
         port = await nursery.start(proxyd.run, load(ProxyConfiguration, "proxyd", "0", "", flags, {}), proxy)
-        yield f"127.0.0.1:{port}", member.node
+        yield f"127.0.0.1:{port}"
         proxy.shutdown_requested.set()
 
 
 @asynccontextmanager
-async def with_users(directory, way):
+async def with_users(directory, way, size=1):
     """A server with the users root and ann, who may use all keys that begin with "a/". Yields a function for
     calls by one of them, the channel, and their tokens."""
-    async with a_server(directory, way) as (address, node), connect(address, isolated=True) as channel:
+    async with (
+        serving(directory, size) as members,
+        address_of(members, way) as address,
+        connect(address, isolated=True) as channel,
+    ):
         tokens = {}
 
         async def call(name, request):
@@ -79,21 +95,16 @@ async def with_users(directory, way):
         for name in ("root", "ann"):
             request = auth.AuthenticateRequest(name=name, password=f"of {name}")
             tokens[name] = (await call("", request)).token
-        await until_refused(lambda: call("", rpc.RangeRequest(key=b"a/")), errors.USER_EMPTY)
-        channel.node = node
+        assert await error_of(call("", rpc.RangeRequest(key=b"a/"))) == errors.USER_EMPTY
+        channel.node, channel.members = members.all[0].node, members
         yield call, channel, tokens
 
 
-async def until_refused(call, error):
-    """Waits until a call gets this error: a proxy learns of a change a moment after its answer."""
-    with trio.fail_after(BOUND_S):
-        while True:
-            try:
-                await call()
-            except Status as refused:
-                if (refused.code, refused.text) == error:
-                    return
-            await trio.lowlevel.checkpoint()
+async def error_of(call):
+    """Return code and text of the error that an awaitable raises."""
+    with pytest.raises(Status) as refused:
+        await call
+    return refused.value.code, refused.value.text
 
 
 @pytest.mark.parametrize("way", ["node", "proxy"])
@@ -101,8 +112,6 @@ async def test_every_answer_is_etcds(tmp_path, way):
     recorded = ANSWERS.read_text().splitlines()
     async with a_server(tmp_path, way) as (address, _):
         given = [line async for line in answers(address)]
-    if way == "proxy":
-        recorded, given = ([it for it in lines if not it.startswith(LATE)] for lines in (recorded, given))
     assert given == recorded
 
 
@@ -127,8 +136,8 @@ async def test_a_lost_role_ends_watches(tmp_path, way):
             (*_, last) = await responses_until(stream, lambda response: response.canceled)
             assert last.cancel_reason == MAY_NOT
             await stream.send(rpc.WatchRequest(create_request=create))
-            (*_, last) = await responses_until(stream, lambda response: response.canceled)
-            assert last.cancel_reason == MAY_NOT
+            (first,) = await responses_until(stream, lambda response: response.canceled)
+            assert (first.created, first.watch_id, first.cancel_reason) == (True, -1, MAY_NOT)
 
 
 @pytest.mark.parametrize("way", ["node", "proxy"])
@@ -140,7 +149,7 @@ async def test_another_password_ends_streams(tmp_path, way):
             await call("root", auth.AuthUserChangePasswordRequest(name="ann", password="new"))
             with pytest.raises(Status, match="make the call again"):
                 await responses_until(stream, lambda response: False)
-        await until_refused(lambda: call("ann", rpc.RangeRequest(key=b"a/")), errors.INVALID_AUTH_TOKEN)
+        assert await error_of(call("ann", rpc.RangeRequest(key=b"a/"))) == errors.INVALID_AUTH_TOKEN
         async with channel.stream(WATCH, metadata={"token": tokens["ann"]}) as stream:
             await stream.send(rpc.WatchRequest(create_request=rpc.WatchCreateRequest(key=b"a/")))
             (refused,) = await responses_until(stream, lambda response: response.canceled)
@@ -158,7 +167,7 @@ async def test_the_library_signs_in_again_when_a_token_is_old(tmp_path, way):
                     with trio.fail_after(BOUND_S):
                         event = await anext(events)
                     assert event.kv.value == b"%d" % number
-                    channel.node.advance_clock((TOKEN_S + 1) * 1000)
+                    channel.node.advance_clock(2 * TOKEN_S * 1000)
                     assert (await client.get("a/1")).kvs[0].value == b"v"
             with pytest.raises(InvalidRequest, match="permission denied"):
                 await client.put("b", "v")
@@ -242,11 +251,7 @@ async def test_etcdctl_finds_what_it_finds_at_an_etcd(tmp_path, way):
         async with a_server(tmp_path / "raftd", way) as (ours, _):
             for step in STEPS:
                 at_etcd = await run("etcdctl", theirs, *words(step))
-                with trio.fail_after(BOUND_S):
-                    # A proxy hears of changes a moment later. What it refused until then did nothing.
-                    while (here := await run("etcdctl", ours, *words(step))) != at_etcd and way == "proxy":
-                        pass
-                assert here == at_etcd, step
+                assert await run("etcdctl", ours, *words(step)) == at_etcd, step
     finally:
         process.kill()
         process.wait()

@@ -6,6 +6,7 @@ from typing import Any
 from google.protobuf.message import Message
 
 from clientctl.cli.quoting import quoted
+from clientctl.cli.role import access_name
 from raftd.shared import auth_pb2, kv_pb2, rpc_pb2
 
 
@@ -153,7 +154,7 @@ def _status(reply: rpc_pb2.StatusResponse) -> Iterator[str]:
 
 def _permissions(reply: auth_pb2.AuthRoleGetResponse) -> Iterator[str]:
     for permission in reply.perm:
-        yield f'"PermType" :  {auth_pb2.Permission.Type.Name(permission.permType)}'
+        yield f'"PermType" :  {access_name(permission)}'
         yield field("Key", permission.key)
         yield field("RangeEnd", permission.range_end)
 

@@ -53,11 +53,17 @@ def simple_role(settings: Settings, role: str, reply: "AuthRoleGetResponse") -> 
     from raftd.shared.auth_pb2 import Permission
 
     lines = [f"Role {role}".encode()]
-    for heading, other in ((b"KV Read:", Permission.WRITE), (b"KV Write:", Permission.READ)):
+    for heading, access in ((b"KV Read:", Permission.READ), (b"KV Write:", Permission.WRITE)):
         lines.append(heading)
-        permissions = [permission for permission in reply.perm if permission.permType != other]
+        permissions = [it for it in reply.perm if it.permType in (access, Permission.READWRITE)]
         lines += [b"\t" + shown_keys(it, as_etcdctl=settings.as_etcdctl) for it in permissions]
     return b"".join(line + b"\n" for line in lines)
+
+
+def access_name(permission: "Permission") -> str:
+    """Return the name of a permission's type. Servers also keep unknown types, which permit nothing."""
+    known = permission.Type.DESCRIPTOR.values_by_number.get(permission.permType)
+    return str(permission.permType) if known is None else known.name
 
 
 def shown_keys(permission: "Permission", *, as_etcdctl: bool = False) -> bytes:

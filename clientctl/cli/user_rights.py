@@ -9,7 +9,7 @@ from clientctl.cli.command import verb, with_client
 from clientctl.cli.formats import refuse_formats
 from clientctl.cli.options import parse_text
 from clientctl.cli.output_streams import DONE, write
-from clientctl.cli.role import KEYS, key_and_end, shown_keys
+from clientctl.cli.role import KEYS, access_name, key_and_end, shown_keys
 from clientctl.cli.settings import Settings
 
 if TYPE_CHECKING:
@@ -51,7 +51,7 @@ def _may(settings: Settings, user: str, key: str, range_end: str | None, prefix:
         else:
             lines.append(heading + (b"" if permissions else b" nothing"))
         for permission in permissions:
-            kind = Permission.Type.Name(permission.permType).lower()
+            kind = access_name(permission).lower()
             lines.append(f"\t{kind} ".encode() + shown_keys(permission))
     write(b"".join(line + b"\n" for line in lines))
     return DONE

@@ -57,7 +57,11 @@ class Operations:
         # One that is too large for the session stream goes by itself: the server says if it takes that.
         if not self._driver.lacks_sessions and request.ByteSize() <= REQUEST_BYTES_MAX:
             self._driver.wake()
-            result = await self._session.execute(kind, request.SerializeToString(), deadline)
+            serialized = request.SerializeToString()
+            result = await self._session.execute(kind, serialized, deadline)
+            if result.outcome == Outcome.DECIDED and (result.code, result.text) == errors.INVALID_AUTH_TOKEN:
+                # The command followed a password change in the log, and the client has signed in since.
+                result = await self._session.execute(kind, serialized, deadline)
             if result.code != errors.UNIMPLEMENTED:
                 return self._filled(reply, result.body, error_of_result(result))
         return await self._call(request, reply, deadline, is_read=False)

@@ -117,7 +117,7 @@ class PendingOperations:
         self.paused_until = -math.inf
         self.unavailable_reason = ""
         self.commands.stream_ended(unprocessed=unprocessed)
-        _deliver([], self.reads.stream_ended())
+        self.reads.stream_ended()
 
     def expire(self, now: float) -> None:
         """End the operations past their deadlines."""

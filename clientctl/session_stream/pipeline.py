@@ -50,7 +50,7 @@ class Pipeline:
 
     `run` must be running: it ends operations at their deadlines, with or without a stream. `drive` serves one
     stream at a time. Unanswered operations are sent again on the next stream, commands under their old
-    numbers. Without `keep_reads`, unanswered reads end as UNAVAILABLE with their stream.
+    numbers. Without `keep_reads`, a server's UNAVAILABLE ends a read, which is otherwise retried.
 
     Deadlines are times of the Trio clock. At its deadline an operation ends as not done if no sending of it
     can have had an effect, else as unknown.
@@ -114,6 +114,12 @@ class Pipeline:
         """
         while not self.has_room(size) and self.refusal is None:
             await self._room.park()
+
+    async def wait_for_work(self) -> None:
+        """Wait until an operation is pending. For the task that opens streams, while it drives none."""
+        while not len(self):
+            self._work = trio.Event()
+            await self._work.wait()
 
     # Commands
 
@@ -355,10 +361,12 @@ async def result_of(begin: Callable[[Callable[[_Result], None]], Callable[[], No
 
 
 def _was_never_read(end: DriveResult) -> bool:
-    """True if no server has read what was sent on the stream: there was no connection, or no such service."""
+    """True if no server has read what was sent on the stream: there was no connection or no such service, or
+    the caller's credentials were refused."""
     if end.served or end.error is None:
         return False
-    return never_sent(end.error) or end.error.code == errors.UNIMPLEMENTED
+    is_refused = (end.error.code, end.error.text) in errors.SIGN_IN_NEEDED
+    return is_refused or never_sent(end.error) or end.error.code == errors.UNIMPLEMENTED
 
 
 def _jitter() -> float:

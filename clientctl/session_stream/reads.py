@@ -43,9 +43,8 @@ EndedReads = tuple[FinishReads, Sequence[ReadResult]]
 
 
 class PendingReads:
-    """With `keep`, reads are sent again when their stream ends or its server is unavailable. Without it they
-    end as UNAVAILABLE then.
-    """
+    """With `keep`, a read that its server answers with UNAVAILABLE is sent again; without it, that ends
+    it."""
 
     def __init__(self, limits: PipelineLimits, totals: Totals, keep: bool) -> None:
         self._limits = limits
@@ -136,10 +135,9 @@ class PendingReads:
             self.unsent = again | self.unsent
         return [(finish, named(ReadResult, ended)) for finish, ended in deliveries]
 
-    def stream_ended(self) -> list[EndedReads]:
-        """Keep the unanswered reads for the next stream, in order, or end them."""
+    def stream_ended(self) -> None:
+        """Keep the unanswered reads for the next stream, in order."""
         self.unsent, self._sent = self._sent | self.unsent, {}
-        return [] if self._keep else self.end_all(errors.UNAVAILABLE, "clientctl: connection lost")
 
     def expire(self, now: float) -> list[EndedReads]:
         """End the reads past their deadlines."""

@@ -15,7 +15,7 @@ from clientctl.session_stream.pipeline import Pipeline
 from proxyd import config
 from proxyd.cluster.dial import Dial
 from proxyd.cluster.leader_table import Leader, LeaderTable
-from proxyd.cluster.node_link import redial_pause_s
+from proxyd.cluster.node_link import end_if_refused, redial_pause_s
 from raftd.shared.errors import Status
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 
@@ -102,4 +102,4 @@ class LeaderLink:
             lambda: self._table.leader_address() is None or self._leader_at(address) == leader
         ):
             async with self._driving:  # as soon as the former leader's stream has been left
-                await self.pipeline.drive(stream)
+                end_if_refused(self.pipeline, (await self.pipeline.drive(stream)).error)

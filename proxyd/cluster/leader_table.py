@@ -79,8 +79,8 @@ class LeaderTable:
     version: int = 0
     compacted_revision: int = -1
     """There is no history below this revision."""
-    policy: int = 0
-    """0 while authentication is off. Otherwise it changes with users and roles."""
+    has_users: bool = False
+    """True if authentication is enabled, according to the node that has applied the most."""
     no_endpoint: str = ""
     changed: trio.Event = field(default_factory=trio.Event)
     """Set, and replaced, when `wait_change` returns."""
@@ -106,7 +106,7 @@ class LeaderTable:
         notable = not view.live or view.member_id != update.member_id or view.leaving != update.leaving
         view.live, view.silent, view.heard_at = True, False, now
         view.member_id, view.leaving = update.member_id, update.leaving
-        notable |= view.leader != update.leader or view.policy != update.policy
+        notable |= view.leader != update.leader
         view.policy = update.policy
         view.alarms = update.alarms if update.HasField("alarms") else None
         view.term, view.leader = update.term, update.leader
@@ -189,6 +189,10 @@ class LeaderTable:
     def is_usable(self, view: NodeView, now: float) -> bool:
         """True if the node is healthy, or lacks only contact with a leader."""
         return self.health(view, now) in (HEALTHY, LEADERLESS)
+
+    def is_silent(self, address: str) -> bool:
+        view = self._views.get(address)
+        return view is not None and view.silent
 
     def live_nodes(self) -> list[NodeView]:
         """Return one view per node that answers, ordered by member id; the newest, if a node has several
@@ -276,8 +280,11 @@ class LeaderTable:
         if leader != self.leader:
             self.leader = leader
             notable = True
+        live = [view for view in self._views.values() if view.live]
+        if live and bool(max(live, key=lambda view: view.applied_index).policy) != self.has_users:
+            self.has_users = not self.has_users
+            notable = True
         if notable:
-            self.policy = max((view.policy for view in self._views.values() if view.live), default=0)
             changed, self.changed = self.changed, trio.Event()
             changed.set()
             for scope, holds in self._conditions.items():

@@ -20,6 +20,7 @@ from clientctl.session_stream.pipeline import Pipeline
 from clientctl.session_stream.reads import FinishReads, WaitingRead
 from proxyd import config
 from proxyd.cluster.dial import Channel, Dial
+from proxyd.cluster.refusals import Refused, ignore, is_permanent
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.limits import SMALL_REPLIES
@@ -111,13 +112,29 @@ class NodeLink:
     async def _connect_once(self) -> None:
         try:
             async with self._dial(self.address) as channel:
-                async with channel.stream(SESSION_STREAM, metadata={SMALL_REPLIES: "true"}) as stream:
-                    self._channel, self._stream = channel, stream
-                    await self._pipeline.drive(stream)
+                # Enabling authentication ends the stream. The other calls on the connection must survive
+                # that.
+                while await self._drive(channel) == errors.USERS_CHANGED:
+                    self.give_up_reads()
         except (Status, OSError):
             return  # the watch on this node reports its loss; here there is only the next attempt
         finally:
             self._channel = self._stream = None
+
+    async def _drive(self, channel: Channel) -> tuple[int, str] | None:
+        """Carry reads on a new stream, and return the error that ends it."""
+        async with channel.stream(SESSION_STREAM, metadata={SMALL_REPLIES: "true"}) as stream:
+            self._channel, self._stream = channel, stream
+            error = (await self._pipeline.drive(stream)).error
+        end_if_refused(self._pipeline, error)
+        return None if error is None else (error.code, error.text)
+
+
+def end_if_refused(pipeline: Pipeline, error: Status | None, refused: Refused = ignore) -> None:
+    """End all operations with the error of their stream, if a retry would only repeat it."""
+    if error is not None and is_permanent(error):
+        refused(error)
+        pipeline.end_all(error.code, error.text)
 
 
 def redial_pause_s() -> float:

@@ -13,6 +13,7 @@ import trio
 from proxyd import config
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.node_link import NodeLink
+from proxyd.cluster.refusals import Refused, ignore, is_permanent
 from proxyd.routing.deadlines import why_in_vain
 from proxyd.routing.unary_calls import Nodes
 from raftd.shared import errors, limits, rpc_pb2
@@ -25,7 +26,7 @@ KEEP_ALIVE = rpc_pb2.DESCRIPTOR.services_by_name["Lease"].methods_by_name["Lease
 
 
 class _Waiter(Protocol):
-    def answered(self, reply: LeaseKeepAliveResponse) -> None:
+    def answered(self, reply: LeaseKeepAliveResponse | Status) -> None:
         """Take the answer to one of its questions."""
 
 
@@ -41,7 +42,7 @@ class _Task:
     async def wait(self) -> None:
         await self._answered.wait()
 
-    def answered(self, reply: LeaseKeepAliveResponse) -> None:
+    def answered(self, reply: LeaseKeepAliveResponse | Status) -> None:
         self._left -= 1
         if not self._left:
             self._answered.set()
@@ -61,11 +62,14 @@ class _Started:
         question.add(self)
         call.withdraw = self.withdraw
 
-    def answered(self, reply: LeaseKeepAliveResponse) -> None:
+    def answered(self, reply: LeaseKeepAliveResponse | Status) -> None:
         if self in self._started:
             try:
                 self.withdraw()
-                self._call.answer_message(reply)
+                if isinstance(reply, Status):
+                    self._call.end(reply)
+                else:
+                    self._call.answer_message(reply)
             except Exception as error:
                 self._call.fail(error)
 
@@ -88,7 +92,7 @@ class _Question:
 
     def __init__(self) -> None:
         self.waiting = 0
-        self.reply: LeaseKeepAliveResponse | None = None
+        self.reply: LeaseKeepAliveResponse | Status | None = None
         self._waiters: list[_Waiter] = []
         self._earlier: _Question | None = None
 
@@ -96,7 +100,7 @@ class _Question:
         self.waiting += 1
         self._waiters.append(waiter)
 
-    def settle(self, reply: LeaseKeepAliveResponse) -> None:
+    def settle(self, reply: LeaseKeepAliveResponse | Status) -> None:
         self.reply = reply
         for waiter in self._waiters:
             waiter.answered(reply)
@@ -112,7 +116,8 @@ class _Question:
 class KeepAlives:
     """Invariant: an unanswered question is in `_unsent` or in `_sent`, by the id of its lease."""
 
-    def __init__(self, table: LeaderTable, nodes: Nodes) -> None:
+    def __init__(self, table: LeaderTable, nodes: Nodes, refused: Refused = ignore) -> None:
+        self._refused = refused
         self._table = table
         self._nodes = nodes
         self._unsent: dict[int, _Question] = {}
@@ -131,8 +136,9 @@ class KeepAlives:
         return True
 
     async def renew(self, leases: Sequence[int], deadline: float) -> list[LeaseKeepAliveResponse]:
-        """Return the leader's answer for each lease. Raises Status if one has not come in time, or if too
-        much is pending. `deadline` is on Trio's clock, and finite."""
+        """Return the leader's answer for each lease, up to the first refused one. Raises Status if that is
+        the first of all, if an answer has not come in time, or if too much is pending. `deadline` is on
+        Trio's clock, and finite."""
         waiter = _Task(len(leases))
         questions: list[_Question] = []
         try:
@@ -145,9 +151,16 @@ class KeepAlives:
         finally:
             for question in questions:
                 question.waiting -= 1
-        replies = [question.reply for question in questions if question.reply is not None]
-        if len(replies) < len(leases):
-            raise Status(*why_in_vain(self._table))
+        replies: list[LeaseKeepAliveResponse] = []
+        for question in questions:
+            reply = question.reply
+            if reply is None:
+                raise Status(*why_in_vain(self._table))
+            if isinstance(reply, Status):
+                if replies:
+                    break
+                raise Status(reply.code, reply.text)
+            replies.append(reply)
         return replies
 
     def _question(self, lease: int) -> _Question:
@@ -184,30 +197,45 @@ class KeepAlives:
             while not self._unsent:
                 self._work = trio.Event()
                 await self._work.wait()
-            for link in self._nodes.links_to_leader():
-                await self._follow(link)
-            await self._nodes.wait_change()
+            links = self._nodes.links_to_leader()
+            if not (links and await self._follow(links[0])):
+                await self._nodes.wait_change()
 
-    async def _follow(self, link: NodeLink) -> None:
-        """Use the stream until it ends, or another node leads."""
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._leave_when_replaced, link, nursery.cancel_scope)
-            with suppress(Status, StreamEnded, OSError):
-                async with link.stream(KEEP_ALIVE) as stream:
-                    nursery.start_soon(self._send, stream)
-                    await self._receive(stream)
-            nursery.cancel_scope.cancel()
+    async def _follow(self, link: NodeLink) -> bool:
+        """Use the stream until it ends, or another node leads. Return True if it has ended with a refusal
+        that answered a question, so that the others can be sent again at once."""
+        is_answered = False
+        with self._table.as_long_as(lambda: self._table.leader_address() in (None, link.address)):
+            async with trio.open_nursery() as nursery:
+                try:
+                    async with link.stream(KEEP_ALIVE) as stream:
+                        nursery.start_soon(self._send, stream)
+                        await self._receive(stream)
+                except Status as status:
+                    is_answered = is_permanent(status) and self._take_refusal(status)
+                except (StreamEnded, OSError):
+                    pass  # the questions go to the next leader
+                nursery.cancel_scope.cancel()
         sent, self._sent = self._sent, {}
         for lease, question in sent.items():
             if lease in self._unsent:
                 self._unsent[lease].take_over(question)
             else:
                 self._unsent[lease] = question
+        return is_answered
 
-    async def _leave_when_replaced(self, link: NodeLink, scope: trio.CancelScope) -> None:
-        while self._nodes.links_to_leader() in ([link], []):
-            await self._table.wait_change()
-        scope.cancel()
+    def _take_refusal(self, status: Status) -> bool:
+        """Answer the questions that a refusal is about. Return False if there are none."""
+        if (status.code, status.text) == errors.PERMISSION_DENIED_ERROR and self._sent:
+            # Nodes answer in order, up to the lease that the user may not renew.
+            questions = [self._sent.pop(next(iter(self._sent)))]
+        else:
+            self._refused(status)
+            questions = [*self._sent.values(), *self._unsent.values()]
+            self._sent, self._unsent = {}, {}
+        for question in questions:
+            question.settle(status)
+        return bool(questions)
 
     async def _send(self, stream: MessageStream) -> None:
         # If the stream fails here, the task that receives meets the same end.

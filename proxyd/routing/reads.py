@@ -189,7 +189,6 @@ class Reads:
     async def run(self) -> None:
         """Send waiting reads again when the table changes or some time has passed, until cancelled."""
         async with trio.open_nursery() as self._tasks:
-            self._tasks.start_soon(self._retry_on_change)
             while True:
                 await self._arrived.wait()
                 self._arrived = trio.Event()
@@ -197,13 +196,9 @@ class Reads:
                     batches = itertools.chain.from_iterable(self._waiting.values())
                     nearest = min(read.deadline for batch in batches for read in batch.reads)
                     pause_s = config.READ_RETRY_S * random.uniform(*config.REDIAL_JITTER)
-                    await trio.sleep_until(min(nearest, trio.current_time() + pause_s))
+                    with trio.move_on_at(min(nearest, trio.current_time() + pause_s)):
+                        await self._table.wait_change()
                     self._retry()
-
-    async def _retry_on_change(self) -> None:
-        while True:
-            await self._table.wait_change()
-            self._retry()
 
     def _retry(self) -> None:
         waiting, self._waiting, self._waiting_reads = self._waiting, {}, 0

@@ -179,6 +179,9 @@ class Writes:
             return result.body
         # A decided error has changed nothing, because every check comes before every write.
         outcome = UNKNOWN_OUTCOME if result.outcome == Outcome.UNKNOWN else NOT_DONE_OUTCOME
+        if result.outcome == Outcome.UNKNOWN and (result.code, result.text) in errors.SIGN_IN_NEEDED:
+            # Clients would sign in and repeat the write, which may have been done.
+            return Status(*errors.TIMEOUT_CONNECTION_LOST, outcome=outcome)
         if result.outcome == Outcome.NOT_DONE and (result.code, result.text) == errors.TIMEOUT:
             return Status(*why_in_vain(self._table), outcome=outcome)
         return Status(result.code or errors.UNAVAILABLE, result.text or errors.TIMEOUT.text, outcome)

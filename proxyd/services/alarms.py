@@ -28,7 +28,7 @@ class Alarms:
         """Return the member and the name of each alarm, such as NOSPACE; None if they are unknown."""
         if self._table.leader is None:
             return None
-        raised = self._reported() if self._table.policy else await self._asked()
+        raised = self._reported() if self._table.has_users else await self._asked()
         if raised is None:
             return None
         return [(member, _NAMES.get(alarm, str(alarm))) for member, alarm in raised]

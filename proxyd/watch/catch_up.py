@@ -11,12 +11,13 @@ import trio
 
 from proxyd import config
 from proxyd.cluster.node_link import redial_pause_s
+from proxyd.cluster.refusals import is_permanent
 from proxyd.watch.events import Fragments
 from proxyd.watch.feed import ClientWatch, Feed
 from proxyd.watch.shared_watches import SharedWatches
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.front.watch_rules import INVALID_WATCH_ID, MAY_NOT
+from raftd.shared.front.watch_rules import INVALID_WATCH_ID, refusal_of
 from raftd.shared.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 from raftd.shared.transport.stream import MessageStream
 
@@ -30,6 +31,8 @@ async def catch_up(
         async with shared_watches.catch_up_limit:
             shared_watches.catch_ups += 1
             await _CatchUp(shared_watches, watch, feed).run(asks_first=asks_first)
+    except Status as refusal:
+        watch.sink.failed(watch, refusal)
     finally:
         shared_watches.not_expected(feed)
 
@@ -101,12 +104,16 @@ class _CatchUp:
         await stream.send(request)
 
     def _take(self, response: WatchResponse, fragments: Fragments) -> bool:
-        """Return False if the node ends the watch for reasons of its own."""
+        """Return False if the node ends the watch for reasons of its own. Raises Status if the caller may
+        have no watch at all."""
         watch = self._watch
         if response.canceled:
+            refusal = refusal_of(response.cancel_reason)
             if response.compact_revision:
                 watch.sink.compacted(watch, response.compact_revision)
-            elif response.cancel_reason and (not response.created or response.cancel_reason == MAY_NOT):
+            elif (refusal.code, refusal.text) in errors.SIGN_IN_NEEDED:
+                raise refusal
+            elif response.cancel_reason and is_permanent(refusal):
                 watch.sink.failed(watch, Status(errors.INTERNAL, response.cancel_reason))
             else:
                 return False

@@ -13,6 +13,7 @@ import trio
 from proxyd import config
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.node_link import NodeLink
+from proxyd.cluster.refusals import Refused, ignore
 from proxyd.routing.reads import ConnectionState, Reads
 from proxyd.watch.feed import ClientWatch, Feed, Kept, KeyRange
 from proxyd.watch.upstream import LOST_TEXT, Sources, Upstream
@@ -20,8 +21,8 @@ from raftd.shared import errors, limits
 from raftd.shared.errors import Status
 from raftd.shared.front.outbox import Backlog
 from raftd.shared.front.send_pacing import SendPacing
-from raftd.shared.front.watch_rules import METHOD
-from raftd.shared.rpc_pb2 import RangeRequest
+from raftd.shared.front.watch_rules import METHOD, refusal_text
+from raftd.shared.rpc_pb2 import RangeRequest, RequestOp, TxnRequest
 from raftd.shared.session_stream.plain_requests import revision_of
 from raftd.shared.transport.server import log_unexpected
 
@@ -40,6 +41,16 @@ class ProgressWaiter(Protocol):
         """Return True if periodic notifications are due and there is a watch to notify."""
 
 
+class WatchLimits:
+    """The bounds that the watches of all users of a proxy share."""
+
+    def __init__(self) -> None:
+        self.catch_ups = trio.CapacityLimiter(config.MAX_CATCH_UPS)
+        self.backlog = Backlog()
+        self.kept = Kept()
+        self.progress_turn = trio.Lock()
+
+
 class SharedWatches:
     """`known_revision` is the highest committed revision that proxyd has heard of; it never goes back."""
 
@@ -49,12 +60,16 @@ class SharedWatches:
         reads: Reads,
         links: Mapping[str, NodeLink],
         notify_s: float = limits.WATCH_NOTIFY_S,
+        common: WatchLimits | None = None,
+        refused: Refused = ignore,
     ) -> None:
-        self.sources = Sources(table, links)
+        self.common = common or WatchLimits()
+        self.is_of_user = common is not None
+        self.sources = Sources(table, links, refused)
         self.upstream = Upstream(self.sources, self._compacted, self._failed, self._progressed)
         self.pacing = SendPacing(limits.WATCH_SENDS_PER_TURN, trio.lowlevel.checkpoint)
-        self.catch_up_limit = trio.CapacityLimiter(config.MAX_CATCH_UPS)
-        self.backlog = Backlog()
+        self.catch_up_limit = self.common.catch_ups
+        self.backlog = self.common.backlog
         """Bytes that wait for all clients' streams."""
         self.watches = 0
         self.catch_ups = 0
@@ -63,7 +78,7 @@ class SharedWatches:
         self.notify_s = notify_s
         self._reads = reads
         self._feeds: dict[KeyRange, Feed] = {}
-        self._kept = Kept()
+        self._kept = self.common.kept
         self._heard_revision = 0
         self._heard_compacted_revision = 0
         self._reached_revision = 0
@@ -72,8 +87,9 @@ class SharedWatches:
         """Those for whom the node is being asked, each with the number of the question."""
         self._asking_later: dict[ProgressWaiter, int] = {}
         """Those to be told when the store has reached a revision that is yet to come."""
-        self._asked = trio.Event()
+        self._idle = trio.CancelScope()
         self._answered = trio.Event()
+        self._has_feeds = trio.Event()
 
     async def run(self) -> None:
         """Run until cancelled."""
@@ -105,6 +121,20 @@ class SharedWatches:
             if result.code == errors.OK:
                 self.heard(revision_of(result.body))
         return self.known_revision
+
+    async def refusal(self, key_range: KeyRange) -> str:
+        """Return why this user may not watch a range; nothing if they may, or no node tells in time."""
+        key, range_end = key_range
+        # Rights are checked for both branches, and only the other one is executed.
+        unread = RangeRequest(key=key, range_end=range_end, serializable=self._table.leader is None)
+        probe = TxnRequest(failure=[RequestOp(request_range=unread)]).SerializeToString()
+        deadline = trio.current_time() + config.WATCH_NOW_TIMEOUT_S
+        result = await self._reads.execute(
+            probe, deadline, ConnectionState(), txn=True, serializable=unread.serializable
+        )
+        error = result.code, result.text
+        is_refused = error == errors.PERMISSION_DENIED_ERROR or error in errors.SIGN_IN_NEEDED
+        return refusal_text(Status(result.code, result.text)) if is_refused else ""
 
     async def has_all_since(self, revision: int, key: bytes) -> bool:
         """True if no compaction has removed events that a watch from `revision` on needs. False also if this
@@ -177,6 +207,7 @@ class SharedWatches:
             feed = Feed(watch.key_range, start, self._kept, prev_kv=watch.options.prev_kv)
             self._feeds[watch.key_range] = feed
             self.upstream.add(feed)
+            self._has_feeds.set()
         elif watch.options.prev_kv and not feed.prev_kv:
             feed.start_prev_kv()
             self.upstream.renew(feed)
@@ -219,7 +250,7 @@ class SharedWatches:
     def ask_progress(self, waiter: ProgressWaiter) -> None:
         """Have `waiter.progressed` called with an answer that was asked for after this call."""
         self._asking[waiter] = None
-        self._asked.set()
+        self._idle.cancel()
 
     def leave(self, waiter: ProgressWaiter) -> None:
         """Forget a stream that has ended."""
@@ -243,15 +274,26 @@ class SharedWatches:
     async def _ask_progress(self) -> None:
         """Ask the node for progress when a client does, and now and then for the feeds themselves."""
         while True:
-            self._asked = trio.Event()
+            while not self._feeds:
+                self._asked_now, self._asking = {}, {}
+                self._has_feeds = trio.Event()
+                await self._has_feeds.wait()
             if not (self._asking or self._asked_now):
-                with trio.move_on_after(config.WATCH_PROGRESS_S):
-                    await self._asked.wait()
+                with trio.CancelScope() as self._idle:
+                    await self._wait_for_turn()
             self._drop_unwanted()
             if not self._feeds:  # then nobody that asked has a watch to be told of
                 self._asked_now, self._asking = {}, {}
             elif self._asked_now or self._asking or self.known_revision > self._reached_revision:
                 await self._ask_once()
+
+    async def _wait_for_turn(self) -> None:
+        """Wait until the feeds are due. Users take turns, so thousands of them cost no more than a
+        hundred."""
+        await trio.sleep(config.WATCH_PROGRESS_S)
+        if self.is_of_user:
+            async with self.common.progress_turn:
+                await trio.sleep(config.WATCH_PROGRESS_TURN_S)
 
     async def _ask_once(self) -> None:
         self._answered = trio.Event()

@@ -45,6 +45,8 @@ class WatchStream(WatchFront):
         """Answers that the client has asked for; two at most: one for what the node is being asked, and one
         for all later requests."""
         self._owes_notifications = False
+        self._refusal = ""
+        """Why the user may not have the watch that is being created."""
         self._outbox = Outbox(self._ring, self._send_at_once, shared_watches.backlog)
         self._present = _Present(shared_watches)
 
@@ -66,6 +68,8 @@ class WatchStream(WatchFront):
         self._present = _Present(self._shared)
 
     async def _look_at_store(self, request: WatchCreateRequest) -> None:
+        if self._shared.is_of_user:
+            self._refusal = await self._shared.refusal(_key_range(request))
         if request.start_revision > 0:
             await self._present.look_for_compaction(request.start_revision, request.key or b"\0")
         if not request.start_revision or self._is_ahead(request):
@@ -85,7 +89,7 @@ class WatchStream(WatchFront):
     def _reason_to_refuse(self, request: WatchCreateRequest) -> str:
         if request.ByteSize() > REQUEST_BYTES_MAX:
             return errors.REQUEST_TOO_LARGE.text  # it shares a stream to the node with all other watches
-        return "" if self._shared.has_room(_key_range(request)) else TOO_MANY_TEXT
+        return self._refusal if self._shared.has_room(_key_range(request)) else TOO_MANY_TEXT
 
     def _create(self, watch_id: int, request: WatchCreateRequest) -> None:
         header = self._present_header() if request.start_revision else self._header(self._present.revision)
@@ -176,7 +180,11 @@ class WatchStream(WatchFront):
 
     @ends_its_call
     def failed(self, watch: ClientWatch, error: Exception) -> None:
-        self._cancel(watch, reason=self._stream.status_of(error).text)
+        status = self._stream.status_of(error)
+        if (status.code, status.text) in errors.SIGN_IN_NEEDED:
+            # Clients never resume a canceled watch. After this they open a new stream, and sign in.
+            self._stream.fail(Status(errors.UNAVAILABLE, status.text))
+        self._cancel(watch, reason=status.text)
 
     # Progress.
 

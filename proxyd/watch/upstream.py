@@ -15,11 +15,13 @@ from proxyd.cluster.choice import NodeChoice, Rank
 from proxyd.cluster.dial import WATCH
 from proxyd.cluster.leader_table import LeaderTable, NodeView
 from proxyd.cluster.node_link import NodeLink, redial_pause_s
+from proxyd.cluster.refusals import Refused, ignore, is_permanent
+from proxyd.routing.deadlines import why_in_vain
 from proxyd.watch.events import Fragments
 from proxyd.watch.feed import Feed
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.front.watch_rules import INVALID_WATCH_ID, MAY_NOT, EventOptions
+from raftd.shared.front.watch_rules import INVALID_WATCH_ID, EventOptions, refusal_of
 from raftd.shared.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 from raftd.shared.transport.open_calls import STOPPING_TEXT
 from raftd.shared.transport.stream import MessageStream, StreamEnded
@@ -33,13 +35,17 @@ LOST_TEXT = (
 class Sources:
     """Chooses the node that serves watches."""
 
-    def __init__(self, table: LeaderTable, links: Mapping[str, NodeLink]) -> None:
+    def __init__(self, table: LeaderTable, links: Mapping[str, NodeLink], refused: Refused = ignore) -> None:
+        self._refused = refused
         self._table = table
         self._links = links
         self._choice = NodeChoice(table, links)
 
     def choose(self, besides: str = "") -> NodeView | None:
-        """Return one of the best nodes, but not that at the address `besides` unless there is no other."""
+        """Return one of the best nodes, but not that at the address `besides` unless there is no other.
+        Raises Status if every endpoint refuses this proxy."""
+        if self._table.no_endpoint:
+            raise Status(*why_in_vain(self._table))
         best = self._choice.best(besides)
         return random.choice(best) if best else None  # many proxies must not all choose the same
 
@@ -57,21 +63,26 @@ class Sources:
         self, view: NodeView, drive: Callable[[MessageStream], Awaitable[None]], patience_s: float = 0.0
     ) -> bool:
         """Drive a watch stream to the node until `drive` returns, the stream ends, or another node has served
-        better for `patience_s`. Return True if the node was lost, and did not just stop."""
+        better for `patience_s`. Return True if the node was lost, and did not just stop. Raises Status for a
+        permanent refusal."""
         link = self._links.get(view.address)
         if link is None:  # it was lost since the node was chosen
             return False
-        is_lost = False
+        failure: Status | None = None
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._leave_when_outdone, view.address, nursery.cancel_scope, patience_s)
             try:
                 async with link.stream(WATCH) as stream:
                     await drive(stream)
             except Status as status:
-                is_lost = status.code == errors.UNAVAILABLE and status.text != STOPPING_TEXT
+                failure = status
             except (StreamEnded, OSError):
                 pass  # the node has ended the stream, or was never reached: the caller chooses the next
             nursery.cancel_scope.cancel()
+        if failure is not None and is_permanent(failure):
+            self._refused(failure)
+            raise failure
+        is_lost = failure is not None and failure.code == errors.UNAVAILABLE and failure.text != STOPPING_TEXT
         # The table may hear of the loss before this stream does.
         return is_lost or not (view.live or view.leaving)
 
@@ -146,6 +157,16 @@ class Upstream:
 
     async def run(self) -> None:
         """Run until cancelled."""
+        while True:
+            try:
+                await self._follow_nodes()
+            except Status as refusal:
+                for feed in list(self._feeds):
+                    self._failed(feed, refusal)
+            await trio.sleep(redial_pause_s())
+
+    async def _follow_nodes(self) -> None:
+        """Watch the feeds at one node after another. Raises Status for a permanent refusal."""
         failed = ""
         while True:
             while not self._feeds:
@@ -300,8 +321,12 @@ class Upstream:
         return True
 
     def _take_refusal(self, reason: str) -> bool:
-        """End the watch that a node does not create. Return False if it has no business to refuse it."""
-        if reason != MAY_NOT:
+        """End the watch that a node does not create. Return False if another node may create it. Raises
+        Status if the caller may have no watch at all."""
+        refusal = refusal_of(reason)
+        if (refusal.code, refusal.text) in errors.SIGN_IN_NEEDED:
+            raise refusal
+        if not is_permanent(refusal):
             return False
         # The node answers in the order of the requests.
         refused = next(
@@ -312,7 +337,7 @@ class Upstream:
         watch_id, feed = refused
         self._stop(feed)
         del self._to_cancel[watch_id]
-        self._failed(feed, Status(errors.PERMISSION_DENIED, MAY_NOT))
+        self._failed(feed, Status(refusal.code, reason))
         return True
 
     def _take_for(self, feed: Feed, fragments: Fragments, response: WatchResponse) -> None:

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final
 
-from raftd.kv.policy import Access, Permission, Policy, User
+from raftd.kv.policy import Permission, Policy, User
 from raftd.shared import auth_pb2
 
 BUCKETS: Final = (b"auth", b"authRoles", b"authUsers")
@@ -22,7 +22,7 @@ def _roles(policy: Policy) -> Rows:
     for name, permissions in sorted(policy.roles.items(), key=lambda it: it[0].encode()):
         role = auth_pb2.StoredRole(name=name.encode())
         for it in permissions:
-            kind = auth_pb2.Permission.Type.Value(Access(it.access).name)
+            kind = auth_pb2.Permission.Type.ValueType(it.access)
             role.keyPermission.add(permType=kind, key=it.key, range_end=it.range_end)
         yield role.name, role.SerializeToString()
 

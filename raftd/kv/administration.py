@@ -12,7 +12,7 @@ from typing import Any, Final
 from google.protobuf.message import Message
 
 from raftd.kv.mvcc import interval
-from raftd.kv.policy import ROOT, Permission, Policy, User
+from raftd.kv.policy import POLICY_VERSION, ROOT, Permission, Policy, User
 from raftd.shared import auth_pb2, errors
 from raftd.shared.errors import Status
 from raftd.shared.packing import pack, unpack
@@ -48,7 +48,10 @@ def _enable(policy: Policy, request: auth_pb2.AuthEnableRequest) -> Policy:
 
 
 def _disable(policy: Policy, request: auth_pb2.AuthDisableRequest) -> Policy:
-    return _next(policy, enabled=False) if policy.enabled else policy
+    if not policy.enabled:
+        return policy
+    token_key = b"" if policy.version >= POLICY_VERSION else policy.token_key
+    return _next(policy, enabled=False, token_key=token_key)
 
 
 def _add_user(policy: Policy, request: auth_pb2.AuthUserAddRequest) -> Policy:

@@ -45,8 +45,10 @@ COMMANDS_FORMAT: Final = 4
 """The format of entries with commands alone. Format 3 had a tuple for each command."""
 DECIDED_FORMAT: Final = 5
 """The format of entries with decided groups."""
-PAYLOAD_FORMAT: Final = 6
-"""The newest format: it has users."""
+USERS_FORMAT: Final = 6
+"""The format of entries with users."""
+PAYLOAD_FORMAT: Final = 7
+"""The newest format: the shape of format 6, with commands of kind RENEW_TOKENS."""
 _FORMAT_AT: Final = 1
 """The place of the format in a payload: after the head of the array."""
 
@@ -59,6 +61,7 @@ _COMPACTING: Final = tuple(
     for version, fields in (
         (COMMANDS_FORMAT, (0, ())),
         (DECIDED_FORMAT, (0, (), 0, ())),
+        (USERS_FORMAT, (0, (), 0, (), ())),
         (PAYLOAD_FORMAT, (0, (), 0, (), ())),
     )
 )
@@ -120,6 +123,7 @@ _payload: Final = msgspec.msgpack.Decoder(tuple[int, bool, int, list[Group], int
 _DECODERS: Final[Mapping[int, msgspec.msgpack.Decoder[tuple[Any, ...]]]] = {
     COMMANDS_FORMAT: _commands,
     DECIDED_FORMAT: _decided,
+    USERS_FORMAT: _payload,
     PAYLOAD_FORMAT: _payload,
 }
 
@@ -188,11 +192,13 @@ def encode_payload(
     count = sum(len(group.kinds) for group in groups) + sum(len(group.sequences) for group in decided)
     assert count <= MAX_COMMANDS_PER_ENTRY, count
     assert cluster_time_ms >= 0, cluster_time_ms
-    compacts = any(Kind.COMPACT in group.kinds for group in groups)
-    fields = (compacts, cluster_time_ms, groups, revision, decided, users)
+    kinds = b"".join([group.kinds for group in groups])
+    fields = (Kind.COMPACT in kinds, cluster_time_ms, groups, revision, decided, users)
     # Members of an older release know the older formats.
-    if any(users) or any(Kind.AUTH in group.kinds for group in groups):
+    if Kind.RENEW_TOKENS in kinds:
         return pack((PAYLOAD_FORMAT, *fields))
+    if any(users) or Kind.AUTH in kinds:
+        return pack((USERS_FORMAT, *fields))
     return pack((DECIDED_FORMAT, *fields[:5]) if decided else (COMMANDS_FORMAT, *fields[:3]))
 
 

@@ -18,12 +18,14 @@ from raftd.kv.evaluation import decide_commands
 from raftd.kv.execution import MISTAKES
 from raftd.kv.latest import Latest
 from raftd.kv.limits import Limits
-from raftd.kv.policy import Policy, owner_of
+from raftd.kv.policy import Policy
 from raftd.kv.rights import Rights
 from raftd.kv.session import are_new
 from raftd.shared.errors import Status
 
-_KEEP_KEYS: Final = frozenset({Kind.LEASE_GRANT, Kind.COMPACT, Kind.COMPACT_STEP, Kind.REGISTER, Kind.CLOSE})
+_KEEP_KEYS: Final = frozenset(
+    {Kind.LEASE_GRANT, Kind.COMPACT, Kind.COMPACT_STEP, Kind.REGISTER, Kind.CLOSE, Kind.RENEW_TOKENS}
+)
 
 
 class _Session(NamedTuple):
@@ -140,7 +142,7 @@ class Decisions:
             if self._sessions_in_log.get(session) == index:
                 del self._sessions_in_log[session]
                 if number >= 0 and index > self._evicting_index:
-                    self._sessions[session] = _Session(number, cluster_time_ms, owner_of(user))
+                    self._sessions[session] = _Session(number, cluster_time_ms, self.policy.owner_of(user))
 
     # Groups that are about to be proposed.
 
@@ -149,7 +151,12 @@ class Decisions:
         if not group.session:
             return True
         known = self._sessions.pop(group.session, None)
-        if known is None or not group.sequences or Kind.CLOSE in group.kinds or known.user != owner_of(user):
+        if (
+            known is None
+            or not group.sequences
+            or Kind.CLOSE in group.kinds
+            or known.user != self.policy.owner_of(user)
+        ):
             return False
         limits = self._limits
         # Another group may have acknowledged more already: then the window reaches further than assumed here.
@@ -158,7 +165,9 @@ class Decisions:
             group.sequences, group.first_outstanding, highest, limits
         ):
             return False
-        self._sessions[group.session] = _Session(max(group.sequences), cluster_time_ms, owner_of(user))
+        self._sessions[group.session] = _Session(
+            max(group.sequences), cluster_time_ms, self.policy.owner_of(user)
+        )
         return True
 
     def decide(self, group: Group, user: str = "") -> Decided | None:

@@ -11,6 +11,7 @@ the others of the entry are executed. All nodes come to the same result, as long
 
 import traceback
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from itertools import repeat
 from typing import Final
 
@@ -37,7 +38,8 @@ from raftd.kv.leases import LeaseChange
 from raftd.kv.lessor import Lessor
 from raftd.kv.limits import Limits
 from raftd.kv.mvcc import Store
-from raftd.kv.policy import Policy, owner_of
+from raftd.kv.policy import POLICY_VERSION, Policy
+from raftd.kv.renewals import renew
 from raftd.kv.rights import Rights
 from raftd.kv.session import SESSION_UNKNOWN_TEXT, SessionTable
 from raftd.kv.state import POLICY_KEY, STATE, State
@@ -53,7 +55,7 @@ from raftd.shared.errors import (
     INVALID_ARGUMENT,
     OK,
     PERMISSION_DENIED_ERROR,
-    POLICY_TOO_LARGE,
+    RESOURCE_EXHAUSTED,
     UNKNOWN,
     USER_EMPTY,
     Status,
@@ -165,14 +167,14 @@ class Execution:
         if self.policy.enabled and self.policy.name_of(self._user) not in self.policy.users:
             return Result(0, sequence, *(PERMISSION_DENIED_ERROR if self._user else USER_EMPTY))
         session_id = self._place
-        self._sessions.register(session_id, owner_of(self._user))
+        self._sessions.register(session_id, self.policy.owner_of(self._user))
         body = session_pb2.Registered(session=session_id).SerializeToString()
         return Result(0, sequence, OK, "", body, Outcome.DECIDED)
 
     def _in_session(self, group: Group) -> GroupResults:
         sessions, session_id = self._sessions, group.session
         session = sessions.use(session_id)
-        if session is not None and self.policy.enabled and session.user != owner_of(self._user):
+        if session is not None and self.policy.enabled and session.user != self.policy.owner_of(self._user):
             session = None  # or one user could ask for another's results
         if session is not None:
             sessions.acknowledge(session, group.first_outstanding)
@@ -286,12 +288,26 @@ class Execution:
     def _change_policy(self, data: bytes) -> bytes:
         after = changed(self.policy, data)
         if after is not self.policy:
-            row = after.row()
-            if len(pack(row)) > self._limits.max_policy_bytes:
-                raise Status(*POLICY_TOO_LARGE)
-            self._transaction.put(STATE, POLICY_KEY, row)
-            self._state.policy_changes += 1
-            self.policy = after
+            self._save_policy(after)
+        return header_only(self._store.revision)
+
+    def _save_policy(self, policy: Policy) -> None:
+        row = policy.row()
+        limits = self._limits
+        max_bytes = (
+            limits.max_policy_bytes if policy.version >= POLICY_VERSION else limits.max_old_policy_bytes
+        )
+        if len(pack(row)) > max_bytes:
+            text = f"raftd: users, roles and permissions would take more than {max_bytes >> 20} MiB"
+            raise Status(RESOURCE_EXHAUSTED, text)
+        self._transaction.put(STATE, POLICY_KEY, row)
+        self._state.policy_changes += 1
+        self.policy = policy
+
+    def _renew_tokens(self, data: bytes) -> bytes:
+        if self.policy.version < POLICY_VERSION:
+            self._save_policy(replace(self.policy, version=POLICY_VERSION))
+        renew(self._transaction, data, self._state.cluster_time_ms)
         return header_only(self._store.revision)
 
     def _compact(self, data: bytes) -> bytes:
@@ -337,6 +353,7 @@ _EXECUTORS: Final[dict[int, Callable[[Execution, bytes], bytes]]] = {
     Kind.LEASE_EXPIRE: Execution._lease_expire,
     Kind.COMPACT_STEP: Execution._compact_step,
     Kind.AUTH: Execution._change_policy,
+    Kind.RENEW_TOKENS: Execution._renew_tokens,
     Kind.REGISTER: Execution._misplaced,
     Kind.CLOSE: Execution._misplaced,
 }

@@ -99,6 +99,13 @@ def attached(reader: Reader, lease_id: int) -> list[bytes]:
     return [physical_of(key) for keys, _ in columns for key in keys]
 
 
+def attached_from(reader: Reader, lease_id: int, start: bytes) -> Iterator[bytes]:
+    """Yield the physical keys that are attached to a lease, from the physical key `start` on."""
+    first, end = _rows_of(lease_id)
+    for row, _ in reader.scan(LEASE_KEYS, first + start, end):
+        yield physical_of(row)
+
+
 class Extent(NamedTuple):
     """The physical keys that are attached to a lease, without a look at each."""
 

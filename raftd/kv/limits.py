@@ -48,8 +48,10 @@ class Limits:
     """The step ends with the version that brings the sum of those it looked at, or of those it removed, to so
     many bytes: LMDB frees the pages of large values in one transaction with everything else (hazard 73)."""
 
-    max_policy_bytes: int = 1024 * 1024
-    """Users, roles and permissions are one row, which each change writes anew."""
+    max_policy_bytes: int = 4 * 1024 * 1024
+    """Users, roles and permissions are one row, which each change rewrites."""
+    max_old_policy_bytes: int = 1024 * 1024
+    """The limit for a policy of version 1 (`raftd.kv.policy`)."""
 
     max_sessions: int = 10_000
     """One more session removes the one that has been idle for longest."""

@@ -36,6 +36,7 @@ from raftd.kv.transaction import BlockReader, Reader, Transaction
 from raftd.kv.txn import execute_read_txn
 from raftd.kv.versions import REVISIONS
 from raftd.shared import rpc_pb2
+from raftd.shared.errors import Status
 from raftd.shared.transactions import is_read_only
 
 TABLES: Final = (
@@ -196,6 +197,23 @@ class StateMachine:
         means that the lease does not exist. `header` has the revision only."""
         view = self._view_for(reader, user, lambda it: it.check_time_to_live(request))
         return execute_time_to_live(view, request)
+
+    def check_keep_alives(self, reader: Reader, leases: Sequence[int], user: str) -> int:
+        """Return how many of these leases, from the first on, a user may renew. Raises Status if none."""
+        permitted: list[int] = []
+
+        def check(rights: Rights) -> None:
+            for lease in leases:
+                rights.check_keep_alive(lease)
+                permitted.append(lease)
+
+        try:
+            self._view_for(reader, user, check)
+        except Status:
+            if not permitted:
+                raise
+            return len(permitted)
+        return len(leases)
 
     def lease_leases(self, reader: Reader, user: str | None = None) -> rpc_pb2.LeaseLeasesResponse:
         """Return the ids of all leases; `header` has the revision only."""

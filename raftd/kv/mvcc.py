@@ -27,7 +27,17 @@ from raftd.kv.counts import Counts
 from raftd.kv.decided import Changes
 from raftd.kv.deletion import delete_live, finish_lease, finish_oldest
 from raftd.kv.keyspace import HISTORY, KEYS, REVISION_BYTES
-from raftd.kv.leases import Lease, all_leases, attach, attach_all, attached, detach, extent, find_lease
+from raftd.kv.leases import (
+    Lease,
+    all_leases,
+    attach,
+    attach_all,
+    attached,
+    attached_from,
+    detach,
+    extent,
+    find_lease,
+)
 from raftd.kv.recent import RecentVersions
 from raftd.kv.state import State
 from raftd.kv.transaction import ROWS_IN_COLUMNS, Reader, Transaction, in_columns, next_rows
@@ -53,7 +63,7 @@ from raftd.kv.versions import (
 from raftd.kv.whole import whole, whole_transaction
 from raftd.shared import kv_pb2
 from raftd.shared.errors import COMPACTED, FUTURE_REVISION, Status
-from raftd.shared.key_areas import Area, area_of
+from raftd.shared.key_areas import Area, area_of, area_with
 
 ANCHOR_INTERVAL: Final = 8
 ANCHORS_LOOKED_AT: Final = 20_000
@@ -303,6 +313,22 @@ class View:
         physicals = attached(self.reader, lease_id)
         rows = zip(physicals, self.reader.get_all(KEYS, physicals), strict=True)
         return sorted(self.key_of(physical, live) for physical, live in rows if live is not None)
+
+    def is_lease_within(self, lease_id: int, areas: list[Area]) -> bool:
+        """True if all keys of a lease lie in these merged areas. It seeks past each area, so the cost grows
+        with the areas and not with the keys, unless those are too long to be stored in order."""
+        physicals = attached_from(self.reader, lease_id, b"")
+        while (physical := next(physicals, None)) is not None:
+            live = self.reader.get(KEYS, physical)
+            if live is None:
+                continue
+            area = area_with(areas, self.key_of(physical, live))
+            if area is None:
+                return False
+            if keyspace.are_short([physical]):
+                _, end = keyspace.bounds(*area)
+                physicals = attached_from(self.reader, lease_id, end)
+        return True
 
     def keys_of(self, physicals: Sequence[bytes], lives: Sequence[Live]) -> Sequence[bytes]:
         """Return the keys of rows of `keys`."""

@@ -13,7 +13,7 @@ from raftd.kv.policy import Access, Policy
 from raftd.shared import errors, rpc_pb2
 from raftd.shared.errors import Status
 
-_FREE: Final = frozenset({Kind.REGISTER, Kind.CLOSE, Kind.LEASE_EXPIRE, Kind.COMPACT_STEP})
+_FREE: Final = frozenset({Kind.REGISTER, Kind.CLOSE, Kind.LEASE_EXPIRE, Kind.COMPACT_STEP, Kind.RENEW_TOKENS})
 """Commands that touch no keys of the caller's choice."""
 
 
@@ -26,6 +26,7 @@ class Rights:
         self._user = user
         self._view = view
         self._is_root = policy.is_root(user)
+        self._permitted_leases: set[tuple[int, int]] = set()
 
     def check_signed_in(self) -> None:
         if not self._user:
@@ -81,6 +82,11 @@ class Rights:
         if request.keys:
             self._check_lease(Access.READ, request.ID)
 
+    def check_keep_alive(self, lease: int) -> None:
+        """Renewing a lease keeps its keys alive, which takes the right to write them."""
+        self.check_signed_in()
+        self._check_lease(Access.WRITE, lease)
+
     def check_leases(self) -> None:
         """Leases are listed for those who may read all their keys."""
         self.check_signed_in()
@@ -115,11 +121,13 @@ class Rights:
             self.check_range(Access.READ, request.key, request.range_end)
 
     def _check_lease(self, access: Access, lease: int) -> None:
-        if self._is_root:
+        if self._is_root or (access, lease) in self._permitted_leases:
             return
-        if self._view is None:
+        if self._view is None or not self._view.is_lease_within(
+            lease, self._policy.areas(self._user, access)
+        ):
             raise _denied()
-        self.check_keys(access, self._view.keys_of_lease(lease))
+        self._permitted_leases.add((access, lease))
 
 
 def _denied() -> Status:

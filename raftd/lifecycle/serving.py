@@ -38,6 +38,7 @@ from raftd.services.lease_times import LeaseTimes
 from raftd.services.lock import Lock
 from raftd.services.maintenance import Maintenance
 from raftd.services.session_stream import SessionStreams
+from raftd.services.token_renewals import TokenRenewals
 from raftd.services.unary import Unary
 from raftd.services.watch import Watch
 from raftd.services.writes import Writes
@@ -133,6 +134,7 @@ class Server:
         self._leases = Leases(self.node, configuration.election_timeout_ms)
         self._renewals = LeaseTimes(self.node, self._links, self._leases, renew=True)
         self._questions = LeaseTimes(self.node, self._links, self._leases, renew=False)
+        self._token_renewals = TokenRenewals(self.node, self._writes)
         self._publisher = Publisher(self.node, store)
         self._copies = CopySender(self.node, store)
         self._fetcher = SnapshotFetcher(store, self._links)
@@ -178,7 +180,7 @@ class Server:
             duties = (self._compactor, self._leases, self._changes, self._alarms, self._comparison)
             for part in (
                 *(*duties, self._renewals, self._questions, self._publisher, self._pacing),
-                *(self._copies, self._fetcher, self._defragmenter),
+                *(self._copies, self._fetcher, self._defragmenter, self._token_renewals),
             ):
                 nursery.start_soon(kept_running, part.run, concerns_all_data)
             self._peer_service.parts = MemberParts(
@@ -311,8 +313,8 @@ class Server:
                 self._security.warnings,
             ).service(),
         ]
-        callers = Callers(node, state_machine)
-        services.append(Auth(node, callers, unary, self._writes, headers).service())
+        callers = Callers(node, state_machine, unary, self._token_renewals)
+        services.append(Auth(node, callers, unary, self._token_renewals, headers).service())
         services = [callers.guarded(service) for service in services]
         return [*services, Health(node, services, lambda: node.leaving).service()]
 

@@ -1,7 +1,12 @@
-"""The clocks of a node: one says when its next turn is due, the other tells the cluster's time."""
+"""The clocks of a node: when its next turn is due, the cluster's time, and how long it has had no leader."""
+
+import math
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 import trio
 
+from raftd.config import QUORUM_LOST_TIMEOUTS
 from raftd.core.config import RaftConfig
 from raftd.core.messages import Entry
 from raftd.kv.command import decode_payload
@@ -102,3 +107,31 @@ class ClusterClock:
             reached_ms = max(reached_ms, logged_ms)
         self._reached_ms = reached_ms
         self._in_office_since = trio.current_time()
+
+
+class QuorumWatch:
+    """Tells a lost quorum from an election, by how long the node has known no leader."""
+
+    def __init__(self, config: RaftConfig) -> None:
+        self._patience_s = QUORUM_LOST_TIMEOUTS * config.election_timeout_ticks * config.tick_ms / 1000
+        self._lost_at = math.inf
+        self._scopes: set[trio.CancelScope] = set()
+
+    @property
+    def is_lost(self) -> bool:
+        return trio.current_time() >= self._lost_at
+
+    def note(self, *, has_leader: bool) -> None:
+        self._lost_at = math.inf if has_leader else min(self._lost_at, trio.current_time() + self._patience_s)
+        for scope in self._scopes:
+            scope.deadline = self._lost_at
+
+    @contextmanager
+    def cancelling(self, scope: trio.CancelScope) -> Iterator[None]:
+        """Within the block, cancel `scope` when the quorum is lost, or at once if it is."""
+        scope.deadline = self._lost_at
+        self._scopes.add(scope)
+        try:
+            yield
+        finally:
+            self._scopes.remove(scope)

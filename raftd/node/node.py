@@ -22,11 +22,12 @@ from raftd.core.proposal import ChangeUnderWay, NotLeader, Overloaded, Proposed
 from raftd.core.raft import Raft
 from raftd.core.ready import LogRead, Ready, Role, SoftState
 from raftd.kv import StateMachine
-from raftd.kv.command import DECIDED_FORMAT, PAYLOAD_FORMAT, Applied
+from raftd.kv.command import DECIDED_FORMAT, PAYLOAD_FORMAT, USERS_FORMAT, Applied
 from raftd.kv.decisions import Decisions
 from raftd.kv.latest import Latest
 from raftd.kv.mvcc import View
-from raftd.node.clocks import ClusterClock, TurnClock
+from raftd.kv.policy import POLICY_VERSION
+from raftd.node.clocks import ClusterClock, QuorumWatch, TurnClock
 from raftd.node.proposals import Proposals, Submission
 from raftd.node.reads import Read, Reads
 from raftd.node.tables_progress import TablesProgress
@@ -129,6 +130,7 @@ class Node:
         self._decisions = Decisions(state_machine.limits, Latest(self._committed), self.policy)
         self._decisions.latest.committed(recovered.applied_index, self.tables.committed_revision)
         self._clock = TurnClock(raft_config)
+        self.quorum = QuorumWatch(raft_config)
         self._writer = WriterLink(start_writer, self._turn_now)
         self.proposals = Proposals(self._decisions, recovered.applied_index, self.tables.committed_revision)
         self.reads = Reads(
@@ -138,7 +140,6 @@ class Node:
             lambda read: self._writer.submit(WriteJob(read=read)),
             self._turn_now,
         )
-
         self._look_at_size()
 
         self.applied: list[Callable[[Entry, Applied], None]] = []
@@ -267,7 +268,17 @@ class Node:
     def knows_users(self) -> bool:
         """True if all members can read log entries that tell who has sent them. Where there are users the log
         has them already, and nobody waits for a member that is down."""
-        return self.policy.revision > 1 or self._links.payload_format >= PAYLOAD_FORMAT
+        return self.policy.revision > 1 or self._links.payload_format >= USERS_FORMAT
+
+    @property
+    def knows_renewals(self) -> bool:
+        """True if all members can read commands of kind RENEW_TOKENS, or the log has one already."""
+        return self.policy.version >= POLICY_VERSION or self._links.payload_format >= PAYLOAD_FORMAT
+
+    @property
+    def is_settled(self) -> bool:
+        """True if this node leads and has applied everything that earlier leaders wrote."""
+        return self.leads and self._settled_term == self.soft_state.term
 
     @property
     def answered_index(self) -> int:
@@ -306,6 +317,7 @@ class Node:
         """
         self._clock.start()
         self._cluster_clock.start()
+        self.quorum.note(has_leader=self.has_leader)
         self._writer.start(self._apply)
         try:
             async with trio.open_nursery() as self._nursery:
@@ -392,7 +404,7 @@ class Node:
             self.proposals.awaits_more_than(self.tables.applied_index)
             or self.reads.pending > 0
             or self.is_watched
-            or (self.leads and self._settled_term != self.soft_state.term)
+            or (self.leads and not self.is_settled)
         )
 
     def _act_on(self, ready: Ready, nursery: trio.Nursery) -> None:
@@ -496,6 +508,7 @@ class Node:
             self._decisions.leave_office()
         if soft_state.role is Role.LEADER and previous.role is not Role.LEADER:
             self._cluster_clock.take_office()
+        self.quorum.note(has_leader=self.has_leader)
         self.leader_changes += soft_state.leader not in (None, previous.leader)
         self.announce()
         has_resigned = previous.role is Role.LEADER and soft_state.role is not Role.LEADER

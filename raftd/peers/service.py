@@ -77,7 +77,7 @@ class PeerService:
         Reply = peer_pb2.ForwardReply
         deadline = trio.current_time() + request.remaining_ms / 1000
         try:
-            if request.kind != Kind.AUTH:  # which a client cannot send as it is
+            if request.kind not in (Kind.AUTH, Kind.RENEW_TOKENS):  # which clients cannot send as they are
                 await off_trio_if_large(
                     (request.request,), check_command, request.kind, request.request, parts.writes.limits
                 )

@@ -4,38 +4,45 @@ Changes of users, roles and permissions are commands in the log; passwords are h
 Questions are linearizable reads.
 """
 
-import secrets
+from contextlib import suppress
 from typing import Any, Final
 
 from google.protobuf.message import Message
 
-from raftd.kv.administration import CHANGING_METHODS, SET_TOKEN_KEY, encode_change
+from raftd.kv.administration import CHANGING_METHODS, encode_change
 from raftd.kv.command import Kind
-from raftd.kv.policy import ROOT, Access, Permission, Policy
+from raftd.kv.policy import ROOT, Permission, Policy
 from raftd.node.node import Node
 from raftd.services.callers import Callers
 from raftd.services.header import Headers
-from raftd.services.passwords import Passwords
-from raftd.services.tokens import KEY_BYTES, token_of
+from raftd.services.passwords import UNUSABLE_HASH, Caller, Passwords, check_hash
+from raftd.services.token_renewals import TokenRenewals
+from raftd.services.tokens import token_of
 from raftd.services.unary import Unary
-from raftd.services.writes import Writes
 from raftd.shared import auth_pb2, errors
 from raftd.shared.errors import Status
 from raftd.shared.token_names import CALLER_METADATA
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Handler, Service
+from raftd.shared.transport.tls.identity import Role
 
 _ALL_KEYS: Final = Permission(auth_pb2.Permission.READWRITE, b"", b"\0")
+_UNVERIFIED: Final = errors.Error(
+    errors.UNAVAILABLE,
+    "raftd: invalid user ID or password, as far as this node knows: it has no leader, and may be out of date",
+)
 
 
 class Auth:
     """Handlers of etcdserverpb.Auth. `raftd.services.callers` has checked who may call them."""
 
-    def __init__(self, node: Node, callers: Callers, unary: Unary, writes: Writes, headers: Headers) -> None:
+    def __init__(
+        self, node: Node, callers: Callers, unary: Unary, renewals: TokenRenewals, headers: Headers
+    ) -> None:
         self._node = node
         self._callers = callers
         self._unary = unary
-        self._writes = writes
+        self._renewals = renewals
         self._headers = headers
         self._passwords = Passwords()
 
@@ -62,6 +69,9 @@ class Auth:
                 await self._hash_password(request)
             command = encode_change(method, request.SerializeToString())
             reply = await self._unary.write_checked(Kind.AUTH, command, call.deadline, call.user)
+            if method in ("UserAdd", "AuthEnable"):
+                with suppress(Status):  # the change is done, and the leader completes the rest by itself
+                    await self._renewals.prepare(await self._policy(call), call.deadline)
             return reply_type.FromString(reply)
 
         return change
@@ -77,21 +87,30 @@ class Auth:
         self, request: auth_pb2.AuthUserAddRequest | auth_pb2.AuthUserChangePasswordRequest
     ) -> None:
         password, request.password = request.password, ""
-        has_none = isinstance(request, auth_pb2.AuthUserAddRequest) and request.options.no_password
-        request.hashedPassword = "" if has_none else await self._passwords.hashed(password)
+        is_new = isinstance(request, auth_pb2.AuthUserAddRequest)
+        if isinstance(request, auth_pb2.AuthUserAddRequest) and request.options.no_password:
+            request.hashedPassword = ""
+        elif request.hashedPassword:
+            check_hash(request.hashedPassword)
+        elif password or is_new:  # etcd, too, lets a new user have the empty password
+            request.hashedPassword = await self._passwords.hashed(password)
+        else:
+            request.hashedPassword = UNUSABLE_HASH
 
     async def authenticate(
         self, request: auth_pb2.AuthenticateRequest, call: Call
     ) -> auth_pb2.AuthenticateResponse:
+        hashed = _hash_of(await self._policy(call), request.name)
+        is_right = await self._passwords.check(_caller(call), request.name, request.password, hashed)
+        # The check may have waited for long, and a token is valid for the password in its policy.
         policy = await self._policy(call)
-        if not policy.enabled:
-            raise Status(*errors.AUTH_NOT_ENABLED)
-        user = policy.users.get(request.name)
-        await self._passwords.check(_caller(call), request.password, b"" if user is None else user.password)
-        if not policy.token_key:
-            command = encode_change(SET_TOKEN_KEY, secrets.token_bytes(KEY_BYTES))
-            await self._unary.write_checked(Kind.AUTH, command, call.deadline, ROOT)
+        if is_right and not policy.token_key:
+            await self._renewals.prepare(policy, call.deadline)
             policy = await self._policy(call)
+        if _hash_of(policy, request.name) != hashed or (is_right and not policy.token_key):
+            raise Status(*errors.USERS_CHANGED)
+        if not is_right:
+            raise Status(*(_UNVERIFIED if self._node.quorum.is_lost else errors.AUTH_FAILED))
         return auth_pb2.AuthenticateResponse(
             header=self._headers.header(self._node.revision),
             token=token_of(policy, request.name, self._node.tables.cluster_time_ms),
@@ -137,7 +156,7 @@ class Auth:
             header=self._headers.header(self._node.revision),
             perm=[
                 auth_pb2.Permission(
-                    permType=auth_pb2.Permission.Type.Value(Access(it.access).name),
+                    permType=auth_pb2.Permission.Type.ValueType(it.access),
                     key=it.key,
                     range_end=it.range_end,
                 )
@@ -153,12 +172,22 @@ class Auth:
         return auth_pb2.AuthRoleListResponse(header=header, roles=sorted(policy.roles))
 
     async def _policy(self, call: Call) -> Policy:
-        return await self._callers.present_policy(self._writes.deadline(call.deadline))
+        return await self._callers.present_policy(call.deadline)
 
 
-def _caller(call: Call) -> str:
-    """Return what tells callers apart who try passwords."""
-    return f"{call.peer} {call.metadata.get(CALLER_METADATA, '')}"
+def _hash_of(policy: Policy, name: str) -> bytes:
+    """Return the hash of a user's password; nothing if there is no such user. Raises Status."""
+    if not policy.enabled:
+        raise Status(*errors.AUTH_NOT_ENABLED)
+    return policy.users[name].password if name in policy.users else b""
+
+
+def _caller(call: Call) -> Caller:
+    """Return who signs in. The address that a proxy names counts unless a certificate shows a client."""
+    identity = call.identity
+    may_be_proxy = identity is None or identity.role is Role.PROXY or not identity.name
+    address = (may_be_proxy and call.metadata.get(CALLER_METADATA)) or call.peer
+    return Caller(host=address.rpartition(":")[0], connection=f"{call.peer} {address}")
 
 
 _REPLIES: Final[dict[str, type[Message]]] = {

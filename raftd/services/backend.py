@@ -11,6 +11,7 @@ from typing import Final
 from raftd import config
 from raftd.kv import StateMachine
 from raftd.kv.lessor import UNKNOWN_LEASE_TTL_S
+from raftd.kv.transaction import Reader
 from raftd.node.reads import Read
 from raftd.services.header import Headers
 from raftd.services.lease_times import LeaseTimes
@@ -69,6 +70,13 @@ class NodeBackend:
         return await self._unary.read_any(read, call.deadline)
 
     async def renew(self, leases: list[int], call: Call) -> list[rpc_pb2.LeaseKeepAliveResponse]:
+        if not self._unary.is_unrestricted(call.user):
+
+            def check(reader: Reader) -> bytes:
+                return b"%d" % self._state_machine.check_keep_alives(reader, leases, call.user)
+
+            read = Read(check, run_early=check, internal=True)
+            leases = leases[: int(await self._unary.answered(read, call.deadline))]
         # The revision is taken first: a lease that was alive at a revision must not be reported alive at a
         # later one.
         header = self._headers.header(self._applied_revision())

@@ -10,27 +10,27 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Any, Final
 
-import trio
-
+from raftd import config
 from raftd.core.messages import Entry
 from raftd.kv import StateMachine
 from raftd.kv.command import Applied
-from raftd.kv.policy import Policy, owner_of
+from raftd.kv.policy import Policy
+from raftd.kv.renewals import expiry_s, renewed_until_s
 from raftd.kv.transaction import Reader
 from raftd.node.node import Node
-from raftd.node.reads import Read, answered
-from raftd.services.tokens import TOKEN_S, user_of
+from raftd.node.reads import Read
+from raftd.services.token_renewals import TokenRenewals
+from raftd.services.tokens import verified
+from raftd.services.unary import Unary
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.front.watch_rules import METHOD as WATCH_METHOD
 from raftd.shared.front.watch_rules import refuse_watches
-from raftd.shared.limits import REQUEST_TIMEOUT_S
 from raftd.shared.token_names import token_in
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Handler, Service
 
-TOKENS_REMEMBERED: Final = 16_384
-CHANGED_TEXT: Final = "raftd: users or roles have changed: make the call again"
+TOKEN_CACHED_BYTES: Final = 1024
 
 
 class Need(Enum):
@@ -97,23 +97,29 @@ _WAITING: Final = frozenset({"/v3lockpb.Lock/Lock", "/v3electionpb.Election/Camp
 
 
 @dataclass(slots=True)
-class _Known:
-    """A token that was good under this policy, and last used at this cluster time."""
+class _Token:
+    """A token that was verified with `key`. `expires_s` is in cluster time, and includes the renewals that
+    this node has asked for. `user` is empty if the token was seen while authentication was surely off."""
 
-    policy: Policy
+    key: bytes
     user: str
-    used_ms: int
+    expires_s: int
 
 
 class Callers:
-    def __init__(self, node: Node, state_machine: StateMachine) -> None:
+    def __init__(
+        self, node: Node, state_machine: StateMachine, unary: Unary, renewals: TokenRenewals
+    ) -> None:
         self._node = node
         self._state_machine = state_machine
+        self._unary = unary
+        self._renewals = renewals
         self._policy = node.policy
+        self._expiry_s = expiry_s(node.tables.cluster_time_ms)
+        """When a token that is used now expires."""
         self._lasting: dict[Call, Need] = {}
-        """Calls under way that may last, each with what its method needs."""
-        self._known: dict[str, _Known] = {}
-        """Tokens that were good."""
+        """Streams and other calls in flight that may last, each with what its method needs."""
+        self._tokens: dict[str, _Token] = {}
         node.applied.append(self._applied)
 
     def guarded(self, service: Service) -> Service:
@@ -134,16 +140,12 @@ class Callers:
 
         async def answer(*arguments: Any) -> Any:
             call: Call = arguments[-1]
-            policy = self._node.policy
-            if asks_others and self._node.soft_state.leader is not None:
-                policy = await self.present_policy(trio.current_time() + REQUEST_TIMEOUT_S)
-            if policy.enabled:
-                try:
-                    call.user = await self._admitted(call, need, policy)
-                except Status as refused:
-                    if path != WATCH_METHOD:
-                        raise
-                    return await refuse_watches(call, refused)
+            try:
+                policy = await self._admit(call, need, asks_others=asks_others)
+            except Status as refused:
+                if path != WATCH_METHOD:
+                    raise
+                return await refuse_watches(call, refused)
             if asks_others:
                 call.is_root = not policy.enabled or policy.is_root(call.user)
             if not lasts:
@@ -156,69 +158,127 @@ class Callers:
 
         return answer
 
-    async def present_policy(self, deadline: float) -> Policy:
-        """Return users and roles after every change that was answered before. Raises Status."""
-        policy = self._node.policy
+    async def present_policy(self, deadline: float, token: str = "") -> Policy:
+        """Return users and roles after every change that was acknowledged before; without a quorum, as this
+        node has them. Also loads the last renewal of `token`. Raises Status."""
+        found: list[tuple[Policy, int]] = []
 
         def look(reader: Reader) -> bytes:
-            nonlocal policy
-            policy = self._state_machine.policy(reader)
+            found.append((self._state_machine.policy(reader), renewed_until_s(reader, token) if token else 0))
             return b""
 
-        await answered(self._node.read, Read(look, internal=True, deadline=deadline))
+        await self._unary.read_latest(Read(look, run_early=look, internal=True), deadline)
+        policy, renewed_s = found[-1]
+        if not policy.enabled:
+            if 0 < len(token) <= TOKEN_CACHED_BYTES:
+                self._cache(token, _Token(b"", "", 0))
+        elif (known := self._verified(policy, token)) is not None:
+            known.expires_s = max(known.expires_s, renewed_s)
         return policy
 
-    async def _admitted(self, call: Call, need: Need, policy: Policy) -> str:
-        """Return the user, as `Policy` takes it. Raises Status."""
+    async def _admit(self, call: Call, need: Need, *, asks_others: bool) -> Policy:
+        """Set `call.user`, and return the policy that admits the call. Raises Status.
+
+        This node's policy may lag behind a change that the caller knows of, so it never refuses a call."""
+        policy = self._node.policy
+        if not (asks_others and self._node.has_leader) and self._refusal(call, need, policy) is None:
+            return policy
+        try:
+            policy = await self.present_policy(call.deadline, token_in(call.metadata))
+        except Status as failed:
+            raise Status(failed.code, failed.text, errors.NOT_DONE_OUTCOME) from None
+        refusal = self._refusal(call, need, policy)
+        if refusal == errors.INVALID_AUTH_TOKEN and self._node.quorum.is_lost:
+            refusal = errors.NO_LEADER  # another member may have issued or renewed it
+        if refusal is not None:
+            raise Status(*refusal, outcome=errors.NOT_DONE_OUTCOME)
+        # The policy may have changed during the read, and `_applied` did not know this call yet.
+        return (
+            policy
+            if self._node.policy.revision <= policy.revision
+            else await self._admit(call, need, asks_others=False)
+        )
+
+    def _refusal(self, call: Call, need: Need, policy: Policy) -> errors.Error | None:
+        """Set `call.user`, and return why the policy does not admit the call."""
         user = self._user_of(policy, call)
         if user is None:
-            # Another member may have made the key, or the user, a moment ago.
-            policy = await self.present_policy(trio.current_time() + REQUEST_TIMEOUT_S)
-            user = self._user_of(policy, call)
-        if user is None:
-            raise Status(*errors.INVALID_AUTH_TOKEN, outcome=errors.NOT_DONE_OUTCOME)
-        if policy.enabled and not user and need is not Need.KEYS:
-            raise Status(*errors.USER_EMPTY, outcome=errors.NOT_DONE_OUTCOME)
+            return errors.INVALID_AUTH_TOKEN
+        call.user = user
+        if not policy.enabled or need is Need.KEYS:
+            return None
+        if not user:
+            return errors.USER_EMPTY
         # A certificate may name somebody who is no user.
-        is_unknown = need is Need.USER and owner_of(user) not in policy.users
-        if policy.enabled and (is_unknown or (need is Need.ROOT and not policy.is_root(user))):
-            raise Status(*errors.PERMISSION_DENIED_ERROR, outcome=errors.NOT_DONE_OUTCOME)
-        return user
+        is_permitted = policy.is_root(user) if need is Need.ROOT else policy.name_of(user) in policy.users
+        return None if is_permitted else errors.PERMISSION_DENIED_ERROR
 
     def _applied(self, entry: Entry, applied: Applied) -> None:
+        policy, before = applied.policy, self._policy
+        if (expires_s := expiry_s(applied.cluster_time_ms)) > self._expiry_s:
+            self._expiry_s = expires_s
+            if before.enabled:
+                for call in self._lasting:
+                    self._user_of(before, call)  # an open stream is a use of its token
+        if policy is not None and policy is not before:
+            self._policy = policy
+            if (policy.revision, policy.enabled) != (before.revision, before.enabled):
+                self._node.announce()  # proxies go by it
+                self._recheck_streams(was_enabled=before.enabled)
+
+    def _recheck_streams(self, *, was_enabled: bool) -> None:
         """End streams whose users may not have them any more, and have the others look at their watches."""
-        if applied.policy is None or applied.policy is self._policy:
-            return
-        self._node.announce()  # proxies go by it
-        is_new = not self._policy.enabled
-        self._policy = applied.policy
+        policy = self._policy
         for call, need in list(self._lasting.items()):
-            present = self._user_of(self._policy, call) if self._policy.enabled else call.user
-            is_nobody = self._policy.enabled and not present and (is_new or need is not Need.KEYS)
+            present = self._user_of(policy, call) if policy.enabled else call.user
+            is_nobody = policy.enabled and not present and (not was_enabled or need is not Need.KEYS)
             if present != call.user or is_nobody:
-                # Clients begin the call again, and are told then if they have to sign in.
-                call.fail(Status(errors.UNAVAILABLE, CHANGED_TEXT))
+                # Clients retry the call, and are told then if they have to sign in.
+                call.fail(Status(*errors.USERS_CHANGED))
             elif call.rights_changed is not None:
                 call.rights_changed()
 
     def _user_of(self, policy: Policy, call: Call) -> str | None:
         """Return the user, as `Policy` takes it: nothing if the caller names none, None if its token is not
-        good."""
+        known to be valid."""
+        token = token_in(call.metadata)
+        if not token:
+            name = "" if call.identity is None else call.identity.user
+            # Also while authentication is off here: it may have been enabled a moment ago.
+            return policy.certified(name) if policy.enabled or name in policy.users else ""
         if not policy.enabled:
-            return ""
-        if not (token := token_in(call.metadata)):
-            return "" if call.identity is None else call.identity.user
-        now_ms = self._node.tables.cluster_time_ms
-        # Many clients sign in once: a token lasts as long as it is used.
-        known = self._known.get(token)
-        is_in_use = known is not None and now_ms - known.used_ms < TOKEN_S * 1000
-        if known is not None and is_in_use and known.policy is policy:
-            known.used_ms = now_ms
-            return known.user
-        name = user_of(policy, token, 0 if is_in_use or call in self._lasting else now_ms)
-        if name is None:
+            known = self._tokens.get(token)
+            # The token may be newer than this node's policy, unless it was seen while authentication was off.
+            is_void = (
+                not policy.users or len(token) > TOKEN_CACHED_BYTES or (known is not None and not known.user)
+            )
+            return "" if is_void else None
+        known = self._verified(policy, token)
+        if known is None:
             return None
-        if len(self._known) >= TOKENS_REMEMBERED:
-            self._known.clear()
-        known = self._known[token] = _Known(policy, policy.signed_in(name), now_ms)
+        if known.expires_s < self._expiry_s:
+            if known.expires_s * 1000 <= self._node.tables.cluster_time_ms and call not in self._lasting:
+                return None
+            known.expires_s = self._expiry_s
+            self._renewals.add(token)
         return known.user
+
+    def _verified(self, policy: Policy, token: str) -> _Token | None:
+        """Return a token unless it is forged or revoked; it may have expired."""
+        known = self._tokens.get(token)
+        if known is not None and known.user:
+            # With thousands of streams, verifying each token after each change would stall the node.
+            is_unrevoked = known.key == policy.token_key and policy.name_of(known.user) is not None
+            if is_unrevoked:
+                return known
+        found = verified(policy, token)
+        if found is None:
+            return None
+        name, expires_s = found
+        return self._cache(token, _Token(policy.token_key, policy.signed_in(name), expires_s))
+
+    def _cache(self, token: str, known: _Token) -> _Token:
+        if len(self._tokens) >= config.TOKENS_CACHED:
+            del self._tokens[next(iter(self._tokens))]
+        self._tokens[token] = known
+        return known

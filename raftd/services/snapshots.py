@@ -30,9 +30,10 @@ class Snapshots:
         self._making = trio.Lock()
 
     async def snapshot(self, request: rpc_pb2.SnapshotRequest, call: Call) -> None:
-        """Send the keys with everything that has been answered before."""
+        """Send the keys with everything that has been answered before; without a quorum, all that this
+        node has applied."""
         # This read ends when the tables of this node have all of that.
-        await self._unary.read(Read(lambda _: b"", internal=True), call.deadline)
+        await self._unary.read_latest(Read(lambda _: b"", internal=True), call.deadline)
         async with self._making:
             file, left_bytes = await trio.to_thread.run_sync(self._make)
         with file:

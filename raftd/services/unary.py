@@ -2,6 +2,9 @@
 with this node's header."""
 
 import math
+from dataclasses import replace
+
+import trio
 
 from raftd.kv.limits import Limits
 from raftd.kv.policy import Access
@@ -55,17 +58,32 @@ class Unary:
     async def read(self, read: Read[bytes], deadline: float = math.inf) -> bytes:
         """Execute a read. A serializable one shows at least what was written through this node, as in etcd,
         so that a client that stays at this node does not go back in time."""
-        return self._headers.complete(await self._answered(read, deadline))
+        return self._headers.complete(await self.answered(read, deadline))
 
     async def read_any(self, read: Read[Serialized], deadline: float = math.inf) -> Serialized:
         """The same for a read whose reply may be large."""
-        return self._headers.complete_any(await self._answered(read, deadline))
+        return self._headers.complete_any(await self.answered(read, deadline))
 
-    async def _answered(self, read: Read[R], deadline: float) -> R:
+    async def read_latest(self, read: Read[bytes], deadline: float = math.inf) -> bytes:
+        """Execute a read linearizably or, once the quorum is lost, on all that this node has applied."""
+        with trio.CancelScope() as scope, self._node.quorum.cancelling(scope):
+            return await self.answered(replace(read), deadline)
+        applied_index = self._node.tables.applied_index
+        return await self.answered(
+            replace(read, linearizable=False, min_applied_index=applied_index), deadline
+        )
+
+    async def answered(self, read: Read[R], deadline: float) -> R:
+        """Execute a read, and return its result as it is."""
         if not read.linearizable:
             read.min_revision = max(read.min_revision, self._written_revision)
         read.deadline = self._writes.deadline(deadline)
         return await answered(self._node.read, read)
+
+    def is_unrestricted(self, user: str) -> bool:
+        """True if a user may do everything, as far as this node knows."""
+        policy = self._node.policy
+        return policy.is_root(user) or not (policy.enabled or user)
 
     def may_read(self, user: str, key: bytes, range_end: bytes) -> bool:
         """True if a user may read all keys of a range, as far as this node knows."""

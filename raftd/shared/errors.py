@@ -172,11 +172,10 @@ PERMISSION_NOT_GRANTED: Final = Error(
 )
 AUTH_NOT_ENABLED: Final = Error(FAILED_PRECONDITION, "etcdserver: authentication is not enabled")
 PERMISSION_DENIED_ERROR: Final = Error(PERMISSION_DENIED, "etcdserver: permission denied")
-POLICY_TOO_LARGE: Final = Error(
-    RESOURCE_EXHAUSTED,
-    "raftd: users, roles and permissions would take more than 1 MiB",
-)
 INVALID_AUTH_TOKEN: Final = Error(UNAUTHENTICATED, "etcdserver: invalid auth token")
+USERS_CHANGED: Final = Error(UNAVAILABLE, "raftd: users or roles have changed: make the call again")
+SIGN_IN_NEEDED: Final = (INVALID_AUTH_TOKEN, USER_EMPTY)
+"""Refusals of a caller's credentials, after which clients sign in again."""
 
 # Leadership and availability.
 NOT_LEADER: Final = Error(FAILED_PRECONDITION, "etcdserver: not leader")

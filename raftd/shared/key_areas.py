@@ -37,10 +37,15 @@ def joined(areas: Iterable[Area]) -> list[Area]:
     return found
 
 
+def area_with(areas: list[Area], key: bytes) -> Area | None:
+    """Return the one of these areas, as `joined` returns them, that holds a key."""
+    index = bisect_right(areas, key, key=lambda area: area.start) - 1
+    return areas[index] if index >= 0 and areas[index].holds(key) else None
+
+
 def covers(areas: list[Area], asked: Area) -> bool:
     """True if one of these areas, as `joined` returns them, holds all keys that are asked for."""
-    place = bisect_right(areas, asked.start, key=lambda area: area.start) - 1
-    if place < 0 or (asked.end is not None and asked.end <= asked.start):
+    area = area_with(areas, asked.start)
+    if area is None or (asked.end is not None and asked.end <= asked.start):
         return False
-    end = areas[place].end
-    return end is None or (asked.end is not None and asked.end <= end)
+    return area.end is None or (asked.end is not None and asked.end <= area.end)

@@ -11,7 +11,7 @@ from typing import Final
 TOKEN_METADATA: Final = "token"
 """Metadata with a caller's token; HTTP has it in the header Authorization."""
 
-NAMES_REMEMBERED: Final = 4096
+NAMES_REMEMBERED: Final = 16_384
 """Tokens whose names are known: each stands in many calls."""
 
 CALLER_METADATA: Final = "raftd-caller"

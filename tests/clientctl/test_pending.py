@@ -189,15 +189,6 @@ def test_a_refused_sending_does_not_count() -> None:
     assert [result.outcome for result in results] == [Outcome.NOT_DONE]
 
 
-def test_reads_end_with_their_upstream_where_they_are_not_kept() -> None:
-    pending, ended = operations(keep_reads=False), list[ReadResult]()
-    add_read(pending, ended, read_id=8)
-    pending.next_request(0.0)
-    pending.stream_ended()
-    assert [(result.id, result.code) for result in ended] == [(8, errors.UNAVAILABLE)]
-    assert (pending.totals.operations, pending.totals.size) == (0, 0)
-
-
 def test_kept_reads_go_to_the_next_upstream() -> None:
     pending, kept = operations(), list[ReadResult]()
     add_read(pending, kept, read_id=8, txn=True, min_revision=5)

@@ -48,6 +48,7 @@ def test_the_numbers_of_kinds_and_outcomes_are_fixed() -> None:
         "LEASE_EXPIRE": 10,
         "COMPACT_STEP": 11,
         "AUTH": 12,
+        "RENEW_TOKENS": 13,
     }
     assert {outcome.name: int(outcome) for outcome in Outcome} == {
         "DECIDED": 0,
@@ -57,9 +58,18 @@ def test_the_numbers_of_kinds_and_outcomes_are_fixed() -> None:
     }
 
 
+@pytest.mark.parametrize(("kind", "version"), [(Kind.PUT, 4), (Kind.AUTH, 6), (Kind.RENEW_TOKENS, 7)])
+def test_an_entry_has_the_oldest_format_that_can_hold_it(kind: Kind, version: int) -> None:
+    """Members of earlier releases read no other, and must not skip what they do not know."""
+    groups = [Group.of(0, 0, [Command(kind, 0, b"")])]
+    payload = encode_payload(0, groups)
+    assert payload[1] == version
+    assert decode_payload(payload).groups == groups
+
+
 @pytest.mark.parametrize("number", [0, 1, 1 << 32, U64])
 def test_a_payload_survives_its_encoding(number: int) -> None:
-    commands = [Command(kind, number, bytes(range(256))) for kind in Kind if kind is not Kind.AUTH]
+    commands = [Command(kind, number, bytes(range(256))) for kind in Kind if kind < Kind.AUTH]
     groups = [Group.of(number, number, commands), Group.of(0, 0, ())]
     assert decode_payload(encode_payload(number, groups)) == (number, groups, 0, (), ())
 

@@ -8,11 +8,12 @@ from proxyd import config
 from proxyd.watch.stream import STALLED_TEXT, TOO_MANY_TEXT
 from raftd.shared import errors, limits
 from raftd.shared.errors import Status
-from raftd.shared.front.watch_rules import DUPLICATE_ID_TEXT, EMPTY_RANGE_TEXT
+from raftd.shared.front.watch_rules import DUPLICATE_ID_TEXT, EMPTY_RANGE_TEXT, refusal_text
 from raftd.shared.kv_pb2 import Event
 from raftd.shared.limits import REQUEST_BYTES_MAX
-from raftd.shared.rpc_pb2 import WatchCreateRequest, WatchRequest
+from raftd.shared.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 from tests.proxyd.conftest import Setting
+from tests.proxyd.fake_watching import FakeWatchStream
 from tests.proxyd.watching import WatchClient
 
 NOTIFY_S = 20.0
@@ -395,3 +396,41 @@ async def test_a_client_that_takes_nothing_loses_its_watch_and_then_its_stream(
     with pytest.raises(Status) as raised:
         await stalled.handler.wait()
     assert (raised.value.code, raised.value.text) == (errors.RESOURCE_EXHAUSTED, STALLED_TEXT)
+
+
+@pytest.mark.parametrize("start_revision", [0, 1], ids=["from now", "from the past"])
+@pytest.mark.parametrize(
+    ("reason", "ends_stream"),
+    [
+        ("a reason of a later release", False),
+        (refusal_text(Status(*errors.PERMISSION_DENIED_ERROR)), False),
+        (refusal_text(Status(*errors.USER_EMPTY)), True),
+        (refusal_text(Status(*errors.INVALID_AUTH_TOKEN)), True),
+    ],
+)
+async def test_a_refusal_by_every_node_reaches_the_client(
+    autojump_clock, setting, monkeypatch, start_revision, reason, ends_stream
+):
+    def refuse(stream, create):
+        stream._say(WatchResponse(watch_id=-1, created=True, canceled=True, cancel_reason=reason))
+
+    monkeypatch.setattr(FakeWatchStream, "_create", refuse)
+    monkeypatch.setattr(config, "WATCH_RECENT_REVISIONS", 0)
+    setting.cluster.write(b"a")
+    client = WatchClient(setting)
+    await client.create(b"a", start_revision=start_revision)
+    await client.until(lambda: client.error or client.canceled)
+    if ends_stream:
+        assert client.error.code == errors.UNAVAILABLE, "clients resume their watches after that"
+    else:
+        assert client.canceled[0].cancel_reason == reason
+
+
+async def test_a_watch_ends_when_every_node_refuses_the_proxy(autojump_clock, setting):
+    client = WatchClient(setting)
+    await client.create(b"a")
+    setting.proxy.table.no_endpoint = "n1: the certificate is revoked"
+    for node in setting.cluster.nodes.values():
+        node.watching.break_streams()
+    await client.until(lambda: client.canceled)
+    assert "the certificate is revoked" in client.canceled[0].cancel_reason

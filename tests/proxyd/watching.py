@@ -34,7 +34,9 @@ class WatchClient:
                 await self.reads.wait()
                 for message in await self._ours.receive_all():
                     self.received.append(WatchResponse.FromString(bytes(message)))
-        except (StreamEnded, Status):
+        except Status as status:
+            self.error = status
+        except StreamEnded:
             return
 
     def leave(self) -> None:

@@ -32,7 +32,8 @@ class Backend(Protocol):
         """Execute a range, or a transaction that changes nothing."""
 
     async def renew(self, leases: list[int], call: Call) -> Sequence[LeaseKeepAliveResponse]:
-        """Renew leases. One that does not exist is answered with a TTL of 0."""
+        """Renew leases, up to the first one that is refused; raise the refusal if that is the first of all.
+        One that does not exist is answered with a TTL of 0."""
 
     async def time_to_live(self, request: bytes, call: Call) -> bytes:
         """Answer a LeaseTimeToLiveRequest."""

@@ -30,10 +30,12 @@ class Lease:
         return Service(rpc_pb2.DESCRIPTOR.services_by_name["Lease"], handlers, raw=unary, starts=self._starts)
 
     async def keep_alive(self, call: Call) -> None:
-        """Answer in the order of the requests, until the client ends its side."""
+        """Answer in the order of the requests, until the client ends its side. A lease that the caller may
+        not renew ends the stream, after all answers before it."""
         with suppress(StreamEnded):
             while True:
                 leases = [request.ID for request in await call.receive_all()]
-                for start in range(0, len(leases), limits.KEEP_ALIVES_TOGETHER):
-                    together = leases[start : start + limits.KEEP_ALIVES_TOGETHER]
-                    await call.send_all(await self._backend.renew(together, call))
+                while leases:
+                    replies = await self._backend.renew(leases[: limits.KEEP_ALIVES_TOGETHER], call)
+                    await call.send_all(replies)
+                    del leases[: len(replies)]

@@ -57,6 +57,15 @@ def refusal_text(status: Status) -> str:
 MAY_NOT: Final = refusal_text(Status(*errors.PERMISSION_DENIED_ERROR))
 
 
+def refusal_of(reason: str) -> Status:
+    """Return the error that a server's reason for refusing a watch stands for: see `refusal_text`."""
+    _, _, text = reason.partition(" desc = ")
+    statuses = [Status(code, text) for code in range(len(CODE_NAMES))]
+    return next(
+        (it for it in statuses if refusal_text(it) == reason), Status(errors.INVALID_ARGUMENT, reason)
+    )
+
+
 async def refuse_watches(stream: ServedStream, reason: Status) -> None:
     """Answer each request for a watch that its caller may not have any, until the client leaves. `stream` is
     that of a raw method. A transient `reason` ends the stream instead: clients resume their watches after

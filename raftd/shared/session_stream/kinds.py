@@ -23,6 +23,8 @@ class Kind(IntEnum):
     """Only the leader writes it. Request: empty. Continues a compaction."""
     AUTH = 12
     """Changes users, roles and permissions (`raftd.kv.administration`)."""
+    RENEW_TOKENS = 13
+    """Only members write it. Extends the life of tokens that are in use (`raftd.kv.renewals`)."""
 
 
 class Outcome(IntEnum):

@@ -112,6 +112,11 @@ class Call(StreamMessages):
                     self.status_of(error)
             self.finish(status)
 
+    def takes_now(self) -> bool:
+        """False once the call has been ended: results that others produce meanwhile must not precede its
+        status."""
+        return self._ended_by is None and super().takes_now()
+
     def fail(self, error: Exception) -> None:
         """See `ServedStream`. For a unary call likewise."""
         self.end(self.status_of(error))

@@ -6,6 +6,7 @@ Programs build a `Service` per descriptor; `raftd.shared.transport.server` serve
 
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from dataclasses import dataclass
+from functools import cache
 from typing import Any
 
 from google.protobuf.descriptor import MethodDescriptor, ServiceDescriptor
@@ -84,9 +85,15 @@ class Service:
         self.name = descriptor.full_name
         self.starts = dict(starts or {})
         self.methods = {
-            method.name: (Method.of(method, raw=method.name in raw), handlers.get(method.name))
+            method.name: (_method_of(method, method.name in raw), handlers.get(method.name))
             for method in descriptor.methods
         }
+
+
+@cache
+def _method_of(descriptor: MethodDescriptor, raw: bool) -> Method:
+    """A proxy builds its services once for each user."""
+    return Method.of(descriptor, raw=raw)
 
 
 def path_of(descriptor: MethodDescriptor) -> str:

@@ -1,0 +1,120 @@
+"""A signed-in user's streams to the nodes. They share the proxy's connections, and open on first use.
+
+An idle user thus costs no connection, no ping and no timer, and nothing wakes when the leader table changes.
+"""
+
+from collections.abc import Callable, Mapping
+from contextlib import AbstractAsyncContextManager, suppress
+from typing import Any
+
+import trio
+from google.protobuf.descriptor import MethodDescriptor
+
+from clientctl.connection.link import SESSION_STREAM
+from clientctl.session_stream.pipeline import Pipeline
+from proxyd import config
+from proxyd.cluster.dial import Channel
+from proxyd.cluster.leader_table import LeaderTable
+from proxyd.cluster.node_link import MOVED, NodeLink, end_if_refused, redial_pause_s
+from proxyd.cluster.refusals import Refused
+from raftd.shared.errors import Status
+from raftd.shared.limits import SMALL_REPLIES
+from raftd.shared.transport.stream import MessageStream
+
+
+class UserLink(NodeLink):
+    """One user's reads and calls to the node at `address`. `shared` are the proxy's own links, and
+    `credentials` is the metadata that shows nodes who calls."""
+
+    def __init__(
+        self,
+        address: str,
+        table: LeaderTable,
+        shared: Mapping[str, NodeLink],
+        credentials: Mapping[str, str],
+        refused: Refused,
+    ) -> None:
+        super().__init__(address, _never_dial)
+        self._table = table
+        self._shared = shared
+        self._credentials = credentials
+        self._refused = refused
+
+    @property
+    def connected(self) -> bool:
+        link = self._shared.get(self.address)
+        return link is not None and link.connected
+
+    async def unary(
+        self,
+        method: MethodDescriptor,
+        request: bytes,
+        deadline: float,
+        metadata: Mapping[str, str] | None,
+        *,
+        keeps_parts: bool = False,
+    ) -> Any:
+        together = {**(metadata or {}), **self._credentials}
+        return await self._link().unary(method, request, deadline, together, keeps_parts=keeps_parts)
+
+    def stream(
+        self, method: MethodDescriptor, request: Any = None, *, metadata: Mapping[str, str] | None = None
+    ) -> AbstractAsyncContextManager[MessageStream]:
+        return self._link().stream(method, request, metadata={**(metadata or {}), **self._credentials})
+
+    def _link(self) -> NodeLink:
+        link = self._shared.get(self.address)
+        if link is None:
+            raise Status(*MOVED)
+        return link
+
+    async def drive(self, pipeline: Pipeline, is_wanted: Callable[[], bool]) -> None:
+        """Drive a pipeline on a new session stream, until it ends or the table makes `is_wanted` false."""
+        with suppress(Status, OSError), self._table.as_long_as(is_wanted):
+            async with self.stream(SESSION_STREAM, metadata={SMALL_REPLIES: "true"}) as stream:
+                end_if_refused(pipeline, (await pipeline.drive(stream)).error, self._refused)
+
+    async def run(self) -> None:
+        """Carry reads until cancelled."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._pipeline.run)
+            while True:
+                await self._pipeline.wait_for_work()
+                await self._carry_reads()
+                self.give_up_reads()
+                await trio.lowlevel.checkpoint()
+
+    async def _carry_reads(self) -> None:
+        """Return when the stream ends or the node falls silent."""
+        was_silent = self._table.is_silent(self.address)
+        await self.drive(self._pipeline, lambda: self._table.is_silent(self.address) == was_silent)
+
+
+class UserLeaderLink:
+    """Carries one user's commands to the leader, as `LeaderLink` does."""
+
+    def __init__(self, table: LeaderTable, links: Mapping[str, UserLink]) -> None:
+        self.pipeline = Pipeline(config.WRITE_LIMITS)
+        self._table = table
+        self._links = links
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.pipeline.run)
+            while True:
+                await self.pipeline.wait_for_work()
+                await self._try_leader()
+
+    async def _try_leader(self) -> None:
+        table, leader = self._table, self._table.leader
+        link = self._links.get(table.leader_address() or "")
+        if link is not None:
+            # While no leader is known the old one is kept: only it may know the outcome of a command.
+            await link.drive(self.pipeline, lambda: table.leader in (None, leader))
+        with table.as_long_as(lambda: table.leader == leader):
+            await trio.sleep(redial_pause_s())
+
+
+def _never_dial(address: str) -> AbstractAsyncContextManager[Channel]:
+    raise AssertionError(f"a user has no connection of their own to {address}")
