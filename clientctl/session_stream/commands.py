@@ -240,7 +240,7 @@ class PendingCommands:
         ended: list[Result] = []
         again: dict[int, Waiting] = {}
         for result in results:
-            _, number, _, text, _, outcome = result
+            _, number, code, text, _, outcome = result
             command = session.sent.pop(number, None)
             if command is None:
                 continue
@@ -248,7 +248,7 @@ class PendingCommands:
             if outcome == _DECIDED:
                 summary.served = True
             elif (final := _final_result(session, command, result, now)) is None:
-                summary.send_again(text)
+                summary.send_again(text, is_unavailable=code == errors.UNAVAILABLE)
                 again[number] = command
                 continue
             else:

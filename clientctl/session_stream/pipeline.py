@@ -276,7 +276,7 @@ class Pipeline:
                 ends.append(DriveResult(not_leader=summary.not_leader, served=served))
             elif summary.unavailable and leave_when_unavailable:
                 ends.append(DriveResult(unavailable=True, served=served))
-            elif summary.unavailable:
+            elif summary.unavailable or summary.again:
                 self._work.set()
 
         def take_single(replies: Sequence[Reply]) -> Sequence[Reply] | None:

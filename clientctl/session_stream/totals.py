@@ -32,7 +32,8 @@ class ReplySummary:
     again: bool = False
     reason: str = ""
 
-    def send_again(self, reason: str) -> None:
-        """Note that an operation has to be sent again, because the server is unavailable."""
-        self.unavailable = self.again = True
+    def send_again(self, reason: str, *, is_unavailable: bool = True) -> None:
+        """Note that an operation has to be sent again."""
+        self.again = True
+        self.unavailable |= is_unavailable
         self.reason = reason

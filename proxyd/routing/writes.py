@@ -179,8 +179,12 @@ class Writes:
             return result.body
         # A decided error has changed nothing, because every check comes before every write.
         outcome = UNKNOWN_OUTCOME if result.outcome == Outcome.UNKNOWN else NOT_DONE_OUTCOME
-        if result.outcome == Outcome.UNKNOWN and (result.code, result.text) in errors.SIGN_IN_NEEDED:
-            # Clients would sign in and repeat the write, which may have been done.
+        if result.outcome == Outcome.UNKNOWN and result.code not in (
+            errors.OK,
+            errors.UNKNOWN,
+            errors.UNAVAILABLE,
+        ):
+            # Stock clients take other codes for a rejection, and may repeat a write that was done.
             return Status(*errors.TIMEOUT_CONNECTION_LOST, outcome=outcome)
         if result.outcome == Outcome.NOT_DONE and (result.code, result.text) == errors.TIMEOUT:
             return Status(*why_in_vain(self._table), outcome=outcome)

@@ -180,6 +180,18 @@ def test_verdicts_on_a_second_sending(outcome: Outcome, code: int, told: Outcome
     assert [result.outcome for result in results] == ([] if told is None else [told])
 
 
+@pytest.mark.parametrize("error", [errors.NO_SPACE, errors.CORRUPT, errors.TOO_MANY_REQUESTS])
+def test_a_retry_that_the_leader_rejects_is_no_reason_to_leave_it(error: errors.Error) -> None:
+    """A follower would hand back the next write, too, whose outcome would then be unknown, and so forever."""
+    pending = operations()
+    add(pending, 1, [])
+    pending.next_request(0.0)
+    pending.stream_ended()
+    pending.next_request(0.0)
+    summary = pending.receive(answer(Outcome.NOT_DONE, error.code), 0.0)
+    assert (summary.again, summary.unavailable) == (True, False)
+
+
 def test_a_refused_sending_does_not_count() -> None:
     pending, results = operations(), list[Result]()
     add(pending, 1, results, deadline=1.0)

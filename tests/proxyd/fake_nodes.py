@@ -322,7 +322,9 @@ class FakeCluster:
             return Result(session=session, sequence=command.sequence, body=body)
         results = self.sessions.get(session)
         if results is None:
-            return Result(session=session, sequence=command.sequence, outcome=Outcome.SESSION_EXPIRED)
+            return Result(
+                session, command.sequence, errors.FAILED_PRECONDITION, outcome=Outcome.SESSION_EXPIRED
+            )
         if command.sequence not in results:
             self.revision += 1
             self.executed.append((session, command.sequence, command.request))

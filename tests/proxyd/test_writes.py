@@ -322,6 +322,24 @@ async def test_an_expired_session_is_replaced(autojump_clock: MockClock, setting
     assert len(setting.cluster.executed) == 2
 
 
+async def test_an_unknown_outcome_never_has_the_code_of_a_rejection(
+    autojump_clock: MockClock, setting: Setting
+) -> None:
+    """Stock clients see only the code. Here the put is done, and its session expires before the retry."""
+    await setting.put(b"first")
+    leader = setting.cluster.nodes[1]
+    leader.forgets_replies = True
+    put = setting.start(setting.put, b"k")
+    await trio.sleep(0.1)
+    setting.cluster.sessions.clear()
+    leader.forgets_replies = False
+    leader.break_sessions()
+    with pytest.raises(Status) as raised:
+        await put.wait()
+    assert len(setting.cluster.executed) == 2
+    assert (raised.value.code, raised.value.outcome) == (errors.UNAVAILABLE, UNKNOWN_OUTCOME)
+
+
 async def test_closing_ends_the_sessions(autojump_clock: MockClock, setting: Setting) -> None:
     await setting.put(b"first")
     await setting.proxy.close()
