@@ -25,6 +25,8 @@ from tests.histories.unanswered import values_written
 
 ENABLED = "enabled"
 ROOT = "root"
+TOKEN_S = 23 * 3600
+"""A token lasts at least so long in cluster time."""
 AREAS = ("A..Z", "a..c", "c..z")
 REFUSALS = (errors.PERMISSION_DENIED_ERROR, errors.USER_EMPTY, errors.INVALID_AUTH_TOKEN, errors.AUTH_FAILED)
 
@@ -95,13 +97,13 @@ def access_problems(
         return
     for call in history.calls:
         if isinstance(call.request, auth_pb2.AuthenticateRequest):
-            problem = _sign_in_problem(history.facts, call)
+            problem = _sign_in_problem(history, call)
         elif call.response is not None:
             problem = _success_problem(
                 history.facts, call, _keys_of_lease(call, revisions, sightings, lease_ends)
             )
         else:
-            problem = _refusal_problem(history.facts, call)
+            problem = _refusal_problem(history, call)
         if problem:
             yield f"{problem}: {call} {call.error or ''} as {call.credentials}"
     written_at = {value: call.begun for call in history.calls for value in values_written(call.request)}
@@ -109,8 +111,11 @@ def access_problems(
         yield from _watch_problems(history.facts, watch, written_at)
 
 
-def _sign_in_problem(facts: Facts, call: Call) -> str | None:
-    passwords = facts.possible(("password", call.request.name), call.begun, call.ended)
+def _sign_in_problem(history: History, call: Call) -> str | None:
+    is_stale = call.response is not None and call.ended > history.has_quorum_until
+    passwords = history.facts.possible(
+        ("password", call.request.name), -math.inf if is_stale else call.begun, call.ended
+    )
     if call.response is not None and call.request.password not in passwords:
         return "a wrong password is accepted"
     if call.error == errors.AUTH_FAILED and set(passwords) == {call.request.password}:
@@ -123,18 +128,29 @@ def _success_problem(facts: Facts, call: Call, keys_of_lease: Iterable[bytes]) -
     begun = -math.inf if getattr(call.request, "serializable", False) else call.begun
     if isinstance(call.response, rpc.LeaseKeepAliveResponse) and call.response.TTL <= 0:
         return None
-    return (
-        None
-        if permits(facts, any, call.credentials, needs, begun, call.ended)
-        else "a forbidden call succeeds"
+    is_permitted = permits(facts, any, call.credentials, needs, begun, call.ended)
+    is_wrong = not is_permitted or _is_revoked(facts, call.credentials, begun, call.ended)
+    return "a forbidden call succeeds" if is_wrong else None
+
+
+def _is_revoked(facts: Facts, token: Credentials, begun: float, ended: float) -> bool:
+    """True if authentication is on, but surely has been off since the token was issued."""
+    was_off = any(
+        not it.value and token.issued_by < it.begun and it.ended < begun for it in facts.changes[ENABLED]
     )
+    return was_off and all(facts.possible(ENABLED, begun, ended))
 
 
-def _refusal_problem(facts: Facts, call: Call) -> str | None:
+def _refusal_problem(history: History, call: Call) -> str | None:
+    facts = history.facts
     begun = -math.inf if getattr(call.request, "serializable", False) else call.begun
     if call.error == errors.USER_EMPTY:
         # A token does not rule it out: as in etcd, a node ignores tokens until it has applied AuthEnable.
         is_wrong = not any(facts.possible(ENABLED, begun, call.ended))
+    elif call.error == errors.INVALID_AUTH_TOKEN:
+        is_young = sum(jump.seconds for jump in history.jumps) < TOKEN_S
+        bases = (ENABLED, ("password", call.credentials.user))
+        is_wrong = is_young and all(len(facts.possible(it, -math.inf, call.ended)) == 1 for it in bases)
     else:
         needs = needs_of(call.request) + [Need("write", area) for area in AREAS if _lease_of(call)]
         is_denied = call.error == errors.PERMISSION_DENIED_ERROR

@@ -21,12 +21,13 @@ class Outcome(Enum):
 
 
 class Credentials(NamedTuple):
-    """Who calls. `password` is the one for which `token` was issued; None if a library hides both."""
+    """Who calls. `password` is the one for which `token` was issued, no later than `issued_by`; None if a
+    library hides both."""
 
     user: str = ""
     password: str | None = None
     token: str = ""
-    requested_at: float = -math.inf
+    issued_by: float = math.inf
 
 
 @dataclass(eq=False, slots=True)
@@ -113,6 +114,8 @@ class History:
     jumps: list[Jump] = field(default_factory=list)
     facts: Facts = field(default_factory=Facts)
     """Users and permissions: see `tests.histories.access`."""
+    has_quorum_until: float = math.inf
+    """Later a node may have lost its quorum, and then signs users in by the passwords that it knows."""
 
     def next_jump(self, after: float) -> float:
         """Return when cluster time next jumps, which may end every lease."""

@@ -13,7 +13,7 @@ from tests.histories.facts import Change
 from tests.histories.records import Call, Credentials, Delivery, History, Hold, Jump, Outcome, Watch
 from tests.histories.test_check import A1, A_GONE, HELD, LEASED, answered, get, put, renew, request_for
 
-ANN = Credentials("ann", "old", "token")
+ANN = Credentials("ann", "old", "token", issued_by=0)
 ACCESS, PASSWORD, ROLE = ("access", "ann", "a..c"), ("password", "ann"), ("role", "ann")
 
 
@@ -22,8 +22,9 @@ def verdict(calls, events, changes, **others):
     history = History([replace(call, credentials=ANN) for call in calls], **others)
     for fact, value in {ENABLED: True, ACCESS: "readwrite", PASSWORD: "old", ROLE: True}.items():
         history.facts.changes[fact].append(Change(value, -2, -1))
+    history.facts.settle()
     for fact, change in changes.items():
-        history.facts.changes[fact].append(change)
+        history.facts.changes[fact] += change if isinstance(change, list) else [change]
     return [problem.partition(":")[0] for problem in check(history, events).problems]
 
 
@@ -59,6 +60,15 @@ def test_a_refusal_needs_a_cause():
     assert verdict([denied], [], {ROLE: Change(False, 5.5)}) == []
     nameless = refused(request_for(A1), errors.USER_EMPTY, 5)
     assert verdict([nameless], [], {ENABLED: Change(False, 3, 4)}) == ["a permitted call is refused"]
+
+
+def test_a_token_ends_only_by_a_change_or_by_time():
+    invalid = refused(request_for(A1), errors.INVALID_AUTH_TOKEN, 5)
+    assert verdict([invalid], [], {}, jumps=[Jump(3, 3600)]) == ["a permitted call is refused"]
+    assert verdict([invalid], [], {}, jumps=[Jump(3, 25 * 3600)]) == []
+    toggled = {ENABLED: [Change(False, 1, 2), Change(True, 3, 4)]}
+    assert verdict([invalid], [], toggled) == []
+    assert verdict([put(A1, 5)], [A1], toggled) == ["a forbidden call succeeds"]
 
 
 @pytest.mark.parametrize("password", ["old", ""])

@@ -37,7 +37,7 @@ def main() -> int:
             report(mutant.__name__, try_mutant(mutant))
     with tempfile.TemporaryDirectory() as folder, copy_of_project(Path(folder)) as copy:
         for edit in EDITS:
-            if only in (description := f"hazard {edit.hazard}: {edit.bug}"):
+            if only in (description := f"hazard {edit.hazard}: {edit.bug}" if edit.hazard else edit.bug):
                 report(description, try_edit(copy, edit))
     if not caught and not missed:
         parser.error(f"no bug has {only!r} in its description: leave out --only to see all")

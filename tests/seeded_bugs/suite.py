@@ -68,7 +68,7 @@ def run_with(copy: Path, edit: Edit, *arguments: str) -> subprocess.CompletedPro
 def try_edit(copy: Path, edit: Edit) -> Verdict:
     """The tests of the package with the bug, until one fails. That one must pass without the bug."""
     done = run_with(copy, edit, *PYTEST, edit.tests)
-    failed = re.search(r"^(?:FAILED|ERROR) (\S+(?:\[.*?\](?= - |$))?)", done.stdout, re.MULTILINE)
+    failed = re.search(r"^(?:FAILED|ERROR) ([^\s[]+(?:\[.*?\](?= - |$))?)", done.stdout, re.MULTILINE)
     passed = re.search(r"(\d+) passed", done.stdout)
     if failed and run_with(copy, edit._replace(after=edit.before), *PYTEST, failed[1]).returncode:
         return Verdict(None, f"{failed[1]}, which fails without the bug as well")

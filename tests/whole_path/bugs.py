@@ -94,6 +94,42 @@ BUGS = {
         "max(watcher.next_revision, batch.last + 1)",
         "max(watcher.next_revision, batch.last + 2)",
     ),
+    "policy-inherits-the-cache-of-valid-tokens": Bug(
+        "raftd.kv",
+        "return replace(policy, revision=policy.revision + 1, **changes)",
+        "new = replace(policy, revision=policy.revision + 1, **changes); new._names.update(policy._names); "
+        "return new",
+    ),
+    "policy-inherits-the-cache-of-permissions": Bug(
+        "raftd.kv",
+        "return replace(policy, revision=policy.revision + 1, **changes)",
+        "new = replace(policy, revision=policy.revision + 1, **changes); new._areas.update(policy._areas); "
+        "return new",
+    ),
+    "proxy-retries-a-refused-watch-in-silence": Bug(
+        "proxyd", "if failure is not None and is_permanent(failure):", "if False:"
+    ),
+    "proxy-retries-a-refused-call": Bug(
+        "proxyd", "if error is not None and is_permanent(error):", "if False:"
+    ),
+    "password-hash-is-ignored": Bug("raftd.services", "elif request.hashedPassword:", "elif False:"),
+    "lease-is-renewed-by-any-user": Bug(
+        "raftd.services", "if not self._unary.is_unrestricted(call.user):", "if False:"
+    ),
+    "tokens-survive-auth-disable": Bug("raftd.kv", "enabled=False, token_key=token_key", "enabled=False"),
+    "proxy-sees-no-alarms-with-users": Bug(
+        "proxyd", "self._reported() if self._table.has_users else", "[] if self._table.has_users else"
+    ),
+    "proxy-shows-a-node-that-is-cut-off-as-healthy": Bug(
+        "proxyd", "view.leader == self.leader.member_id else LEADERLESS", "True else LEADERLESS"
+    ),
+    "node-reports-health-without-asking-the-leader": Bug(
+        "raftd.shared.process", 'checks = self._checks["readyz"]', 'checks = self._checks["livez"]'
+    ),
+    "abandoned-lock-call-releases-its-retry": Bug("raftd.shared", "compare=[is_first], failure=", "success="),
+    "lock-is-granted-to-the-second-in-line": Bug(
+        "raftd.shared", "if not before.kvs:", "if before.count < 2 or not before.kvs:"
+    ),
     "journal-is-not-synced": Bug(
         "raftd.store", "sync_data(self._descriptor)\n        self.used_bytes", "\n        self.used_bytes"
     ),

@@ -28,7 +28,7 @@ from tests.whole_path.vocabulary import KEYS, PROXIES, USERS, means
 
 TIMEOUT_S = 3.0
 RENEWAL_S = 0.4
-STEADY_PUTS = 8
+STEADY_PUTS = 12
 
 
 @dataclass

@@ -25,14 +25,16 @@ SPARE_NODES = 2
 """So many can be added in one history."""
 KEPT_ENTRIES = 4
 NOTIFY_S = 1.0
-SHAPE = {"nodes": 3, "proxies": 2, "users": 0}
-"""The settings that describe a cluster, and their defaults. With `users 1` authentication is enabled."""
+SHAPE = {"nodes": 3, "proxies": 2, "users": 0, "busy_ms": 0}
+"""The settings that describe a cluster, and their defaults. With `users 1` authentication is enabled;
+`busy_ms` is `Process.round_s` of the nodes."""
 
 
 class Cluster:
     def __init__(
-        self, world: World, story: Story, folder: Path, nodes: int, proxies: int, users: int
+        self, world: World, story: Story, folder: Path, nodes: int, proxies: int, users: int, busy_ms: int
     ) -> None:
+        self.busy_ms = busy_ms
         self.has_users = bool(users)
         self.proxies = PROXIES[:proxies]
         self.history = History(queues=tuple(map(str.encode, QUEUES)))
@@ -97,6 +99,7 @@ class Server:
             hand_on(before, self._directory)
             self._shell = Shell({})
             self.process = Process(self._cluster.world, self.host, self._lives, self._main, self._ended)
+            self.process.round_s = 0.0 if self.name in PROXIES else self._cluster.busy_ms / 1000
 
     def stop(self) -> None:
         """SIGTERM."""

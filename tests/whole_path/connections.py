@@ -116,7 +116,7 @@ class Plain:
         return self._tokens.get(token, Credentials())
 
     async def _sign_in(self) -> Credentials:
-        account, now = self._account, self._account.story.now
+        account = self._account
         request = auth_pb2.AuthenticateRequest(name=account.user, password=account.password())
         try:
             response = await self.call(request, SIGN_IN_S, Credentials())
@@ -125,7 +125,7 @@ class Plain:
             if error.text != errors.AUTH_NOT_ENABLED.text:
                 raise
             return Credentials()
-        return Credentials(account.user, request.password, response.token, now)
+        return Credentials(account.user, request.password, response.token, account.story.now)
 
     async def call(self, request: Message, timeout: float, credentials: Credentials) -> Message:
         with self._attempt(credentials) as (link, metadata):

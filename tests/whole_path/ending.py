@@ -62,8 +62,12 @@ def _serve_by_majority(stage: Stage) -> list[Client]:
     voters = _voters(stage)
     lost = cluster.world.random("minority").sample(voters, max(0, len(voters) - 1) // 2)
     stage.story.tell(f"a majority is healed; cut off: {', '.join(lost) or 'nobody'}")
+    is_probed = stage.story.report.counts["health reports"]
     for name in lost:
-        stage.faults.isolate(cluster.servers[name], "all", math.inf)
+        stage.faults.isolate(cluster.servers[name], "nodes" if is_probed else "all", math.inf)
+    if lost and is_probed:
+        stage.operator.begin(partial(stage.operator.await_shown_unhealthy, lost[0]))
+        stage.expect("a node that is cut off is shown as healthy", lambda: not stage.operator.unfinished)
     watching = {watch.client for watch in cluster.history.watches if watch.caught_up and cluster.has_users}
     stage.client(ROOT_CLIENT)
     for name, client in stage.clients.items():

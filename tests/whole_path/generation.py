@@ -9,7 +9,7 @@ from tests.whole_path.faults import Faults
 from tests.whole_path.plots import PLOTS
 from tests.whole_path.script import Script, Setting, Step
 from tests.whole_path.stage import SUBJECTS, TIME
-from tests.whole_path.vocabulary import BLANKS, NODES, PROXIES, sentences
+from tests.whole_path.vocabulary import BLANKS, KEYS, NODES, PROXIES, sentences
 
 SIZES = (1, 1, 2, *(3,) * 11, 5)
 FEATURES = {
@@ -45,6 +45,8 @@ EMPHASES = (0.02, 1, 1, 4)
 CALLS_AROUND_S = (-0.008, -0.004, -0.002, 0.005, 0.05, 0.6)
 CALLS_AROUND = 3
 """For so many of these a call begins up to so long after a fault or a change."""
+LOAD, LOAD_SHARE, LOAD_LEAD_S = "keeps putting {} for 60 ms", 0.5, 0.01
+"""That share of the changes of members, users and time happens under load, which begins so much earlier."""
 CHAINED_SHARE, CHAINED_S = 0.3, 0.1
 """That share of the faults comes within this time after another."""
 PLOT_SHARE, PROLOGUE_SHARE = 0.3, 0.4
@@ -80,6 +82,11 @@ def script_of(seed: int) -> Script:
     calls += [abs(at + random.uniform(0, most_s)) for at, most_s in around]
     clients = random.sample(GRPC_CLIENTS + JSON_CLIENTS * ("json" in features), random.randint(*CLIENTS_USED))
     steps = _steps(random, features, clients, calls) + _steps(random, features, list(VICTIMS), faults)
+    steps += [
+        Step(round(max(0, at - LOAD_LEAD_S), 3), random.choice(clients), LOAD.format(random.choice(KEYS)))
+        for at in changes
+        if random.random() < LOAD_SHARE
+    ]
     for subject, its_times in times.items():
         steps += _steps(random, features, [subject], its_times)
     if random.random() < PLOT_SHARE:
@@ -117,7 +124,7 @@ def _later(steps: list[Step], seconds: float) -> list[Step]:
 
 
 def _settings(random: Random) -> tuple[Setting, ...]:
-    choices = {"nodes": SIZES, "proxies": (1, 1, 2)} | (
+    choices = {"nodes": SIZES, "proxies": (1, 1, 2), "busy_ms": (0, 0, 3, 8)} | (
         bounds.SHORT_LOG if random.random() < SHORT_LOG_SHARE else {}
     )
     choices |= {name: values for name, values in bounds.OTHERS.items() if random.random() < SMALL_BOUND_SHARE}

@@ -2,7 +2,7 @@
 
 from contextlib import AbstractAsyncContextManager, closing, suppress
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import trio
 
@@ -78,6 +78,17 @@ class Operator(RootActor):
             while await self._is_healthy(name) is not (not await self._alarms()):
                 await trio.sleep(RETRY_S)
 
+    async def await_shown_unhealthy(self, name: str) -> None:
+        """Wait until a proxy's status page no longer shows a node that is cut off as healthy."""
+        await self.check_health(name)
+        while True:
+            page = await self._page(PROXIES[0], "/status.json") or {}
+            if page.get("leader") and all(
+                it["state"] != "healthy" for it in page["members"] if it["name"] == name
+            ):
+                return
+            await trio.sleep(RETRY_S)
+
     async def await_no_alarms(self) -> None:
         while await self._alarms():
             await self.clear_alarms()
@@ -91,16 +102,20 @@ class Operator(RootActor):
 
     async def _is_healthy(self, name: str) -> bool | None:
         """Return what /health says; None without an answer."""
+        if not (report := await self._page(name, "/health")):
+            return None
+        self.story.count("health reports")
+        self.story.tell(f"{name} reports {report}")
+        return report.get("health") == "true"
+
+    async def _page(self, name: str, path: str) -> dict[str, Any] | None:
         with (
             trio.move_on_after(TIMEOUT_S),
             suppress(Status),
-            closing(Request(endpoint_of(name), "/health")) as request,
+            closing(Request(endpoint_of(name), path)) as request,
         ):
             await request.start("GET")
-            report = await request.next_object()
-            self.story.count("health reports")
-            self.story.tell(f"{name} reports {report}")
-            return report.get("health") == "true"
+            return await request.next_object()
         return None
 
     def _is_cut_off(self, name: str, since: float) -> bool:

@@ -21,6 +21,8 @@ from tests.whole_path.vocabulary import NODES, PROXIES, understand
 PATIENCE_S = 30.0
 """Above the longest time for which a client takes a dead connection for a silent one."""
 LOOK_S = 0.02
+QUORUM_LOST_S = 0.9
+"""A node gives up on its quorum no sooner after a fault."""
 TIME = "time"
 SUBJECTS = {ADMINISTRATOR: Administrator, USER_ADMIN: UserAdmin, OPERATOR: Operator, TIME: Time}
 SUBJECTS |= dict.fromkeys(CLIENTS, LockingClient)
@@ -84,6 +86,9 @@ class Stage:
         self.wait(max(0.0, step.at - self.story.now))
         self.story.report.lines.append(str(step))
         sentence, blanks = understand(SUBJECTS.get(step.who, Faults), step.words)
+        if step.who not in (*CLIENTS, USER_ADMIN, TIME):
+            history = self.cluster.history
+            history.has_quorum_until = min(history.has_quorum_until, self.story.now + QUORUM_LOST_S)
         if step.who == TIME:
             self.story.count("jumps of time")
             sentence.method(self.time, **blanks)

@@ -42,6 +42,8 @@ class Process(trio.abc.Clock):
         world.kept.append(self)
         self.thread_delays_s: dict[str, float] = {}
         """By a thread's name, how much longer it waits for a processor."""
+        self.round_s = 0.0
+        """Up to so much more time passes between rounds of Trio, as in a busy process: work piles up."""
         self._scheduler = world.random(f"scheduler {host} {life}")
         self._uptime_s = self._scheduler.randrange(*UPTIME_S)
         self._ended = ended
@@ -87,7 +89,7 @@ class Process(trio.abc.Clock):
         """Let Trio look at what it waits for."""
         if not self._is_awake:
             self._is_awake = True
-            self.schedule(self._round)
+            self.schedule(self._round, self.round_s and self._scheduler.uniform(0, self.round_s))
 
     def thaw(self) -> None:
         self.is_frozen = False
