@@ -418,8 +418,9 @@ async def test_a_refusal_by_every_node_reaches_the_client(
     monkeypatch.setattr(config, "WATCH_RECENT_REVISIONS", 0)
     setting.cluster.write(b"a")
     client = WatchClient(setting)
-    await client.create(b"a", start_revision=start_revision)
-    await client.until(lambda: client.error or client.canceled)
+    with trio.fail_after(10):
+        await client.create(b"a", start_revision=start_revision)
+        await client.until(lambda: client.error or client.canceled)
     if ends_stream:
         assert client.error.code == errors.UNAVAILABLE, "clients resume their watches after that"
     else:

@@ -355,9 +355,9 @@ EDITS = (
         0,
         "a proxy retries a refused watch and tells nobody",
         "proxyd/watch/upstream.py",
-        "if failure is not None and is_permanent(failure):",
-        "if False:",
-        "tests/proxyd/test_watch_service.py",
+        "self._failed(feed, refusal)",
+        "pass",
+        "tests/proxyd/test_watch_service.py::test_a_refusal_by_every_node_reaches_the_client",
     ),
     Edit(
         0,
