@@ -107,7 +107,9 @@ BUGS = {
         "return new",
     ),
     "proxy-retries-a-refused-watch-in-silence": Bug(
-        "proxyd", "if failure is not None and is_permanent(failure):", "if False:"
+        "proxyd",
+        "if failure is not None and is_permanent(failure):",
+        "if failure is not None and is_permanent(failure) and await trio.sleep(0.1):",
     ),
     "proxy-retries-a-refused-call": Bug(
         "proxyd", "if error is not None and is_permanent(error):", "if False:"

@@ -47,6 +47,8 @@ CALLS_AROUND = 3
 """For so many of these a call begins up to so long after a fault or a change."""
 LOAD, LOAD_SHARE, LOAD_LEAD_S = "keeps putting {} for 60 ms", 0.5, 0.01
 """That share of the changes of members, users and time happens under load, which begins so much earlier."""
+WATCHER_SHARE = 0.6
+"""That share of the histories has a watch from start to end, often by a client that does nothing else."""
 CHAINED_SHARE, CHAINED_S = 0.3, 0.1
 """That share of the faults comes within this time after another."""
 PLOT_SHARE, PROLOGUE_SHARE = 0.3, 0.4
@@ -80,13 +82,16 @@ def script_of(seed: int) -> Script:
         (at, most_s) for at in faults + changes for most_s in random.sample(CALLS_AROUND_S, CALLS_AROUND)
     ]
     calls += [abs(at + random.uniform(0, most_s)) for at, most_s in around]
-    clients = random.sample(GRPC_CLIENTS + JSON_CLIENTS * ("json" in features), random.randint(*CLIENTS_USED))
+    possible_clients = GRPC_CLIENTS + JSON_CLIENTS * ("json" in features)
+    clients = random.sample(possible_clients, random.randint(*CLIENTS_USED))
     steps = _steps(random, features, clients, calls) + _steps(random, features, list(VICTIMS), faults)
     steps += [
         Step(round(max(0, at - LOAD_LEAD_S), 3), random.choice(clients), LOAD.format(random.choice(KEYS)))
         for at in changes
         if random.random() < LOAD_SHARE
     ]
+    if random.random() < WATCHER_SHARE:
+        steps.append(Step(0.0, random.choice(possible_clients), "watches a..z"))
     for subject, its_times in times.items():
         steps += _steps(random, features, [subject], its_times)
     if random.random() < PLOT_SHARE:
