@@ -107,6 +107,7 @@ class Environment:
             self._extent.close()
             refusal = Damaged if isinstance(error, DAMAGE) else StoreRefused
             raise refusal(f"cannot open {self.path}: {error}") from error
+        self._extent.cover((self.lmdb.info()["last_pgno"] + 1) * self.lmdb.stat()["psize"])
         flags = self.lmdb.flags()
         assert flags["sync"], flags
         assert flags["metasync"], flags

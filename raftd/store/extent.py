@@ -12,6 +12,7 @@ written ahead spare the log's journal that: up to a third of the time.
 
 import errno
 import os
+from contextlib import suppress
 from pathlib import Path
 
 from raftd.store.directory import EXTENT_SUFFIX, refused_on_error, sync_data
@@ -46,6 +47,13 @@ class Extent:
     def is_noted(self) -> bool:
         """True if this program has committed to the file before."""
         return self._known_bytes > 0
+
+    def cover(self, used_bytes: int) -> None:
+        """Pad the file with zeros up to the last page that LMDB may read, so that lost pages read as damage
+        and not as SIGBUS. A shorter file alone proves nothing: LMDB does not write free pages at the end."""
+        with suppress(OSError):  # Then the first commit fails too, and reports it.
+            if os.stat(self._database).st_size < used_bytes:
+                os.truncate(self._database, used_bytes)
 
     def note(self) -> None:
         """Remember the present length, after a commit whose sync has made it durable."""

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from raftd.store import StoreRefused, verify
+from raftd.store import Damaged, StoreRefused, verify
 from raftd.store.limits import ROOM_BYTES
 from tests.store.directories import entry, open_member, write
 from tests.store.injection import needs_strace, run_injected
@@ -31,6 +31,15 @@ def test_a_file_that_was_cut_short_is_refused(directory: Path, lost_pages: int, 
     size = database.stat().st_size
     os.truncate(database, size - lost_pages * 4096)
     with pytest.raises(StoreRefused, match=f"bytes long, but was {size}: it was cut short"):
+        open_member(directory)
+
+
+@pytest.mark.parametrize("file", ["log.mdb", "data.mdb"])
+def test_pages_that_a_disk_lost_along_with_the_noted_length_are_damage(directory: Path, file: str) -> None:
+    """A disk that ignores syncs may keep LMDB's newest meta page, and lose the pages that it points to."""
+    os.truncate(directory / file, 3 * 4096)
+    (directory / f"{file}-size").write_bytes(b"4096")
+    with pytest.raises(Damaged):
         open_member(directory)
 
 
