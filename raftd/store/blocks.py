@@ -10,6 +10,7 @@ from collections.abc import Iterator, Sequence
 from itertools import islice, takewhile
 from typing import TYPE_CHECKING, Final, cast
 
+from raftd.store.errors import CorruptRecord
 from raftd.store.limits import MAX_ROWS_PER_BLOCK, ROWS_PER_CALL
 from raftd.store.rows import all_opened, columns, opened, sealed
 
@@ -33,6 +34,9 @@ class Blocks:
         """Load the blocks. Count the rows if these have others: an earlier release has written them."""
         found = [(bytes(key), bytes(record)) for key, record in blocks]
         counts = {key: opened(f"blocks of {table}", key, record) for key, record in found}
+        # A disk that loses synced writes may leave another table's page here, with valid checksums.
+        if not all(isinstance(count, int) for count in counts.values()):
+            raise CorruptRecord(f"blocks of {table}", "", "a record is not a count")
         if counts and sum(counts.values()) == total:
             return cls(counts)
         return cls.counted(rows)

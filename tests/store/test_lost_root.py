@@ -4,7 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from raftd.store import Damaged
+from raftd.store import CorruptRecord, Damaged
+from raftd.store.blocks import Blocks
+from raftd.store.rows import sealed
 from tests.store.directories import open_member, raw
 
 
@@ -17,3 +19,10 @@ def test_a_database_of_ours_without_its_tables_is_damaged(tmp_path: Path, file: 
         transaction.drop(database.open_db(b"meta", txn=transaction))
     with pytest.raises(Damaged):
         open_member(directory)
+
+
+def test_a_page_of_another_table_among_the_blocks_is_damage() -> None:
+    """Its rows have valid checksums, but are no counts."""
+    (record,), _ = sealed([b"key"], [(1, 2)])
+    with pytest.raises(CorruptRecord, match="not a count"):
+        Blocks.load("keys", None, [(b"key", record)], 1)
