@@ -59,8 +59,11 @@ async def campaign(options: argparse.Namespace, summaries: list[Summary]) -> Non
         for seed in seeds:
             nodes = options.nodes or (3 if seed % 2 else 5)
             is_mixed = seed % MIXED_EVERY == 0 if options.mixed is None else options.mixed
+            # That release may crash at every start after such a fault.
+            left_out = "lying-disk" if is_mixed and options.faults is FAULTS else None
+            faults = tuple(it for it in options.faults if it != left_out)
             plan = Plan(
-                *(seed, nodes, tuple(options.faults), seconds, options.rate, options.election_timeout),
+                *(seed, nodes, faults, seconds, options.rate, options.election_timeout),
                 users=options.users,
                 earlier=EARLIER if is_mixed else "",
             )
