@@ -33,6 +33,11 @@ def is_http1(data: bytes) -> bool:
     return data.startswith(_METHODS)
 
 
+def may_become_http1(data: bytes) -> bool:
+    """True if the first bytes of a connection end within the name of a method."""
+    return bool(data) and any(method.startswith(data) for method in _METHODS) and not is_http1(data)
+
+
 def answer_in_text(reason: str) -> bytes:
     """A response for people and programs that have come to the wrong port."""
     text = f"{reason}\n".encode()

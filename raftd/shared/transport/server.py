@@ -16,7 +16,7 @@ from raftd.shared.http2.frames import PREFACE
 from raftd.shared.transport import options
 from raftd.shared.transport.asgi import Application
 from raftd.shared.transport.call import LogFailure
-from raftd.shared.transport.http1 import Http1Connection, answer_in_text, is_http1
+from raftd.shared.transport.http1 import Http1Connection, answer_in_text, is_http1, may_become_http1
 from raftd.shared.transport.listening import Listener, listen
 from raftd.shared.transport.open_calls import Calls
 from raftd.shared.transport.pages import page_method
@@ -188,6 +188,8 @@ class Server:
         written = Socket(connected, lambda: None if connection is None else connection.has_room())
         try:
             data = await written.receive()
+            while may_become_http1(data) and (more := await written.receive()):
+                data += more
             self._silent.discard(opening)
             if data[:1] == PREFACE[:1] and not is_http1(data):
                 if reason := self._why_not(certificate):
