@@ -107,7 +107,7 @@ WATCH_NOW_TIMEOUT_S: Final = 1.0
 WATCH_PROGRESS_S: Final = 1.0
 """Idle feeds learn this often how far the store is, if it has moved, so that a compaction never overtakes
 them."""
-WATCH_PROGRESS_TURN_S: Final = 0.01
+WATCH_PROGRESS_TURN_S: Final = 0.02
 """The feeds of one signed-in user do so at most this long after those of another."""
 WATCH_PROGRESS_TIMEOUT_S: Final = 1.0
 WATCH_PROGRESS_RETRY_S: Final = 0.02

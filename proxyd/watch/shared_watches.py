@@ -288,8 +288,8 @@ class SharedWatches:
                 await self._ask_once()
 
     async def _wait_for_turn(self) -> None:
-        """Wait until the feeds are due. Users take turns, so thousands of them cost no more than a
-        hundred."""
+        """Wait until the feeds are due. Users take turns, so thousands of them cost no more than
+        fifty."""
         await trio.sleep(config.WATCH_PROGRESS_S)
         if self.is_of_user:
             async with self.common.progress_turn:
