@@ -1,5 +1,6 @@
 """The verb txn, which reads a transaction in etcdctl's syntax from standard input."""
 
+import sys
 from typing import TYPE_CHECKING
 
 import click
@@ -34,7 +35,7 @@ def _txn(settings: Settings, interactive: bool) -> int:
     Exits with 1 if a condition is false.
     """
     from clientctl.cli import output
-    from clientctl.cli.txn_script import ScriptError, parse_comparison, read_section
+    from clientctl.cli.txn_script import ScriptError, check_end, parse_comparison, read_section
     from clientctl.requests import txn_request
 
     refuse_formats(settings, "table")
@@ -48,6 +49,8 @@ def _txn(settings: Settings, interactive: bool) -> int:
             elif interactive:
                 say(title)
             sections.append(list(read_section(lines.read, is_last=title is titles[-1])))
+        if not (interactive or settings.as_etcdctl or sys.stdin.isatty()):
+            check_end(lines.read)
         conditions = [parse_comparison(line) for line in sections[0]]
         success, failure = ([_operation(line) for line in section] for section in sections[1:])
     except ScriptError as error:

@@ -72,6 +72,15 @@ def read_section(read_line: Callable[[], str], *, is_last: bool = False) -> Iter
         raise ScriptError("the input ended before the third section; end each section with an empty line")
 
 
+def check_end(read_line: Callable[[], str]) -> None:
+    """Raise ScriptError if text follows the third section: an extra empty line has shifted the sections."""
+    while line := read_line():
+        if line.strip():
+            raise ScriptError(
+                f"text after the third section: {line.strip()} (each empty line ends a section)"
+            )
+
+
 def parse_comparison(line: str) -> Compare:
     """Parse a comparison such as `mod("key") > "5"`."""
     match = _COMPARISON.fullmatch(line)

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, ClassVar, Final, TypeVar, cast
 
-from raftd.shared.configuration_files import YAML_ENDINGS, read_options
+from raftd.shared.configuration_files import YAML_ENDINGS, Unquoted, as_written, read_options
 from raftd.shared.configuration_files import ConfigurationError as ConfigurationError
 from raftd.shared.configuration_files import read_toml as read_toml
 
@@ -393,15 +393,27 @@ def _from_file(file: Path, fields: _Fields, foreign: Foreign) -> dict[str, _Give
         flag = foreign.renamed.get(key, key)
         if (flag not in fields and flag not in foreign) or flag == "config-file":
             raise ConfigurationError(f"unknown key {where}{_meant(key, fields, '')}; remove or correct it")
+        if isinstance(value, Unquoted):
+            value = value.text if flag in fields and _accepts(fields[flag], value.text) else value.value
         given[flag] = _Given(_as_text(value, where), where)
     return given
+
+
+def _accepts(it: "dataclasses.Field[Any]", value: str) -> bool:
+    try:
+        it.metadata["parse"](value)
+    except ValueError:
+        return False
+    return True
 
 
 def _flat(keys: Mapping[str, Any], sections: Mapping[str, str]) -> Iterator[tuple[str, Any]]:
     """Yield keys and values, and those within sections under their flags."""
     for key, value in keys.items():
         if key in sections and isinstance(value, dict):
-            yield from ((f"{sections[key]}{inner}", it) for inner, it in value.items() if it is not None)
+            yield from (
+                (f"{sections[key]}{as_written(inner)}", it) for inner, it in value.items() if it is not None
+            )
         else:
             yield key, value
 
@@ -412,8 +424,8 @@ def _as_text(value: Any, where: str) -> str:
             return "true" if value else "false"
         case str() | int():
             return str(value)
-        case list() if value and all(isinstance(part, str) for part in value):
-            return ",".join(value)
+        case list() if value and all(isinstance(part, str | Unquoted) for part in value):
+            return ",".join(map(as_written, value))
     raise ConfigurationError(f"{where} must be a string, a whole number, true, false or an array of strings")
 
 

@@ -158,3 +158,9 @@ def test_a_member_that_has_not_started_yet_is_known_by_its_id() -> None:
     assert found_member(listed, "AB").ID == 0xAB
     with pytest.raises(UsageError, match=r"no member n4; there are n1, ab \(not started yet\)"):
         found_member(listed, "n4")
+
+
+def test_a_transaction_with_a_fourth_section_is_not_run(clientctl):
+    assert clientctl("txn", stdin=b"\nput a 1\n\n\nput b 2\n\n") == (2, b"")
+    assert "text after the third section: put b 2" in clientctl.stderr
+    assert clientctl("get", "a") == (1, b"")

@@ -259,3 +259,24 @@ def test_choices() -> None:
 def test_no_whole_numbers(bad: str) -> None:
     with pytest.raises(ValueError, match="a whole number from -5 to 5"):
         integer(-5, 5)(bad)
+
+
+@pytest.mark.parametrize("name", ["no", "on", "010", "0x1f", "1_000", "1.50", "12:30", "2001-02-03"])
+def test_text_in_yaml_stays_as_it_is_written(tmp_path, name):
+    file = tmp_path / "raftd.yaml"
+    file.write_text(f"name: {name}\nverify: yes\nelection-timeout: 1000\n")
+    found = demo("--data-dir", "d", "--config-file", str(file))
+    assert (found.name, found.verify, found.election_timeout_ms) == (name, True, 1000)
+
+
+@pytest.mark.parametrize(
+    ("name", "content", "cause"),
+    [
+        ("raftd.conf", "name: n1", "it looks like YAML, whose name must end in .yaml or .yml"),
+        ("raftd.yaml", "verify: true\nname:\u00a0n1", "no-break space (U+00A0) in line 2"),
+        ("raftd.toml", 'name\u00a0= "n1"', "no-break space (U+00A0) in line 1"),
+    ],
+)
+def test_the_cause_of_an_unreadable_file_is_named(tmp_path, name, content, cause):
+    (tmp_path / name).write_text(content)
+    assert cause in refusal("--data-dir", "d", "--config-file", str(tmp_path / name))
