@@ -4,7 +4,7 @@ Trio in a thread of their own. A single node serves after some 30 ms, three afte
 import shutil
 import tempfile
 from collections.abc import Sequence
-from concurrent.futures import CancelledError, Future
+from concurrent.futures import FIRST_COMPLETED, Future, wait
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
@@ -14,6 +14,7 @@ import trio
 from raftd import config
 from raftd.lifecycle import server
 from raftd.options import NodeConfiguration
+from raftd.shared.errors import without_groups
 from raftd.shared.greenlets import are_threads_replaced
 from raftd.shared.log import guest_context
 from raftd.shared.process.ports import PortGuard
@@ -85,15 +86,21 @@ class Member:
     async def _make_shell(self) -> None:
         self._shell = _Shell()
 
-    def wait_until_serving(self) -> None:
-        """Raises what ended the node instead."""
+    def wait_until_serving(self, others: Sequence["Member"] = ()) -> None:
+        """Raises what ended the node instead, or one of the `others` that it needs; else TimeoutError."""
         assert self._shell is not None
-        assert self._ended is not None
         serving = self._cluster.thread.start(self._shell.is_serving.wait)
-        self._ended.add_done_callback(lambda _: serving.cancel())
-        if not _is_there(serving):
-            self._ended.result()
-            raise RuntimeError(f"node {self.name} has ended before it served")
+        ends = {it._ended: it for it in (self, *others) if it._ended is not None}
+        awaited: list[Future[Any]] = [serving, *ends]
+        done, _ = wait(awaited, START_S, FIRST_COMPLETED)
+        if serving not in done:
+            serving.cancel()
+            for ended, member in ends.items():
+                if ended.done():
+                    if isinstance(error := ended.exception(), Exception):
+                        raise without_groups(error)
+                    raise RuntimeError(f"node {member.name} has ended before it served")
+            raise TimeoutError(f"node {self.name} does not serve after {START_S:g} s")
 
     @property
     def _node(self) -> Any:
@@ -151,7 +158,7 @@ class Cluster:
             for member in self.members:
                 member.begin()
             for member in self.members:
-                member.wait_until_serving()
+                member.wait_until_serving(self.members)
         except BaseException:
             self.close()
             raise
@@ -209,24 +216,17 @@ class Cluster:
         for client in self._clients:
             client.close()
         self._clients.clear()
-        for member in self.members:
-            member.kill()
-        self.thread.stop()
-        self._ports.close()
-        if not self._keeps_directory:
-            shutil.rmtree(self._directory, ignore_errors=True)
+        try:
+            for member in self.members:
+                member.kill()
+        finally:
+            self.thread.stop()
+            self._ports.close()
+            if not self._keeps_directory:
+                shutil.rmtree(self._directory, ignore_errors=True)
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
         self.close()
-
-
-def _is_there(result: Future[None]) -> bool:
-    """Wait for a result; False if it was cancelled."""
-    try:
-        result.result()
-    except CancelledError:
-        return False
-    return True

@@ -1,5 +1,7 @@
 """Servers in a test's own process, as other projects use them."""
 
+import itertools
+import socket
 import subprocess
 import sys
 from pathlib import Path
@@ -9,6 +11,7 @@ import pytest
 import structlog
 
 from raftd.shared import rpc_pb2
+from raftd.shared.process.ports import PortGuard
 from raftd.testing import Cluster
 
 pytest_plugins = ["pytester"]
@@ -61,8 +64,8 @@ def test_a_leader_can_be_killed_and_come_back() -> None:
 
 
 def test_a_minority_has_no_leader(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftd.testing.cluster.START_S", 0.05)
     with Cluster(3) as etcd:
+        monkeypatch.setattr("raftd.testing.cluster.START_S", 0.05)
         for member in etcd.members[:2]:
             member.kill()
 
@@ -116,3 +119,16 @@ def test_the_fixtures_cost_nothing_until_they_are_used() -> None:
     program = "import sys; import raftd.testing.plugin; print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
     assert set(done.stdout.split()).isdisjoint({"trio", "lmdb", "structlog", "cryptography"})
+
+
+@pytest.mark.parametrize("position", range(6))
+def test_a_taken_port_is_an_error(monkeypatch, position):
+    """Any of the peer and client ports of three nodes."""
+    take_free, positions = PortGuard.take_free, itertools.count()
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        port = taken.getsockname()[1]
+        monkeypatch.setattr(
+            PortGuard, "take_free", lambda it: port if next(positions) == position else take_free(it)
+        )
+        with pytest.raises(Exception, match=f"{port}"):
+            Cluster(3)
