@@ -102,7 +102,10 @@ dist/.ready: $(READY) setup.py $(wildcard deploy/requirements*.txt) $(shell find
 	@touch $@
 
 # The compiler's code for Python, with our own pool and place (raftd/shared/message_classes.py) instead of its own.
+# grpcio's stubs are for users alone, so they are in proto.
 GENERATED ?= raftd/shared
+STUBS ?= proto
+WITH_STUBS := auth election health keys lock rpc table
 proto: $(READY)
 	@set -e; made=$$(mktemp -d); trap 'rm -r "$$made"' EXIT; \
 	$(BIN)/python -m grpc_tools.protoc -I. --plugin=protoc-gen-mypy=$(BIN)/protoc-gen-mypy \
@@ -111,7 +114,10 @@ proto: $(READY)
 	  -e 's/^from google.protobuf import descriptor_pool.*/from raftd.shared import message_classes as _message_classes/' \
 	  -e 's/_descriptor_pool.Default()/_message_classes.POOL/' \
 	  -e 's/_builder.BuildTopDescriptorsAndMessages/_message_classes.define/' "$$made"/proto/*; \
-	cp "$$made"/proto/* $(GENERATED)
+	mv "$$made"/proto/* $(GENERATED); \
+	$(BIN)/python -m grpc_tools.protoc -I. --plugin=protoc-gen-mypy_grpc=$(BIN)/protoc-gen-mypy_grpc \
+	  --grpc_python_out="$$made" --mypy_grpc_out=quiet:"$$made" $(WITH_STUBS:%=proto/%.proto); \
+	mv "$$made"/proto/* $(STUBS)
 
 # Hashes of every file of each release, so one list serves every Python and processor. `make requirements` keeps what is
 # pinned as long as setup.cfg allows it; UPGRADE=--upgrade takes the newest.

@@ -58,7 +58,7 @@ COLD = {
     "raftd/peers": "bootstrap joining service",
     "raftd/services": "alarm auth cluster downgrade election lock maintenance passwords snapshots tokens "
     "token_renewals",
-    "raftd/shared/front": "health",
+    "raftd/shared/front": "health reflection",
     "raftd/shared/transport": "asgi pages",
     "raftd/store": "directory fence membership offline salvage snapshot verify",
 }

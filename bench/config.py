@@ -8,6 +8,8 @@ from typing import Final
 CLIENTS_MAX: Final = 100_000
 PROCESSES_MAX: Final = 256
 CONNECTIONS_MAX: Final = 10_000
+GRPCIO_THREADS_MAX: Final = 1_000
+"""Calls in flight on one connection of `--protocol grpcio`; further clients wait for a thread."""
 KEY_SPACE_MAX: Final = 100_000_000
 VALUE_BYTES_MAX: Final = 1 << 20
 SECONDS_MAX: Final = 86_400.0

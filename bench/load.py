@@ -44,7 +44,8 @@ OPTIONS = (
         type=click.Choice(PROTOCOLS),
         default="session",
         show_default=True,
-        help="Our stream with batches and exactly-once writes, or etcd's plain calls.",
+        help="session: our stream with batches and exactly-once writes. etcd: etcd's plain calls. "
+        "grpcio: the same by grpcio's blocking stubs, as stock Python clients make them.",
     ),
     click.option(
         "--clients",

@@ -36,6 +36,7 @@ from proxyd.watch.stream import Watch
 from raftd.shared.front.health import Health
 from raftd.shared.front.kv import KV
 from raftd.shared.front.lease import Lease
+from raftd.shared.front.reflection import with_reflection
 from raftd.shared.limits import WATCH_NOTIFY_S
 from raftd.shared.process.kept_running import kept_running
 from raftd.shared.transport.service import Service
@@ -143,7 +144,7 @@ class Proxy:
 
     def services(self) -> list[Service]:
         """Return the services. Methods without a handler answer that they are not implemented."""
-        return [*self.checked_services(), self.health.service()]
+        return with_reflection([*self.checked_services(), self.health.service()])
 
     @cached_property
     def health(self) -> Health:

@@ -27,7 +27,14 @@ from raftd.shared.transport.service import Handler, Service, Start
 from raftd.shared.transport.tls.identity import Identity, forwarded
 
 _USER_GET: Final = auth_pb2.DESCRIPTOR.services_by_name["Auth"].methods_by_name["UserGet"]
-_FOR_EVERYBODY: Final = frozenset({"raftd.table.LeaderTable", "grpc.health.v1.Health"})
+_FOR_EVERYBODY: Final = frozenset(
+    {
+        "raftd.table.LeaderTable",
+        "grpc.health.v1.Health",
+        "grpc.reflection.v1.ServerReflection",
+        "grpc.reflection.v1alpha.ServerReflection",
+    }
+)
 """Services that tell no keys."""
 _SWITCHES: Final = {"/etcdserverpb.Auth/AuthEnable": True, "/etcdserverpb.Auth/AuthDisable": False}
 

@@ -46,7 +46,7 @@ KV_BANNED = {"random", "time", "datetime", "os", "secrets", "uuid", "trio", "lmd
 
 WALL_CLOCKS = {"time", "time_ns", "gmtime", "localtime", "ctime", "strftime", "clock_gettime"}
 
-# grpcio is the stock client of the tests.
+# grpcio is the stock client of the tests and of the benchmark.
 OTHER_LOOPS = {"asyncio", "uvloop", "grpc"}
 HTTP2 = "raftd.shared.http2"
 
@@ -56,7 +56,7 @@ def sources() -> list[Path]:
         path
         for program in PROGRAMS
         for path in sorted((ROOT / program).rglob("*.py"))
-        if not path.name.endswith("_pb2.py")
+        if not path.name.endswith(("_pb2.py", "_pb2_grpc.py"))
     ]
 
 
@@ -129,6 +129,8 @@ def test_imports_point_one_way() -> None:
         allowed = MAY_IMPORT[SHARED if within(module, {SHARED}) else module.split(".")[0]]
         if within(module, {"raftd.testing"}):
             allowed = allowed | {"clientctl"}
+        if module in ("clientctl.etcd3.etcdrpc", "bench.generator.grpcio_channel"):
+            allowed = allowed | {"proto"}  # grpcio's stubs
         ours = {name for name in imports(path) if within(name, set(PROGRAMS))}
         assert not {name for name in ours if not within(name, allowed)}, module
 
@@ -174,7 +176,7 @@ def test_the_state_machine_is_deterministic() -> None:
 def test_trio_is_the_only_loop() -> None:
     """Nothing else touches its state (hazard 81). The client for asyncio works on a thread of Trio's."""
     for module, path in python_modules():
-        if module == "clientctl.aio":
+        if module in ("clientctl.aio", "bench.generator.grpcio_channel"):
             continue
         assert not [name for name in imports(path) if within(name, OTHER_LOOPS)], module
 

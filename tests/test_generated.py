@@ -17,14 +17,18 @@ def generated(tmp_path_factory: pytest.TempPathFactory) -> Path:
     # `make` must not renew the environment in which this runs.
     environment = ("--old-file", f"{sys.prefix}/.ready", f"VENV={sys.prefix}")
     subprocess.run(
-        ["make", "proto", *environment, f"GENERATED={directory}"], cwd=ROOT, check=True, timeout=60
+        ["make", "proto", *environment, f"GENERATED={directory}", f"STUBS={directory}"],
+        cwd=ROOT,
+        check=True,
+        timeout=60,
     )
     return directory
 
 
 def test_generated_code_is_fresh(generated: Path) -> None:
     made = {path.name: path.read_text() for path in generated.iterdir()}
-    committed = {path.name: path.read_text() for path in (ROOT / "raftd" / "shared").glob("*_pb2.py*")}
+    paths = [*ROOT.glob("raftd/shared/*_pb2.py*"), *ROOT.glob("proto/*_pb2_grpc.py*")]
+    committed = {path.name: path.read_text() for path in paths}
     assert sorted(made) == sorted(committed)
     stale = [name for name, text in made.items() if text != committed[name]]
     assert stale == [], "run `make proto`"

@@ -12,7 +12,17 @@ from google.protobuf.message_factory import GetMessageClass
 
 from raftd.services import passwords
 from raftd.shared import auth_pb2 as auth
-from raftd.shared import election_pb2, errors, health_pb2, keys_pb2, lock_pb2, streams_pb2, table_pb2
+from raftd.shared import (
+    election_pb2,
+    errors,
+    health_pb2,
+    keys_pb2,
+    lock_pb2,
+    reflection_alpha_pb2,
+    reflection_pb2,
+    streams_pb2,
+    table_pb2,
+)
 from raftd.shared import rpc_pb2 as rpc
 from raftd.shared.errors import Status
 from raftd.shared.gateway.routes import routes
@@ -25,7 +35,18 @@ from tests.shared.http import ask, get, open_stream
 from tests.test_etcd_certificates import programs, serving
 
 # Session.Stream, for clients of ours alone, has the requests of the others. test_authentication has it.
-MODULES = (rpc, auth, keys_pb2, lock_pb2, election_pb2, table_pb2, streams_pb2, health_pb2)
+MODULES = (
+    rpc,
+    auth,
+    keys_pb2,
+    lock_pb2,
+    election_pb2,
+    table_pb2,
+    streams_pb2,
+    health_pb2,
+    reflection_pb2,
+    reflection_alpha_pb2,
+)
 ROUTES = routes([])
 METHODS = {
     path_of(method): method
@@ -34,7 +55,7 @@ METHODS = {
     for method in service.methods
 }
 LEAST_CALLER = {
-    "anyone": "Authenticate Check List LeaderTable/Watch Health/Watch Counters Port",
+    "anyone": "Authenticate Check List LeaderTable/Watch Health/Watch Counters Port ServerReflectionInfo",
     "user": """
         LeaseGrant LeaseRevoke LeaseKeepAlive LeaseTimeToLive MemberList Status Alarm
     """,

@@ -1,14 +1,17 @@
-"""The ways of a generator to a server: our session stream, or etcd's unary calls.
+"""The ways of a generator to a server: our session stream, or etcd's unary calls, by our transport or by
+grpcio.
 
-Both offer `put` and `get` of one key. The second works against etcd as well as against raftd and proxyd.
+All offer `put` and `get` of one key. etcd's calls work against etcd as well as against raftd and proxyd.
 """
 
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
-from typing import Protocol
+from functools import partial
+from typing import Any, Protocol
 
 import trio
+from google.protobuf.descriptor import MethodDescriptor
 
 from bench.config import FILL_BATCH_BYTES, FILL_BATCH_KEYS, FILL_WRITERS, PROBE_TIMEOUT_S
 from bench.flags import first_error
@@ -107,13 +110,20 @@ class SessionConnection:
             raise _failed(error) from None
 
 
+class Channel(Protocol):
+    """Makes unary calls to one server."""
+
+    async def unary(self, method: MethodDescriptor, request: Any, *, timeout: float | None = None) -> Any:
+        """Raises Status."""
+
+
 class EtcdConnection:
     """etcd's plain calls. A call is sent once; after one that found no serving server, the next goes to the
     next endpoint, as with a stock client."""
 
     can_begin = False
 
-    def __init__(self, channels: Sequence[Link], workload: Workload) -> None:
+    def __init__(self, channels: Sequence[Channel], workload: Workload) -> None:
         self._channels = channels
         self._timeout_s = workload.timeout_s
         self._serializable = workload.consistency == "serializable"
@@ -165,13 +175,21 @@ def turned_endpoints(workload: Workload) -> Iterator[tuple[str, ...]]:
         yield workload.endpoints[first:] + workload.endpoints[:first]
 
 
+def _dial_of(workload: Workload) -> Callable[[str], AbstractAsyncContextManager[Channel]]:
+    if workload.protocol != "grpcio":
+        return dialling(workload.tls)
+    from bench.generator.grpcio_channel import dial_grpcio  # grpcio's threads would disturb other runs
+
+    return partial(dial_grpcio, workload.tls)
+
+
 @asynccontextmanager
 async def open_connections(workload: Workload) -> AsyncIterator[list[Connection]]:
     """Open as many connections as the workload says; they begin with different endpoints, if there are
     several."""
     async with AsyncExitStack() as stack:
         opened: list[Connection] = []
-        dial = dialling(workload.tls)
+        dial = _dial_of(workload)
         for endpoints in turned_endpoints(workload):
             if workload.protocol == "session":
                 client = await stack.enter_async_context(

@@ -7,7 +7,7 @@ from typing import Any, Literal, get_args
 from clientctl.tls import Tls
 
 Operation = Literal["put", "get", "mixed", "watch"]
-Protocol = Literal["session", "etcd"]
+Protocol = Literal["session", "etcd", "grpcio"]
 Distribution = Literal["uniform", "zipfian", "sequential"]
 Consistency = Literal["linearizable", "serializable"]
 

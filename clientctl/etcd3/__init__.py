@@ -2,7 +2,7 @@
 place of `import etcd3`.
 
 What changes: requests of all threads share messages, writes survive a change of the leader, and watches go on
-after a lost connection. `etcdrpc` has etcd's messages, and no stubs.
+after a lost connection. `etcdrpc` has etcd's messages, and grpcio's stubs for channels of your own.
 """
 
 from clientctl.etcd3 import etcdrpc as etcdrpc

@@ -1,4 +1,22 @@
-"""etcd's messages, where python-etcd3 has them: all, under their own names."""
+"""etcd's messages and grpcio's stubs, where python-etcd3 has them: all, under their own names."""
 
+from typing import TYPE_CHECKING
+
+from raftd.shared.auth_pb2 import *  # noqa: F403
 from raftd.shared.kv_pb2 import *  # noqa: F403
 from raftd.shared.rpc_pb2 import *  # noqa: F403
+
+if TYPE_CHECKING:
+    from proto.auth_pb2_grpc import *  # noqa: F403
+    from proto.rpc_pb2_grpc import *  # noqa: F403
+else:
+
+    def __getattr__(name: str) -> object:
+        """Import grpcio only for programs that use a stub: it takes long to load, and starts threads."""
+        if name.endswith(("Stub", "Servicer", "Servicer_to_server")):
+            from proto import auth_pb2_grpc, rpc_pb2_grpc
+
+            for module in (rpc_pb2_grpc, auth_pb2_grpc):
+                if hasattr(module, name):
+                    return getattr(module, name)
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -48,6 +48,7 @@ from raftd.shared.events import any_of
 from raftd.shared.front.health import Health
 from raftd.shared.front.kv import KV
 from raftd.shared.front.lease import Lease
+from raftd.shared.front.reflection import with_reflection
 from raftd.shared.front.send_pacing import SendPacing
 from raftd.shared.gateway.application import Gateway
 from raftd.shared.gateway.client_port import ClientPort
@@ -316,7 +317,7 @@ class Server:
         callers = Callers(node, state_machine, unary, self._token_renewals)
         services.append(Auth(node, callers, unary, self._token_renewals, headers).service())
         services = [callers.guarded(service) for service in services]
-        return [*services, Health(node, services, lambda: node.leaving).service()]
+        return with_reflection([*services, Health(node, services, lambda: node.leaving).service()])
 
     def _counters(self) -> dict[str, int]:
         return {

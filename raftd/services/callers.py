@@ -82,6 +82,8 @@ NEEDS: Final[Mapping[str, Need]] = {
     **_rows("raftd.table.LeaderTable", Need.NOTHING, "Watch", "Counters"),
     **_rows("raftd.streams.Streams", Need.NOTHING, "Port"),
     **_rows("grpc.health.v1.Health", Need.NOTHING, "Check", "List", "Watch"),
+    **_rows("grpc.reflection.v1.ServerReflection", Need.NOTHING, "ServerReflectionInfo"),
+    **_rows("grpc.reflection.v1alpha.ServerReflection", Need.NOTHING, "ServerReflectionInfo"),
 }
 """Every method of a client port. One that is missing here cannot be served."""
 

@@ -227,11 +227,12 @@ async def test_no_server_is_said_in_one_line(protocol: str) -> None:
 
 
 @pytest.mark.processes
-async def test_a_server_that_fails_in_mid_run_shows_as_errors(tmp_path: Path) -> None:
+@pytest.mark.parametrize("protocol", ["etcd", "grpcio"])
+async def test_a_server_that_fails_in_mid_run_shows_as_errors(tmp_path: Path, protocol: str) -> None:
     path = tmp_path / "run.json"
     async with FakeEtcd(fails_from=50).serving() as endpoint:
         status, output, _ = await bench(
-            *("put", "--endpoints", endpoint, "--protocol", "etcd", "--seconds", "1", "--warmup", "0"),
+            *("put", "--endpoints", endpoint, "--protocol", protocol, "--seconds", "1", "--warmup", "0"),
             *("--json", str(path)),
         )
     assert status == 0

@@ -21,6 +21,8 @@ from raftd.shared import (
     keys_pb2,
     lock_pb2,
     peer_pb2,
+    reflection_alpha_pb2,
+    reflection_pb2,
     rpc_pb2,
     session_pb2,
     streams_pb2,
@@ -425,6 +427,8 @@ def test_every_method_has_a_row() -> None:
             lock_pb2,
             election_pb2,
             health_pb2,
+            reflection_pb2,
+            reflection_alpha_pb2,
         )
         for service in module.DESCRIPTOR.services_by_name.values()
     ]

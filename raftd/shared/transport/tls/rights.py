@@ -55,6 +55,8 @@ RIGHTS: Final[Mapping[str, frozenset[Role]]] = {
     **_rows("raftd.streams.Streams", _ALL | _NODES, "Port"),
     **_rows("raftd.table.LeaderTable", _ALL, "Watch", "Counters"),
     **_rows("grpc.health.v1.Health", _ALL, "Check", "List", "Watch"),
+    **_rows("grpc.reflection.v1.ServerReflection", _ALL, "ServerReflectionInfo"),
+    **_rows("grpc.reflection.v1alpha.ServerReflection", _ALL, "ServerReflectionInfo"),
     **_rows("etcdserverpb.Cluster", _ALL, "MemberList"),
     **_rows("etcdserverpb.Cluster", _ADMINS, "MemberAdd", "MemberRemove", "MemberUpdate", "MemberPromote"),
     # `etcdctl endpoint health` asks for alarms; the handler lets only administrators raise or clear them.

@@ -1,0 +1,58 @@
+"""A channel of grpcio, called as stock Python clients call it: by blocking stubs, a thread for each
+caller."""
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+import grpc
+import trio
+from google.protobuf.descriptor import MethodDescriptor
+
+from bench.config import GRPCIO_THREADS_MAX
+from clientctl.tls import Tls
+from proto.rpc_pb2_grpc import KVStub
+from raftd.shared.errors import NOT_DONE_OUTCOME, Status
+from raftd.shared.transport.call import NOT_SENT_TEXTS, OUTCOME_TRAILER
+
+_OPTIONS: Final = (
+    ("grpc.use_local_subchannel_pool", 1),  # or all channels to one server would share a connection
+    ("grpc.enable_http_proxy", 0),
+)
+
+
+class GrpcioChannel:
+    """Calls the methods of etcdserverpb.KV."""
+
+    def __init__(self, channel: grpc.Channel) -> None:
+        self._stub = KVStub(channel)
+        self._threads = trio.CapacityLimiter(GRPCIO_THREADS_MAX)
+
+    async def unary(self, method: MethodDescriptor, request: Any, *, timeout: float | None = None) -> Any:
+        """Raises Status."""
+        call = partial(getattr(self._stub, method.name), request, timeout=timeout)
+        try:
+            return await trio.to_thread.run_sync(call, abandon_on_cancel=True, limiter=self._threads)
+        except grpc.RpcError as error:
+            text = error.details() or ""
+            trailers = {it.key: str(it.value) for it in error.trailing_metadata() or ()}
+            if text.startswith(NOT_SENT_TEXTS) or trailers.get(OUTCOME_TRAILER) == NOT_DONE_OUTCOME:
+                raise Status(error.code().value[0], text, NOT_DONE_OUTCOME) from None
+            raise Status(error.code().value[0], text) from None
+
+
+@asynccontextmanager
+async def dial_grpcio(tls: Tls | None, address: str) -> AsyncIterator[GrpcioChannel]:
+    with await trio.to_thread.run_sync(_channel, tls, address) as channel:
+        yield GrpcioChannel(channel)
+
+
+def _channel(tls: Tls | None, address: str) -> grpc.Channel:
+    if not tls:
+        return grpc.insecure_channel(address, _OPTIONS)
+    authorities, key, chain = (
+        Path(it).read_bytes() if it else None for it in (tls.cacert, tls.key, tls.cert)
+    )
+    return grpc.secure_channel(address, grpc.ssl_channel_credentials(authorities, key, chain), _OPTIONS)
