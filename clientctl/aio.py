@@ -19,17 +19,18 @@ import math
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
-from functools import partial, wraps
+from functools import partial
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
 import trio
 
+from clientctl import cache, election
 from clientctl import client as trio_client
-from clientctl import election
-from clientctl.config import ELECTION_TTL_S, LOCK_TTL_S, TIMEOUT_S
+from clientctl.background import Background, documented_as, with_arguments
+from clientctl.config import ELECTION_TTL_S, LOCK_TTL_S, STALE_AFTER_S, TIMEOUT_S
 from clientctl.connection.lifetime import NOT_ENTERED
-from clientctl.errors import KeyValueError
-from clientctl.held import Lease, Lock
+from clientctl.errors import ClientClosed, KeyValueError
+from clientctl.held import Lease, Lock, OpenCache, OpenElection
 from clientctl.requests import Data
 from clientctl.tls import Tls
 from clientctl.watch import Watch as WatchOnTrio
@@ -52,7 +53,7 @@ def _awaited(
 ) -> Callable[Concatenate["Client", _P], Coroutine[Any, Any, _R]]:
     """Return a method for asyncio that does what the client's own method does."""
 
-    @wraps(method)
+    @documented_as(method)
     async def call(client: "Client", /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
         return await _wait(client.thread, partial(method, client.on_trio, *args, **kwargs))
 
@@ -64,9 +65,9 @@ def _iterating(
 ) -> Callable[Concatenate["Client", _P], AsyncIterator[_R]]:
     """The same for an iterator."""
 
-    @wraps(method)
+    @documented_as(method, returns="AsyncIterator")
     def iterate(client: "Client", /, *args: _P.args, **kwargs: _P.kwargs) -> AsyncIterator[_R]:
-        return _each(client.thread, lambda: method(client.on_trio, *args, **kwargs))
+        return _each(client.thread, partial(method, client.on_trio, *args, **kwargs))
 
     return iterate
 
@@ -74,9 +75,9 @@ def _iterating(
 def _watching(
     method: Callable[Concatenate[trio_client.Client, _P], WatchOnTrio],
 ) -> Callable[Concatenate["Client", _P], "Watch"]:
-    @wraps(method)
+    @documented_as(method, returns="Watch")
     def watch(client: "Client", /, *args: _P.args, **kwargs: _P.kwargs) -> "Watch":
-        return Watch(client.thread, lambda: method(client.on_trio, *args, **kwargs))
+        return Watch(client.thread, partial(method, client.on_trio, *args, **kwargs))
 
     return watch
 
@@ -129,7 +130,7 @@ async def _inside(
         is_in_block = False
         is_ours = is_lost and task.uncancel() <= cancellations and isinstance(error, asyncio.CancelledError)
         if not is_ours:
-            with suppress(KeyValueError):
+            with suppress(KeyValueError, ClientClosed):
                 await asyncio.shield(asyncio.wrap_future(entered.leave()))
             raise
     is_in_block = False
@@ -137,7 +138,9 @@ async def _inside(
 
 
 class Client:
-    """See `clientctl.client.Client`, also for the arguments. Use it as an async context manager."""
+    """A client of proxyd, of raftd nodes, or of etcd, for asyncio. Use it as an async context manager, from
+    any number of tasks. In a forked child it reconnects by itself; the parent's leases, locks and watches
+    stay the parent's."""
 
     def __init__(
         self,
@@ -159,47 +162,40 @@ class Client:
             user=user,
             password=password,
         )
-        self._used: tuple[TrioThread, Entered[trio_client.Client], trio_client.Client] | None = None
+        self._background: Background | None = None
 
-    def _in_use(self) -> tuple[TrioThread, Entered[trio_client.Client], trio_client.Client]:
-        if self._used is None:
+    def _in_use(self) -> Background:
+        if self._background is None:
             raise RuntimeError(NOT_ENTERED)
-        return self._used
+        return self._background
 
     @property
     def thread(self) -> TrioThread:
-        thread, _, _ = self._in_use()
-        return thread
+        """The thread on which `on_trio` runs."""
+        return self._in_use().thread
 
     @property
     def on_trio(self) -> trio_client.Client:
-        _, _, client = self._in_use()
-        return client
+        """The client for Trio that does the work."""
+        return self._in_use().opened.result()
 
     async def __aenter__(self) -> Self:
-        thread = TrioThread()
-        entered = Entered(thread, self._make)
+        background = self._background = Background(self, self._make)
         try:
-            self._used = thread, entered, await asyncio.wrap_future(entered.value)
+            await asyncio.wrap_future(background.opened)
         except BaseException:
-            await asyncio.to_thread(thread.stop)
+            await asyncio.to_thread(background.close)
             raise
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        await asyncio.shield(self._close())
-
-    async def _close(self) -> None:
-        thread, entered, _ = self._in_use()
-        try:
-            await asyncio.wrap_future(entered.leave())
-        finally:
-            await asyncio.to_thread(thread.stop)
+        await asyncio.shield(asyncio.to_thread(self._in_use().close))
 
     put = _awaited(trio_client.Client.put)
     get = _awaited(trio_client.Client.get)
     delete = _awaited(trio_client.Client.delete)
     get_pages = _iterating(trio_client.Client.get_pages)
+    every = _iterating(trio_client.Client.every)
     txn = _awaited(trio_client.Client.txn)
     watch = _watching(trio_client.Client.watch)
     compact = _awaited(trio_client.Client.compact)
@@ -215,22 +211,40 @@ class Client:
         """Grant a lease, keep it alive while the block runs, and revoke it afterwards."""
         grant = partial(self.on_trio.lease, ttl, lease_id=lease_id)
         async with _inside(self.thread, grant) as (lease, entered):
-            yield Lease(lease, entered.over)
+            yield Lease(lease, entered)
 
     @asynccontextmanager
     async def lock(
-        self, name: Data, *, ttl: int = LOCK_TTL_S, lease: Lease | None = None
+        self, name: Data, *, ttl: int = LOCK_TTL_S, lease: Lease | None = None, timeout: float | None = None
     ) -> AsyncIterator[Lock]:
         """Hold the lock `name` while the block runs. If this client crashes, the lock ends `ttl` seconds
-        later."""
+        later. It has a lease of its own, or uses `lease`.
+
+        Raises `WaitTimeout` if another client still holds it after `timeout` seconds; with `timeout=0` this
+        is a try-lock.
+        """
         on_trio_lease = None if lease is None else lease.on_trio
-        hold = partial(self.on_trio.lock, name, ttl=ttl, lease=on_trio_lease)
+        hold = partial(self.on_trio.lock, name, ttl=ttl, lease=on_trio_lease, timeout=timeout)
         async with _inside(self.thread, hold) as (lock, entered):
-            yield Lock.of(lock, entered.over)
+            yield Lock.of(lock, entered)
+
+    @asynccontextmanager
+    async def cache(self, prefix: Data, *, stale_after: float = STALE_AFTER_S) -> AsyncIterator["Cache"]:
+        """Keep the keys under `prefix` in a read-only mapping while the block runs.
+
+        It survives failovers and compactions. `wait(revision)` waits until it shows a write, and `is_stale`
+        is true while no server has confirmed it for `stale_after` seconds.
+        """
+        thread = self.thread
+        async with _inside(thread, partial(self.on_trio.cache, prefix, stale_after=stale_after)) as (
+            opened,
+            _,
+        ):
+            yield Cache(thread, opened)
 
     def election(self, name: Data, *, ttl: int = ELECTION_TTL_S) -> "Election":
         """Return the election `name`: `async with client.election("name").campaign("me"):`."""
-        return Election(self.thread, self.on_trio.election(name, ttl=ttl))
+        return Election(self.thread, self.on_trio.election(name, ttl=ttl), self)
 
     execute_put = _awaited(trio_client.Client.execute_put)
     execute_range = _awaited(trio_client.Client.execute_range)
@@ -253,8 +267,15 @@ class Client:
     member_promote = _awaited(trio_client.Client.member_promote)
 
 
+Client.__doc__ = with_arguments(Client.__doc__)
+
+
 class Watch:
-    """See `clientctl.watch.Watch`. An iteration ends when another task closes the watch."""
+    """An iterator over events, and a context manager that waits until a server has opened the watch.
+
+    Reading raises `Compacted`, `WatchCanceled` or `NotDone`, after all events that came before. An iteration
+    ends when another task closes the watch.
+    """
 
     def __init__(self, thread: TrioThread, make: Callable[[], WatchOnTrio]) -> None:
         self._thread = thread
@@ -284,18 +305,21 @@ class Watch:
         while not self._events:
             try:
                 self._events.extend((await self.receive()).events)
-            except trio.ClosedResourceError:
+            except (trio.ClosedResourceError, ClientClosed):
                 raise StopAsyncIteration from None
         return self._events.popleft()
 
-    async def receive(self) -> WatchResponse:
-        """Return the next answer, with the events of one or more whole revisions."""
+    async def receive(self, *, timeout: float | None = None) -> WatchResponse:
+        """Return the next answer, with the events of one or more whole revisions.
+
+        Raises `WaitTimeout` if none comes within `timeout` seconds; the watch stays open.
+        """
         while not self._responses:
-            await _wait(self._thread, self._fill)
+            await _wait(self._thread, partial(self._fill, timeout))
         return self._responses.popleft()
 
-    async def _fill(self) -> None:
-        self._responses.extend(await self._on_trio().receive_all())
+    async def _fill(self, timeout: float | None) -> None:
+        self._responses.extend(await self._on_trio().receive_all(timeout=timeout))
 
     def request_progress(self) -> None:
         """Ask for the server's revision, which comes as an answer without events."""
@@ -306,20 +330,40 @@ class Watch:
         self._thread.call_soon(lambda: self._on_trio().close())
 
 
-class Election:
-    """See `clientctl.election.Election`."""
+class Cache(OpenCache):
+    """A read-only mapping that follows a prefix."""
 
-    def __init__(self, thread: TrioThread, election_on_trio: election.Election) -> None:
+    def __init__(self, thread: TrioThread, opened: cache.Cache) -> None:
         self._thread = thread
-        self._election = election_on_trio
+        self._opened = opened
+
+    @property
+    def on_trio(self) -> cache.Cache:
+        return self._opened
+
+    async def wait(self, revision: int, *, timeout: float | None = None) -> cache.Snapshot:
+        """Return a snapshot at `revision` or later, such as that of a write's reply, to any key.
+
+        Raises `WaitTimeout` after `timeout` seconds.
+        """
+        return await _wait(self._thread, partial(self._opened.wait, revision, timeout=timeout))
+
+
+class Election(OpenElection):
+    """An election by name: one candidate leads at a time, in the order in which they came."""
 
     @asynccontextmanager
-    async def campaign(self, value: Data = b"", *, lease: Lease | None = None) -> AsyncIterator["Leadership"]:
-        """Stand for election: the block begins once the election is won, and leaving it resigns."""
+    async def campaign(
+        self, value: Data = b"", *, lease: Lease | None = None, timeout: float | None = None
+    ) -> AsyncIterator["Leadership"]:
+        """Stand for election: the block begins once the election is won, and leaving it resigns.
+
+        Raises `WaitTimeout` if another candidate still leads after `timeout` seconds.
+        """
         on_trio_lease = None if lease is None else lease.on_trio
-        campaign = partial(self._election.campaign, value, lease=on_trio_lease)
+        campaign = partial(self._election.campaign, value, lease=on_trio_lease, timeout=timeout)
         async with _inside(self._thread, campaign) as (leadership, entered):
-            yield Leadership(self._thread, leadership, Lease(leadership.lease, entered.over))
+            yield Leadership(self._thread, leadership, Lease(leadership.lease, entered))
 
     async def leader(self) -> KeyValue | None:
         """Return the key and value of the leader, or None when there is none."""
@@ -331,7 +375,8 @@ class Election:
 
 
 class Leadership:
-    """See `clientctl.election.Leadership`."""
+    """An election that is won. `revision` is a fencing token; `held` is a condition for `Client.txn`: do this
+    only while this client leads."""
 
     def __init__(self, thread: TrioThread, leadership: election.Leadership, lease: Lease) -> None:
         self.key = leadership.key

@@ -7,6 +7,7 @@ protobuf messages (`raftd.shared.rpc_pb2`: PutResponse, RangeResponse, …), typ
 import math
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
+from datetime import UTC, tzinfo
 from types import TracebackType
 from typing import Self, TypeVar
 
@@ -14,9 +15,11 @@ import trio
 from google.protobuf.message import Message
 
 from clientctl import lock as locks
+from clientctl.cache import Cache
 from clientctl.config import (
     ELECTION_TTL_S,
     LOCK_TTL_S,
+    STALE_AFTER_S,
     TIMEOUT_S,
     ClientLimits,
     LeaseLimits,
@@ -40,12 +43,14 @@ from clientctl.leases import Lease, LeaseKeeper, renew_once
 from clientctl.requests import (
     Consistency,
     Data,
+    LeaseId,
     Operation,
     SortOrder,
     SortTarget,
     WatchFilter,
     check_nesting,
     delete_request,
+    id_of,
     is_read_only,
     put_request,
     range_request,
@@ -53,6 +58,7 @@ from clientctl.requests import (
     txn_request,
     watch_request,
 )
+from clientctl.schedule import Schedule, Times
 from clientctl.session_stream.pipeline import Pipeline
 from clientctl.session_stream.session import Session
 from clientctl.tls import Tls
@@ -87,8 +93,8 @@ _Reply = TypeVar("_Reply", bound=Message)
 
 
 class Client(Administration, Keys):
-    """A client of proxyd, of raftd nodes, or of etcd. Use it as an async context manager, from any number
-    of tasks.
+    """A client of proxyd, of raftd nodes, or of etcd, for Trio. Use it as an async context manager, from any
+    number of tasks.
 
     `endpoints` are "host:port", "http://host:port" or "https://host:port". The client uses the first one that
     works, and the next one when that fails. Among raftd nodes it moves to the leader by itself.
@@ -152,7 +158,7 @@ class Client(Administration, Keys):
     async def __aenter__(self) -> Self:
         self._lifetime.begin()
         async with AsyncExitStack() as stack:
-            nursery = await stack.enter_async_context(trio.open_nursery())
+            nursery = self._nursery = await stack.enter_async_context(trio.open_nursery())
             stack.callback(nursery.cancel_scope.cancel)
             for link in (self._session_link, self._watch_link, self._side_link):
                 nursery.start_soon(link.run)
@@ -200,7 +206,7 @@ class Client(Administration, Keys):
         prev_kv: bool = False,
         ignore_value: bool = False,
         ignore_lease: bool = False,
-        lease: int = 0,
+        lease: LeaseId = 0,
         ttl: int = 0,
         timeout: float | None = None,
     ) -> PutResponse:
@@ -209,7 +215,7 @@ class Client(Administration, Keys):
         `ignore_value` makes a new version of an existing key with the same value. The key is deleted at the
         end of `lease`, or after `ttl` seconds by a lease of its own. `ignore_lease` keeps the present lease.
         """
-        if lease and ttl:
+        if id_of(lease) and ttl:
             raise ValueError("lease and ttl exclude each other")
         if ttl:
             lease = (await self.lease_grant(ttl, timeout=timeout)).ID
@@ -312,12 +318,14 @@ class Client(Administration, Keys):
         filters: Iterable[WatchFilter] = (),
         progress_notify: bool = False,
         fragment: bool = False,
+        timeout: float | None = None,
     ) -> Watch:
-        """Watch one key or a range of keys, given as in `get`. The result is an async iterator of events
+        """Watch one key or a range of keys, given as in `get`. The result is an iterator of events
         (`raftd.shared.kv_pb2`), and a context manager.
 
         The watch begins now, or at `start_revision`. Events come complete and in order, whatever happens to
-        servers and connections. `clientctl.errors.Compacted` ends the watch if the next events are compacted.
+        servers and connections. `clientctl.errors.Compacted` ends the watch if the next events are compacted,
+        and `NotDone` if no server opens it within `timeout` seconds, by default the client's.
 
         `prev_kv` adds the previous key and value. `filters` leaves puts or deletes out. `progress_notify`
         asks for answers without events while nothing happens; `Watch.receive` returns them. `fragment` lets
@@ -334,12 +342,22 @@ class Client(Administration, Keys):
             progress_notify=progress_notify,
             fragment=fragment,
         )
-        return self.watch_request(request)
+        self._lifetime.check()
+        return self._watches.make(request, self._timeout if timeout is None else timeout)
 
     def watch_request(self, request: WatchCreateRequest) -> Watch:
-        """Begin a watch, as `watch`, from a request."""
+        """Begin a watch, as `watch`, from a request. It waits for a server without a time limit."""
         self._lifetime.check()
         return self._watches.make(request)
+
+    def cache(self, prefix: Data, *, stale_after: float = STALE_AFTER_S) -> Cache:
+        """Keep the keys under `prefix` in a read-only mapping while the block runs.
+
+        It survives failovers and compactions. `wait(revision)` waits until it shows a write, and `is_stale`
+        is true while no server has confirmed it for `stale_after` seconds.
+        """
+        self._lifetime.check()
+        return Cache(self, self._nursery, to_bytes(prefix), stale_after)
 
     async def compact(
         self, revision: int, *, physical: bool = False, timeout: float | None = None
@@ -360,31 +378,31 @@ class Client(Administration, Keys):
         request = LeaseGrantRequest(TTL=ttl, ID=lease_id)
         return await self._write(Kind.LEASE_GRANT, request, LeaseGrantResponse(), timeout)
 
-    async def lease_revoke(self, lease_id: int, *, timeout: float | None = None) -> LeaseRevokeResponse:
+    async def lease_revoke(self, lease_id: LeaseId, *, timeout: float | None = None) -> LeaseRevokeResponse:
         """End a lease, and delete the keys that are attached to it."""
-        request = LeaseRevokeRequest(ID=lease_id)
+        request = LeaseRevokeRequest(ID=id_of(lease_id))
         return await self._write(Kind.LEASE_REVOKE, request, LeaseRevokeResponse(), timeout)
 
     async def lease_keep_alive(
-        self, lease_id: int, *, timeout: float | None = None
+        self, lease_id: LeaseId, *, timeout: float | None = None
     ) -> LeaseKeepAliveResponse:
         """Renew a lease once. A TTL of 0 in the reply means that there is no such lease."""
         return await unary.attempt(
             self._side_link,
             self._limits,
-            lambda link, _: renew_once(link, lease_id),
+            lambda link, _: renew_once(link, id_of(lease_id)),
             self._deadline(timeout),
             is_read=True,
         )
 
     async def lease_time_to_live(
-        self, lease_id: int, *, keys: bool = False, timeout: float | None = None
+        self, lease_id: LeaseId, *, keys: bool = False, timeout: float | None = None
     ) -> LeaseTimeToLiveResponse:
         """Return the time that a lease has left, and with `keys` the keys that are attached to it.
 
         A TTL of -1 in the reply means that there is no such lease.
         """
-        request = LeaseTimeToLiveRequest(ID=lease_id, keys=keys)
+        request = LeaseTimeToLiveRequest(ID=id_of(lease_id), keys=keys)
         return await self._operations.ask(request, LeaseTimeToLiveResponse(), self._deadline(timeout))
 
     async def leases(self, *, timeout: float | None = None) -> LeaseLeasesResponse:
@@ -424,15 +442,16 @@ class Client(Administration, Keys):
     # Locks and elections
 
     def lock(
-        self, name: Data, *, ttl: int = LOCK_TTL_S, lease: Lease | None = None
+        self, name: Data, *, ttl: int = LOCK_TTL_S, lease: Lease | None = None, timeout: float | None = None
     ) -> AbstractAsyncContextManager[locks.Lock]:
         """Hold the lock `name` while the block runs: `async with client.lock("name"):`.
 
         If this client crashes, the lock ends `ttl` seconds later. If no server answers for so long, the lock
         is lost: the block is cancelled, and leaving it raises `LeaseLost`. The lock has a lease of its own,
-        or uses `lease`.
+        or uses `lease`. Raises `WaitTimeout` if another client still holds it after `timeout` seconds; with
+        `timeout=0` this is a try-lock.
         """
-        return locks.hold(self, to_bytes(name), ttl, lease, self._lease_limits)
+        return locks.hold(self, to_bytes(name), ttl, lease, self._lease_limits, timeout)
 
     def election(self, name: Data, *, ttl: int = ELECTION_TTL_S) -> Election:
         """Return the election `name`: `async with client.election("name").campaign("me"):`.
@@ -440,6 +459,26 @@ class Client(Administration, Keys):
         One candidate leads at a time, in the order in which they came. `ttl` is as in `lock`.
         """
         return Election(self, to_bytes(name), ttl, self._lease_limits)
+
+    def every(
+        self,
+        name: Data,
+        *,
+        seconds: float | None = None,
+        cron: str | None = None,
+        timezone: tzinfo = UTC,
+        skip_missed: bool = False,
+    ) -> Schedule:
+        """Iterate over the ticks of a schedule that this worker claims. Each goes to exactly one of all the
+        workers that use `name`, which is the key that stores the last run.
+
+        Ticks are due at multiples of `seconds` since 1970, or by a `cron` expression in `timezone`. Ticks
+        that were due while no worker was waiting come at once, oldest first; with `skip_missed` only the
+        latest does. A tick is not repeated if its worker dies. Each is a `clientctl.schedule.Tick`, with a
+        fencing token.
+        """
+        times = Times(seconds, cron, timezone)
+        return Schedule(self, to_bytes(name), times, self._lease_limits, skip_missed=skip_missed)
 
     # The same operations, from requests
 

@@ -248,3 +248,12 @@ CATCH_UP_RETRY_S: Final = 0.1
 
 ROUND_PAUSE_S: Final = 0.1
 """The pause after no endpoint could be asked for a member list, an alarm or a change of members."""
+
+STALE_AFTER_S: Final = 10.0
+"""A cache that no server has confirmed for this long is stale. It asks three times within that."""
+
+CACHE_RETRY_S: Final = 0.1
+"""The pause of a cache after a failure, and before it asks again whether its watch has caught up."""
+
+SCHEDULE_CHECK_S: Final = 60.0
+"""A waiting scheduler rereads the clock and the last run at least this often: either may have been reset."""

@@ -49,18 +49,22 @@ class Election:
 
     def __init__(self, client: QueueClient, name: bytes, ttl: int, limits: LeaseLimits) -> None:
         self._client = client
+        self.name = name
         self._queue = KeyQueue(client, name, limits)
-        self._ttl = ttl
+        self.ttl = ttl
         self._limits = limits
 
     @asynccontextmanager
-    async def campaign(self, value: Data = b"", *, lease: Lease | None = None) -> AsyncIterator[Leadership]:
+    async def campaign(
+        self, value: Data = b"", *, lease: Lease | None = None, timeout: float | None = None
+    ) -> AsyncIterator[Leadership]:
         """Stand for election: the block begins once the election is won, and leaving it resigns.
 
         When the lease is lost, the block is cancelled, and leaving it raises `LeaseLost`. The candidacy ends
-        with `lease`, or with a lease of its own.
+        with `lease`, or with a lease of its own. Raises `WaitTimeout` if another candidate still leads after
+        `timeout` seconds.
         """
-        async with self._queue.first_place(to_bytes(value), self._ttl, lease) as (place, held_by):
+        async with self._queue.first_place(to_bytes(value), self.ttl, lease, timeout) as (place, held_by):
             yield Leadership(self._client, place, held_by, self._limits)
 
     async def leader(self) -> KeyValue | None:

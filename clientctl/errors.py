@@ -71,6 +71,19 @@ class LeaseLost(NotDone):
     """The lease has ended, or may have, and with it its keys, locks and leaderships."""
 
 
+class WaitTimeout(NotDone, TimeoutError):
+    """A lock, an election, an event or a revision did not come within the caller's `timeout`."""
+
+    @classmethod
+    def of(cls, what: str, timeout: float | None) -> "WaitTimeout":
+        return cls(errors.DEADLINE_EXCEEDED, f"timed out after {timeout or 0:g} s waiting for {what}")
+
+
+class ClientClosed(RuntimeError):
+    """A blocking or asyncio client is used after `close`, or was closed during the operation. A write that
+    was in flight may have happened."""
+
+
 class OutcomeUnknown(KeyValueError):
     """The write may or may not have happened. Repeating it may do it twice."""
 

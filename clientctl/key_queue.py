@@ -4,6 +4,7 @@ Each step may be done twice without harm, and is therefore repeated when its out
 bounds for how long.
 """
 
+import math
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
@@ -11,8 +12,8 @@ from typing import Protocol, TypeVar
 
 import trio
 
-from clientctl.config import LeaseLimits
-from clientctl.errors import Compacted, InvalidRequest, KeyValueError, LeaseLost
+from clientctl.config import TIMEOUT_S, LeaseLimits
+from clientctl.errors import Compacted, InvalidRequest, KeyValueError, LeaseLost, WaitTimeout
 from clientctl.leases import Lease
 from clientctl.requests import (
     delete_request,
@@ -65,7 +66,7 @@ class Place:
 async def repeat(operate: Callable[[], Awaitable[_Value]], limits: LeaseLimits) -> _Value:
     """Repeat an operation until it succeeds. Raises `InvalidRequest` when the server refuses it as it is.
 
-    The caller's lease bounds the repetition: its loss cancels the caller.
+    The caller bounds the repetition: a lock's lease, for one, cancels it when it is lost.
     """
     while True:
         try:
@@ -96,12 +97,14 @@ class KeyQueue:
 
     @asynccontextmanager
     async def first_place(
-        self, value: bytes, ttl: int, lease: Lease | None
+        self, value: bytes, ttl: int, lease: Lease | None, timeout: float | None = None
     ) -> AsyncIterator[tuple[Place, Lease]]:
         """Enter the queue, run the block once the place is the first, and leave the queue.
 
-        The key has `value`, and ends with `lease`, or with a lease of its own of `ttl` seconds.
+        The key has `value`, and ends with `lease`, or with a lease of its own of `ttl` seconds. Raises
+        `WaitTimeout` if others are still ahead after `timeout` seconds.
         """
+        deadline = math.inf if timeout is None else trio.current_time() + timeout
         async with AsyncExitStack() as stack:
             # The end of its own lease, which follows at once, deletes the key as well.
             leaves = lease is not None
@@ -109,8 +112,13 @@ class KeyQueue:
                 lease = await stack.enter_async_context(self._client.lease(ttl))
             key = queue_recipe.key_of(self._name, lease.id)
             try:
-                place = await self._enter(key, lease.id, value)
-                await self._wait_for_turn(place)
+                # Only the wait for others ends at the deadline: with a timeout of 0 a free lock is still
+                # taken.
+                with trio.move_on_at(deadline + TIMEOUT_S) as waiting:
+                    place = await self._enter(key, lease.id, value)
+                    await self._wait_for_turn(place, deadline, waiting)
+                if waiting.cancelled_caught:
+                    raise WaitTimeout.of(repr(self._name.decode(errors="backslashreplace")), timeout)
                 yield place, lease
             finally:
                 if leaves:
@@ -137,11 +145,15 @@ class KeyQueue:
             await self._transact(queue_recipe.change(key, place.revision, lease_id, value))
         return place
 
-    async def _wait_for_turn(self, place: Place) -> None:
-        """Return when every older key is gone. Raises `LeaseLost` if the place itself is gone by then."""
-        turn = queue_recipe.wait_for_turn(
-            self._name, place.key, place.revision, self._read, self._until_deleted
-        )
+    async def _wait_for_turn(self, place: Place, deadline: float, waiting: trio.CancelScope) -> None:
+        """Return when every older key is gone, or cancel `waiting` if one is left at the deadline. Raises
+        `LeaseLost` if the place itself is gone by then."""
+
+        async def until_deleted(key: bytes, start_revision: int) -> None:
+            waiting.deadline = deadline
+            await self._until_deleted(key, start_revision)
+
+        turn = queue_recipe.wait_for_turn(self._name, place.key, place.revision, self._read, until_deleted)
         if await turn is None:
             raise LeaseLost(errors.NOT_FOUND, "the lease ended while waiting")
 

@@ -71,6 +71,8 @@ class LeaseKeeper:
         # lease's `due_at` any more is ignored.
         self._due: list[tuple[float, int, Lease]] = []
         self._entries = 0
+        # The ids of the renewals in flight, oldest first; an ordered set.
+        self._unanswered: dict[int, None] = {}
         self._work = trio.Event()
 
     @asynccontextmanager
@@ -103,14 +105,23 @@ class LeaseKeeper:
             link = await self._link.get()
             try:
                 error = await self._use(link)
+                refused = self._refused_by(error)
             finally:
                 self._lost()
             self._link.failed(link, error)
             if error.code in REFUSALS:
-                for lease in self._leases.values():
+                for lease in refused:
                     lease.refused()
                 # Their holders leave when their tasks run next. Until then no renewal is worth sending.
                 await trio.lowlevel.checkpoint()
+
+    def _refused_by(self, error: Status) -> list[Lease]:
+        """Return the leases that a refusal is about. Servers answer in order, up to one that the user may not
+        renew."""
+        if (error.code, error.text) == errors.PERMISSION_DENIED_ERROR and self._unanswered:
+            first = self._leases.get(next(iter(self._unanswered)))
+            return [] if first is None else [first]
+        return list(self._leases.values())
 
     async def _use(self, link: Link) -> Status:
         """Renew leases on one stream, and return why it ended."""
@@ -156,6 +167,7 @@ class LeaseKeeper:
             if lease.sent:
                 return False
             lease.sent.append(now)
+            self._unanswered[lease.id] = None
             lease.due_at = now + min(limits.answer_timeout_s, max(lease.ttl / 3, limits.renewal_pause_min_s))
             self._schedule(lease)
             await stream.send(LeaseKeepAliveRequest(ID=lease.id))
@@ -167,6 +179,7 @@ class LeaseKeeper:
             while True:
                 for response in await stream.receive_all():
                     self._link.served()
+                    self._unanswered.pop(response.ID, None)
                     lease = self._leases.get(response.ID)
                     if lease is not None and lease.sent:
                         lease.renewed(response, self._limits.renewal_pause_min_s)
@@ -185,6 +198,7 @@ class LeaseKeeper:
     def _lost(self) -> None:
         """Have unanswered renewals sent again at once, because the stream is lost."""
         self._due.clear()
+        self._unanswered.clear()
         for lease in self._leases.values():
             if lease.sent:
                 lease.sent.clear()

@@ -30,8 +30,13 @@ class Lock:
 
 @asynccontextmanager
 async def hold(
-    client: QueueClient, name: bytes, ttl: int, lease: Lease | None, limits: LeaseLimits
+    client: QueueClient,
+    name: bytes,
+    ttl: int,
+    lease: Lease | None,
+    limits: LeaseLimits,
+    timeout: float | None = None,
 ) -> AsyncIterator[Lock]:
     """Hold a lock while the block runs. `Client.lock` describes it."""
-    async with KeyQueue(client, name, limits).first_place(b"", ttl, lease) as (place, held_by):
+    async with KeyQueue(client, name, limits).first_place(b"", ttl, lease, timeout) as (place, held_by):
         yield Lock(place, held_by)

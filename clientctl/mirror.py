@@ -1,5 +1,6 @@
 """Copies the keys of one cluster to another, and then makes each change there too."""
 
+import math
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import groupby
@@ -87,7 +88,11 @@ class Mirror:
         if self._watch is None:
             # Progress moves the watch past revisions without changes here, before the source compacts them.
             self._watch = self._source.watch(
-                self._prefix, prefix=True, start_revision=self.next_revision, progress_notify=True
+                self._prefix,
+                prefix=True,
+                start_revision=self.next_revision,
+                progress_notify=True,
+                timeout=math.inf,
             )
         try:
             return await self._watch.receive_all()

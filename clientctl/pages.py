@@ -140,7 +140,7 @@ class PagedReads(ABC):
         keys_only: bool = False,
         timeout: float | None = None,
     ) -> Pages:
-        """Read a range of any size, given as in `get`. The result is an async iterator of RangeResponse.
+        """Read a range of any size, given as in `get`. The result is an iterator of RangeResponse.
 
         All pages show the revision of the first one; `count` and `more` are about the whole range. If a
         compaction overtakes that revision, `InvalidRequest` is raised. `timeout` is for each page.

@@ -5,7 +5,7 @@ ValueError or TypeError. All other checks are the server's.
 """
 
 from collections.abc import Iterable, Mapping
-from typing import Literal, TypeVar
+from typing import Literal, Protocol, SupportsIndex, TypeVar
 
 from clientctl.config import TXN_NESTING_MAX
 from clientctl.key_ranges import Data as Data
@@ -15,6 +15,7 @@ from clientctl.key_ranges import to_bytes as to_bytes
 from raftd.shared.rpc_pb2 import (
     Compare,
     DeleteRangeRequest,
+    LeaseGrantResponse,
     PutRequest,
     RangeRequest,
     RequestOp,
@@ -54,6 +55,25 @@ _COMPARISONS = {
 }
 
 
+class _HasId(Protocol):
+    @property
+    def id(self) -> int: ...
+
+
+LeaseId = int | _HasId | LeaseGrantResponse
+"""A lease: its id, what `Client.lease` yields, or what `Client.lease_grant` returns."""
+
+
+def id_of(lease: LeaseId | None) -> int:
+    """Return the id of a lease; 0 for none. Raises TypeError."""
+    if lease is None or isinstance(lease, int):
+        return lease or 0
+    found = getattr(lease, "id", getattr(lease, "ID", lease))
+    if not isinstance(found, SupportsIndex):
+        raise TypeError(f"a lease or its id is needed, not {type(lease).__name__}")
+    return found.__index__()
+
+
 def put_request(
     key: Data,
     value: Data = b"",
@@ -61,7 +81,7 @@ def put_request(
     prev_kv: bool = False,
     ignore_value: bool = False,
     ignore_lease: bool = False,
-    lease: int = 0,
+    lease: LeaseId = 0,
 ) -> PutRequest:
     """Return the request for a put. The arguments are as in `Client.put`."""
     return PutRequest(
@@ -70,7 +90,7 @@ def put_request(
         prev_kv=prev_kv,
         ignore_value=ignore_value,
         ignore_lease=ignore_lease,
-        lease=lease,
+        lease=id_of(lease),
     )
 
 

@@ -19,16 +19,17 @@ import math
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
-from functools import partial, wraps
+from functools import partial
 from typing import Concatenate, ParamSpec, Self, TypeVar
 
 import trio
 
+from clientctl import cache, election
 from clientctl import client as trio_client
-from clientctl import election
-from clientctl.config import ELECTION_TTL_S, LOCK_TTL_S, TIMEOUT_S
-from clientctl.errors import KeyValueError
-from clientctl.held import Lease, Lock
+from clientctl.background import Background, PerProcess, documented_as, with_arguments
+from clientctl.config import ELECTION_TTL_S, LOCK_TTL_S, STALE_AFTER_S, TIMEOUT_S
+from clientctl.errors import ClientClosed, KeyValueError
+from clientctl.held import Lease, Lock, OpenCache, OpenElection
 from clientctl.requests import Data
 from clientctl.tls import Tls
 from clientctl.watch import Watch as WatchOnTrio
@@ -46,7 +47,7 @@ def _waiting(
 ) -> Callable[Concatenate["Client", _P], _R]:
     """Return a method that waits for what the client's own method returns."""
 
-    @wraps(method)
+    @documented_as(method)
     def wait(client: "Client", /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
         return client.thread.wait(partial(method, client.on_trio, *args, **kwargs))
 
@@ -58,9 +59,9 @@ def _iterating(
 ) -> Callable[Concatenate["Client", _P], Iterator[_R]]:
     """The same for an iterator."""
 
-    @wraps(method)
+    @documented_as(method, returns="Iterator")
     def iterate(client: "Client", /, *args: _P.args, **kwargs: _P.kwargs) -> Iterator[_R]:
-        return _each(client.thread, lambda: method(client.on_trio, *args, **kwargs))
+        return _each(client.thread, client, partial(method, client.on_trio, *args, **kwargs))
 
     return iterate
 
@@ -68,20 +69,26 @@ def _iterating(
 def _watching(
     method: Callable[Concatenate[trio_client.Client, _P], WatchOnTrio],
 ) -> Callable[Concatenate["Client", _P], "Watch"]:
-    @wraps(method)
+    @documented_as(method, returns="Watch")
     def watch(client: "Client", /, *args: _P.args, **kwargs: _P.kwargs) -> "Watch":
-        return Watch(client.thread, lambda: method(client.on_trio, *args, **kwargs))
+        return Watch(client.thread, partial(method, client.on_trio, *args, **kwargs), client)
 
     return watch
 
 
-def _each(thread: TrioThread, make: Callable[[], AsyncIterator[_R]]) -> Iterator[_R]:
+def _each(thread: TrioThread, owner: object, make: Callable[[], AsyncIterator[_R]]) -> Iterator[_R]:
+    """Return an iterator, made now so that bad arguments raise now. It keeps `owner`, and so the client,
+    from being collected."""
     iterator = thread.wait(_made(make))
-    while True:
-        try:
-            yield thread.wait(iterator.__anext__)
-        except StopAsyncIteration:
-            return
+
+    def each(_: object) -> Iterator[_R]:
+        while True:
+            try:
+                yield thread.wait(iterator.__anext__)
+            except StopAsyncIteration:
+                return
+
+    return each(owner)
 
 
 def _made(make: Callable[[], _T]) -> Callable[[], Awaitable[_T]]:
@@ -93,28 +100,34 @@ def _made(make: Callable[[], _T]) -> Callable[[], Awaitable[_T]]:
     return call
 
 
+def _value_of(entered: Entered[_T]) -> _T:
+    """Wait until a context manager is entered. Ctrl-C gives that up."""
+    try:
+        return entered.value.result()
+    except BaseException:
+        entered.over.cancel()
+        raise
+
+
 @contextmanager
 def _inside(
     thread: TrioThread, manager: Callable[[], AbstractAsyncContextManager[_T]]
 ) -> Iterator[tuple[_T, Entered[_T]]]:
     entered = Entered(thread, manager)
-    try:
-        value = entered.value.result()
-    except BaseException:
-        entered.over.cancel()
-        raise
+    value = _value_of(entered)
     try:
         yield value, entered
     except BaseException:
-        with suppress(KeyValueError):
+        with suppress(KeyValueError, ClientClosed):
             entered.leave().result()
         raise
     entered.leave().result()
 
 
 class Client:
-    """See `clientctl.client.Client`, also for the arguments. It connects at once; `close` it, or use it as a
-    context manager."""
+    """A blocking client of proxyd, of raftd nodes, or of etcd. Use it in a `with` block, or `close` it. Any
+    number of threads may share it. In a forked child it reconnects by itself; the parent's leases, locks and
+    watches stay the parent's."""
 
     def __init__(
         self,
@@ -126,7 +139,6 @@ class Client:
         user: str = "",
         password: str = "",
     ) -> None:
-        self.thread = TrioThread()
         make = partial(
             trio_client.Client,
             endpoints,
@@ -136,20 +148,26 @@ class Client:
             user=user,
             password=password,
         )
-        self._entered = Entered(self.thread, make)
+        self._background = Background(self, make)
         try:
-            self.on_trio = self._entered.value.result()
+            self.endpoints = self.on_trio.endpoints
         except BaseException:
-            self.thread.stop()
+            self.close()
             raise
-        self.endpoints = self.on_trio.endpoints
+
+    @property
+    def thread(self) -> TrioThread:
+        """The thread on which `on_trio` runs."""
+        return self._background.thread
+
+    @property
+    def on_trio(self) -> trio_client.Client:
+        """The client for Trio that does the work."""
+        return self._background.opened.result()
 
     def close(self) -> None:
         """End the client, and the operations that other threads still wait for. Idempotent."""
-        try:
-            self._entered.leave().result()
-        finally:
-            self.thread.stop()
+        self._background.close()
 
     def __enter__(self) -> Self:
         return self
@@ -161,6 +179,7 @@ class Client:
     get = _waiting(trio_client.Client.get)
     delete = _waiting(trio_client.Client.delete)
     get_pages = _iterating(trio_client.Client.get_pages)
+    every = _iterating(trio_client.Client.every)
     txn = _waiting(trio_client.Client.txn)
     watch = _watching(trio_client.Client.watch)
     compact = _waiting(trio_client.Client.compact)
@@ -176,20 +195,35 @@ class Client:
         """Grant a lease, keep it alive while the block runs, and revoke it afterwards."""
         grant = partial(self.on_trio.lease, ttl, lease_id=lease_id)
         with _inside(self.thread, grant) as (lease, entered):
-            yield Lease(lease, entered.over)
+            yield Lease(lease, entered)
 
     @contextmanager
-    def lock(self, name: Data, *, ttl: int = LOCK_TTL_S, lease: Lease | None = None) -> Iterator[Lock]:
+    def lock(
+        self, name: Data, *, ttl: int = LOCK_TTL_S, lease: Lease | None = None, timeout: float | None = None
+    ) -> Iterator[Lock]:
         """Hold the lock `name` while the block runs. If this client crashes, the lock ends `ttl` seconds
-        later."""
+        later. It has a lease of its own, or uses `lease`.
+
+        Raises `WaitTimeout` if another client still holds it after `timeout` seconds; with `timeout=0` this
+        is a try-lock.
+        """
         on_trio_lease = None if lease is None else lease.on_trio
-        hold = partial(self.on_trio.lock, name, ttl=ttl, lease=on_trio_lease)
+        hold = partial(self.on_trio.lock, name, ttl=ttl, lease=on_trio_lease, timeout=timeout)
         with _inside(self.thread, hold) as (lock, entered):
-            yield Lock.of(lock, entered.over)
+            yield Lock.of(lock, entered)
+
+    def cache(self, prefix: Data, *, stale_after: float = STALE_AFTER_S) -> "Cache":
+        """Return a read-only mapping that follows the keys under `prefix`, until its `with` block ends or it
+        is closed.
+
+        It survives failovers and compactions. `wait(revision)` waits until it shows a write, and `is_stale`
+        is true while no server has confirmed it for `stale_after` seconds.
+        """
+        return Cache(self, prefix, stale_after)
 
     def election(self, name: Data, *, ttl: int = ELECTION_TTL_S) -> "Election":
         """Return the election `name`: `with client.election("name").campaign("me"):`."""
-        return Election(self.thread, self.on_trio.election(name, ttl=ttl))
+        return Election(self.thread, self.on_trio.election(name, ttl=ttl), self)
 
     execute_put = _waiting(trio_client.Client.execute_put)
     execute_range = _waiting(trio_client.Client.execute_range)
@@ -212,10 +246,20 @@ class Client:
     member_promote = _waiting(trio_client.Client.member_promote)
 
 
-class Watch:
-    """See `clientctl.watch.Watch`. An iteration ends when another thread closes the watch."""
+Client.__doc__ = with_arguments(Client.__doc__)
 
-    def __init__(self, thread: TrioThread, make: Callable[[], WatchOnTrio]) -> None:
+
+class Watch:
+    """An iterator over events, and a context manager that waits until a server has opened the watch.
+
+    Reading raises `Compacted`, `WatchCanceled` or `NotDone`, after all events that came before. An iteration
+    ends when another thread closes the watch.
+    """
+
+    def __init__(
+        self, thread: TrioThread, make: Callable[[], WatchOnTrio], client: Client | None = None
+    ) -> None:
+        self._client = client  # it must not be collected before its watch
         self._thread = thread
         self._watch = thread.wait(_made(make))
         self._events: deque[Event] = deque()
@@ -234,14 +278,17 @@ class Watch:
         while not self._events:
             try:
                 responses = self._thread.wait(self._watch.receive_all)
-            except trio.ClosedResourceError:
+            except (trio.ClosedResourceError, ClientClosed):
                 raise StopIteration from None
             self._events.extend(event for response in responses for event in response.events)
         return self._events.popleft()
 
-    def receive(self) -> WatchResponse:
-        """Return the next answer, with the events of one or more whole revisions."""
-        return self._thread.wait(self._watch.receive)
+    def receive(self, *, timeout: float | None = None) -> WatchResponse:
+        """Return the next answer, with the events of one or more whole revisions.
+
+        Raises `WaitTimeout` if none comes within `timeout` seconds; the watch stays open.
+        """
+        return self._thread.wait(partial(self._watch.receive, timeout=timeout))
 
     def request_progress(self) -> None:
         """Ask for the server's revision, which comes as an answer without events."""
@@ -252,20 +299,58 @@ class Watch:
         self._thread.call_soon(self._watch.close)
 
 
-class Election:
-    """See `clientctl.election.Election`."""
+class Cache(OpenCache):
+    """A read-only mapping that follows a prefix. A forked child reads the prefix again on first use."""
 
-    def __init__(self, thread: TrioThread, election_on_trio: election.Election) -> None:
-        self._thread = thread
-        self._election = election_on_trio
+    def __init__(self, client: Client, prefix: Data, stale_after: float) -> None:
+        self._client = client
+
+        def enter() -> Entered[cache.Cache]:
+            entered = Entered(client.thread, partial(client.on_trio.cache, prefix, stale_after=stale_after))
+            _value_of(entered)
+            return entered
+
+        self._entered = PerProcess(enter)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    @property
+    def on_trio(self) -> cache.Cache:
+        return self._entered.get().value.result()
+
+    def wait(self, revision: int, *, timeout: float | None = None) -> cache.Snapshot:
+        """Return a snapshot at `revision` or later, such as that of a write's reply, to any key.
+
+        Raises `WaitTimeout` after `timeout` seconds.
+        """
+        return self._client.thread.wait(partial(self.on_trio.wait, revision, timeout=timeout))
+
+    def close(self) -> None:
+        """Stop following the prefix, as leaving the block does."""
+        if (entered := self._entered.peek()) is not None:
+            with suppress(ClientClosed):
+                entered.leave().result()
+
+
+class Election(OpenElection):
+    """An election by name: one candidate leads at a time, in the order in which they came."""
 
     @contextmanager
-    def campaign(self, value: Data = b"", *, lease: Lease | None = None) -> Iterator["Leadership"]:
-        """Stand for election: the block begins once the election is won, and leaving it resigns."""
+    def campaign(
+        self, value: Data = b"", *, lease: Lease | None = None, timeout: float | None = None
+    ) -> Iterator["Leadership"]:
+        """Stand for election: the block begins once the election is won, and leaving it resigns.
+
+        Raises `WaitTimeout` if another candidate still leads after `timeout` seconds.
+        """
         on_trio_lease = None if lease is None else lease.on_trio
-        campaign = partial(self._election.campaign, value, lease=on_trio_lease)
+        campaign = partial(self._election.campaign, value, lease=on_trio_lease, timeout=timeout)
         with _inside(self._thread, campaign) as (leadership, entered):
-            yield Leadership(self._thread, leadership, Lease(leadership.lease, entered.over))
+            yield Leadership(self._thread, leadership, Lease(leadership.lease, entered))
 
     def leader(self) -> KeyValue | None:
         """Return the key and value of the leader, or None when there is none."""
@@ -273,11 +358,12 @@ class Election:
 
     def observe(self) -> Iterator[KeyValue]:
         """Iterate over the leaders' keys and values, from the present one on."""
-        return _each(self._thread, self._election.observe)
+        return _each(self._thread, self, self._election.observe)
 
 
 class Leadership:
-    """See `clientctl.election.Leadership`."""
+    """An election that is won. `revision` is a fencing token; `held` is a condition for `Client.txn`: do this
+    only while this client leads."""
 
     def __init__(self, thread: TrioThread, leadership: election.Leadership, lease: Lease) -> None:
         self.key = leadership.key

@@ -3,6 +3,7 @@
 It keeps a bounded number of unread answers. `clientctl.connection.watch_stream` delivers them.
 """
 
+import math
 from collections import deque
 from enum import Enum, auto
 from types import TracebackType
@@ -12,6 +13,7 @@ import trio
 
 from clientctl.config import WatchLimits
 from clientctl.connection.watch_position import WatchPosition
+from clientctl.errors import WaitTimeout
 from raftd.shared.kv_pb2 import Event
 from raftd.shared.rpc_pb2 import WatchCreateRequest, WatchResponse
 
@@ -41,6 +43,9 @@ class WatchStream(Protocol):
     def drop(self, watch: "Watch") -> None:
         """Cancel the watch, because its reader has closed it."""
 
+    def give_up(self, watch: "Watch") -> None:
+        """End the watch, because no server has created it in time."""
+
     def ask_progress(self) -> None:
         """Ask the server for its revision. The request is not repeated if the stream is lost."""
 
@@ -54,7 +59,11 @@ class Watch:
     Reading raises `Compacted`, `WatchCanceled` or `NotDone`, after all events that came before.
     """
 
-    def __init__(self, stream: WatchStream, request: WatchCreateRequest, limits: WatchLimits) -> None:
+    def __init__(
+        self, stream: WatchStream, request: WatchCreateRequest, limits: WatchLimits, timeout: float = math.inf
+    ) -> None:
+        self._timeout = timeout
+        self._created_by = math.inf
         # The id on the present stream. Each creation has a new one.
         self.id = 0
         self.stage = Stage.NEW
@@ -100,23 +109,28 @@ class Watch:
             self._events.extend((await self.receive()).events)
         return self._events.popleft()
 
-    async def receive(self) -> WatchResponse:
+    async def receive(self, *, timeout: float | None = None) -> WatchResponse:
         """Return the next answer. It has the events of one or more whole revisions. An answer without events
         means that there were none up to the revision in its header.
+
+        Raises `WaitTimeout` if none comes within `timeout` seconds; the watch stays open.
         """
         self._begin()
         await trio.lowlevel.checkpoint()
+        deadline = math.inf if timeout is None else trio.current_time() + timeout
         while not self._responses:
             if self.stage is Stage.RESTING:
                 self._stream.resume(self)
             if self._error is not None:
                 raise self._error
-            await self._wait()
+            if trio.current_time() >= deadline:
+                raise WaitTimeout.of("an event", timeout)
+            await self._wait(deadline)
         return self._next()
 
-    async def receive_all(self) -> list[WatchResponse]:
+    async def receive_all(self, *, timeout: float | None = None) -> list[WatchResponse]:
         """Return the next answer, as `receive`, and all others that have arrived."""
-        responses = [await self.receive()]
+        responses = [await self.receive(timeout=timeout)]
         while self._responses:
             responses.append(self._next())
         return responses
@@ -174,8 +188,14 @@ class Watch:
 
     def _begin(self) -> None:
         if self.stage is Stage.NEW:
+            self._created_by = trio.current_time() + self._timeout
             self._stream.add(self)
 
-    async def _wait(self) -> None:
-        await self._arrival.wait()
+    async def _wait(self, deadline: float = math.inf) -> None:
+        with trio.CancelScope(
+            deadline=deadline if self.created_revision else min(deadline, self._created_by)
+        ):
+            await self._arrival.wait()
         self._arrival = trio.Event()
+        if not self.created_revision and self._error is None and trio.current_time() >= self._created_by:
+            self._stream.give_up(self)

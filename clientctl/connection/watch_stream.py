@@ -1,5 +1,6 @@
 """Carries all watches of a client on one Watch stream, and continues them on the next one when it is lost."""
 
+import math
 from collections import deque
 
 import trio
@@ -46,12 +47,12 @@ class WatchStreams:
         self._closed = False
         self._work = trio.Event()
 
-    def make(self, request: WatchCreateRequest) -> Watch:
+    def make(self, request: WatchCreateRequest, timeout: float = math.inf) -> Watch:
         """Return a watch that has not begun yet. Raises InvalidRequest for a request that is too large."""
         if request.ByteSize() > REQUEST_BYTES_MAX:
             # A server would end the stream with all its watches, and so would the next one.
             raise InvalidRequest(*errors.REQUEST_TOO_LARGE)
-        return Watch(self, request, self._limits)
+        return Watch(self, request, self._limits, timeout)
 
     async def run(self) -> None:
         """Serve the watches, until cancelled."""
@@ -100,6 +101,10 @@ class WatchStreams:
         self._wanted.pop(watch, None)
         if watch.stage is Stage.LIVE:
             self._leave(watch)
+
+    def give_up(self, watch: Watch) -> None:
+        reason = self._link.last_error or f"no answer from {self._link.address}"
+        self._end(watch, not_done(errors.UNAVAILABLE, f"the watch could not be opened in time: {reason}"))
 
     def ask_progress(self) -> None:
         self._progress_wanted = True

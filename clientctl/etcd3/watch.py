@@ -4,14 +4,13 @@ import logging
 import math
 import threading
 from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import CancelledError
 from contextlib import suppress
 from functools import partial
 from typing import Any
 
 import trio
 
-from clientctl.errors import KeyValueError
+from clientctl.errors import ClientClosed, KeyValueError
 from clientctl.etcd3.events import Event, new_event
 from clientctl.etcd3.exceptions import WatchTimedOut, translated
 from clientctl.etcd3.utils import to_bytes
@@ -19,7 +18,6 @@ from clientctl.requests import Data
 from clientctl.sync import Client
 from raftd.shared.rpc_pb2 import ResponseHeader, WatchCreateRequest
 from raftd.shared.rpc_pb2 import WatchResponse as Answer
-from raftd.shared.trio_thread import ThreadEnded
 
 _log = logging.getLogger(__name__)
 
@@ -43,10 +41,11 @@ class Watch:
     def __init__(self, client: Client, request: WatchCreateRequest, timeout: float | None) -> None:
         """`timeout` is the time in which it must begin, in seconds. Raises WatchTimedOut."""
         self._client = client
-        client.thread.wait(partial(self._begin, request, math.inf if timeout is None else timeout))
+        self._thread, self._on_trio = client.thread, client.on_trio
+        self._thread.wait(partial(self._begin, request, math.inf if timeout is None else timeout))
 
     async def _begin(self, request: WatchCreateRequest, timeout: float) -> None:
-        self._watch = self._client.on_trio.watch_request(request)
+        self._watch = self._on_trio.watch_request(request)
         with trio.move_on_after(timeout):
             with suppress(KeyValueError):  # `receive` raises it again
                 await self._watch.__aenter__()
@@ -58,10 +57,8 @@ class Watch:
         watch at the server, and WatchTimedOut after `timeout` seconds."""
         try:
             with translated():
-                answer = self._client.thread.wait(
-                    partial(self._receive, math.inf if timeout is None else timeout)
-                )
-        except (trio.ClosedResourceError, CancelledError, ThreadEnded):
+                answer = self._thread.wait(partial(self._receive, math.inf if timeout is None else timeout))
+        except (trio.ClosedResourceError, ClientClosed):
             return None
         return WatchResponse(answer.header, [new_event(event) for event in answer.events])
 
@@ -92,7 +89,7 @@ class Watch:
                 return
 
     def close(self) -> None:
-        self._client.thread.call_soon(self._watch.close)
+        self._thread.call_soon(self._watch.close)
 
 
 class Watcher:

@@ -4,6 +4,7 @@
 """
 
 import os
+import sys
 import threading
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
@@ -18,14 +19,11 @@ from raftd.shared import greenlets
 
 _T = TypeVar("_T")
 
-FORKED_TEXT = "this client was made before the process was forked: make a new one in the child"
+FORKED_TEXT = "this was opened before the process was forked, and stays the parent's: open another one"
 
 
 class ThreadEnded(RuntimeError):
-    """The thread has ended, because its client was closed."""
-
-    def __init__(self) -> None:
-        super().__init__("this client is closed")
+    """The thread has been stopped."""
 
 
 def _start_thread(function: Callable[[], object], context: Context) -> None:
@@ -62,9 +60,11 @@ class _SharedRun:
 
 
 class TrioThread:
-    """A thread that runs Trio until `stop`, or until the process ends."""
+    """A thread that runs Trio until `stop`, or until the process ends. Using it after that raises what
+    `ended` returns."""
 
-    def __init__(self, context: Context | None = None) -> None:
+    def __init__(self, context: Context | None = None, ended: Callable[[], Exception] = ThreadEnded) -> None:
+        self._ended = ended
         self._pid = os.getpid()
         self._stopping: trio.Event
         self._nursery: trio.Nursery
@@ -89,12 +89,22 @@ class TrioThread:
         finally:
             self._over.set()
 
+    @property
+    def is_inherited(self) -> bool:
+        """True in a forked child. The thread does not exist there, and its sockets are still the parent's."""
+        return os.getpid() != self._pid
+
+    @property
+    def is_gone(self) -> bool:
+        """True in a forked child, and while the interpreter exits: waiting for the thread would never end."""
+        return self.is_inherited or sys.is_finalizing()
+
     def start(self, function: Callable[[], Awaitable[_T]]) -> Future[_T]:
-        """Run an async function as a task. If the result is cancelled, so is the task. Raises ThreadEnded."""
-        if os.getpid() != self._pid:
+        """Run an async function as a task. If the result is cancelled, so is the task."""
+        if self.is_inherited:
             raise RuntimeError(FORKED_TEXT)
-        if self._over.is_set():
-            raise ThreadEnded
+        if self._over.is_set() or sys.is_finalizing():
+            raise self._ended()
         result: Future[_T] = Future()
         scope = trio.CancelScope()
 
@@ -105,18 +115,19 @@ class TrioThread:
             except Exception as error:
                 _fail(result, error)
             finally:
-                result.cancel()  # unless it is there
+                if not result.done():
+                    _fail(result, self._ended())
 
         def begin() -> None:
             try:
                 self._nursery.start_soon(run)
             except RuntimeError:  # the thread is about to end
-                result.cancel()
+                _fail(result, self._ended())
 
         try:
             self._token.run_sync_soon(begin)
         except trio.RunFinishedError:
-            raise ThreadEnded from None
+            raise self._ended() from None
 
         def ended(_: Future[_T]) -> None:
             if result.cancelled():
@@ -126,9 +137,10 @@ class TrioThread:
         return result
 
     def call_soon(self, function: Callable[[], object]) -> None:
-        """Call a function on the thread. Nothing happens once the thread has ended."""
-        with suppress(trio.RunFinishedError):
-            self._token.run_sync_soon(function)
+        """Call a function on the thread. Nothing happens once the thread has ended, or in a forked child."""
+        if not self.is_gone:
+            with suppress(trio.RunFinishedError):
+                self._token.run_sync_soon(function)
 
     def wait(self, function: Callable[[], Awaitable[_T]]) -> _T:
         """Run an async function, and return what it returns. Ctrl-C cancels it."""
@@ -141,10 +153,14 @@ class TrioThread:
         finally:
             result.cancel()
 
+    def stop_soon(self) -> None:
+        """Have the thread and all its tasks end. Any thread may call this, including this one."""
+        self.call_soon(lambda: self._stopping.set())
+
     def stop(self) -> None:
         """End the thread and all its tasks. Idempotent."""
-        if os.getpid() == self._pid:
-            self.call_soon(lambda: self._stopping.set())
+        if not self.is_gone:
+            self.stop_soon()
             self._over.wait()
 
 
@@ -158,8 +174,19 @@ class Entered(Generic[_T]):
         self.value: Future[_T] = Future()
         """What the context manager has returned when it was entered."""
         self.over = thread.start(self._hold)
-        self.over.add_done_callback(lambda _: self.value.cancel())  # unless it is there
         """Done when it has been left: early if its block was cancelled, as that of a lost lease is."""
+        self.over.add_done_callback(self._end_waiting)
+
+    def _end_waiting(self, over: Future[None]) -> None:
+        if over.cancelled():
+            self.value.cancel()  # unless it is there
+        elif not self.value.done() and isinstance(error := over.exception(), Exception):
+            _fail(self.value, error)
+
+    @property
+    def is_over(self) -> bool:
+        """True once it has been left, and always in a forked child: nothing keeps it up for that process."""
+        return self._thread.is_inherited or self.over.done()
 
     async def _hold(self) -> None:
         self._leaving = trio.Event()
@@ -173,7 +200,11 @@ class Entered(Generic[_T]):
             _fail(self.value, error)
 
     def leave(self) -> Future[None]:
-        """Leave it. The result is there when that is done."""
+        """Leave it. The result is there when that is done. A forked child leaves it to its parent."""
+        if self._thread.is_gone:
+            nothing: Future[None] = Future()
+            nothing.set_result(None)
+            return nothing
         self._thread.call_soon(lambda: self._leaving.set())
         return self.over
 

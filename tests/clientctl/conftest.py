@@ -7,8 +7,9 @@ from collections.abc import Iterator
 import pytest
 import trio
 
+from raftd.testing import Cluster
 from tests.clientctl.command_line import CommandLine
-from tests.clientctl.real_etcd import Clientctl, Etcd, start_etcd, until_it_serves
+from tests.clientctl.real_etcd import NEEDS_ETCD, Clientctl, Etcd, start_etcd, until_it_serves
 from tests.clientctl.servers import Network, Node, Store, connect_only_to
 
 
@@ -48,3 +49,19 @@ def both(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Etcd, Etcd]
         for process in processes:
             process.kill()
             process.wait()
+
+
+@pytest.fixture(scope="module", params=["raftd", pytest.param("etcd", marks=NEEDS_ETCD)])
+def endpoint_of_either(request, tmp_path_factory):
+    """The address of a real server: one of ours, then an etcd."""
+    if request.param == "raftd":
+        with Cluster() as cluster:
+            yield cluster.endpoint
+        return
+    process, endpoint = start_etcd(tmp_path_factory.mktemp("etcd"))
+    try:
+        trio.run(until_it_serves, endpoint)
+        yield endpoint
+    finally:
+        process.kill()
+        process.wait()

@@ -1,15 +1,17 @@
 """The blocking client, against a server in this process."""
 
 import _thread
+import pydoc
+import re
+import socket
 import threading
 from collections.abc import Iterator
 
 import pytest
 
-from clientctl.errors import InvalidRequest, LeaseLost
+from clientctl.errors import ClientClosed, InvalidRequest, LeaseLost, NotDone, WaitTimeout
 from clientctl.requests import compare, put_request
 from clientctl.sync import Client
-from raftd.shared.trio_thread import FORKED_TEXT
 from raftd.testing import Cluster
 
 
@@ -124,11 +126,61 @@ def test_ctrl_c_ends_a_wait(client: Client) -> None:
     assert client.put("k", "v").header.revision
 
 
-def test_a_client_from_before_a_fork_says_so(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    with monkeypatch.context() as forked:
-        forked.setattr("os.getpid", lambda: -1)
-        with pytest.raises(RuntimeError, match=FORKED_TEXT):
-            client.get("k")
+@pytest.mark.parametrize("timeout", [0, 0.01])
+@pytest.mark.parametrize(
+    "take",
+    [
+        lambda client, **it: client.lock("name", **it),
+        lambda client, **it: client.election("name").campaign(**it),
+    ],
+    ids=["lock", "campaign"],
+)
+def test_a_wait_that_times_out_leaves_the_queue(client, take, timeout):
+    with take(client, timeout=timeout):  # it is free, so no time is needed
+        with pytest.raises(WaitTimeout), take(client, timeout=timeout):
+            pass
+        assert client.get("name/", prefix=True).count == 1
+    assert client.get("name/", prefix=True).count == 0
+
+
+def test_a_watch_stays_open_after_a_timeout(client):
+    with client.watch("k") as watch:
+        with pytest.raises(TimeoutError):
+            watch.receive(timeout=0)
+        client.put("k", "v")
+        assert watch.receive(timeout=60).events[0].kv.value == b"v"
+
+
+def test_a_watch_says_that_no_server_is_there():
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        with Client([f"127.0.0.1:{unused.getsockname()[1]}"], timeout=0.05) as client:
+            with pytest.raises(NotDone), client.watch("k"):
+                pass
+            with pytest.raises(NotDone):
+                next(client.watch("k"))
+
+
+def test_a_lease_stands_for_its_id(client):
+    with client.lease(60) as lease:
+        client.put("a", "", lease=lease)
+        client.txn([], [put_request("b", "", lease=lease)])
+        assert client.lease_time_to_live(lease, keys=True).keys == [b"a", b"b"]
+
+
+def test_a_dropped_client_warns_and_ends_its_thread(cluster):
+    client = Client([cluster.endpoint])
+    client.put("k", "v")
+    thread = client.thread
+    with pytest.warns(ResourceWarning, match="unclosed"):
+        del client
+    assert thread._over.wait(60)
+
+
+def test_help_describes_blocking_use():
+    text = pydoc.render_doc(Client, renderer=pydoc.plaintext)
+    assert "dial_timeout" in Client.__doc__
+    assert not re.findall(r"(?i)async ?(?:iter|with|for|context)|await ", text)
 
 
 def test_a_closed_client_can_be_closed_again(cluster: Cluster) -> None:
@@ -140,5 +192,5 @@ def test_a_closed_client_can_be_closed_again(cluster: Cluster) -> None:
 def test_a_closed_client_refuses_to_be_used(cluster: Cluster) -> None:
     client = cluster.client()
     client.close()
-    with pytest.raises(RuntimeError, match="this client is closed"):
+    with pytest.raises(ClientClosed, match="this client is closed"):
         client.put("a", "1")

@@ -127,7 +127,10 @@ async def test_whatever_servers_do_the_events_equal_the_history(autojump_clock: 
         start = key.encode()
         assert seen == [event for event in history.events if event.kv.key.startswith(start)]
 
-    async with client_of(*servers, watch_limits=limits) as client, trio.open_nursery() as nursery:
+    async with (
+        client_of(*servers, watch_limits=limits, timeout=1e6) as client,
+        trio.open_nursery() as nursery,
+    ):
         nursery.start_soon(follow, client, "b", True, False)
         nursery.start_soon(follow, client, "b", True, True)
         nursery.start_soon(follow, client, "", True, True)

@@ -10,7 +10,8 @@ from raftd.testing import Cluster
 PAGE = (Path(__file__).parents[2] / "docs" / "recipes.md").read_text()
 RECIPES = re.findall(r"^## (.+?)$.*?^```python\n(.+?)^```$", PAGE, re.MULTILINE | re.DOTALL)
 SAYS = {
-    "Configuration that follows a key": "log level info",
+    "One scheduler among many workers": "stored: True",
+    "Live configuration": "log level info",
     "Service registration": "b'services/web/host-1' b'10.0.0.1:80'",
     "Counter": "1",
     "Queue": "b'first'",
@@ -27,4 +28,4 @@ def test_a_recipe_works(title: str, program: str, capsys: pytest.CaptureFixture[
 
 
 def test_every_recipe_is_tried() -> None:
-    assert len(RECIPES) == PAGE.count("\n## ") == 6
+    assert len(RECIPES) == PAGE.count("\n## ") == 7

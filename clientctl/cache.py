@@ -1,0 +1,211 @@
+"""A live dictionary: the keys under a prefix, read once and then kept current by a watch.
+
+Each batch of events makes a new immutable `Snapshot`, so readers on any thread see whole revisions. A watch
+says nothing while nothing changes, so the cache also confirms now and then that it has missed nothing.
+"""
+
+import math
+from abc import abstractmethod
+from collections.abc import ItemsView, Iterator, Mapping, Sequence, ValuesView
+from typing import TYPE_CHECKING, Self
+
+import trio
+
+from clientctl.config import CACHE_RETRY_S
+from clientctl.errors import Compacted, KeyValueError, WaitTimeout
+from clientctl.requests import Data, to_bytes
+from raftd.shared.rpc_pb2 import WatchResponse
+
+if TYPE_CHECKING:
+    from clientctl.client import Client
+
+
+class Snapshot(Mapping[bytes, bytes]):
+    """The keys and values at one `revision`; it never changes. Keys may be looked up as bytes or text."""
+
+    def __init__(self, values: dict[bytes, bytes], revision: int) -> None:
+        self.revision = revision
+        self._values = values
+
+    def __getitem__(self, key: Data) -> bytes:
+        return self._values[to_bytes(key)]
+
+    def __iter__(self) -> Iterator[bytes]:
+        return iter(self._values)
+
+    def __len__(self) -> int:
+        return len(self._values)
+
+    def __repr__(self) -> str:
+        return f"Snapshot({self._values!r}, revision={self.revision})"
+
+    def after(self, responses: Sequence[WatchResponse]) -> "Snapshot":
+        """Return the snapshot with these events applied. Those that it has already are skipped."""
+        events = [event for it in responses for event in it.events if event.kv.mod_revision > self.revision]
+        if not events:
+            return self
+        values = self._values.copy()
+        for event in events:
+            if event.type == event.DELETE:
+                values.pop(event.kv.key, None)
+            else:
+                values[event.kv.key] = event.kv.value
+        return Snapshot(values, events[-1].kv.mod_revision)
+
+    def at(self, revision: int) -> "Snapshot":
+        """Return the same keys and values as those of a later revision."""
+        return Snapshot(self._values, revision)
+
+
+class CacheView(Mapping[bytes, bytes]):
+    """A read-only mapping that follows a prefix. Each lookup or iteration sees one revision, and waits for no
+    server. Keys are whole, with their prefix, and may be looked up as bytes or text."""
+
+    @abstractmethod
+    def snapshot(self) -> Snapshot:
+        """Return the present keys and values, for several lookups at the same revision."""
+
+    @property
+    def revision(self) -> int:
+        """The revision at which the cluster had exactly these keys and values."""
+        return self.snapshot().revision
+
+    def __getitem__(self, key: Data) -> bytes:
+        return self.snapshot()[key]
+
+    def __iter__(self) -> Iterator[bytes]:
+        return iter(self.snapshot())
+
+    def __len__(self) -> int:
+        return len(self.snapshot())
+
+    def items(self) -> ItemsView[bytes, bytes]:
+        return self.snapshot().items()
+
+    def values(self) -> ValuesView[bytes]:
+        return self.snapshot().values()
+
+
+class Cache(CacheView):
+    """Made by `Client.cache`, and used as an async context manager."""
+
+    def __init__(self, client: "Client", nursery: trio.Nursery, prefix: bytes, stale_after: float) -> None:
+        if not stale_after > 0:
+            raise ValueError(f"stale_after must be above 0, not {stale_after}")
+        self.error: KeyValueError | None = None
+        """Why the last attempt to reach a server failed; None after a success."""
+        self._client = client
+        self._nursery = nursery
+        self._prefix = prefix
+        self._stale_after = stale_after
+        self._now = trio.lowlevel.current_clock().current_time  # other threads may call this one
+        self._confirmed_at = -math.inf
+        self._unproven = 0, -math.inf
+        """The cluster's revision at a time: once the cache has reached the one, it is confirmed for the
+        other."""
+        self._snapshot: Snapshot | None = None
+        self._changed = trio.Event()
+        self._is_closed = False
+        self._running = trio.CancelScope()
+        self._watching = trio.CancelScope()
+
+    async def __aenter__(self) -> Self:
+        await self._load()
+        self._nursery.start_soon(self._run)
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self._is_closed = True
+        self._running.cancel()
+
+    def snapshot(self) -> Snapshot:
+        if self._snapshot is None:
+            raise RuntimeError(
+                "the cache is not entered: use it within `async with client.cache(…) as cache:`"
+            )
+        return self._snapshot
+
+    @property
+    def is_stale(self) -> bool:
+        """True unless the cache surely has every change that is older than `stale_after` seconds."""
+        return self._is_closed or self._now() - self._confirmed_at > self._stale_after
+
+    async def wait(self, revision: int, *, timeout: float | None = None) -> Snapshot:
+        """Return a snapshot at `revision` or later, such as that of a write's reply, to any key.
+
+        Raises `WaitTimeout` after `timeout` seconds.
+        """
+        with trio.move_on_after(math.inf if timeout is None else timeout):
+            while self.revision < revision:
+                with trio.move_on_after(CACHE_RETRY_S):
+                    await self._changed.wait()
+                    continue
+                await self._confirm()  # the write may have been outside the prefix
+        if self.revision < revision:
+            raise WaitTimeout.of(f"revision {revision}", timeout)
+        return self.snapshot()
+
+    async def _run(self) -> None:
+        with self._running:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._follow)
+                while True:
+                    await trio.sleep(self._stale_after / 3)
+                    await self._confirm()
+
+    async def _load(self) -> None:
+        asked_at = self._now()
+        pages = [page async for page in self._client.get_pages(self._prefix, prefix=True)]
+        values = {kv.key: kv.value for page in pages for kv in page.kvs}
+        self._show(Snapshot(values, pages[0].header.revision))
+        self._confirmed_at, self.error = asked_at, None
+
+    async def _follow(self) -> None:
+        """Apply events. Reload if some are compacted, or the cluster has gone back to a backup."""
+        is_loaded = True
+        while True:
+            try:
+                if not is_loaded:
+                    await self._load()
+                    is_loaded = True
+                with trio.CancelScope() as self._watching:
+                    await self._watch()
+                is_loaded = False
+            except KeyValueError as error:
+                self.error = error
+                is_loaded = is_loaded and not isinstance(error, Compacted)
+                await trio.sleep(CACHE_RETRY_S)
+
+    async def _watch(self) -> None:
+        async with self._client.watch(self._prefix, prefix=True, start_revision=self.revision + 1) as watch:
+            while True:
+                responses = await watch.receive_all()
+                self._show(self.snapshot().after(responses))
+
+    async def _confirm(self) -> None:
+        """Ask a server, linearizably, whether the prefix has changed since the snapshot. If it has not, the
+        snapshot is also that of the server's revision; otherwise the watch brings the change."""
+        asked_at, snapshot = self._now(), self.snapshot()
+        try:
+            changed = await self._client.get(
+                self._prefix, prefix=True, min_mod_revision=snapshot.revision + 1, keys_only=True, limit=1
+            )
+        except KeyValueError as error:
+            self.error = error
+            return
+        self.error, revision = None, changed.header.revision
+        if revision < snapshot.revision:
+            self._watching.cancel()
+            return
+        # `count` ignores the filter, so it shows deletions.
+        is_unchanged = not changed.kvs and changed.count == len(snapshot)
+        self._unproven = revision, asked_at
+        self._show(snapshot.at(revision) if is_unchanged and self.revision < revision else self.snapshot())
+
+    def _show(self, snapshot: Snapshot) -> None:
+        self._snapshot = snapshot
+        revision, asked_at = self._unproven
+        if snapshot.revision >= revision:
+            self._confirmed_at = max(self._confirmed_at, asked_at)
+        changed, self._changed = self._changed, trio.Event()
+        changed.set()

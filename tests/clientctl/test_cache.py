@@ -1,0 +1,110 @@
+"""`Client.cache`, at a raftd and at an etcd."""
+
+import asyncio
+
+import pytest
+import trio
+
+from clientctl import aio, sync
+from clientctl.client import Client
+from clientctl.errors import WaitTimeout
+from clientctl.requests import delete_request, put_request
+from raftd.testing import Cluster
+
+BOUND_S = 60
+
+
+@pytest.fixture
+def writer(endpoint_of_either):
+    with sync.Client([endpoint_of_either]) as client:
+        yield client
+        client.delete("", from_key=True)
+
+
+def test_it_follows_its_prefix_and_no_other(writer):
+    writer.put("c/a", "1")
+    writer.put("other", "1")
+    with writer.cache("c/") as cache:
+        assert cache == {b"c/a": b"1"}
+        before = cache.snapshot()
+        revision = writer.txn([], [put_request("c/b", "2"), delete_request("c/a")]).header.revision
+        assert cache.wait(revision, timeout=BOUND_S) == {b"c/b": b"2"}
+        assert (cache["c/b"], cache.get("c/a"), cache.revision, cache.is_stale) == (
+            b"2",
+            None,
+            revision,
+            False,
+        )
+        assert before == {b"c/a": b"1"}
+        with pytest.raises(TypeError):
+            cache["c/b"] = b"3"
+    assert cache.is_stale
+
+
+def test_it_can_wait_for_a_write_outside_its_prefix(writer):
+    with writer.cache("c/") as cache:
+        revision = writer.put("other", "1").header.revision
+        assert cache.wait(revision, timeout=BOUND_S).revision == revision
+        with pytest.raises(WaitTimeout):
+            cache.wait(revision + 1, timeout=0)
+
+
+def test_every_snapshot_is_the_store_at_its_revision(writer):
+    with writer.cache("c/") as cache:
+        snapshots = []
+        for number in range(40):
+            writer.txn(
+                [], [put_request(f"c/{number % 7}", str(number)), delete_request(f"c/{(number + 3) % 7}")]
+            )
+            snapshots.append(cache.snapshot())
+        snapshots.append(cache.wait(writer.put("other", "").header.revision, timeout=BOUND_S))
+    for snapshot in snapshots:
+        stored = writer.get("c/", prefix=True, revision=snapshot.revision).kvs
+        assert snapshot == {kv.key: kv.value for kv in stored}
+
+
+async def test_it_reloads_when_its_events_are_compacted(endpoint_of_either, writer, monkeypatch):
+    may_watch = trio.Event()
+    async with Client([endpoint_of_either]) as client:
+        await client.put("c/gone", "1")
+        cache = client.cache("c/")
+        watch = cache._watch
+
+        async def late_watch():
+            await may_watch.wait()
+            await watch()
+
+        monkeypatch.setattr(cache, "_watch", late_watch)
+        async with cache:
+            await client.delete("c/gone")
+            await client.put("c/new", "1")
+            revision = (await client.put("c/new", "2")).header.revision
+            await client.compact(revision)
+            may_watch.set()
+            assert await cache.wait(revision, timeout=BOUND_S) == {b"c/new": b"2"}
+
+
+def test_asyncio(endpoint_of_either, writer):
+    async def follow():
+        async with aio.Client([endpoint_of_either]) as client, client.cache("c/") as cache:
+            await cache.wait((await client.put("c/a", "1")).header.revision, timeout=BOUND_S)
+            return dict(cache)
+
+    assert asyncio.run(follow()) == {b"c/a": b"1"}
+
+
+def test_it_survives_a_failover_and_is_stale_without_a_majority():
+    with Cluster(3) as cluster:
+        client = cluster.client(timeout=BOUND_S)
+        with client.cache("c/", stale_after=0.3) as cache:
+            first = cluster.leader
+            first.kill()
+            assert cache.wait(client.put("c/a", "1").header.revision, timeout=BOUND_S) == {b"c/a": b"1"}
+            cluster.leader.kill()
+            while not cache.is_stale:
+                cluster.thread.wait(trio.lowlevel.checkpoint)
+            assert cache == {b"c/a": b"1"}
+            first.start()
+            assert cache.wait(client.put("c/a", "2").header.revision, timeout=BOUND_S) == {b"c/a": b"2"}
+            while cache.is_stale:
+                client.get("c/a")

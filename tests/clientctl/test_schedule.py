@@ -1,0 +1,156 @@
+"""`Client.every`, at a raftd and at an etcd, with a wall clock that the tests set."""
+
+import asyncio
+from datetime import UTC, datetime, timedelta
+from itertools import islice, pairwise
+from zoneinfo import ZoneInfo
+
+import pytest
+import trio
+
+from clientctl import aio, schedule, sync
+from clientctl.client import Client
+from clientctl.errors import OutcomeUnknown
+from clientctl.schedule import Times
+from raftd.testing import Cluster
+
+NOON = datetime(2030, 1, 1, 12, tzinfo=UTC)
+MINUTE = timedelta(minutes=1)
+
+
+@pytest.fixture
+def set_clock(monkeypatch):
+    def set_to(moment):
+        monkeypatch.setattr(schedule, "now", lambda: moment)
+
+    return set_to
+
+
+@pytest.fixture
+def name(endpoint_of_either, request):
+    """The key of a schedule whose last run was at noon."""
+    with sync.Client([endpoint_of_either]) as client:
+        client.put(request.node.name, NOON.isoformat())
+    return request.node.name
+
+
+@pytest.fixture
+async def client(endpoint_of_either):
+    async with Client([endpoint_of_either]) as client:
+        yield client
+
+
+async def test_each_missed_tick_goes_to_one_of_many_workers(endpoint_of_either, name, set_clock):
+    set_clock(NOON + 30 * MINUTE)
+    ticks = []
+
+    async def work():
+        async with Client([endpoint_of_either]) as client:
+            async for tick in client.every(name, seconds=60):
+                ticks.append(tick)
+                if len(ticks) == 30:
+                    workers.cancel_scope.cancel()
+
+    async with trio.open_nursery() as workers:
+        for _ in range(5):
+            workers.start_soon(work)
+    ticks.sort(key=lambda tick: tick.revision)
+    assert [tick.due for tick in ticks] == [NOON + number * MINUTE for number in range(1, 31)]
+
+
+async def test_missed_ticks_can_be_skipped(client, name, set_clock):
+    set_clock(NOON + 30.5 * MINUTE)
+    tick = await anext(client.every(name, cron="* * * * *", skip_missed=True))
+    assert tick.due == NOON + 30 * MINUTE
+
+
+async def test_a_later_tick_fences_an_earlier_one(client, name, set_clock):
+    set_clock(NOON + 2 * MINUTE)
+    ticks = client.every(name, seconds=60)
+    first = await anext(ticks)
+    assert (await client.txn([first.held])).succeeded
+    second = await anext(ticks)
+    assert second.revision > first.revision
+    assert not (await client.txn([first.held])).succeeded
+    assert (await client.txn([second.held])).succeeded
+
+
+@pytest.mark.parametrize("is_new", [False, True], ids=["clock behind the last run", "first worker"])
+async def test_no_tick_comes_before_it_is_due(client, name, set_clock, monkeypatch, is_new):
+    if is_new:
+        await client.delete(name)
+    set_clock(NOON if is_new else NOON - 60 * MINUTE)
+    waits = []
+
+    async def sleep(seconds):
+        waits.append(seconds)
+        set_clock(schedule.now() + timedelta(seconds=seconds))
+
+    monkeypatch.setattr(schedule, "trio", type("Trio", (), {"sleep": staticmethod(sleep)}))
+    tick = await anext(client.every(name, seconds=60))
+    assert tick.due == schedule.now() == NOON + MINUTE
+    assert max(waits) <= schedule.SCHEDULE_CHECK_S
+
+
+@pytest.mark.parametrize("fate", ["done", "done and overtaken", "lost", "lost to another"])
+async def test_a_claim_of_unknown_outcome_is_resolved(client, name, set_clock, monkeypatch, fate):
+    set_clock(NOON + 5 * MINUTE)
+    others = []
+
+    async def txn_without_answer(*arguments):
+        monkeypatch.delattr(client, "txn")
+        if fate.startswith("done"):
+            await client.txn(*arguments)
+        if " " in fate:
+            others.append((await anext(client.every(name, seconds=60))).due)
+        raise OutcomeUnknown(14, "connection lost")
+
+    monkeypatch.setitem(vars(client), "txn", txn_without_answer)
+    tick = await anext(client.every(name, seconds=60))
+    assert sorted([tick.due, *others]) == [NOON + MINUTE, NOON + 2 * MINUTE][: 1 + len(others)]
+
+
+async def test_a_key_that_holds_something_else_is_left_alone(client, name):
+    await client.put(name, b"\xff other data")
+    with pytest.raises(ValueError, match="holds no schedule"):
+        await anext(client.every(name, seconds=1))
+    assert (await client.get(name)).kvs[0].value == b"\xff other data"
+
+
+def test_the_blocking_and_the_asyncio_client_share_a_schedule(endpoint_of_either, name, set_clock):
+    async def next_due():
+        async with aio.Client([endpoint_of_either]) as client:
+            return (await anext(client.every(name, seconds=60))).due
+
+    set_clock(NOON + 3 * MINUTE)
+    with sync.Client([endpoint_of_either]) as client:
+        dues = [tick.due for tick in islice(client.every(name, seconds=60), 2)]
+    assert [*dues, asyncio.run(next_due())] == [NOON + number * MINUTE for number in (1, 2, 3)]
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        {},
+        {"seconds": 1, "cron": "* * * * *"},
+        {"seconds": 0},
+        {"seconds": float("nan")},
+        {"cron": "nightly"},
+        {"cron": "0 0 30 2 *"},
+    ],
+    ids=str,
+)
+def test_bad_times_are_refused_at_once(arguments):
+    with Cluster() as cluster, pytest.raises(ValueError, match=r"seconds|cron"):
+        cluster.client().every("name", **arguments)
+
+
+@pytest.mark.parametrize("day", [(3, 30), (10, 26)], ids=["summer time begins", "summer time ends"])
+@pytest.mark.parametrize(("cron", "hours"), [("30 2 * * *", (23, 25)), ("0 * * * *", (1, 1))])
+def test_a_change_of_summer_time_neither_repeats_nor_skips(day, cron, hours):
+    times = Times(None, cron, ZoneInfo("Europe/Berlin"))
+    dues = [times.after(datetime(2030, *day, 12, tzinfo=UTC) - timedelta(days=1))]
+    while len(dues) < 60:
+        dues.append(times.after(dues[-1]))
+    gaps = [(later - earlier) / timedelta(hours=1) for earlier, later in pairwise(dues)]
+    assert hours[0] <= min(gaps) <= max(gaps) <= hours[1]
