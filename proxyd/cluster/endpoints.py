@@ -130,7 +130,9 @@ class Endpoints:
         """Tell the leader table if no address can be an endpoint: then waiting for one is in vain."""
         refusals = [f"{address}: {watch.refusal}" for address, watch in self._watches.items()]
         all_refused = all(watch.refusal for watch in self._watches.values())
-        self._table.no_endpoint = "; ".join(refusals) if all_refused else ""
+        # For a replaced cluster the proxy restarts, and then serves the clients that retry.
+        is_permanent = all_refused and not self.is_replaced.is_set()
+        self._table.no_endpoint = "; ".join(refusals) if is_permanent else ""
 
     async def _watch_once(self, address: str, watch: _Watch, nursery: trio.Nursery) -> None:
         """Watch one address on a new connection. Raises Lost or Refused at the end."""
