@@ -37,7 +37,7 @@ def snapshots(tmp_path):
 
     headers = SimpleNamespace(header=lambda revision: rpc_pb2.ResponseHeader(revision=revision))
     with Store.open(tmp_path, tables=TABLES) as store:
-        yield Snapshots(SimpleNamespace(read=read), headers, store, lambda: 1)
+        yield Snapshots(SimpleNamespace(read_latest=read), headers, store, lambda: 1)
 
 
 async def test_a_client_that_takes_nothing_more_is_refused_the_rest(snapshots, monkeypatch):

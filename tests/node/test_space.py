@@ -193,6 +193,11 @@ async def test_a_new_leader_knows_who_is_full(tmp_path: Path, disks: dict[str, S
         assert await refused(next_leader, KV["Put"], PUT) == NO_SPACE
 
 
+def a_follower():
+    raft = SimpleNamespace(node_id=1, voters=(1, 2))
+    return SimpleNamespace(leads=False, is_corrupt=False, after_apply=[], reads=SimpleNamespace(), raft=raft)
+
+
 async def test_a_leader_of_an_older_release_is_asked_once(tmp_path: Path) -> None:
     """In each of its terms: it may log every call that it does not know."""
     asked = []
@@ -201,7 +206,7 @@ async def test_a_leader_of_an_older_release_is_asked_once(tmp_path: Path) -> Non
         asked.append(leader)
         raise Status(errors.UNIMPLEMENTED, "unknown method Alarm")
 
-    node = SimpleNamespace(leads=False, raft=SimpleNamespace(node_id=1, voters=(1, 2)))
+    node = a_follower()
     store = SimpleNamespace(directory=tmp_path)
     alarms = Alarms(node, SimpleNamespace(alarm=alarm), store, SpaceAlarm(QUOTA_BYTES))
     for term in (5, 5, 6, 6):
@@ -282,7 +287,7 @@ async def test_a_leader_of_any_release_learns_of_an_alarm_without_a_member(
     async def alarm(leader: int, told: Any, deadline: float) -> Any:
         return AlarmReply(raised=[*([0] if knows_it and told.keeps_common else []), *([1] * told.is_raised)])
 
-    node = SimpleNamespace(leads=False, raft=SimpleNamespace(node_id=1, voters=(1, 2)))
+    node = a_follower()
     node.soft_state = SoftState(Role.FOLLOWER, 5, 2)
     store = SimpleNamespace(directory=tmp_path)
     alarms = Alarms(node, SimpleNamespace(alarm=alarm), store, SpaceAlarm(QUOTA_BYTES))
@@ -299,7 +304,7 @@ async def test_who_kept_an_alarm_without_a_member_tells_the_leader_of_its_end(tm
         told.append(request.keeps_common)
         return AlarmReply(raised=[0] if request.keeps_common else [])
 
-    node = SimpleNamespace(leads=False, raft=SimpleNamespace(node_id=1, voters=(1, 2)))
+    node = a_follower()
     node.soft_state = SoftState(Role.FOLLOWER, 5, 2)
     store = SimpleNamespace(directory=tmp_path)
     alarms = Alarms(node, SimpleNamespace(alarm=alarm), store, SpaceAlarm(QUOTA_BYTES))
