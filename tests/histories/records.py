@@ -110,7 +110,7 @@ class History:
     watches: list[Watch] = field(default_factory=list)
     holds: list[Hold] = field(default_factory=list)
     queues: tuple[bytes, ...] = ()
-    """Key prefixes of locks and elections. Servers and libraries write these keys, not recorded calls."""
+    """Key prefixes of locks, elections and schedules. Servers and libraries write these, unrecorded."""
     jumps: list[Jump] = field(default_factory=list)
     facts: Facts = field(default_factory=Facts)
     """Users and permissions: see `tests.histories.access`."""

@@ -7,7 +7,7 @@
     python -m tests.whole_path --bugs             puts bugs back, and says what catches each
 
 Only the operating system is simulated (`system`). A seed draws features and makes a script (`generation`):
-what `clients` (with `locks`), the `administrator`, the `user_admin`, the operator (`maintenance`) and
-`faults` do when. `play` runs it on a `cluster`, `ending` heals that and judges it, and `restoring` rebuilds
-it from a backup.
+what `clients` (with `locks` and `recipes`), the `administrator`, the `user_admin`, the operator
+(`maintenance`) and `faults` do when. `play` runs it on a `cluster`, `ending` heals that and judges it, and
+`restoring` rebuilds it from a backup.
 """

@@ -44,6 +44,8 @@ class Knowledge:
     """The latest ID of each lease of the script."""
     observed: dict[int, bytes] = field(default_factory=dict)
     """The value that each open observer of the election has shown last."""
+    ticks: dict[object, int] = field(default_factory=dict)
+    """The fencing token of each claimed tick, by its due time."""
     numbers: Iterator[int] = field(default_factory=partial(itertools.count, 100))
     """For values and IDs, each of which is used once."""
 

@@ -19,7 +19,7 @@ from tests.whole_path.system.disks import Disks, hand_on
 from tests.whole_path.system.network import Network
 from tests.whole_path.system.process import Process
 from tests.whole_path.system.world import World
-from tests.whole_path.vocabulary import PROXIES, QUEUES
+from tests.whole_path.vocabulary import PROXIES, QUEUES, SCHEDULE
 
 SPARE_NODES = 2
 """So many can be added in one history."""
@@ -37,7 +37,7 @@ class Cluster:
         self.busy_ms = busy_ms
         self.has_users = bool(users)
         self.proxies = PROXIES[:proxies]
-        self.history = History(queues=tuple(map(str.encode, QUEUES)))
+        self.history = History(queues=tuple(map(str.encode, (*QUEUES, SCHEDULE))))
         self.restore_options: dict[str, object] = {}
         """Further options of nodes, once the cluster is restored from a backup."""
         self.world, self.story, self.folder = world, story, folder

@@ -22,6 +22,7 @@ FEATURES = {
     "defragmentation": 0.2,
     "backups": 0.2,
     "health": 0.3,
+    "recipes": 0.25,
 }
 """The share of the seeds that draws each, independently of the others."""
 EVENTS = {

@@ -11,8 +11,8 @@ from tests.whole_path.bounds import ALWAYS, OTHERS, SHORT_LOG
 from tests.whole_path.clients import Knowledge
 from tests.whole_path.cluster import SHAPE, Cluster
 from tests.whole_path.faults import GROUPS, Faults, Time
-from tests.whole_path.locks import LockingClient
 from tests.whole_path.maintenance import Operator
+from tests.whole_path.recipes import RecipeClient
 from tests.whole_path.replicas import Replicas
 from tests.whole_path.script import Script, Step
 from tests.whole_path.user_admin import UserAdmin
@@ -25,7 +25,7 @@ QUORUM_LOST_S = 0.9
 """A node gives up on its quorum no sooner after a fault."""
 TIME = "time"
 SUBJECTS = {ADMINISTRATOR: Administrator, USER_ADMIN: UserAdmin, OPERATOR: Operator, TIME: Time}
-SUBJECTS |= dict.fromkeys(CLIENTS, LockingClient)
+SUBJECTS |= dict.fromkeys(CLIENTS, RecipeClient)
 """The class with the sentences of each subject. The steps of all others are `Faults`."""
 
 
@@ -61,7 +61,7 @@ class Stage:
         self.replicas = Replicas(cluster.story, cluster.world)
         self.user_admin, self.operator = UserAdmin(cluster), Operator(cluster)
         self.administrator = Administrator(cluster)
-        self.clients: dict[str, LockingClient] = {}
+        self.clients: dict[str, RecipeClient] = {}
 
     def open(self) -> None:
         """Start the servers, and begin the story when all listen and one leads."""
@@ -77,9 +77,9 @@ class Stage:
         self.story.began = cluster.world.now
         self.story.tell(f"{cluster.leader} leads")
 
-    def client(self, name: str) -> LockingClient:
+    def client(self, name: str) -> RecipeClient:
         if name not in self.clients:
-            self.clients[name] = LockingClient(name, self.cluster, self.known)
+            self.clients[name] = RecipeClient(name, self.cluster, self.known)
         return self.clients[name]
 
     def take(self, step: Step) -> None:

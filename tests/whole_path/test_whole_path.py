@@ -44,6 +44,8 @@ def test_all_features_together_are_deterministic() -> None:
     signs = (
         "holds LOCK",
         "holds ELECTION",
+        "has cached",
+        "claims the tick",
         "user name is empty",
         "ALARM NOSPACE",
         "snapshot",

@@ -14,6 +14,7 @@ NODES = ("leader", "leader", "leader", "follower", "follower", "n1", "n2", "n3",
 PROXIES = ("p1", "p2")
 USERS = ("ann", "bob")
 QUEUES = ("LOCK", "ELECTION")
+SCHEDULE = "SCHEDULE"
 BLANKS = {
     "key": KEYS,
     "other_key": KEYS,
