@@ -108,6 +108,11 @@ class _Token:
     expires_s: int
 
 
+def _generation(policy: Policy) -> tuple[int, bool]:
+    """Return what orders policies. As in etcd, enabling authentication does not raise the revision."""
+    return policy.revision, policy.enabled
+
+
 class Callers:
     def __init__(
         self, node: Node, state_machine: StateMachine, unary: Unary, renewals: TokenRenewals
@@ -195,11 +200,9 @@ class Callers:
         if refusal is not None:
             raise Status(*refusal, outcome=errors.NOT_DONE_OUTCOME)
         # The policy may have changed during the read, and `_applied` did not know this call yet.
-        return (
-            policy
-            if self._node.policy.revision <= policy.revision
-            else await self._admit(call, need, asks_others=False)
-        )
+        if _generation(self._node.policy) <= _generation(policy):
+            return policy
+        return await self._admit(call, need, asks_others=False)
 
     def _refusal(self, call: Call, need: Need, policy: Policy) -> errors.Error | None:
         """Set `call.user`, and return why the policy does not admit the call."""
@@ -224,7 +227,7 @@ class Callers:
                     self._user_of(before, call)  # an open stream is a use of its token
         if policy is not None and policy is not before:
             self._policy = policy
-            if (policy.revision, policy.enabled) != (before.revision, before.enabled):
+            if _generation(policy) != _generation(before):
                 self._node.announce()  # proxies go by it
                 self._recheck_streams(was_enabled=before.enabled)
 
