@@ -157,9 +157,14 @@ class StateMachine:
         return View(reader, State.load(reader))
 
     def get_all(self, reader: Reader, keys: Sequence[bytes], user: str | None = None) -> list[bytes]:
-        """Return the serialized reply to a Range for each of these keys alone."""
-        view = self._view_for(reader, user, lambda it: it.check_keys(Access.READ, keys))
-        return execute_gets(view, keys)
+        """Return the serialized reply to a Range for each of these keys alone; empty if the user may not read
+        that key."""
+        forbidden: set[bytes] = set()
+        view = self._view_for(reader, user, lambda it: forbidden.update(it.forbidden(Access.READ, keys)))
+        replies = execute_gets(view, keys)
+        if not forbidden:
+            return replies
+        return [b"" if key in forbidden else reply for key, reply in zip(keys, replies, strict=True)]
 
     def read_txn(
         self,

@@ -37,9 +37,17 @@ class Rights:
         if name not in self._policy.users:
             raise _denied()
 
-    def check_keys(self, access: Access, keys: Iterable[bytes]) -> None:
+    def forbidden(self, access: Access, keys: Iterable[bytes]) -> list[bytes]:
+        """Return those of the keys to which the user lacks this access."""
         self.check_signed_in()
-        if not self._is_root and not all(self._policy.permits(self._user, access, key) for key in keys):
+        return (
+            []
+            if self._is_root
+            else [key for key in keys if not self._policy.permits(self._user, access, key)]
+        )
+
+    def check_keys(self, access: Access, keys: Iterable[bytes]) -> None:
+        if self.forbidden(access, keys):
             raise _denied()
 
     def check_range(self, access: Access, key: bytes, range_end: bytes) -> None:

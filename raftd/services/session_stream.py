@@ -30,7 +30,7 @@ from raftd.services.requests import (
 )
 from raftd.services.writes import Writes
 from raftd.shared import limits, session_pb2
-from raftd.shared.errors import OK, Status
+from raftd.shared.errors import OK, PERMISSION_DENIED_ERROR, Status
 from raftd.shared.front.parsing import off_trio_if_large
 from raftd.shared.front.session_stream import SessionFront
 from raftd.shared.http2.parts import Serialized
@@ -279,7 +279,11 @@ class SessionStream(SessionFront):
             results = [ReadResult(read_id, refused.code, refused.text) for read_id in ids]
         else:
             prefix = self._service.headers.prefix
-            rows = [(read_id, OK, "", prefix + body) for read_id, body in zip(ids, answer, strict=True)]
+            code, text = PERMISSION_DENIED_ERROR
+            rows = [
+                (read_id, OK, "", prefix + body) if body else (read_id, code, text, b"")
+                for read_id, body in zip(ids, answer, strict=True)
+            ]
             results = named(ReadResult, rows)
         self._replies.add_read_results(results)
         self._schedule()
