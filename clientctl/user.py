@@ -25,6 +25,9 @@ SIGN_IN_S: Final = 30.0
 _Received = TypeVar("_Received")
 
 _NOT_ENABLED: Final = "authentication is not enabled"
+_NO_TOKEN: Final = {"token": "none"}
+"""Sent while authentication is off. Once it is on, servers refuse this, and the user signs in. Without any
+token they would take the call for nobody's, or for that of the user in the certificate."""
 
 
 class SignInFailed(InvalidRequest):
@@ -155,7 +158,7 @@ class _UserLink:
         metadata: Mapping[str, str] | None,
         token: Mapping[str, str],
     ) -> Any:
-        together = {**(metadata or {}), **token}
+        together = {**(metadata or {}), **(token or _NO_TOKEN)}
         return await self._link.unary(method, request, timeout=timeout, metadata=together)
 
     @asynccontextmanager
@@ -170,8 +173,9 @@ class _UserLink:
             if not token or (status is not None and _wants_token(status)):
                 self._user.forget(token)
 
+        together = {**(metadata or {}), **(token or _NO_TOKEN)}
         try:
-            async with self._link.stream(method, request, metadata={**(metadata or {}), **token}) as stream:
+            async with self._link.stream(method, request, metadata=together) as stream:
                 yield cast("MessageStream", _UserStream(stream, ended))
         except Status as status:
             ended(status)

@@ -218,3 +218,40 @@ async def test_users_share_the_connections_of_a_proxy_and_count_in_its_metrics(t
             await call(name, rpc.TxnRequest())
         assert len(channel.node.reads.unsent.connections) <= 3, "the leader table, reads and writes"
         assert (await channel.unary(COUNTERS, table_pb2.CountersRequest())).counters["writes"] == before + 20
+
+
+@ways
+@pytest.mark.parametrize("consistency", ["linearizable", "serializable"])
+async def test_a_forbidden_get_fails_alone_in_its_batch(tmp_path, way, consistency):
+    served = {}
+
+    async def get(key):
+        try:
+            served[key] = (await client.get(key, consistency=consistency)).count
+        except InvalidRequest as error:
+            served[key] = error.text
+
+    async with with_users(tmp_path, way) as (call, channel, _):
+        await call("ann", PUT)
+        async with Client([channel.address], user="ann", password="of ann", timeout=BOUND_S) as client:
+            await client.get(PUT.key)
+            async with trio.open_nursery() as nursery:
+                for key in (PUT.key, b"forbidden", b"a/absent"):
+                    nursery.start_soon(get, key)
+    assert served == {PUT.key: 1, b"forbidden": errors.PERMISSION_DENIED_ERROR.text, b"a/absent": 0}
+
+
+@ways
+@pytest.mark.parametrize("first", ["put", "get", "watch", "lease"])
+async def test_a_client_signs_in_once_authentication_is_enabled(tmp_path, way, first):
+    """It was told that authentication is off, and has had no stream that the change could have ended."""
+    async with with_users(tmp_path, way) as (call, channel, _):
+        await call("root", auth.AuthDisableRequest())
+        async with Client([channel.address], user="ann", password="of ann", timeout=BOUND_S) as client:
+            await client.member_list()
+            await call("", auth.AuthEnableRequest())
+            if first in ("put", "get"):
+                await getattr(client, first)(*(PUT.key, b"")[: 2 if first == "put" else 1])
+            else:
+                async with client.watch(PUT.key) if first == "watch" else client.lease(60):
+                    assert (await client.put(PUT.key, b"")).header.revision == 2

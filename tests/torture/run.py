@@ -28,7 +28,7 @@ CLEANUP_S = 30.0
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """Faults go on for `seconds`; with 0, until each has had its turn. `rate` is calls per second.
+    """Faults last for `seconds`; with 0, until each has had its turn. `rate` is calls per second.
     `earlier` names the release of one member, if that is not this one."""
 
     seed: int

@@ -15,7 +15,7 @@ from tests.whole_path.stage import Stage
 LAST_STEP_S = 0.3
 """The time that the last step has before the healing."""
 LEASES_WAITED_SHARE = 0.15
-"""So many histories wait for their last leases to expire. The others jump ahead in cluster time."""
+"""This share of the histories waits for the last leases to expire. The others jump ahead in cluster time."""
 
 
 def end(stage: Stage) -> None:

@@ -45,7 +45,7 @@ EMPHASES = (0.02, 1, 1, 4)
 """Factors for the weight of a sentence."""
 CALLS_AROUND_S = (-0.008, -0.004, -0.002, 0.005, 0.05, 0.6)
 CALLS_AROUND = 3
-"""For so many of these a call begins up to so long after a fault or a change."""
+"""How many of these delays are drawn for each fault or change. A call begins within each."""
 LOAD, LOAD_SHARE, LOAD_LEAD_S = "keeps putting {} for 60 ms", 0.5, 0.01
 """That share of the changes of members, users and time happens under load, which begins so much earlier."""
 WATCHER_SHARE = 0.6
