@@ -7,6 +7,7 @@ import pytest
 import trio
 
 from clientctl import Client
+from clientctl.cli.cluster import _active_alarms
 from clientctl.errors import InvalidRequest
 from raftd.kv.policy import POLICY_VERSION
 from raftd.kv.renewals import TOKEN_S, renewed_until_s
@@ -16,6 +17,7 @@ from raftd.shared import rpc_pb2 as rpc
 from raftd.shared.errors import Status
 from tests.authentication import METHODS
 from tests.node.serving import BOUND_S, KV, until
+from tests.shared.http import get
 from tests.test_authentication import WATCH, cheap_hashes, error_of, responses_until, with_users  # noqa: F401
 
 ways = pytest.mark.parametrize("way", ["node", "proxy"])
@@ -225,7 +227,7 @@ async def test_users_share_the_connections_of_a_proxy_and_count_in_its_metrics(t
 async def test_a_forbidden_get_fails_alone_in_its_batch(tmp_path, way, consistency):
     served = {}
 
-    async def get(key):
+    async def read(key):
         try:
             served[key] = (await client.get(key, consistency=consistency)).count
         except InvalidRequest as error:
@@ -237,7 +239,7 @@ async def test_a_forbidden_get_fails_alone_in_its_batch(tmp_path, way, consisten
             await client.get(PUT.key)
             async with trio.open_nursery() as nursery:
                 for key in (PUT.key, b"forbidden", b"a/absent"):
-                    nursery.start_soon(get, key)
+                    nursery.start_soon(read, key)
     assert served == {PUT.key: 1, b"forbidden": errors.PERMISSION_DENIED_ERROR.text, b"a/absent": 0}
 
 
@@ -255,3 +257,51 @@ async def test_a_client_signs_in_once_authentication_is_enabled(tmp_path, way, f
             else:
                 async with client.watch(PUT.key) if first == "watch" else client.lease(60):
                     assert (await client.put(PUT.key, b"")).header.revision == 2
+
+
+@ways
+async def test_a_node_that_has_missed_a_grant_refuses_no_watch_for_good(tmp_path, way):
+    async with with_users(tmp_path, way, 3) as (_, channel, tokens):
+        members = channel.members
+        lagging, *others = members.all
+        await until(lambda: len({it.node.tables.applied_index for it in members.all}) == 1)
+        await lagging.stop()
+        grant = auth.AuthRoleGrantPermissionRequest(name="a", perm=auth.Permission(key=b"new"))
+        async with Client(
+            [it.address for it in others], user="root", password="of root", timeout=BOUND_S
+        ) as root:
+            await root.put("elected", "")
+            await root.call_once(METHODS[grant.DESCRIPTOR.full_name], grant)
+        for member in others:
+            await member.stop()
+        members.start(lagging)
+        await lagging.process.is_ready.wait()
+        create = rpc.WatchRequest(create_request=rpc.WatchCreateRequest(key=b"new", start_revision=1))
+        while True:
+            try:
+                async with channel.stream(WATCH, metadata={"token": tokens["ann"]}) as stream:
+                    await stream.send(create)
+                    assert not (await stream.receive_all())[0].canceled
+                break  # a proxy keeps it until there is a quorum
+            except Status as status:
+                if (status.code, status.text) == errors.NO_LEADER:
+                    break
+                assert status.code == errors.UNAVAILABLE  # noqa: PT017
+                await trio.lowlevel.checkpoint()
+
+
+@ways
+async def test_alarms_are_known_without_a_user_and_without_a_quorum(tmp_path, way):
+    async with with_users(tmp_path, way, 3) as (call, channel, _), Client([channel.address]) as nobody:
+        survivor, *lost = channel.members.all
+        await call(
+            "root", rpc.AlarmRequest(action="ACTIVATE", alarm="NOSPACE", memberID=survivor.node.raft.node_id)
+        )
+        with trio.fail_after(BOUND_S):
+            while "NOSPACE" not in await _active_alarms(nobody, channel.address):
+                pass
+            for member in lost:
+                await member.stop()
+            while (await nobody.leader_table(channel.address)).leader:
+                pass
+        assert "ALARM NOSPACE" in (await get(channel.address, "/health?serializable=true")).text

@@ -143,10 +143,15 @@ def _health(settings: Settings, cluster: bool) -> int:
 async def _active_alarms(client: "Client", endpoint: str) -> str:
     """Return a server's alarms in etcdctl's words, or nothing."""
     from clientctl.connection.link import MAINTENANCE
+    from clientctl.errors import InvalidRequest
     from raftd.shared.rpc_pb2 import AlarmRequest, AlarmType
 
-    reply = await client.call_once(MAINTENANCE["Alarm"], AlarmRequest(), endpoint=endpoint)
-    names = dict.fromkeys(AlarmType.Name(it.alarm) for it in reply.alarms)
+    try:
+        alarms = (await client.call_once(MAINTENANCE["Alarm"], AlarmRequest(), endpoint=endpoint)).alarms
+    except InvalidRequest:  # a certificate that names no user may still read the leader table
+        table = await client.leader_table(endpoint)
+        alarms = () if table is None else table.alarms.raised
+    names = dict.fromkeys(AlarmType.Name(it.alarm) for it in alarms)
     return f"Active Alarm(s): {' '.join(names)}" if names else ""
 
 

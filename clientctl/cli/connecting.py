@@ -82,7 +82,7 @@ class VerbClient(Client):
     async def _table_instead(self, error: KeyValueError, endpoint: str, timeout: float) -> TableUpdate:
         """Return a server's leader table if `error` is a refusal for lack of a user. Otherwise raise it."""
         lacks_user = (error.code, error.text) in (errors.USER_EMPTY, errors.PERMISSION_DENIED_ERROR)
-        if lacks_user and (table := await self._leader_table(endpoint, timeout)) is not None:
+        if lacks_user and (table := await self.leader_table(endpoint, timeout=timeout)) is not None:
             return table
         raise error
 

@@ -104,11 +104,11 @@ class Administration:
             if error.code != errors.PERMISSION_DENIED:
                 raise
             # A node may refuse the caller without consulting the leader, so the refusal proves nothing.
-            table = await self._leader_table(endpoint, timeout)
+            table = await self.leader_table(endpoint, timeout=timeout)
             if table is not None and not table.leader:
                 raise not_done(*errors.NO_LEADER) from None
 
-    async def _leader_table(self, endpoint: str, timeout: float | None) -> TableUpdate | None:
+    async def leader_table(self, endpoint: str, *, timeout: float | None = None) -> TableUpdate | None:
         """Return a server's view of the cluster, for which callers need no user; None from an etcd."""
         try:
             with trio.move_on_after(self._timeout if timeout is None else timeout):

@@ -186,6 +186,16 @@ class LeaderTable:
             return "behind"
         return HEALTHY if self.leader is not None and view.leader == self.leader.member_id else LEADERLESS
 
+    def alarms(self, now: float) -> TableAlarms | None:
+        """Return the alarms that nodes report, or None if they are unknown. The leader's report is preferred:
+        followers lag a little, but the leader's release may not report any. A node without a leader knows of
+        no other member's alarms, so it counts only if it has one."""
+        views = sorted(self.live_nodes(), key=lambda view: view.member_id != view.leader)
+        for view in views:
+            if view.alarms is not None and self.health(view, now) == HEALTHY:
+                return view.alarms
+        return next((view.alarms for view in views if view.alarms is not None and view.alarms.raised), None)
+
     def is_usable(self, view: NodeView, now: float) -> bool:
         """True if the node is healthy, or lacks only contact with a leader."""
         return self.health(view, now) in (HEALTHY, LEADERLESS)

@@ -11,6 +11,7 @@ import trio
 from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import Message
 
+from clientctl.errors import never_sent
 from proxyd.cluster.choice import NodeChoice
 from proxyd.cluster.leader_table import LeaderTable, NodeView
 from proxyd.cluster.node_link import HasLinks, NodeLink, redial_pause_s
@@ -83,7 +84,7 @@ class Nodes:
             try:
                 reply: bytes = await link.unary(method, request, call.deadline, self.on_behalf_of(call))
             except Status as status:
-                if status.code != errors.UNAVAILABLE or not again:
+                if status.code != errors.UNAVAILABLE or not (again or never_sent(status)):
                     raise
             else:
                 return reply

@@ -6,7 +6,7 @@ import trio
 from google.protobuf.message import DecodeError
 
 from proxyd import config
-from proxyd.cluster.leader_table import HEALTHY, LeaderTable
+from proxyd.cluster.leader_table import LeaderTable
 from proxyd.routing.unary_calls import Nodes
 from raftd.shared import rpc_pb2
 from raftd.shared.errors import Status
@@ -17,8 +17,8 @@ _NAMES: Final[dict[int, str]] = {number: name for name, number in rpc_pb2.AlarmT
 
 
 class Alarms:
-    """Asks the leader. With authentication on that call needs a user, and a proxy is none: then it goes by
-    the alarms that nodes report with each heartbeat."""
+    """Asks the leader. With authentication on that call needs a user, and a proxy is none: then, and
+    without a leader, it goes by the alarms that nodes report with each heartbeat."""
 
     def __init__(self, table: LeaderTable, nodes: Nodes) -> None:
         self._table = table
@@ -26,20 +26,15 @@ class Alarms:
 
     async def raised(self) -> list[tuple[int, str]] | None:
         """Return the member and the name of each alarm, such as NOSPACE; None if they are unknown."""
-        if self._table.leader is None:
-            return None
-        raised = self._reported() if self._table.has_users else await self._asked()
+        can_ask = self._table.leader is not None and not self._table.has_users
+        raised = await self._asked() if can_ask else self._reported()
         if raised is None:
             return None
         return [(member, _NAMES.get(alarm, str(alarm))) for member, alarm in raised]
 
     def _reported(self) -> list[tuple[int, int]] | None:
-        """Prefer the leader's report. Followers lag a little, but the leader's release may not report any."""
-        now = trio.current_time()
-        for view in sorted(self._table.live_nodes(), key=lambda view: view.member_id != view.leader):
-            if view.alarms is not None and self._table.health(view, now) == HEALTHY:
-                return [(it.member_id, it.alarm) for it in view.alarms.raised]
-        return None
+        alarms = self._table.alarms(trio.current_time())
+        return None if alarms is None else [(it.member_id, it.alarm) for it in alarms.raised]
 
     async def _asked(self) -> list[tuple[int, int]] | None:
         call = own_call("http:alarms", trio.current_time() + config.ALARMS_TIMEOUT_S)

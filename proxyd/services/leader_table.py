@@ -58,4 +58,5 @@ class TableService(TableFront):
             election_timeout_ms=table.election_timeout_ms,
             compacted_revision=table.compacted_revision,
             members=table.members if with_members else None,
+            alarms=table.alarms(trio.current_time()),
         )

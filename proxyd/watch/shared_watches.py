@@ -123,15 +123,16 @@ class SharedWatches:
         return self.known_revision
 
     async def refusal(self, key_range: KeyRange) -> str:
-        """Return why this user may not watch a range; nothing if they may, or no node tells in time."""
+        """Return why this user may not watch a range; nothing if they may, or no node tells in time. Without
+        a leader a node may have missed a grant, so none is asked."""
+        if self._table.leader is None:
+            return ""
         key, range_end = key_range
         # Rights are checked for both branches, and only the other one is executed.
-        unread = RangeRequest(key=key, range_end=range_end, serializable=self._table.leader is None)
+        unread = RangeRequest(key=key, range_end=range_end)
         probe = TxnRequest(failure=[RequestOp(request_range=unread)]).SerializeToString()
         deadline = trio.current_time() + config.WATCH_NOW_TIMEOUT_S
-        result = await self._reads.execute(
-            probe, deadline, ConnectionState(), txn=True, serializable=unread.serializable
-        )
+        result = await self._reads.execute(probe, deadline, ConnectionState(), txn=True)
         error = result.code, result.text
         is_refused = error == errors.PERMISSION_DENIED_ERROR or error in errors.SIGN_IN_NEEDED
         return refusal_text(Status(result.code, result.text)) if is_refused else ""

@@ -126,7 +126,7 @@ class Auth:
     async def user_get(
         self, request: auth_pb2.AuthUserGetRequest, call: Call
     ) -> auth_pb2.AuthUserGetResponse:
-        policy = await self._policy(call)
+        policy = await self._policy_of_user(call)
         if policy.enabled and policy.name_of(call.user) != request.name and not policy.is_root(call.user):
             raise Status(*errors.PERMISSION_DENIED_ERROR)
         if request.name not in policy.users:
@@ -144,7 +144,7 @@ class Auth:
     async def role_get(
         self, request: auth_pb2.AuthRoleGetRequest, call: Call
     ) -> auth_pb2.AuthRoleGetResponse:
-        policy = await self._policy(call)
+        policy = await self._policy_of_user(call)
         if policy.enabled and not policy.is_root(call.user):
             user = policy.users.get(policy.name_of(call.user) or "")
             if user is None or request.role not in user.roles:
@@ -170,6 +170,13 @@ class Auth:
         policy = await self._policy(call)
         header = self._headers.header(self._node.revision)
         return auth_pb2.AuthRoleListResponse(header=header, roles=sorted(policy.roles))
+
+    async def _policy_of_user(self, call: Call) -> Policy:
+        """Raises Status if authentication has been enabled since the call was admitted without a user."""
+        policy = await self._policy(call)
+        if policy.enabled and not call.user:
+            raise Status(*errors.USERS_CHANGED, outcome=errors.NOT_DONE_OUTCOME)
+        return policy
 
     async def _policy(self, call: Call) -> Policy:
         return await self._callers.present_policy(call.deadline)

@@ -195,8 +195,9 @@ class Callers:
         except Status as failed:
             raise Status(failed.code, failed.text, errors.NOT_DONE_OUTCOME) from None
         refusal = self._refusal(call, need, policy)
-        if refusal == errors.INVALID_AUTH_TOKEN and self._node.quorum.is_lost:
-            refusal = errors.NO_LEADER  # another member may have issued or renewed it
+        is_no_user = refusal == errors.PERMISSION_DENIED_ERROR and need is not Need.ROOT
+        if (is_no_user or refusal == errors.INVALID_AUTH_TOKEN) and self._node.quorum.is_lost:
+            refusal = errors.NO_LEADER  # other members may know the user, or have issued or renewed the token
         if refusal is not None:
             raise Status(*refusal, outcome=errors.NOT_DONE_OUTCOME)
         # The policy may have changed during the read, and `_applied` did not know this call yet.

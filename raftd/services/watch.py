@@ -144,7 +144,13 @@ class WatchStream(WatchFront):
     def _reason_to_refuse(self, request: rpc_pb2.WatchCreateRequest) -> str:
         if len(self._outbox.watchers) >= config.MAX_STREAM_WATCHES:
             return TOO_MANY_TEXT
-        return "" if self._may_watch(key_range(request.key, request.range_end)) else MAY_NOT
+        if self._may_watch(key_range(request.key, request.range_end)):
+            return ""
+        if (
+            not self._is_present
+        ):  # this node may have missed a grant, and clients never resume a refused watch
+            raise Status(*errors.NO_LEADER)
+        return MAY_NOT
 
     def _create(self, watch_id: int, request: rpc_pb2.WatchCreateRequest) -> None:
         next_revision = self._service.node.revision + 1

@@ -149,7 +149,7 @@ class TableUpdate(_message.Message):
 
     @_builtins.property
     def alarms(self) -> Global___TableAlarms:
-        """The alarms that this node knows of. Absent from proxies, and from nodes of earlier releases."""
+        """The alarms that this server knows of. Absent if they are unknown, and from earlier releases."""
 
     def __init__(
         self,
