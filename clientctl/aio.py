@@ -17,7 +17,7 @@ is lost, the block is cancelled, and leaving it raises `LeaseLost`.
 import asyncio
 import math
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar
@@ -30,13 +30,13 @@ from clientctl.background import Background, documented_as, with_arguments
 from clientctl.config import ELECTION_TTL_S, LOCK_TTL_S, STALE_AFTER_S, TIMEOUT_S
 from clientctl.connection.lifetime import NOT_ENTERED
 from clientctl.errors import ClientClosed, KeyValueError
-from clientctl.held import Lease, Lock, OpenCache, OpenElection
+from clientctl.held import Lease, Lock, OpenCache, OpenElection, usable
 from clientctl.requests import Data
 from clientctl.tls import Tls
 from clientctl.watch import Watch as WatchOnTrio
 from raftd.shared.kv_pb2 import Event, KeyValue
 from raftd.shared.rpc_pb2 import Compare, TxnResponse, WatchResponse
-from raftd.shared.trio_thread import Entered, TrioThread
+from raftd.shared.trio_thread import FORKED_TEXT, Entered, TrioThread
 
 _P = ParamSpec("_P")
 _R = TypeVar("_R")
@@ -67,7 +67,7 @@ def _iterating(
 
     @documented_as(method, returns="AsyncIterator")
     def iterate(client: "Client", /, *args: _P.args, **kwargs: _P.kwargs) -> AsyncIterator[_R]:
-        return _each(client.thread, partial(method, client.on_trio, *args, **kwargs))
+        return _Each(client.thread, partial(method, client.on_trio, *args, **kwargs))
 
     return iterate
 
@@ -82,19 +82,29 @@ def _watching(
     return watch
 
 
-async def _each(thread: TrioThread, make: Callable[[], AsyncIterator[_R]]) -> AsyncIterator[_R]:
-    iterator: list[AsyncIterator[_R]] = []
+class _Each(AsyncGenerator[_R, None]):
+    """An iterator of the client's thread. Unlike a generator it survives a cancelled step, as by
+    `wait_for`."""
 
-    async def step() -> _R:
-        if not iterator:
-            iterator.append(make())
-        return await anext(iterator[0])
+    def __init__(self, thread: TrioThread, make: Callable[[], AsyncIterator[_R]]) -> None:
+        self._thread = thread
+        self._make = make
+        self._iterator: AsyncIterator[_R] | None = None
+        self._is_closed = False
 
-    while True:
-        try:
-            yield await _wait(thread, step)
-        except StopAsyncIteration:
-            return
+    async def asend(self, value: None) -> _R:
+        if self._is_closed:
+            raise StopAsyncIteration
+        return await _wait(self._thread, self._step)
+
+    async def athrow(self, error: Any, *_: Any) -> _R:
+        self._is_closed = True
+        raise error
+
+    async def _step(self) -> _R:
+        if self._iterator is None:
+            self._iterator = self._make()
+        return await anext(self._iterator)
 
 
 @asynccontextmanager
@@ -218,13 +228,12 @@ class Client:
         self, name: Data, *, ttl: int = LOCK_TTL_S, lease: Lease | None = None, timeout: float | None = None
     ) -> AsyncIterator[Lock]:
         """Hold the lock `name` while the block runs. If this client crashes, the lock ends `ttl` seconds
-        later. It has a lease of its own, or uses `lease`.
+        later. It has a lease of its own, or uses `lease`; callers that share a lease also share the lock.
 
         Raises `WaitTimeout` if another client still holds it after `timeout` seconds; with `timeout=0` this
         is a try-lock.
         """
-        on_trio_lease = None if lease is None else lease.on_trio
-        hold = partial(self.on_trio.lock, name, ttl=ttl, lease=on_trio_lease, timeout=timeout)
+        hold = partial(self.on_trio.lock, name, ttl=ttl, lease=usable(lease), timeout=timeout)
         async with _inside(self.thread, hold) as (lock, entered):
             yield Lock.of(lock, entered)
 
@@ -339,6 +348,8 @@ class Cache(OpenCache):
 
     @property
     def on_trio(self) -> cache.Cache:
+        if self._thread.is_inherited:
+            raise RuntimeError(FORKED_TEXT)
         return self._opened
 
     async def wait(self, revision: int, *, timeout: float | None = None) -> cache.Snapshot:
@@ -360,8 +371,7 @@ class Election(OpenElection):
 
         Raises `WaitTimeout` if another candidate still leads after `timeout` seconds.
         """
-        on_trio_lease = None if lease is None else lease.on_trio
-        campaign = partial(self._election.campaign, value, lease=on_trio_lease, timeout=timeout)
+        campaign = partial(self._election.campaign, value, lease=usable(lease), timeout=timeout)
         async with _inside(self._thread, campaign) as (leadership, entered):
             yield Leadership(self._thread, leadership, Lease(leadership.lease, entered))
 
@@ -371,7 +381,7 @@ class Election(OpenElection):
 
     def observe(self) -> AsyncIterator[KeyValue]:
         """Iterate over the leaders' keys and values, from the present one on."""
-        return _each(self._thread, self._election.observe)
+        return _Each(self._thread, self._election.observe)
 
 
 class Leadership:

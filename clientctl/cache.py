@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Self
 import trio
 
 from clientctl.config import CACHE_RETRY_S
-from clientctl.errors import Compacted, KeyValueError, WaitTimeout
+from clientctl.errors import ClientClosed, Compacted, InvalidRequest, KeyValueError, NotDone, WaitTimeout
 from clientctl.requests import Data, to_bytes
 from raftd.shared.rpc_pb2 import WatchResponse
 
@@ -59,7 +59,8 @@ class Snapshot(Mapping[bytes, bytes]):
 
 class CacheView(Mapping[bytes, bytes]):
     """A read-only mapping that follows a prefix. Each lookup or iteration sees one revision, and waits for no
-    server. Keys are whole, with their prefix, and may be looked up as bytes or text."""
+    server. Keys are whole, with their prefix, and may be looked up as bytes or text. `dict(cache)` makes a
+    lookup for each key, so copy a snapshot instead: `dict(cache.snapshot())`."""
 
     @abstractmethod
     def snapshot(self) -> Snapshot:
@@ -94,6 +95,8 @@ class Cache(CacheView):
             raise ValueError(f"stale_after must be above 0, not {stale_after}")
         self.error: KeyValueError | None = None
         """Why the last attempt to reach a server failed; None after a success."""
+        self.fallback: Snapshot | None = None
+        """What the cache starts from, stale, if no server answers when it is entered."""
         self._client = client
         self._nursery = nursery
         self._prefix = prefix
@@ -110,7 +113,12 @@ class Cache(CacheView):
         self._watching = trio.CancelScope()
 
     async def __aenter__(self) -> Self:
-        await self._load()
+        try:
+            await self._load()
+        except NotDone as error:
+            if self.fallback is None:
+                raise
+            self._snapshot, self.error = self.fallback, error
         self._nursery.start_soon(self._run)
         return self
 
@@ -133,14 +141,19 @@ class Cache(CacheView):
     async def wait(self, revision: int, *, timeout: float | None = None) -> Snapshot:
         """Return a snapshot at `revision` or later, such as that of a write's reply, to any key.
 
-        Raises `WaitTimeout` after `timeout` seconds.
+        Raises `WaitTimeout` after `timeout` seconds, and `InvalidRequest` if the user may no longer read the
+        prefix.
         """
         with trio.move_on_after(math.inf if timeout is None else timeout):
             while self.revision < revision:
+                if self._is_closed:
+                    raise ClientClosed("this cache is closed")
                 with trio.move_on_after(CACHE_RETRY_S):
                     await self._changed.wait()
                     continue
                 await self._confirm()  # the write may have been outside the prefix
+                if isinstance(self.error, InvalidRequest) and not isinstance(self.error, Compacted):
+                    raise self.error
         if self.revision < revision:
             raise WaitTimeout.of(f"revision {revision}", timeout)
         return self.snapshot()

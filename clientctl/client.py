@@ -475,7 +475,7 @@ class Client(Administration, Keys):
         Ticks are due at multiples of `seconds` since 1970, or by a `cron` expression in `timezone`. Ticks
         that were due while no worker was waiting come at once, oldest first; with `skip_missed` only the
         latest does. A tick is not repeated if its worker dies. Each is a `clientctl.schedule.Tick`, with a
-        fencing token.
+        fencing token. The first step raises `NotDone` if no server answers; later outages are waited out.
         """
         times = Times(seconds, cron, timezone)
         return Schedule(self, to_bytes(name), times, self._lease_limits, skip_missed=skip_missed)

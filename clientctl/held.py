@@ -43,6 +43,17 @@ class Lease:
             raise LeaseLost(errors.NOT_FOUND, f"lease {self.id:016x} expired or revoked")
 
 
+def usable(lease: Lease | None) -> leases.Lease | None:
+    """Return the lease for a lock or a campaign. Raises `LeaseLost`, also in a forked child: with its
+    parent's lease it would take its parent's place."""
+    if lease is None:
+        return None
+    if not isinstance(lease, Lease):
+        raise TypeError(f"lease must be that of a `client.lease(…)` block, not {type(lease).__name__}")
+    lease.check()
+    return lease.on_trio
+
+
 @dataclass(frozen=True, slots=True)
 class Lock:
     """A lock that is held. `revision` is a fencing token, and `held` a condition for `Client.txn`, as in

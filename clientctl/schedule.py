@@ -51,6 +51,8 @@ class Times:
             raise ValueError("give either seconds or cron")
         if seconds is not None and not 0.001 <= seconds <= 1e9:
             raise ValueError(f"seconds must be between 0.001 and 1e9, not {seconds}")
+        if not isinstance(cron, str | None):
+            raise TypeError('cron must be text, such as "0 3 * * *"')
         if not isinstance(timezone, tzinfo):
             raise TypeError('timezone must be a tzinfo, such as zoneinfo.ZoneInfo("Europe/Berlin")')
         self._period = timedelta(seconds=seconds or 0)
@@ -92,11 +94,15 @@ class Schedule:
         self._times = times
         self._limits = limits
         self._skip_missed = skip_missed
+        self._has_connected = False
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> Tick:
+        if not self._has_connected:  # an outage is waited out, but a wrong endpoint must not go unnoticed
+            await self._client.get(self._key)
+            self._has_connected = True
         while True:
             last = await repeat(self._last_claim, self._limits)
             due = self._times.after(self._time_of(last))
@@ -119,7 +125,9 @@ class Schedule:
 
     def _time_of(self, claim: KeyValue) -> datetime:
         try:
-            moment = datetime.fromisoformat(claim.value.partition(b" ")[0].decode())
+            # Other data, such as the number 20240101, must not pass for a time.
+            day, time = claim.value.partition(b" ")[0].decode().split("T")
+            moment = datetime.fromisoformat(f"{day}T{time}")
         except ValueError:
             raise ValueError(
                 f"key {self._key!r} holds no schedule: delete it, or choose another name"

@@ -29,7 +29,7 @@ from clientctl import client as trio_client
 from clientctl.background import Background, PerProcess, documented_as, with_arguments
 from clientctl.config import ELECTION_TTL_S, LOCK_TTL_S, STALE_AFTER_S, TIMEOUT_S
 from clientctl.errors import ClientClosed, KeyValueError
-from clientctl.held import Lease, Lock, OpenCache, OpenElection
+from clientctl.held import Lease, Lock, OpenCache, OpenElection, usable
 from clientctl.requests import Data
 from clientctl.tls import Tls
 from clientctl.watch import Watch as WatchOnTrio
@@ -202,13 +202,12 @@ class Client:
         self, name: Data, *, ttl: int = LOCK_TTL_S, lease: Lease | None = None, timeout: float | None = None
     ) -> Iterator[Lock]:
         """Hold the lock `name` while the block runs. If this client crashes, the lock ends `ttl` seconds
-        later. It has a lease of its own, or uses `lease`.
+        later. It has a lease of its own, or uses `lease`; callers that share a lease also share the lock.
 
         Raises `WaitTimeout` if another client still holds it after `timeout` seconds; with `timeout=0` this
         is a try-lock.
         """
-        on_trio_lease = None if lease is None else lease.on_trio
-        hold = partial(self.on_trio.lock, name, ttl=ttl, lease=on_trio_lease, timeout=timeout)
+        hold = partial(self.on_trio.lock, name, ttl=ttl, lease=usable(lease), timeout=timeout)
         with _inside(self.thread, hold) as (lock, entered):
             yield Lock.of(lock, entered)
 
@@ -300,14 +299,25 @@ class Watch:
 
 
 class Cache(OpenCache):
-    """A read-only mapping that follows a prefix. A forked child reads the prefix again on first use."""
+    """A read-only mapping that follows a prefix. A forked child reads the prefix again on first use;
+    if no server answers, it starts from its parent's values."""
 
     def __init__(self, client: Client, prefix: Data, stale_after: float) -> None:
         self._client = client
+        self._latest: cache.Cache | None = None
+        """In a forked child this is the parent's, until the child has its own."""
+        self._is_closed = False
 
         def enter() -> Entered[cache.Cache]:
-            entered = Entered(client.thread, partial(client.on_trio.cache, prefix, stale_after=stale_after))
-            _value_of(entered)
+            on_trio, inherited = client.on_trio, self._latest
+
+            def make() -> cache.Cache:
+                made = on_trio.cache(prefix, stale_after=stale_after)
+                made.fallback = None if inherited is None else inherited.snapshot()
+                return made
+
+            entered = Entered(client.thread, make)
+            self._latest = _value_of(entered)
             return entered
 
         self._entered = PerProcess(enter)
@@ -320,7 +330,10 @@ class Cache(OpenCache):
 
     @property
     def on_trio(self) -> cache.Cache:
-        return self._entered.get().value.result()
+        if not self._is_closed:
+            self._entered.get()
+        assert self._latest is not None
+        return self._latest
 
     def wait(self, revision: int, *, timeout: float | None = None) -> cache.Snapshot:
         """Return a snapshot at `revision` or later, such as that of a write's reply, to any key.
@@ -331,6 +344,7 @@ class Cache(OpenCache):
 
     def close(self) -> None:
         """Stop following the prefix, as leaving the block does."""
+        self._is_closed = True
         if (entered := self._entered.peek()) is not None:
             with suppress(ClientClosed):
                 entered.leave().result()
@@ -347,8 +361,7 @@ class Election(OpenElection):
 
         Raises `WaitTimeout` if another candidate still leads after `timeout` seconds.
         """
-        on_trio_lease = None if lease is None else lease.on_trio
-        campaign = partial(self._election.campaign, value, lease=on_trio_lease, timeout=timeout)
+        campaign = partial(self._election.campaign, value, lease=usable(lease), timeout=timeout)
         with _inside(self._thread, campaign) as (leadership, entered):
             yield Leadership(self._thread, leadership, Lease(leadership.lease, entered))
 

@@ -1,6 +1,9 @@
 """The verb txn, which reads a transaction in etcdctl's syntax from standard input."""
 
+import os
 import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from typing import TYPE_CHECKING
 
 import click
@@ -50,7 +53,8 @@ def _txn(settings: Settings, interactive: bool) -> int:
                 say(title)
             sections.append(list(read_section(lines.read, is_last=title is titles[-1])))
         if not (interactive or settings.as_etcdctl or sys.stdin.isatty()):
-            check_end(lines.read)
+            with _without_waiting():
+                check_end(lines.read)
         conditions = [parse_comparison(line) for line in sections[0]]
         success, failure = ([_operation(line) for line in section] for section in sections[1:])
     except ScriptError as error:
@@ -59,6 +63,17 @@ def _txn(settings: Settings, interactive: bool) -> int:
     reply = _execute(settings, request)
     write_reply(settings, reply, lambda: output.simple_txn(reply, output.show_as(hex=settings.hex)))
     return DONE if reply.succeeded else settings.negative
+
+
+@contextmanager
+def _without_waiting() -> Iterator[None]:
+    """Within the block, standard input ends where it would block: a program may keep its pipe open until it
+    has the answer."""
+    with ExitStack() as undo:
+        with suppress(OSError):  # not a file
+            undo.callback(os.set_blocking, sys.stdin.fileno(), os.get_blocking(sys.stdin.fileno()))
+            os.set_blocking(sys.stdin.fileno(), False)
+        yield
 
 
 def _execute(settings: Settings, request: "TxnRequest") -> "TxnResponse":

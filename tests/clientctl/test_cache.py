@@ -7,7 +7,7 @@ import trio
 
 from clientctl import aio, sync
 from clientctl.client import Client
-from clientctl.errors import WaitTimeout
+from clientctl.errors import ClientClosed, WaitTimeout
 from clientctl.requests import delete_request, put_request
 from raftd.testing import Cluster
 
@@ -108,3 +108,25 @@ def test_it_survives_a_failover_and_is_stale_without_a_majority():
             assert cache.wait(client.put("c/a", "2").header.revision, timeout=BOUND_S) == {b"c/a": b"2"}
             while cache.is_stale:
                 client.get("c/a")
+
+
+def test_a_child_starts_from_its_parents_values_in_an_outage(monkeypatch):
+    with Cluster() as cluster, sync.Client(cluster.endpoints, timeout=1) as client:
+        client.put("c/a", "1", timeout=BOUND_S)
+        with client.cache("c/") as cache, monkeypatch.context() as forked:
+            cluster.members[0].kill()
+            forked.setattr("os.getpid", lambda: -1)
+            assert (cache["c/a"], cache.is_stale) == (b"1", True)
+            forked.undo()
+            cluster.members[0].start()
+            forked.setattr("os.getpid", lambda: -1)
+            revision = client.put("c/a", "2", timeout=BOUND_S).header.revision
+            assert cache.wait(revision, timeout=BOUND_S) == {b"c/a": b"2"}
+            client.close()
+
+
+def test_a_closed_cache_does_not_wait(writer):
+    with writer.cache("c/") as cache:
+        pass
+    with pytest.raises(ClientClosed):
+        cache.wait(cache.revision + 1)

@@ -1,6 +1,7 @@
 """`Client.every`, at a raftd and at an etcd, with a wall clock that the tests set."""
 
 import asyncio
+from contextlib import aclosing
 from datetime import UTC, datetime, timedelta
 from itertools import islice, pairwise
 from zoneinfo import ZoneInfo
@@ -10,7 +11,7 @@ import trio
 
 from clientctl import aio, schedule, sync
 from clientctl.client import Client
-from clientctl.errors import OutcomeUnknown
+from clientctl.errors import NotDone, OutcomeUnknown
 from clientctl.schedule import Times
 from raftd.testing import Cluster
 
@@ -110,11 +111,12 @@ async def test_a_claim_of_unknown_outcome_is_resolved(client, name, set_clock, m
     assert sorted([tick.due, *others]) == [NOON + MINUTE, NOON + 2 * MINUTE][: 1 + len(others)]
 
 
-async def test_a_key_that_holds_something_else_is_left_alone(client, name):
-    await client.put(name, b"\xff other data")
+@pytest.mark.parametrize("value", [b"\xff other data", b"20240101", b""])
+async def test_a_key_that_holds_something_else_is_left_alone(client, name, value):
+    await client.put(name, value)
     with pytest.raises(ValueError, match="holds no schedule"):
         await anext(client.every(name, seconds=1))
-    assert (await client.get(name)).kvs[0].value == b"\xff other data"
+    assert (await client.get(name)).kvs[0].value == value
 
 
 def test_the_blocking_and_the_asyncio_client_share_a_schedule(endpoint_of_either, name, set_clock):
@@ -154,3 +156,25 @@ def test_a_change_of_summer_time_neither_repeats_nor_skips(day, cron, hours):
         dues.append(times.after(dues[-1]))
     gaps = [(later - earlier) / timedelta(hours=1) for earlier, later in pairwise(dues)]
     assert hours[0] <= min(gaps) <= max(gaps) <= hours[1]
+
+
+def test_a_worker_is_told_that_no_server_is_there():
+    with Cluster() as cluster:
+        cluster.members[0].kill()
+        with pytest.raises(NotDone):
+            next(cluster.client(timeout=0.05).every("name", seconds=1))
+
+
+def test_an_asyncio_schedule_survives_a_timeout(endpoint_of_either, name, set_clock):
+    async def next_due():
+        async with (
+            aio.Client([endpoint_of_either]) as client,
+            aclosing(client.every(name, seconds=60)) as ticks,
+        ):
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(anext(ticks), 0.01)
+            set_clock(NOON + 2 * MINUTE)
+            return (await anext(ticks)).due
+
+    set_clock(NOON)
+    assert asyncio.run(next_due()) > NOON

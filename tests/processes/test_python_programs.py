@@ -16,6 +16,7 @@ import pytest
 
 from clientctl import Client, sync
 from raftd.shared import auth_pb2 as auth
+from raftd.testing import Cluster
 from tests.processes.cluster import BOUND_S, lasting_cluster
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("python programs")]
@@ -50,10 +51,14 @@ if __name__ == "__main__":
         assert client.lease_time_to_live(lease).TTL > 0
 """
 FORK = """
+from contextlib import suppress
+from clientctl.errors import LeaseLost
 election = client.election("made before")
 with client, client.lock("fork") as lock, client.watch("forked") as events:
     if not (child := os.fork()):
         assert lock.lease.lost
+        with suppress(LeaseLost), client.lock("fork", lease=lock.lease, timeout=0):
+            sys.exit(1)
         with election.campaign():
             client.put("forked", "")
         sys.exit(7)  # through all three blocks
@@ -134,6 +139,15 @@ def test_multiprocessing(save, method):
 def test_a_child_that_exits_leaves_the_lock_and_the_watch_to_its_parent(save):
     with running(save(FORK)) as program:
         assert program.wait(BOUND_S) == 0
+
+
+def test_txn_answers_while_its_input_is_open():
+    with Cluster() as etcd:
+        arguments = ("-m", "clientctl.main", "--endpoints", etcd.endpoint, "txn")
+        with running(*arguments, stdin=subprocess.PIPE) as program:
+            program.stdin.write(b"\nput a 1\n\n\n")
+            program.stdin.flush()
+            assert program.wait(BOUND_S) == 0
 
 
 def test_a_program_exits_with_its_blocks_still_open(save):
