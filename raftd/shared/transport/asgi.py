@@ -59,3 +59,7 @@ async def answer(application: Application, scope: Scope, responder: Responder) -
         if not has_begun:
             start = {"status": 500, "headers": [(b"content-type", b"text/plain")]}
             await send({"type": "http.response.body", "body": b"Internal Server Error\n"})
+    except BaseExceptionGroup as group:
+        # The request failed while it was being cancelled. Nobody is left to tell, and the error would end the
+        # server.
+        raise group.split(Exception)[1] or group from None
