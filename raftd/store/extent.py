@@ -53,7 +53,8 @@ class Extent:
         and not as SIGBUS. A shorter file alone proves nothing: LMDB does not write free pages at the end."""
         with suppress(OSError):  # Then the first commit fails too, and reports it.
             if os.stat(self._database).st_size < used_bytes:
-                os.truncate(self._database, used_bytes)
+                with open(self._database, "r+b") as file:  # the model of power losses sees `ftruncate` only
+                    file.truncate(used_bytes)
 
     def note(self) -> None:
         """Remember the present length, after a commit whose sync has made it durable."""
