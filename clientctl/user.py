@@ -25,7 +25,9 @@ SIGN_IN_S: Final = 30.0
 _Received = TypeVar("_Received")
 
 _NOT_ENABLED: Final = "authentication is not enabled"
-_NO_TOKEN: Final = {"token": "none"}
+_TOKENS_TRIED: Final = 3
+"""By one call: an outdated token, the placeholder, and none."""
+_PLACEHOLDER: Final = {"token": "none"}
 """Sent while authentication is off. Once it is on, servers refuse this, and the user signs in. Without any
 token they would take the call for nobody's, or for that of the user in the certificate."""
 
@@ -41,6 +43,9 @@ class User:
         self._request = AuthenticateRequest(name=name, password=password)
         self._token: Mapping[str, str] | None = None
         self._signing_in = trio.Lock()
+        self.placeholder: Mapping[str, str] = _PLACEHOLDER
+        """The metadata of calls while the server wants no token."""
+        self._is_placeholder_refused = False
 
     def dialling(self, dial: Dial) -> Dial:
         """Return a function that dials as `dial` does, for connections whose calls are this user's."""
@@ -72,11 +77,18 @@ class User:
             if self._token is None:
                 try:
                     self._token = {"token": (await authenticate(self._request)).token}
+                    self._is_placeholder_refused = False
                 except (Status, KeyValueError) as error:
                     if _NOT_ENABLED not in error.text:
                         raise
-                    self._token = {}
+                    # etcd 3.4 refuses unknown tokens while authentication is off, too.
+                    self._token, self.placeholder = {}, {} if self._is_placeholder_refused else _PLACEHOLDER
             return self._token
+
+    def refused(self, token: Mapping[str, str]) -> None:
+        """Forget metadata that the server has refused."""
+        self._is_placeholder_refused |= not token and self._token is token
+        self.forget(token)
 
     def forget(self, token: Mapping[str, str]) -> None:
         """Have the next call sign in again, because the server does not know this token any more."""
@@ -138,16 +150,19 @@ class _UserLink:
         timeout: float | None = None,
         metadata: Mapping[str, str] | None = None,
     ) -> Any:
-        """As `Link.unary`. A call that was refused for its token is made once more, with another one."""
+        """As `Link.unary`. A call that was refused for its token is made again, with another one."""
         if isinstance(request, AuthenticateRequest):
             return await self._link.unary(method, request, timeout=timeout)
-        token = await self._token()
-        try:
-            return await self._unary(method, request, timeout, metadata, token)
-        except Status as status:
-            if not _wants_token(status):
-                raise
-        self._user.forget(token)
+        for _ in range(_TOKENS_TRIED - 1):
+            token = await self._token()
+            try:
+                return await self._unary(method, request, timeout, metadata, token)
+            except Status as status:
+                if not _wants_token(status):
+                    raise
+            self._user.refused(token)
+            if await self._token():
+                break
         return await self._unary(method, request, timeout, metadata, await self._token())
 
     async def _unary(
@@ -158,7 +173,7 @@ class _UserLink:
         metadata: Mapping[str, str] | None,
         token: Mapping[str, str],
     ) -> Any:
-        together = {**(metadata or {}), **(token or _NO_TOKEN)}
+        together = {**(metadata or {}), **(token or self._user.placeholder)}
         return await self._link.unary(method, request, timeout=timeout, metadata=together)
 
     @asynccontextmanager
@@ -169,11 +184,12 @@ class _UserLink:
         token = await self._token()
 
         def ended(status: Status | None) -> None:
-            # Without a token, authentication may have been enabled meanwhile.
-            if not token or (status is not None and _wants_token(status)):
+            if status is not None and _wants_token(status):
+                self._user.refused(token)
+            elif not token:  # authentication may have been enabled meanwhile
                 self._user.forget(token)
 
-        together = {**(metadata or {}), **(token or _NO_TOKEN)}
+        together = {**(metadata or {}), **(token or self._user.placeholder)}
         try:
             async with self._link.stream(method, request, metadata=together) as stream:
                 yield cast("MessageStream", _UserStream(stream, ended))

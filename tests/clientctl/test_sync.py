@@ -6,6 +6,7 @@ import re
 import socket
 import threading
 from collections.abc import Iterator
+from contextlib import ExitStack
 
 import pytest
 
@@ -194,3 +195,11 @@ def test_a_closed_client_refuses_to_be_used(cluster: Cluster) -> None:
     client.close()
     with pytest.raises(ClientClosed, match="this client is closed"):
         client.put("a", "1")
+
+
+@pytest.mark.parametrize("first", ["put", "watch", "lease"])
+def test_a_user_is_served_while_authentication_is_off(endpoint_of_either, first):
+    with Client([endpoint_of_either], user="ann", password="pw", timeout=60) as client, ExitStack() as stack:
+        if first != "put":
+            stack.enter_context(client.watch("k") if first == "watch" else client.lease(60))
+        assert client.put("k", "v").header.revision
