@@ -24,8 +24,8 @@ def test_the_example_of_the_manual(capsys):
     (program,) = re.findall(r"^## grpcio$.*?^```python\n(.+?)^```$", MANUAL, re.MULTILINE | re.DOTALL)
     assert len([line for line in program.splitlines() if line]) <= 10
     with Cluster() as cluster:
-        leader = cluster.client().status(cluster.endpoint).leader
         exec(program.replace("127.0.0.1:2379", cluster.endpoint), {})
+        leader = cluster.client().status(cluster.endpoint).leader
     assert capsys.readouterr().out == f"b'hello'\nleader {leader}\n"
 
 

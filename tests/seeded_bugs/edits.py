@@ -291,8 +291,8 @@ EDITS = (
         0,
         "a proxy sees no alarms while authentication is on",
         "proxyd/services/alarms.py",
-        "self._reported() if self._table.has_users else",
-        "[] if self._table.has_users else",
+        "if can_ask else self._reported()",
+        "if can_ask else []",
         "tests/test_health.py",
     ),
     Edit(

@@ -120,7 +120,7 @@ BUGS = {
     ),
     "tokens-survive-auth-disable": Bug("raftd.kv", "enabled=False, token_key=token_key", "enabled=False"),
     "proxy-sees-no-alarms-with-users": Bug(
-        "proxyd", "self._reported() if self._table.has_users else", "[] if self._table.has_users else"
+        "proxyd", "if can_ask else self._reported()", "if can_ask else []"
     ),
     "proxy-shows-a-node-that-is-cut-off-as-healthy": Bug(
         "proxyd", "view.leader == self.leader.member_id else LEADERLESS", "True else LEADERLESS"
