@@ -6,12 +6,14 @@ their own (tests/test_compiled_modules.py).
 
 import os
 import sys
+from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from setuptools import setup
 from setuptools.command.build_ext import build_ext
 
+ROOT = Path(__file__).parent
 COMPILED = (
     "clientctl/session_stream",
     "proxyd/cluster",
@@ -50,28 +52,69 @@ INTERPRETED = {
     "raftd/store/jobs.py": "mypyc has no generic dataclasses",
     "raftd/store/overlay.py": "compiled code does not let other threads in while many rows are merged",
 }
-COLD = {
-    "proxyd/cluster": "dial leader_link",
-    "proxyd/services": "alarms forwarded keys",
-    "proxyd/watch": "catch_up",
-    "raftd/kv": "administration upgrade",
-    "raftd/peers": "bootstrap joining service",
-    "raftd/services": "alarm auth cluster downgrade election lock maintenance passwords snapshots tokens "
-    "token_renewals",
-    "raftd/shared/front": "health reflection",
-    "raftd/shared/transport": "asgi pages",
-    "raftd/store": "directory fence membership offline salvage snapshot verify",
-}
-"""Modules that no frequent call passes through. They would make the build a quarter longer."""
+COLD = (
+    "proxyd/cluster/dial.py",
+    "proxyd/cluster/leader_link.py",
+    "proxyd/services/alarms.py",
+    "proxyd/services/forwarded.py",
+    "proxyd/services/keys.py",
+    "proxyd/watch/catch_up.py",
+    "raftd/kv/administration.py",
+    "raftd/kv/upgrade.py",
+    "raftd/peers/bootstrap.py",
+    "raftd/peers/joining.py",
+    "raftd/peers/service.py",
+    "raftd/services/alarm.py",
+    "raftd/services/auth.py",
+    "raftd/services/cluster.py",
+    "raftd/services/downgrade.py",
+    "raftd/services/election.py",
+    "raftd/services/lock.py",
+    "raftd/services/maintenance.py",
+    "raftd/services/passwords.py",
+    "raftd/services/snapshots.py",
+    "raftd/services/tokens.py",
+    "raftd/services/token_renewals.py",
+    "raftd/shared/front/health.py",
+    "raftd/shared/front/reflection.py",
+    "raftd/shared/transport/asgi.py",
+    "raftd/shared/transport/pages.py",
+    "raftd/store/directory.py",
+    "raftd/store/fence.py",
+    "raftd/store/membership.py",
+    "raftd/store/offline.py",
+    "raftd/store/salvage.py",
+    "raftd/store/snapshot.py",
+    "raftd/store/verify.py",
+    "raftd/shared/transport/tls",
+    "proxyd/users.py",
+    "raftd/duties",
+    "raftd/lifecycle",
+    "raftd/monitoring",
+    "raftd/shared/answer.py",
+    "raftd/shared/errors.py",
+    "raftd/shared/packing.py",
+    "raftd/shared/process",
+    "raftd/shared/token_names.py",
+)
+"""Modules in which a request runs a few lines at most. Compiling them would only lengthen the build."""
+
+
+def modules_in(names: Iterable[str]) -> list[Path]:
+    """Return the named modules, and all modules in the named folders and their subfolders."""
+    paths = [ROOT / name for name in names]
+    if missing := [str(path) for path in paths if not path.exists()]:
+        sys.exit(f"setup.py names what does not exist: {', '.join(missing)}")
+    return [module for path in paths for module in sorted(path.rglob("*.py")) or [path]]
 
 
 def hot_modules() -> list[str]:
     """Return the paths of the modules to compile."""
+    excluded = set(modules_in([*INTERPRETED, *COLD]))
     return [
-        str(path)
-        for folder in COMPILED
-        for path in sorted(Path(folder).glob("*.py")) or [Path(folder)]
-        if str(path) not in INTERPRETED and path.stem not in ("__init__", *COLD.get(folder, "").split())
+        str(path.relative_to(ROOT))
+        for path in modules_in(COMPILED)
+        if path not in excluded and path.stem != "__init__"
     ]
 
 

@@ -3,25 +3,71 @@
 import ast
 import importlib
 import inspect
+import runpy
+import sys
+import threading
 import typing
+from collections import Counter
+from functools import cache
 from pathlib import Path
+from unittest.mock import Mock, patch
+
+from clientctl.requests import put_request, range_request
+from raftd.shared.transport.channel import connect
+from tests.node.serving import BOUND_S, KV, proxy_of, serving
 
 ROOT = Path(__file__).parent.parent
+CALLS = 20
 CONSUMERS = {"all", "any", "dict", "frozenset", "list", "max", "min", "next", "set", "sorted", "sum", "tuple"}
 """They read all of what they are given, or are compiled as a loop."""
 METHODS = {"extend", "join", "union", "update"}
 
 
+@cache
+def setup_script():
+    """Return the variables of setup.py, which runs here without setuptools."""
+    with patch.dict(
+        sys.modules, {"setuptools": Mock(), "setuptools.command.build_ext": Mock(build_ext=object)}
+    ):
+        return runpy.run_path(str(ROOT / "setup.py"))
+
+
 def compiled_modules():
-    found = {}
-    for node in ast.parse((ROOT / "setup.py").read_text()).body:
-        if isinstance(node, ast.Assign) and isinstance(node.targets[0], ast.Name):
-            found[node.targets[0].id] = ast.literal_eval(node.value)
-    for folder in found["COMPILED"]:
-        for path in sorted((ROOT / folder).glob("*.py")) or [ROOT / folder]:
-            is_cold = path.stem in found["COLD"].get(folder, "").split()
-            if str(path.relative_to(ROOT)) not in found["INTERPRETED"] and not is_cold:
-                yield path
+    return [ROOT / name for name in setup_script()["hot_modules"]()]
+
+
+async def test_every_module_on_the_hot_path_is_compiled(tmp_path):
+    """Profiles real calls, so a new file or folder cannot stay interpreted unnoticed."""
+    calls = Counter()
+    is_counting = False
+
+    def count(frame, event, _):
+        if is_counting and event == "call":
+            calls[frame.f_code.co_filename] += 1
+
+    threading.setprofile(count)
+    sys.setprofile(count)
+    try:
+        async with serving(tmp_path, 3) as members, proxy_of(members) as proxy:
+            async with connect(proxy) as to_proxy:
+                await to_proxy.unary(KV["Put"], put_request("k", "v"), timeout=BOUND_S, wait_for_ready=True)
+                is_counting = True
+                for channel in (to_proxy, *(member.channel for member in members.all)) * CALLS:
+                    await channel.unary(KV["Put"], put_request("k", "v"), timeout=BOUND_S)
+                    await channel.unary(KV["Range"], range_request("k"), timeout=BOUND_S)
+                is_counting = False
+    finally:
+        sys.setprofile(None)
+        threading.setprofile(None)
+    hot = {
+        Path(file)
+        for file, number in calls.items()
+        if number >= 4 * CALLS and file.startswith((f"{ROOT}/raftd/", f"{ROOT}/proxyd/"))
+    }
+    assert len(hot) > 50
+    script = setup_script()
+    exempt = script["modules_in"]([*script["INTERPRETED"], *script["COLD"]])
+    assert hot - {*compiled_modules(), *exempt} == set()
 
 
 def lazy_expressions(tree):

@@ -20,7 +20,6 @@ from raftd.shared import (
     lock_pb2,
     reflection_alpha_pb2,
     reflection_pb2,
-    streams_pb2,
     table_pb2,
 )
 from raftd.shared import rpc_pb2 as rpc
@@ -42,7 +41,6 @@ MODULES = (
     lock_pb2,
     election_pb2,
     table_pb2,
-    streams_pb2,
     health_pb2,
     reflection_pb2,
     reflection_alpha_pb2,

@@ -80,7 +80,6 @@ NEEDS: Final[Mapping[str, Need]] = {
     ),
     # They tell who leads and how the node is, and no keys.
     **_rows("raftd.table.LeaderTable", Need.NOTHING, "Watch", "Counters"),
-    **_rows("raftd.streams.Streams", Need.NOTHING, "Port"),
     **_rows("grpc.health.v1.Health", Need.NOTHING, "Check", "List", "Watch"),
     **_rows("grpc.reflection.v1.ServerReflection", Need.NOTHING, "ServerReflectionInfo"),
     **_rows("grpc.reflection.v1alpha.ServerReflection", Need.NOTHING, "ServerReflectionInfo"),

@@ -12,12 +12,15 @@ from typing import Any
 import trio
 from google.protobuf.descriptor import MethodDescriptor
 
+from proxyd import server as proxyd
+from proxyd.options import ProxyConfiguration
 from raftd.core.messages import Envelope
 from raftd.lifecycle import server
 from raftd.node.node import Node
 from raftd.node.reads import Read, answered
 from raftd.options import NodeConfiguration
 from raftd.shared import rpc_pb2
+from raftd.shared.configuration import load
 from raftd.shared.process.ports import PortGuard
 from raftd.shared.process.shell import Shell
 from raftd.shared.transport.channel import Channel, connect
@@ -212,3 +215,15 @@ async def serving(
     finally:
         server.Server = original
         ports.close()
+
+
+@asynccontextmanager
+async def proxy_of(members: Members) -> AsyncIterator[str]:
+    shell = Shell({})
+    endpoints = ",".join(member.address for member in members.all)
+    configuration = load(
+        ProxyConfiguration, "proxyd", "0", "", ["--endpoints", endpoints, "--listen-addr", "127.0.0.1:0"], {}
+    )
+    async with trio.open_nursery() as nursery:
+        yield f"127.0.0.1:{await nursery.start(proxyd.run, configuration, shell)}"
+        shell.shutdown_requested.set()

@@ -1,22 +1,15 @@
 """--max-txn-ops and --max-request-bytes: larger requests go the whole way, through members and proxies."""
 
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
-import trio
 
-from proxyd import server as proxyd
-from proxyd.options import ProxyConfiguration
 from raftd.kv.limits import ADMITTED, LIMITS
 from raftd.peers import links
 from raftd.shared import errors, rpc_pb2
-from raftd.shared.configuration import load
 from raftd.shared.errors import Status
-from raftd.shared.process.shell import Shell
 from raftd.shared.transport.channel import connect
-from tests.node.serving import BOUND_S, KV, Members, serving, until
+from tests.node.serving import BOUND_S, KV, proxy_of, serving, until
 from tests.node.test_services import refused
 
 RAISED = {"max_txn_operations": 1 << 40, "max_request_bytes": 1 << 40}
@@ -26,18 +19,6 @@ LARGE = bytes(LIMITS.max_request_bytes - 100)
 def puts(count: int) -> rpc_pb2.TxnRequest:
     operations = [rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"%d" % it)) for it in range(count)]
     return rpc_pb2.TxnRequest(success=operations)
-
-
-@asynccontextmanager
-async def proxy_of(members: Members) -> AsyncIterator[str]:
-    shell = Shell({})
-    endpoints = ",".join(member.address for member in members.all)
-    configuration = load(
-        ProxyConfiguration, "proxyd", "0", "", ["--endpoints", endpoints, "--listen-addr", "127.0.0.1:0"], {}
-    )
-    async with trio.open_nursery() as nursery:
-        yield f"127.0.0.1:{await nursery.start(proxyd.run, configuration, shell)}"
-        shell.shutdown_requested.set()
 
 
 async def test_large_requests_reach_every_member(tmp_path: Path) -> None:

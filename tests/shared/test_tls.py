@@ -25,7 +25,6 @@ from raftd.shared import (
     reflection_pb2,
     rpc_pb2,
     session_pb2,
-    streams_pb2,
     table_pb2,
 )
 from raftd.shared.errors import NOT_DONE_OUTCOME, Status
@@ -422,7 +421,6 @@ def test_every_method_has_a_row() -> None:
             keys_pb2,
             peer_pb2,
             session_pb2,
-            streams_pb2,
             table_pb2,
             lock_pb2,
             election_pb2,

@@ -52,7 +52,6 @@ RIGHTS: Final[Mapping[str, frozenset[Role]]] = {
         *("RoleAdd", "RoleList", "RoleDelete", "RoleGrantPermission", "RoleRevokePermission"),
     ),
     **_rows("raftd.session.Session", _ALL, "Stream"),
-    **_rows("raftd.streams.Streams", _ALL | _NODES, "Port"),
     **_rows("raftd.table.LeaderTable", _ALL, "Watch", "Counters"),
     **_rows("grpc.health.v1.Health", _ALL, "Check", "List", "Watch"),
     **_rows("grpc.reflection.v1.ServerReflection", _ALL, "ServerReflectionInfo"),
