@@ -101,17 +101,17 @@ dist/.ready: $(READY) setup.py $(wildcard deploy/requirements*.txt) $(shell find
 	@$(BUILD) --compiled || echo 'make wheel: the wheel is not compiled' >&2
 	@touch $@
 
-# The compiler's code for Python, with our own pool and place (raftd/shared/message_classes.py) instead of its own.
+# The compiler's code for Python, with our own pool and place (raftd/shared/pb/message_classes.py) instead of its own.
 # grpcio's stubs are for users alone, so they are in proto.
-GENERATED ?= raftd/shared
+GENERATED ?= raftd/shared/pb
 STUBS ?= proto
 WITH_STUBS := auth election health keys lock rpc table
 proto: $(READY)
 	@set -e; made=$$(mktemp -d); trap 'rm -r "$$made"' EXIT; \
 	$(BIN)/python -m grpc_tools.protoc -I. --plugin=protoc-gen-mypy=$(BIN)/protoc-gen-mypy \
 	  --python_out="$$made" --mypy_out=quiet:"$$made" proto/*.proto; \
-	sed -i -e 's/^from proto import/from raftd.shared import/' -e "s/'proto\.\(.*_pb2\)'/'raftd.shared.\1'/" \
-	  -e 's/^from google.protobuf import descriptor_pool.*/from raftd.shared import message_classes as _message_classes/' \
+	sed -i -e 's/^from proto import/from raftd.shared.pb import/' -e "s/'proto\.\(.*_pb2\)'/'raftd.shared.pb.\1'/" \
+	  -e 's/^from google.protobuf import descriptor_pool.*/from raftd.shared.pb import message_classes as _message_classes/' \
 	  -e 's/_descriptor_pool.Default()/_message_classes.POOL/' \
 	  -e 's/_builder.BuildTopDescriptorsAndMessages/_message_classes.define/' "$$made"/proto/*; \
 	mv "$$made"/proto/* $(GENERATED); \

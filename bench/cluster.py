@@ -20,6 +20,7 @@ import trio
 
 from bench.clusters import process
 from bench.clusters.layout import LayoutRefused, open_layout, plan
+from bench.clusters.readiness import until_healthy, until_leader_known
 from bench.clusters.records import (
     ClusterRecord,
     NodeRecord,
@@ -28,9 +29,8 @@ from bench.clusters.records import (
     record_path,
     write_record,
 )
-from bench.clusters.serving import until_healthy, until_leader_known
+from clientctl.connection.endpoints import parse_endpoint
 from clientctl.connection.link import Dial, dialling
-from clientctl.endpoints import parse_endpoint
 from raftd.shared.process.ports import PortBusy, PortGuard
 
 START_TIMEOUT_S = 60.0

@@ -13,9 +13,9 @@ import trio
 
 from bench import config
 from bench.clusters import etcd
+from bench.clusters.cluster_under_test import ClusterFailed, Subject, booted
 from bench.clusters.layout import open_layout, plan
 from bench.clusters.records import ClusterRecord
-from bench.clusters.subject import ClusterFailed, Subject, booted
 from bench.disk import DiskRefused, measure
 from bench.failover import failover_run, own_directory
 from bench.flags import BESIDE_ETCD, FiniteRange, first_error
@@ -28,9 +28,9 @@ from bench.results.plots_compare import plot_compare
 from bench.results.progress import Course
 from bench.results.publish import output_options, publish
 from bench.signals import stop_at_signal
+from bench.trials.comparison import Comparison, Task, order, run_length_s, tasks, titles
 from bench.trials.faults import Fault, Kill, Term
 from bench.trials.outages import failover_figures
-from bench.trials.rounds import Comparison, Task, order, run_length_s, tasks, titles
 from bench.trials.trial import FailoverRun, Trial
 from raftd.shared.process.ports import PortGuard
 

@@ -22,12 +22,12 @@ import click
 import trio
 
 from bench.clusters import process
+from bench.clusters.readiness import until_leader_known
 from bench.clusters.records import ClusterRecord, NodeRecord, read_record, record_path, replace_pid
-from bench.clusters.serving import until_leader_known
 from bench.flags import first_error
 from clientctl.client import Client
 from clientctl.errors import KeyValueError
-from raftd.shared.rpc_pb2 import StatusResponse
+from raftd.shared.pb.rpc_pb2 import StatusResponse
 
 START_BOUND_S = 90.0
 STEP_BOUND_S = 60.0

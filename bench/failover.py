@@ -17,10 +17,10 @@ import click
 import trio
 
 from bench import config
+from bench.clusters.cluster_under_test import ClusterFailed, Subject, adopted, booted
 from bench.clusters.layout import open_layout, plan
 from bench.clusters.netns import Partition, check_possible, network
 from bench.clusters.records import ClusterRecord
-from bench.clusters.subject import ClusterFailed, Subject, adopted, booted
 from bench.disk import DiskRefused, measure
 from bench.flags import FiniteRange, directory_option, first_error
 from bench.generator.connections import open_connections

@@ -16,10 +16,10 @@ import trio
 
 from bench import config
 from bench.clusters import etcd
+from bench.clusters.cluster_under_test import ClusterFailed, Subject, address, booted
 from bench.clusters.layout import open_layout, plan
+from bench.clusters.readiness import until_reads_served
 from bench.clusters.records import ClusterRecord
-from bench.clusters.serving import until_reads_served
-from bench.clusters.subject import ClusterFailed, Subject, address, booted
 from bench.disk import DiskRefused, measure
 from bench.failover import own_directory
 from bench.flags import BESIDE_ETCD, FiniteRange, first_error

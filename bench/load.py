@@ -24,7 +24,7 @@ from bench.results.tables import number
 from bench.server_options import SERVERS, take_tls
 from bench.signals import stop_at_signal
 from clientctl.cli.options import combined
-from clientctl.endpoints import parse_endpoint
+from clientctl.connection.endpoints import parse_endpoint
 
 LOOPBACK = ("127.", "localhost:", "[::1]:")
 

@@ -13,7 +13,7 @@ from bench.kubernetes import kubernetes
 from bench.load import get, mixed, put, watch
 from bench.profile import profile
 from bench.report import report
-from raftd.shared.installed import installed_version
+from raftd.shared.settings.installed_version import installed_version
 
 
 @click.group(context_settings={"help_option_names": ["-h", "--help"]})

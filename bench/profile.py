@@ -14,9 +14,9 @@ import click
 import trio
 
 from bench import config
+from bench.clusters.cluster_under_test import ClusterFailed, Subject, booted
 from bench.clusters.layout import open_layout, plan
 from bench.clusters.records import ClusterRecord
-from bench.clusters.subject import ClusterFailed, Subject, booted
 from bench.failover import own_directory
 from bench.flags import FiniteRange, first_error
 from bench.generator.connections import NoServer, fill

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 # gevent or eventlet have put functions of their own there.
 if not isinstance(_thread.start_new_thread, type(len)):
-    from raftd.shared import greenlets as greenlets
+    from raftd.shared.tasks import greenlets as greenlets
 
 
 def __getattr__(name: str) -> Any:

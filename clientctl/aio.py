@@ -10,8 +10,8 @@
             async for event in events:
                 ...
 
-The client runs on Trio in a thread of its own (`raftd.shared.trio_thread`). If a lease, a lock or an election
-is lost, the block is cancelled, and leaving it raises `LeaseLost`.
+The client runs on Trio in a thread of its own (`raftd.shared.tasks.trio_thread`). If a lease, a lock or an
+election is lost, the block is cancelled, and leaving it raises `LeaseLost`.
 """
 
 import asyncio
@@ -26,17 +26,17 @@ import trio
 
 from clientctl import cache, election
 from clientctl import client as trio_client
-from clientctl.background import Background, documented_as, with_arguments
 from clientctl.config import ELECTION_TTL_S, LOCK_TTL_S, STALE_AFTER_S, TIMEOUT_S
 from clientctl.connection.lifetime import NOT_ENTERED
 from clientctl.errors import ClientClosed, KeyValueError
-from clientctl.held import Lease, Lock, OpenCache, OpenElection, usable
+from clientctl.internal.background_client import Background, documented_as, with_arguments
+from clientctl.internal.thread_safe_handles import Lease, Lock, OpenCache, OpenElection, usable
 from clientctl.requests import Data
 from clientctl.tls import Tls
 from clientctl.watch import Watch as WatchOnTrio
-from raftd.shared.kv_pb2 import Event, KeyValue
-from raftd.shared.rpc_pb2 import Compare, TxnResponse, WatchResponse
-from raftd.shared.trio_thread import FORKED_TEXT, Entered, TrioThread
+from raftd.shared.pb.kv_pb2 import Event, KeyValue
+from raftd.shared.pb.rpc_pb2 import Compare, TxnResponse, WatchResponse
+from raftd.shared.tasks.trio_thread import FORKED_TEXT, Entered, TrioThread
 
 _P = ParamSpec("_P")
 _R = TypeVar("_R")

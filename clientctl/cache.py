@@ -14,7 +14,7 @@ import trio
 from clientctl.config import CACHE_RETRY_S
 from clientctl.errors import ClientClosed, Compacted, InvalidRequest, KeyValueError, NotDone, WaitTimeout
 from clientctl.requests import Data, to_bytes
-from raftd.shared.rpc_pb2 import WatchResponse
+from raftd.shared.pb.rpc_pb2 import WatchResponse
 
 if TYPE_CHECKING:
     from clientctl.client import Client

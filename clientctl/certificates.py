@@ -26,8 +26,8 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from clientctl.authority import Authority, CertificatesRefused, Period, general_name
-from raftd.shared.output_file import write_output
+from clientctl.internal.certificate_authority import Authority, CertificatesRefused, Period, general_name
+from raftd.shared.settings.output_file import write_output
 from raftd.shared.transport.options import RENEWAL_DUE
 from raftd.shared.transport.tls.identity import Identity, Role
 

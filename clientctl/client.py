@@ -1,7 +1,7 @@
 """The client library: `async with Client(endpoints) as client: await client.put(b"k", b"v")`, on Trio.
 
 The operations of all tasks share one session and one stream, and are sent in batches. Replies are etcd's
-protobuf messages (`raftd.shared.rpc_pb2`: PutResponse, RangeResponse, …), typed by their stubs.
+protobuf messages (`raftd.shared.pb.rpc_pb2`: PutResponse, RangeResponse, …), typed by their stubs.
 """
 
 import math
@@ -30,15 +30,15 @@ from clientctl.config import (
 from clientctl.connection import link as links
 from clientctl.connection import unary
 from clientctl.connection.administration import Administration
+from clientctl.connection.endpoints import parse_endpoints
 from clientctl.connection.lifetime import CLOSED, Lifetime
 from clientctl.connection.operations import Begun, Operations
 from clientctl.connection.pipeline_driver import PipelineDriver
 from clientctl.connection.shared_link import SharedLink
 from clientctl.connection.watch_stream import WatchStreams
 from clientctl.election import Election
-from clientctl.endpoints import parse_endpoints
 from clientctl.errors import KeyValueError
-from clientctl.keys import Keys
+from clientctl.internal.kv_interface import Keys
 from clientctl.leases import Lease, LeaseKeeper, renew_once
 from clientctl.requests import (
     Consistency,
@@ -64,7 +64,7 @@ from clientctl.session_stream.session import Session
 from clientctl.tls import Tls
 from clientctl.watch import Watch
 from raftd.shared import errors
-from raftd.shared.rpc_pb2 import (
+from raftd.shared.pb.rpc_pb2 import (
     CompactionRequest,
     CompactionResponse,
     Compare,
@@ -321,7 +321,7 @@ class Client(Administration, Keys):
         timeout: float | None = None,
     ) -> Watch:
         """Watch one key or a range of keys, given as in `get`. The result is an iterator of events
-        (`raftd.shared.kv_pb2`), and a context manager.
+        (`raftd.shared.pb.kv_pb2`), and a context manager.
 
         The watch begins now, or at `start_revision`. Events come complete and in order, whatever happens to
         servers and connections. `clientctl.errors.Compacted` ends the watch if the next events are compacted,

@@ -7,8 +7,8 @@ import math
 from dataclasses import dataclass
 from typing import Final
 
-from clientctl.limits import DIAL_TIMEOUT_S as DIAL_TIMEOUT_S
-from clientctl.limits import TIMEOUT_S as TIMEOUT_S
+from clientctl.internal.call_limits import DIAL_TIMEOUT_S as DIAL_TIMEOUT_S
+from clientctl.internal.call_limits import TIMEOUT_S as TIMEOUT_S
 
 
 @dataclass(frozen=True, slots=True)

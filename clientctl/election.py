@@ -9,13 +9,13 @@ from typing import Self
 
 from clientctl.config import LeaseLimits
 from clientctl.errors import Compacted, LeaseLost
-from clientctl.key_queue import KeyQueue, Place, QueueClient, leave, repeat
+from clientctl.internal.wait_queue import KeyQueue, Place, QueueClient, leave, repeat
 from clientctl.leases import Lease
 from clientctl.requests import Data, put_request, to_bytes, txn_request, watch_request
 from clientctl.watch import Watch
 from raftd.shared import errors
-from raftd.shared.kv_pb2 import Event, KeyValue
-from raftd.shared.rpc_pb2 import RangeResponse, TxnResponse
+from raftd.shared.pb.kv_pb2 import Event, KeyValue
+from raftd.shared.pb.rpc_pb2 import RangeResponse, TxnResponse
 
 
 class Leadership:

@@ -19,12 +19,12 @@ from clientctl.config import (
     FOLDER_S,
     FOLDERS_COUNTED,
 )
-from clientctl.key_ranges import Data, key_range, prefix_end, to_bytes
-from clientctl.keys import Keys
-from clientctl.pages import key_beyond
+from clientctl.internal.key_ranges import Data, key_range, prefix_end, to_bytes
+from clientctl.internal.kv_interface import Keys
+from clientctl.internal.pagination import key_beyond
 from clientctl.requests import range_request, txn_request
-from raftd.shared.kv_pb2 import KeyValue
-from raftd.shared.rpc_pb2 import RangeResponse
+from raftd.shared.pb.kv_pb2 import KeyValue
+from raftd.shared.pb.rpc_pb2 import RangeResponse
 
 _END: Final = b"\0"
 """As a `range_end` the end of all keys."""

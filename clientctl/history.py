@@ -24,9 +24,9 @@ from clientctl.config import (
     VALUES_AT_ONCE,
 )
 from clientctl.errors import Compacted, InvalidRequest, NotDone
-from clientctl.key_ranges import Data, key_range
-from clientctl.keys import Keys
-from clientctl.pages import Pages
+from clientctl.internal.key_ranges import Data, key_range
+from clientctl.internal.kv_interface import Keys
+from clientctl.internal.pagination import Pages
 from clientctl.requests import (
     Operation,
     WatchFilter,
@@ -36,8 +36,8 @@ from clientctl.requests import (
     txn_request,
 )
 from raftd.shared import errors
-from raftd.shared.kv_pb2 import Event, KeyValue
-from raftd.shared.rpc_pb2 import Compare
+from raftd.shared.pb.kv_pb2 import Event, KeyValue
+from raftd.shared.pb.rpc_pb2 import Compare
 
 _COMPACTIONS_MAX = 10
 """So often a compaction may overtake the reading before it is given up."""

@@ -18,7 +18,7 @@ from clientctl.connection.shared_link import SharedLink
 from clientctl.errors import LeaseLost, not_done
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse
+from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 
 

@@ -4,9 +4,9 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from clientctl.config import LeaseLimits
-from clientctl.key_queue import KeyQueue, Place, QueueClient
+from clientctl.internal.wait_queue import KeyQueue, Place, QueueClient
 from clientctl.leases import Lease
-from raftd.shared.rpc_pb2 import Compare
+from raftd.shared.pb.rpc_pb2 import Compare
 
 
 class Lock:

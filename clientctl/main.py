@@ -13,7 +13,7 @@ import sys
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from clientctl.cli.output_streams import (
+from clientctl.cli.output.streams import (
     DONE,
     ETCDCTL_ERROR,
     INTERRUPTED,

@@ -14,9 +14,9 @@ from clientctl.errors import InvalidRequest, KeyValueError
 from clientctl.requests import compare, delete_request, put_request, range_request, txn_request
 from clientctl.watch import Watch
 from raftd.shared import errors
-from raftd.shared.kv_pb2 import Event, KeyValue
 from raftd.shared.limits import REQUEST_BYTES_MAX
-from raftd.shared.rpc_pb2 import DeleteRangeRequest, PutRequest, TxnResponse, WatchResponse
+from raftd.shared.pb.kv_pb2 import Event, KeyValue
+from raftd.shared.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, TxnResponse, WatchResponse
 
 _Value = TypeVar("_Value")
 Change = PutRequest | DeleteRangeRequest

@@ -8,11 +8,12 @@ from collections.abc import Iterable, Mapping
 from typing import Literal, Protocol, SupportsIndex, TypeVar
 
 from clientctl.config import TXN_NESTING_MAX
-from clientctl.key_ranges import Data as Data
-from clientctl.key_ranges import key_range as key_range
-from clientctl.key_ranges import prefix_end as prefix_end
-from clientctl.key_ranges import to_bytes as to_bytes
-from raftd.shared.rpc_pb2 import (
+from clientctl.internal.key_ranges import Data as Data
+from clientctl.internal.key_ranges import key_range as key_range
+from clientctl.internal.key_ranges import prefix_end as prefix_end
+from clientctl.internal.key_ranges import to_bytes as to_bytes
+from raftd.shared.etcd.transactions import is_read_only as is_read_only  # part of this module's API
+from raftd.shared.pb.rpc_pb2 import (
     Compare,
     DeleteRangeRequest,
     LeaseGrantResponse,
@@ -22,7 +23,6 @@ from raftd.shared.rpc_pb2 import (
     TxnRequest,
     WatchCreateRequest,
 )
-from raftd.shared.transactions import is_read_only as is_read_only  # part of this module's API
 
 Consistency = Literal["linearizable", "serializable"]
 SortTarget = Literal["key", "version", "create", "mod", "value"]

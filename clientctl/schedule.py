@@ -14,10 +14,10 @@ import trio
 
 from clientctl.config import SCHEDULE_CHECK_S, LeaseLimits
 from clientctl.errors import Compacted, OutcomeUnknown
-from clientctl.key_queue import repeat
+from clientctl.internal.wait_queue import repeat
 from clientctl.requests import compare, put_request
-from raftd.shared.kv_pb2 import KeyValue
-from raftd.shared.rpc_pb2 import Compare
+from raftd.shared.pb.kv_pb2 import KeyValue
+from raftd.shared.pb.rpc_pb2 import Compare
 
 if TYPE_CHECKING:
     from clientctl.client import Client

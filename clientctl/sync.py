@@ -26,16 +26,16 @@ import trio
 
 from clientctl import cache, election
 from clientctl import client as trio_client
-from clientctl.background import Background, PerProcess, documented_as, with_arguments
 from clientctl.config import ELECTION_TTL_S, LOCK_TTL_S, STALE_AFTER_S, TIMEOUT_S
 from clientctl.errors import ClientClosed, KeyValueError
-from clientctl.held import Lease, Lock, OpenCache, OpenElection, usable
+from clientctl.internal.background_client import Background, PerProcess, documented_as, with_arguments
+from clientctl.internal.thread_safe_handles import Lease, Lock, OpenCache, OpenElection, usable
 from clientctl.requests import Data
 from clientctl.tls import Tls
 from clientctl.watch import Watch as WatchOnTrio
-from raftd.shared.kv_pb2 import Event, KeyValue
-from raftd.shared.rpc_pb2 import Compare, TxnResponse, WatchResponse
-from raftd.shared.trio_thread import Entered, TrioThread
+from raftd.shared.pb.kv_pb2 import Event, KeyValue
+from raftd.shared.pb.rpc_pb2 import Compare, TxnResponse, WatchResponse
+from raftd.shared.tasks.trio_thread import Entered, TrioThread
 
 _P = ParamSpec("_P")
 _R = TypeVar("_R")

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from clientctl.endpoints import host_of, scheme_of
+from clientctl.connection.endpoints import host_of, scheme_of
 
 if TYPE_CHECKING:
     from raftd.shared.transport.tls.credentials import TlsCredentials
@@ -77,12 +77,12 @@ class Credentials:
             self._stamps = stamps
 
     def _look(self) -> tuple[_Stamp | None, ...]:
-        from raftd.shared.transport.tls.certificates import stamps_of
+        from raftd.shared.transport.tls.reloader import stamps_of
 
         return stamps_of(Path(path) for path in (self._tls.cacert, self._tls.cert, self._tls.key) if path)
 
     def _read(self) -> "TlsCredentials":
-        from raftd.shared.transport.tls.material import CertificateRefused, load_caller
+        from raftd.shared.transport.tls.loader import CertificateRefused, load_caller
 
         tls = self._tls
         if bool(tls.cert) != bool(tls.key):

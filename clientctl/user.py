@@ -10,8 +10,8 @@ from google.protobuf.descriptor import MethodDescriptor
 from clientctl.connection.link import Dial, Link
 from clientctl.errors import InvalidRequest, KeyValueError, NotDone
 from raftd.shared import errors
-from raftd.shared.auth_pb2 import DESCRIPTOR, AuthenticateRequest
 from raftd.shared.errors import Status
+from raftd.shared.pb.auth_pb2 import DESCRIPTOR, AuthenticateRequest
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 
 if TYPE_CHECKING:

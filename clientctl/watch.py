@@ -14,8 +14,8 @@ import trio
 from clientctl.config import WatchLimits
 from clientctl.connection.watch_position import WatchPosition
 from clientctl.errors import WaitTimeout
-from raftd.shared.kv_pb2 import Event
-from raftd.shared.rpc_pb2 import WatchCreateRequest, WatchResponse
+from raftd.shared.pb.kv_pb2 import Event
+from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchResponse
 
 
 class Stage(Enum):

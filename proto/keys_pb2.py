@@ -1,8 +1,8 @@
-"""`raftd.shared.keys_pb2`, under the path that programs import."""
+"""`raftd.shared.pb.keys_pb2`, under the path that programs import."""
 
 import sys
 
-from raftd.shared import keys_pb2
-from raftd.shared.keys_pb2 import *  # for type checkers
+from raftd.shared.pb import keys_pb2
+from raftd.shared.pb.keys_pb2 import *  # for type checkers
 
 sys.modules[__name__] = keys_pb2

@@ -1,8 +1,8 @@
-"""`raftd.shared.rpc_pb2`, under the path that programs import."""
+"""`raftd.shared.pb.rpc_pb2`, under the path that programs import."""
 
 import sys
 
-from raftd.shared import rpc_pb2
-from raftd.shared.rpc_pb2 import *  # for type checkers
+from raftd.shared.pb import rpc_pb2
+from raftd.shared.pb.rpc_pb2 import *  # for type checkers
 
 sys.modules[__name__] = rpc_pb2

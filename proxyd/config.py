@@ -8,7 +8,7 @@ from typing import Final
 from clientctl.config import PipelineLimits, SessionLimits
 from raftd.shared.limits import KIB, MIB
 
-# Nodes (proxyd.cluster.endpoints, proxyd.cluster.leader_table).
+# Nodes (proxyd.cluster.leader_watch, proxyd.cluster.leader_table).
 MAX_ENDPOINTS: Final = 64
 """Addresses that are watched, including those learned from the table."""
 REDIAL_S: Final = 0.1
@@ -36,7 +36,7 @@ SESSION_CLOSE_S: Final = 0.2
 WRITES_GATHERED: Final = 256
 """So many unary writes wait for no others."""
 
-# Unary calls that wait for each other (proxyd.routing.gathering).
+# Unary calls that wait for each other (proxyd.routing.batching).
 CALLS_GATHER_S: Final = 0.02
 BUSY_CALLS_GATHER_S: Final = 0.04
 """They are sent after this time, even if more are arriving: as long as a node takes to answer, but within
@@ -117,7 +117,7 @@ WATCH_LOST_NODES_MAX: Final = 2
 """A watch is ended when so many nodes in a row were lost just after they had taken it up: it may be the
 reason, and the next node would be lost too."""
 
-# Leases (proxyd.routing.keep_alives).
+# Leases (proxyd.routing.keepalives).
 MAX_KEEP_ALIVES: Final = 100_000
 """Leases for which the leader is being asked; more are refused."""
 KEEP_ALIVE_LATE_S: Final = 0.5
@@ -126,7 +126,7 @@ KEEP_ALIVE_LATE_S: Final = 0.5
 # Services (proxyd.services.leader_table).
 MAX_TABLE_WATCHERS: Final = 1_024
 
-# The page of the status address (proxyd.services.status_page, proxyd.services.durations).
+# The page of the status address (proxyd.services.status_page, proxyd.services.latency).
 ALARMS_TIMEOUT_S: Final = 0.5
 """The page and /health wait this long for the leader's alarms."""
 CALLS_PER_SAMPLE: Final = 16
@@ -138,7 +138,7 @@ SHUTDOWN_STREAMS_S: Final = 1.5
 SHUTDOWN_DRAIN_S: Final = 2.5
 """Time for unary calls after that."""
 
-# Users (proxyd.users).
+# Users (proxyd.user_proxies).
 USERS_AT_ONCE: Final = 16_384
 """Distinct tokens and certificates that are in use; calls with further ones are refused."""
 USER_IDLE_S: Final = 60.0

@@ -4,8 +4,8 @@ import sys
 
 from proxyd import server
 from proxyd.options import ProxyConfiguration
-from raftd.shared.process import shell
-from raftd.shared.transport.tls.material import NotValidYet
+from raftd.shared.process import daemon
+from raftd.shared.transport.tls.loader import NotValidYet
 
 ABOUT = (
     "The one address that clients of a raftd cluster need: carries writes to the leader, reads to followers, "
@@ -16,5 +16,5 @@ ABOUT = (
 def main() -> None:
     """Run the program and exit with its status; never returns."""
     # After a failure systemd tries again, until the clock is right.
-    exit_statuses: dict[type[Exception], int] = {NotValidYet: shell.EXIT_FAILURE}
-    sys.exit(shell.run(ProxyConfiguration, "proxyd", ABOUT, server.run, exit_statuses=exit_statuses))
+    exit_statuses: dict[type[Exception], int] = {NotValidYet: daemon.EXIT_FAILURE}
+    sys.exit(daemon.run(ProxyConfiguration, "proxyd", ABOUT, server.run, exit_statuses=exit_statuses))

@@ -12,17 +12,18 @@ import trio
 from prometheus_client import Metric
 
 from proxyd.cluster.leader_table import HEALTHY
-from proxyd.keys_page import KeysPage
 from proxyd.options import ProxyConfiguration
+from proxyd.pages.keys_page import KeysPage
+from proxyd.pages.status_page import StatusPage
 from proxyd.proxy import Proxy
-from proxyd.status_page import StatusPage
-from raftd.shared import errors, rpc_pb2
+from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.gateway.calls import own_call
+from raftd.shared.pb import rpc_pb2
 from raftd.shared.process.metrics import counter, gauge, gauges, histogram, of_security, of_traffic
 from raftd.shared.process.monitoring import SERIALIZABLE_READ, Check, Monitoring
 from raftd.shared.transport.options import CHECK_TIMEOUT_S
-from raftd.shared.transport.traffic import Traffic
+from raftd.shared.transport.server.call_counters import Traffic
 
 
 class ProxyMonitoring:

@@ -6,7 +6,7 @@ from typing import Final
 
 from proxyd.cluster.dial import address_of_url
 from proxyd.config import MAX_ENDPOINTS
-from raftd.shared.configuration import (
+from raftd.shared.settings.configuration import (
     Configuration,
     ConfigurationError,
     boolean,
@@ -16,6 +16,7 @@ from raftd.shared.configuration import (
     port_if_any,
     retired,
 )
+from raftd.shared.settings.watch_options import notify_option
 from raftd.shared.transport.tls.options import (
     CLIENT_PORT_TLS,
     CertificateFiles,
@@ -25,7 +26,6 @@ from raftd.shared.transport.tls.options import (
     file_option,
     is_loopback,
 )
-from raftd.shared.watch_options import notify_option
 
 SERVER_TLS: Final = CLIENT_PORT_TLS
 CLIENT_TLS: Final = ("cert", "key", "cacert")

@@ -13,13 +13,13 @@ import structlog
 import trio
 
 from proxyd.cluster.dial import Dial
-from proxyd.cluster.endpoints import Endpoints
 from proxyd.cluster.leader_link import LeaderLink
 from proxyd.cluster.leader_table import LeaderTable
-from proxyd.cluster.refusals import Refused, ignore
+from proxyd.cluster.leader_watch import Endpoints
+from proxyd.cluster.permanent_errors import Refused, ignore
 from proxyd.cluster.user_links import UserLinks
 from proxyd.cluster.user_streams import UserLeaderLink
-from proxyd.routing.keep_alives import KeepAlives
+from proxyd.routing.keepalives import KeepAlives
 from proxyd.routing.large_ranges import LargeRanges
 from proxyd.routing.reads import ConnectionStates, Reads
 from proxyd.routing.unary_calls import Nodes
@@ -33,12 +33,12 @@ from proxyd.services.leader_table import TableService
 from proxyd.services.session_stream import Relay
 from proxyd.watch.shared_watches import SharedWatches
 from proxyd.watch.stream import Watch
-from raftd.shared.front.health import Health
-from raftd.shared.front.kv import KV
-from raftd.shared.front.lease import Lease
-from raftd.shared.front.reflection import with_reflection
+from raftd.shared.frontend.health import Health
+from raftd.shared.frontend.kv import KV
+from raftd.shared.frontend.lease import Lease
+from raftd.shared.frontend.reflection import with_reflection
 from raftd.shared.limits import WATCH_NOTIFY_S
-from raftd.shared.process.kept_running import kept_running
+from raftd.shared.process.supervisor import kept_running
 from raftd.shared.transport.service import Service
 
 

@@ -6,13 +6,13 @@ Without certificates everything is plaintext, on loopback only; `proxyd.options`
 from contextlib import AbstractAsyncContextManager
 
 from proxyd.options import ProxyConfiguration
-from raftd.shared.transport.channel import Channel, connect
+from raftd.shared.transport.client.channel import Channel, connect
 from raftd.shared.transport.options import LINK_OPTIONS
-from raftd.shared.transport.tls.certificates import Certificates
-from raftd.shared.transport.tls.guard import Guard
+from raftd.shared.transport.tls.access_control import Guard
+from raftd.shared.transport.tls.daemon_certificates import OwnCertificates
 from raftd.shared.transport.tls.identity import CLIENT_ROLES, Identity, Role
-from raftd.shared.transport.tls.material import CertificateRefused, Usage
-from raftd.shared.transport.tls.own_certificates import OwnCertificates
+from raftd.shared.transport.tls.loader import CertificateRefused, Usage
+from raftd.shared.transport.tls.reloader import Certificates
 
 
 class Security(OwnCertificates):

@@ -13,20 +13,20 @@ from proxyd.monitoring import ProxyMonitoring
 from proxyd.options import ProxyConfiguration
 from proxyd.proxy import Proxy
 from proxyd.security import Security
-from proxyd.users import Users
-from raftd.shared.events import any_of
+from proxyd.user_proxies import Users
 from raftd.shared.gateway.application import Gateway
 from raftd.shared.gateway.client_port import ClientPort
 from raftd.shared.gateway.routes import routes
 from raftd.shared.limits import LARGE_MESSAGE_BYTES_MAX
-from raftd.shared.process import shell
-from raftd.shared.process.web import serve_http
-from raftd.shared.transport.server import serve
+from raftd.shared.process import daemon
+from raftd.shared.process.http_server import serve_http
+from raftd.shared.tasks.events import any_of
+from raftd.shared.transport.server.grpc_server import serve
 
 
 async def run(
     configuration: ProxyConfiguration,
-    process: shell.Shell,
+    process: daemon.Shell,
     *,
     task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED,
 ) -> int:
@@ -41,12 +41,12 @@ async def run(
     while not process.shutdown_requested.is_set():
         structlog.get_logger().warning("the cluster was replaced by another one: starting anew with that")
         await _serve(configuration, process, security, lambda port: None)
-    return shell.EXIT_OK
+    return daemon.EXIT_OK
 
 
 async def _serve(
     configuration: ProxyConfiguration,
-    process: shell.Shell,
+    process: daemon.Shell,
     security: Security,
     started: Callable[[int], None],
 ) -> int:
@@ -106,7 +106,7 @@ async def _serve(
     return int(port)
 
 
-async def _report_status(proxy: Proxy, process: shell.Shell) -> None:
+async def _report_status(proxy: Proxy, process: daemon.Shell) -> None:
     """For `systemctl status`."""
     while True:
         leader = proxy.table.leader

@@ -72,7 +72,7 @@ REDIAL_MAX_S: Final = 0.5
 IDENTIFY_TIMEOUT_S: Final = 1.0
 IDENTIFY_RETRY_S: Final = 0.1
 
-# Members (raftd.duties.members, raftd.peers.joining).
+# Members (raftd.duties.member_changes, raftd.peers.joining).
 MAX_MEMBERS: Final = 15
 """Each member costs its leader messages for every entry."""
 CAUGHT_UP_ENTRIES: Final = 1_000
@@ -117,7 +117,7 @@ TRANSFER_RETRY_S: Final = 0.1
 MAX_STREAM_READS: Final = 16_384
 """Unanswered reads of one session stream; above it nothing more is taken from the stream."""
 
-# Space (raftd.monitoring.space, raftd.duties.alarms).
+# Space (raftd.duties.space_alarm, raftd.duties.alarms).
 QUOTA_BYTES: Final = MAP_SIZE_BYTES
 """The most that a member's data may take, unless its operator wants another bound: the disk decides. With a
 lower one an upgrade would stop the writes of large clusters."""
@@ -141,7 +141,7 @@ ALARM_CALL_S: Final = 1.0
 ALARM_KEPT_S: Final = 5.0
 """For so long a member's alarm counts after it was last told of: a member that is gone holds up nobody."""
 
-# Comparison of the members' data (raftd.duties.comparison).
+# Comparison of the members' data (raftd.duties.corruption_check).
 COMPARED_AGAIN_S: Final = 60.0
 """While some member has the alarm CORRUPT, the members are compared so often."""
 RETURNED_COMPARED_S: Final = 600.0
@@ -188,7 +188,7 @@ LEASE_EXCHANGE_S: Final = 1.0
 LEASE_RETRY_S: Final = 0.02
 
 LEAVE_QUEUE_S: Final = 1.0
-"""Time for taking the key of a caller that has left out of its queue (raftd.services.key_queue)."""
+"""Time for taking the key of a caller that has left out of its queue (raftd.services.locks.wait_queue)."""
 COMPACTION_PAUSE_S: Final = 0.005
 """Pause between two steps of a compaction (raftd.duties.compactor)."""
 COMPACTION_STEP_S: Final = 0.02
@@ -215,7 +215,7 @@ TURN_OVERDUE_S: Final = 10.0
 MAX_NAMED_PROBLEMS: Final = 3
 """Problems of a damaged directory that are named in the one line that refuses it."""
 
-# Users (raftd.services.callers, raftd.services.token_renewals).
+# Users (raftd.services.auth.authentication, raftd.services.auth.token_renewals).
 QUORUM_LOST_TIMEOUTS: Final = 3
 """After this many election timeouts without a leader, a node signs users in and saves snapshots from its own
 state, so that an operator can recover the cluster."""

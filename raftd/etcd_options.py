@@ -7,7 +7,7 @@ said in the log, and what would change who may connect, or which cluster a membe
 
 from typing import Final
 
-from raftd.shared.configuration import Foreign
+from raftd.shared.settings.configuration import Foreign
 
 _OWN_TRANSPORT = "the transport has its own bounds"
 _OWN_LOGS = "the log goes to standard output"

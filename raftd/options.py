@@ -10,7 +10,8 @@ from raftd import config
 from raftd.duties.retention import Retention, retention
 from raftd.etcd_options import ETCD
 from raftd.kv.limits import ADMITTED, LIMITS, Limits
-from raftd.shared.configuration import (
+from raftd.shared.limits import BUMP_REVISION_MAX
+from raftd.shared.settings.configuration import (
     Configuration,
     ConfigurationError,
     boolean,
@@ -25,7 +26,7 @@ from raftd.shared.configuration import (
     text,
     url,
 )
-from raftd.shared.limits import BUMP_REVISION_MAX
+from raftd.shared.settings.watch_options import notify_option
 from raftd.shared.transport.tls.options import (
     CLIENT_PORT_TLS,
     CertificateFiles,
@@ -35,7 +36,6 @@ from raftd.shared.transport.tls.options import (
     client_port_files,
     file_option,
 )
-from raftd.shared.watch_options import notify_option
 from raftd.store.limits import KEPT_ENTRIES, MAP_SIZE_BYTES
 
 ANY_NUMBER: Final = 1 << 62

@@ -6,13 +6,13 @@ Without certificates both ports are plaintext, on loopback only; `raftd.options`
 from contextlib import AbstractAsyncContextManager
 
 from raftd.options import NodeConfiguration
-from raftd.shared.transport.channel import Channel, connect
+from raftd.shared.transport.client.channel import Channel, connect
 from raftd.shared.transport.options import CLIENT_OPTIONS, ClientOptions
-from raftd.shared.transport.tls.certificates import Certificates
-from raftd.shared.transport.tls.guard import Guard
+from raftd.shared.transport.tls.access_control import Guard
+from raftd.shared.transport.tls.daemon_certificates import OwnCertificates
 from raftd.shared.transport.tls.identity import CLIENT_ROLES, Identity, Role
-from raftd.shared.transport.tls.material import Usage
-from raftd.shared.transport.tls.own_certificates import OwnCertificates
+from raftd.shared.transport.tls.loader import Usage
+from raftd.shared.transport.tls.reloader import Certificates
 
 
 class Security(OwnCertificates):

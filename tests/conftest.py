@@ -14,20 +14,20 @@ import pytest
 import trio
 from hypothesis import settings
 
-from raftd.shared.process.shell import GC_THRESHOLDS
-from tests import steady_clock
-from tests.needs import reason_to_skip
-from tests.programs import environment_of, installed_packages
+from raftd.shared.process.daemon import GC_THRESHOLDS
+from tests.support import steady_clock
+from tests.support.needs import reason_to_skip
+from tests.support.programs import environment_of, installed_packages
 
 RUN = "RUN_OF_TESTS"
 """Environment variable by which processes that a test started are found."""
 TESTS = Path(__file__).parent
-OF_PROGRAMS = ("bench", "clientctl", "kubernetes", "processes", "test_authentication.py")
+OF_PROGRAMS = ("bench", "clientctl", "kubernetes", "processes", "auth/test_authentication.py")
 """Tests that use the programs as users do, and change nothing inside them."""
 EXIT_BOUND_S = 10.0
 EXAMPLES_PER_MINUTE = 200
 KILLS_PER_MINUTE = 10
-COUNTED = ("simulation", "whole path", "search", "decoders")
+COUNTED = ("simulation", "full stack", "search", "decoders")
 """What tests count under these names is added up at the end."""
 
 # In the background of a script Ctrl-C is ignored, and by whatever a test starts there as well.
@@ -112,7 +112,7 @@ def installed_programs(request: pytest.FixtureRequest) -> Iterator[None]:
     `make test-processes` has compiled if it could. The tests themselves run this checkout."""
     packages = installed_packages()
     with pytest.MonkeyPatch.context() as patch:
-        if packages and request.path.relative_to(TESTS).parts[0] in OF_PROGRAMS:
+        if packages and any(request.path.is_relative_to(TESTS / it) for it in OF_PROGRAMS):
             for name, value in environment_of(packages).items():
                 patch.setenv(name, value)
         yield

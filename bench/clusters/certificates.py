@@ -3,8 +3,8 @@
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from clientctl.authority import CertificatesRefused
 from clientctl.certificates import CERTIFICATE_DAYS, CertificateDirectory, Holder
+from clientctl.internal.certificate_authority import CertificatesRefused
 from clientctl.tls import Tls
 from raftd.shared.transport.tls.identity import Role
 

@@ -1,4 +1,5 @@
-"""A three-node etcd on this machine, to compare our cluster with. `bench.clusters.subject` starts it."""
+"""A three-node etcd on this machine, to compare our cluster with. `bench.clusters.cluster_under_test` starts
+it."""
 
 import os
 import re
@@ -7,8 +8,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from bench.clusters.cluster_under_test import ClusterFailed
 from bench.clusters.records import ClusterRecord, NodeRecord
-from bench.clusters.subject import ClusterFailed
 from raftd.shared.process.ports import PortGuard
 
 NODES = 3

@@ -17,8 +17,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from bench.clusters.certificates import client_tls, make_certificates, node_flags, proxy_flags
+from bench.clusters.cluster_under_test import ClusterFailed, Subject
 from bench.clusters.records import ClusterRecord, NodeRecord, ProxyRecord
-from bench.clusters.subject import ClusterFailed, Subject
 
 CLONE_NEWNET = 0x40000000
 CLIENT_PORT, PEER_PORT, PROXY_PORT = 2379, 2380, 5379

@@ -13,7 +13,7 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
 from clientctl.tls import Tls
-from raftd.shared.output_file import write_output
+from raftd.shared.settings.output_file import write_output
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,13 +18,13 @@ from bench.flags import first_error
 from bench.generator.keys import KEY_PREFIX, key_at
 from bench.generator.workload import Workload
 from clientctl.client import Client
+from clientctl.connection.endpoints import parse_endpoint
 from clientctl.connection.link import KV, SESSION, Link, dialling
-from clientctl.endpoints import parse_endpoint
 from clientctl.errors import KeyValueError, NotDone
 from clientctl.requests import prefix_end, put_request, range_request, txn_request
 from raftd.shared import errors
 from raftd.shared.errors import CODE_NAMES, Status
-from raftd.shared.rpc_pb2 import PutRequest, PutResponse, RangeRequest, TxnRequest
+from raftd.shared.pb.rpc_pb2 import PutRequest, PutResponse, RangeRequest, TxnRequest
 from raftd.shared.session_stream.messages import Kind, Read, encode_request, read_results_of
 from raftd.shared.transport.stream import StreamEnded
 

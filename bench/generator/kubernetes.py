@@ -21,13 +21,13 @@ from bench.config import (
 )
 from bench.generator.recorder import EVENT, READ, WRITE, Recorder, Recording
 from clientctl.client import Client
+from clientctl.connection.endpoints import parse_endpoint
 from clientctl.connection.link import KV, Link, dialling
-from clientctl.endpoints import parse_endpoint
 from clientctl.requests import compare, prefix_end, put_request, range_request, txn_request
 from clientctl.tls import Tls
 from raftd.shared.errors import CODE_NAMES, Status
-from raftd.shared.kv_pb2 import Event
-from raftd.shared.rpc_pb2 import RangeResponse, TxnResponse
+from raftd.shared.pb.kv_pb2 import Event
+from raftd.shared.pb.rpc_pb2 import RangeResponse, TxnResponse
 
 EVERYTHING = "/registry/"
 LEASES, PODS = f"{EVERYTHING}leases/kube-node-lease/", f"{EVERYTHING}pods/default/"

@@ -12,8 +12,8 @@ from bench.config import RANGES_TIMEOUT_S
 from bench.generator.keys import KEY_PREFIX, key_at
 from clientctl.requests import prefix_end, put_request, txn_request
 from raftd.shared.errors import CODE_NAMES, Status
-from raftd.shared.rpc_pb2 import TxnRequest
-from raftd.shared.transport.channel import Channel
+from raftd.shared.pb.rpc_pb2 import TxnRequest
+from raftd.shared.transport.client.channel import Channel
 
 END: Final = prefix_end(KEY_PREFIX)
 """The first key behind those of the database."""

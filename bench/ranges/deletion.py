@@ -10,8 +10,8 @@ from bench.generator.keys import KEY_PREFIX
 from bench.ranges.database import END, Database, refusal
 from clientctl.connection.link import KV
 from raftd.shared.errors import Status
-from raftd.shared.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest
-from raftd.shared.transport.channel import Channel
+from raftd.shared.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest
+from raftd.shared.transport.client.channel import Channel
 
 _OTHER_KEY = b"bench/other"
 

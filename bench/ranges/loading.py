@@ -14,7 +14,7 @@ from bench.config import (
 from bench.ranges.database import Database
 from clientctl.connection.link import KV
 from raftd.shared.errors import DEADLINE_EXCEEDED, UNAVAILABLE, Status
-from raftd.shared.rpc_pb2 import TxnRequest, TxnResponse
+from raftd.shared.pb.rpc_pb2 import TxnRequest, TxnResponse
 
 _PASSING = (UNAVAILABLE, DEADLINE_EXCEEDED)
 """Codes of refusals that may be over soon, such as an election. The puts may safely be done twice."""

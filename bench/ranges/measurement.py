@@ -13,22 +13,22 @@ import trio
 
 from bench import config
 from bench.clusters import etcd
+from bench.clusters.cluster_under_test import ClusterFailed, Subject, address, booted
 from bench.clusters.layout import open_layout, plan
 from bench.clusters.records import ClusterRecord
-from bench.clusters.subject import ClusterFailed, Subject, address, booted
 from bench.generator.recorder import Interval
-from bench.ranges.catching_up import catch_up, leave_one_behind
+from bench.ranges.catch_up import catch_up, leave_one_behind
 from bench.ranges.database import Database, WrongAnswer, refusal
 from bench.ranges.deletion import delete_all
+from bench.ranges.historical_watch import watch_past
 from bench.ranges.loading import load
-from bench.ranges.past import watch_past
 from bench.ranges.reads import READS, Read
 from bench.results.progress import Course
 from bench.results.usage import memory
 from bench.signals import cancel_at_signal
 from raftd.shared.errors import Status
 from raftd.shared.process.ports import PortGuard
-from raftd.shared.transport.channel import Channel, connect
+from raftd.shared.transport.client.channel import Channel, connect
 
 OURS, PEER = "raftd", "etcd"
 

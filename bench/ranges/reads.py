@@ -10,7 +10,7 @@ from bench.config import RANGES_CHECKED_BYTES, RANGES_LOAD_PUTS, RANGES_PAGE_KEY
 from bench.generator.keys import KEY_PREFIX, key_at
 from bench.ranges.database import END, Answer, Database, WrongAnswer
 from clientctl.connection.link import KV, MAINTENANCE
-from raftd.shared.rpc_pb2 import HashKVRequest, RangeRequest, RangeResponse
+from raftd.shared.pb.rpc_pb2 import HashKVRequest, RangeRequest, RangeResponse
 
 Read = Callable[[Database], Awaitable[float]]
 """Raises Status, WrongAnswer."""

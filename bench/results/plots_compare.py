@@ -5,7 +5,7 @@ from typing import Any
 
 from bench.results.compare_tables import FAULT_TITLES, cell, p50_of, p99_of, rate_of, task_names
 from bench.results.plots import draw_percentiles, logarithmic_ms, new_figure, save_figure
-from bench.trials.rounds import EQUAL_RATE
+from bench.trials.comparison import EQUAL_RATE
 
 COLOURS = {"proxy": "#1f77b4", "leader": "#2ca02c", "stock": "#17becf", "etcd": "#d62728"}
 CLOSED = "put, 64 clients"

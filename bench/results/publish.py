@@ -13,8 +13,8 @@ from bench.results.document import check_writable, now, write_document, write_re
 from bench.results.plots import check_plotting
 from bench.results.tables import Draw, aligned, markdown
 from clientctl.cli.options import combined
-from clientctl.cli.output_path import OutputPath
-from raftd.shared.output_file import names_standard_output
+from clientctl.cli.output.paths import OutputPath
+from raftd.shared.settings.output_file import names_standard_output
 
 Tables = Callable[[Draw], list[tuple[str, str]]]
 """Draws every table, with its heading in front."""

@@ -3,7 +3,7 @@
 import signal
 from typing import Literal, Protocol, get_args
 
-from bench.clusters.subject import Subject
+from bench.clusters.cluster_under_test import Subject
 
 FaultName = Literal["kill", "term", "pause", "partition"]
 FAULTS: tuple[str, ...] = get_args(FaultName)

@@ -11,7 +11,7 @@ from typing import Any
 import trio
 
 from bench import config
-from bench.clusters.subject import ClusterFailed, Subject, address
+from bench.clusters.cluster_under_test import ClusterFailed, Subject, address
 from bench.generator.connections import Writer
 from bench.trials.faults import Fault
 from bench.trials.history import Findings, check, read_histories
@@ -28,8 +28,8 @@ from clientctl.client import Client
 from clientctl.connection.link import KV, LEADER_TABLE, Dial, Link
 from clientctl.errors import KeyValueError
 from raftd.shared.errors import Status
-from raftd.shared.rpc_pb2 import RangeRequest
-from raftd.shared.table_pb2 import WatchTableRequest
+from raftd.shared.pb.rpc_pb2 import RangeRequest
+from raftd.shared.pb.table_pb2 import WatchTableRequest
 from raftd.shared.transport.stream import StreamEnded
 
 CRASH_SPREAD_S = 0.1

@@ -5,9 +5,9 @@ from collections.abc import Sequence
 
 import click
 
-from clientctl.cli import kv
 from clientctl.cli.global_flags import global_options
-from clientctl.cli.output_streams import (
+from clientctl.cli.keys import kv
+from clientctl.cli.output.streams import (
     DONE,
     ETCDCTL_BAD_ARGUMENTS,
     ETCDCTL_BAD_CONNECTION,
@@ -28,7 +28,7 @@ from clientctl.cli.settings import ETCDCTL
 
 def _show_version(context: click.Context, parameter: click.Parameter, wanted: bool) -> None:
     if wanted:
-        from raftd.shared.installed import installed_version
+        from raftd.shared.settings.installed_version import installed_version
 
         write_line(f"clientctl {installed_version()}")
         context.exit()
@@ -52,28 +52,19 @@ class _Verbs(VerbGroup):
         if self._has_all:
             return
         self._has_all = True
-        from clientctl.cli import (
+        from clientctl.cli import completion, help
+        from clientctl.cli.admin import (
             alarm,
-            auth,
-            certs,
             check,
-            cluster,
-            completion,
             defrag,
             downgrade,
-            help,
-            history,
-            lease,
-            lock,
+            endpoint,
             member,
-            mirror,
             move_leader,
-            role,
             snapshot,
-            txn,
-            user,
-            watch,
         )
+        from clientctl.cli.auth import certs, enable, role, user
+        from clientctl.cli.keys import history, lease, lock, mirror, txn, watch
 
         for verbs in (
             txn,
@@ -81,7 +72,7 @@ class _Verbs(VerbGroup):
             history,
             lease,
             lock,
-            cluster,
+            endpoint,
             member,
             move_leader,
             alarm,
@@ -89,7 +80,7 @@ class _Verbs(VerbGroup):
             check,
             snapshot,
             mirror,
-            auth,
+            enable,
             user,
             role,
             certs,
@@ -176,7 +167,7 @@ def _usage_line(error: click.ClickException) -> str:
 
 def _refused_as_etcdctl(error: click.ClickException) -> int:
     """Say what is wrong, and return the exit status. A group of verbs alone shows its help, as in etcdctl."""
-    from clientctl.cli.etcdctl_messages import usage_error
+    from clientctl.cli.output.etcdctl_messages import usage_error
 
     if (
         type(error) is click.UsageError

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, TypeVar
 import click
 
 from clientctl.cli.global_flags import global_options, settings_of
-from clientctl.cli.output_streams import COMMAND_NOT_RUN, DONE, Interrupted
+from clientctl.cli.output.streams import COMMAND_NOT_RUN, DONE, Interrupted
 from clientctl.cli.parsing import Verb, VerbGroup
 from clientctl.cli.settings import Settings
 

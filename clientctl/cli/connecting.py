@@ -6,18 +6,18 @@ from typing import TYPE_CHECKING
 
 import click
 
-from clientctl.cli.output_streams import say
+from clientctl.cli.output.streams import say
 from clientctl.cli.settings import FLAGS, Settings
 from clientctl.client import Client
 from clientctl.config import CATCH_UP_ASK_S
 from clientctl.connection import link as links
-from clientctl.endpoints import scheme_of
+from clientctl.connection.endpoints import scheme_of
 from clientctl.errors import KeyValueError
 from clientctl.tls import check_transport
 from raftd.shared import errors
-from raftd.shared.rpc_pb2 import ResponseHeader, StatusResponse
-from raftd.shared.table_pb2 import TableUpdate
-from raftd.shared.transport.channel import connect
+from raftd.shared.pb.rpc_pb2 import ResponseHeader, StatusResponse
+from raftd.shared.pb.table_pb2 import TableUpdate
+from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.tls.credentials import TlsCredentials
 
 if TYPE_CHECKING:

@@ -3,7 +3,7 @@
 import click
 
 from clientctl.cli.command import verb
-from clientctl.cli.output_streams import DONE, write_line
+from clientctl.cli.output.streams import DONE, write_line
 from clientctl.cli.parsing import UnknownVerb, nearest
 from clientctl.cli.settings import Settings
 

@@ -5,7 +5,7 @@ import io
 import click
 
 from clientctl.cli.command import read_input
-from raftd.shared.text_encoding import encoding_of
+from raftd.shared.encoding.text_files import encoding_of
 
 
 class InputLines:

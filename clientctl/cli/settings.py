@@ -7,9 +7,9 @@ import re
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
-from clientctl.cli.output_streams import DONE, ETCDCTL_ERROR, NEGATIVE, NOT_DONE, say
-from clientctl.endpoints import parse_endpoint
-from clientctl.limits import DIAL_TIMEOUT_S, TIMEOUT_S
+from clientctl.cli.output.streams import DONE, ETCDCTL_ERROR, NEGATIVE, NOT_DONE, say
+from clientctl.connection.endpoints import parse_endpoint
+from clientctl.internal.call_limits import DIAL_TIMEOUT_S, TIMEOUT_S
 
 if TYPE_CHECKING:
     from clientctl.tls import Tls
@@ -158,7 +158,7 @@ def read_config_file(path: str) -> dict[str, Any]:
     setting."""
     from pathlib import Path
 
-    from raftd.shared.configuration import ConfigurationError, read_toml
+    from raftd.shared.settings.configuration import ConfigurationError, read_toml
 
     try:
         table = read_toml(Path(path))
@@ -188,7 +188,7 @@ _WARNED_OF: Final[set[tuple[str, str]]] = set()
 
 
 def _warn_if_exposed(path: str) -> None:
-    from raftd.shared.secret_files import mode_if_exposed
+    from raftd.shared.settings.secret_files import mode_if_exposed
 
     with open(path, "rb") as file:
         if (mode := mode_if_exposed(file.fileno())) and (path, mode) not in _WARNED_OF:

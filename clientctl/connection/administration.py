@@ -14,15 +14,14 @@ from google.protobuf.message import Message
 
 from clientctl.config import ROUND_PAUSE_S, TIMEOUT_S
 from clientctl.connection import link as links
+from clientctl.connection.endpoints import parse_endpoint
 from clientctl.connection.unary import call_on
-from clientctl.endpoints import parse_endpoint
 from clientctl.errors import KeyValueError, error_of_unary_write, never_sent, not_done
 from clientctl.requests import Consistency
 from clientctl.tls import Tls, check_transport
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.output_file import OutputFile
-from raftd.shared.rpc_pb2 import (
+from raftd.shared.pb.rpc_pb2 import (
     AlarmRequest,
     AlarmResponse,
     DefragmentRequest,
@@ -43,7 +42,8 @@ from raftd.shared.rpc_pb2 import (
     StatusRequest,
     StatusResponse,
 )
-from raftd.shared.table_pb2 import CountersReply, CountersRequest, TableUpdate, WatchTableRequest
+from raftd.shared.pb.table_pb2 import CountersReply, CountersRequest, TableUpdate, WatchTableRequest
+from raftd.shared.settings.output_file import OutputFile
 from raftd.shared.transport.stream import StreamEnded
 
 if TYPE_CHECKING:

@@ -1,6 +1,6 @@
 """The connection as the client library sees it, the functions that dial it, and the methods called on it.
 
-`raftd.shared.transport.channel.Channel` is a `Link`. Tests have one with streams in memory.
+`raftd.shared.transport.client.channel.Channel` is a `Link`. Tests have one with streams in memory.
 """
 
 from collections.abc import Callable, Mapping
@@ -11,8 +11,9 @@ from typing import Any, Protocol
 from google.protobuf.descriptor import MethodDescriptor
 
 from clientctl.tls import Credentials, Tls
-from raftd.shared import errors, rpc_pb2, session_pb2, table_pb2
-from raftd.shared.transport.channel import connect
+from raftd.shared import errors
+from raftd.shared.pb import rpc_pb2, session_pb2, table_pb2
+from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.stream import MessageStream
 
 

@@ -6,7 +6,7 @@ import ssl
 import trio
 
 from clientctl.config import METRICS_BYTES_MAX, METRICS_TIMEOUT_S
-from clientctl.endpoints import host_of, parse_endpoint
+from clientctl.connection.endpoints import host_of, parse_endpoint
 from clientctl.errors import NotDone
 from clientctl.tls import Credentials, Tls
 from raftd.shared import errors

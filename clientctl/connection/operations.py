@@ -19,10 +19,10 @@ from clientctl.session_stream.pipeline import Pipeline
 from clientctl.session_stream.reads import WaitingRead
 from clientctl.session_stream.session import Session, how_many_fit
 from raftd.shared import errors
+from raftd.shared.etcd.transactions import is_serializable
 from raftd.shared.limits import REQUEST_BYTES_MAX
-from raftd.shared.rpc_pb2 import RangeRequest, TxnRequest
+from raftd.shared.pb.rpc_pb2 import RangeRequest, TxnRequest
 from raftd.shared.session_stream.messages import Kind, Outcome, ReadResult, Result
-from raftd.shared.transactions import is_serializable
 
 Ended = Callable[[bytes | KeyValueError], None]
 """Takes the end of an operation: the serialized reply, or the exception."""

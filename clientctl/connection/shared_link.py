@@ -11,11 +11,11 @@ from collections.abc import Sequence
 import trio
 
 from clientctl.config import ClientLimits
+from clientctl.connection.endpoints import EndpointChoice
 from clientctl.connection.link import Dial, Link
-from clientctl.endpoints import EndpointChoice
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.session_pb2 import NotLeader
+from raftd.shared.pb.session_pb2 import NotLeader
 
 
 class SharedLink:

@@ -4,8 +4,8 @@ No event is lost or doubled, because the revision is kept here and not in the st
 that is behind the last one shows nothing old again (hazard 40). This module has no I/O.
 """
 
-from raftd.shared.kv_pb2 import Event
-from raftd.shared.rpc_pb2 import WatchCreateRequest, WatchResponse
+from raftd.shared.pb.kv_pb2 import Event
+from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchResponse
 
 ALL_WATCHES = -1
 """The watch id in a server's answer to all watches of a stream."""

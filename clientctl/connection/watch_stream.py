@@ -15,7 +15,7 @@ from clientctl.watch import Stage, Watch
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.limits import REQUEST_BYTES_MAX
-from raftd.shared.rpc_pb2 import (
+from raftd.shared.pb.rpc_pb2 import (
     WatchCancelRequest,
     WatchCreateRequest,
     WatchProgressRequest,

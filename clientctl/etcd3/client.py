@@ -27,8 +27,8 @@ from clientctl.requests import (
 )
 from clientctl.sync import Client
 from clientctl.tls import Tls
-from raftd.shared.kv_pb2 import KeyValue
-from raftd.shared.rpc_pb2 import (
+from raftd.shared.pb.kv_pb2 import KeyValue
+from raftd.shared.pb.rpc_pb2 import (
     NONE,
     NOSPACE,
     AlarmRequest,

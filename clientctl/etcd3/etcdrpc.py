@@ -2,9 +2,9 @@
 
 from typing import TYPE_CHECKING
 
-from raftd.shared.auth_pb2 import *  # noqa: F403
-from raftd.shared.kv_pb2 import *  # noqa: F403
-from raftd.shared.rpc_pb2 import *  # noqa: F403
+from raftd.shared.pb.auth_pb2 import *  # noqa: F403
+from raftd.shared.pb.kv_pb2 import *  # noqa: F403
+from raftd.shared.pb.rpc_pb2 import *  # noqa: F403
 
 if TYPE_CHECKING:
     from proto.auth_pb2_grpc import *  # noqa: F403

@@ -3,7 +3,7 @@ version."""
 
 from typing import Any
 
-from raftd.shared import kv_pb2
+from raftd.shared.pb import kv_pb2
 
 
 class Event:

@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from raftd.shared.rpc_pb2 import LeaseKeepAliveResponse, LeaseTimeToLiveResponse
+from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveResponse, LeaseTimeToLiveResponse
 
 if TYPE_CHECKING:
     from clientctl.etcd3.client import Etcd3Client

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Self
 
 from clientctl.etcd3.exceptions import WatchTimedOut
 from clientctl.etcd3.leases import Lease
-from raftd.shared.rpc_pb2 import LeaseKeepAliveResponse, WatchCreateRequest
+from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveResponse, WatchCreateRequest
 
 if TYPE_CHECKING:
     from clientctl.etcd3.client import Etcd3Client

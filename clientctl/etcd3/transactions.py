@@ -5,7 +5,7 @@ from typing import Any, Self
 
 from clientctl.etcd3.utils import lease_to_id, to_bytes
 from clientctl.requests import Data, Operation, delete_request, put_request, range_request, txn_request
-from raftd.shared.rpc_pb2 import Compare
+from raftd.shared.pb.rpc_pb2 import Compare
 
 
 class BaseCompare:

@@ -16,8 +16,8 @@ from clientctl.etcd3.exceptions import WatchTimedOut, translated
 from clientctl.etcd3.utils import to_bytes
 from clientctl.requests import Data
 from clientctl.sync import Client
-from raftd.shared.rpc_pb2 import ResponseHeader, WatchCreateRequest
-from raftd.shared.rpc_pb2 import WatchResponse as Answer
+from raftd.shared.pb.rpc_pb2 import ResponseHeader, WatchCreateRequest
+from raftd.shared.pb.rpc_pb2 import WatchResponse as Answer
 
 _log = logging.getLogger(__name__)
 

@@ -14,7 +14,7 @@ from clientctl.session_stream.deadlines import due_at
 from clientctl.session_stream.reads import EndedReads, PendingReads
 from clientctl.session_stream.totals import ReplySummary, Totals
 from raftd.shared.limits import REQUEST_BYTES_MAX
-from raftd.shared.session_pb2 import Reply, Request
+from raftd.shared.pb.session_pb2 import Reply, Request
 from raftd.shared.session_stream.messages import Read, encode_request, read_results_of, results_of, written_of
 
 # A server ends a stream on which it receives a larger message. All operations on the stream would fail with

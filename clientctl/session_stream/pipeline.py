@@ -23,7 +23,7 @@ from clientctl.session_stream.reads import FinishReads, WaitingRead
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.limits import REQUEST_BYTES_MAX
-from raftd.shared.session_pb2 import NotLeader, Reply
+from raftd.shared.pb.session_pb2 import NotLeader, Reply
 from raftd.shared.session_stream.messages import ReadResult, Result
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 

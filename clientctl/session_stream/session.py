@@ -16,7 +16,7 @@ from clientctl.session_stream.commands import Results, each_of
 from clientctl.session_stream.pipeline import Pipeline, result_of
 from raftd.shared import errors
 from raftd.shared.limits import REQUEST_BYTES_MAX
-from raftd.shared.session_pb2 import Registered
+from raftd.shared.pb.session_pb2 import Registered
 from raftd.shared.session_stream.messages import Kind, Outcome, Result
 
 _Waiter = TypeVar("_Waiter")

@@ -3,7 +3,7 @@
 import math
 from dataclasses import dataclass
 
-from raftd.shared.session_pb2 import NotLeader
+from raftd.shared.pb.session_pb2 import NotLeader
 
 
 @dataclass(slots=True)

@@ -10,7 +10,7 @@ from typing import Any, Final, Protocol
 
 from google.protobuf.descriptor import MethodDescriptor
 
-from raftd.shared import rpc_pb2, table_pb2
+from raftd.shared.pb import rpc_pb2, table_pb2
 from raftd.shared.transport.stream import MessageStream
 
 WATCH_TABLE: Final = table_pb2.DESCRIPTOR.services_by_name["LeaderTable"].methods_by_name["Watch"]

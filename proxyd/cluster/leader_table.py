@@ -1,7 +1,7 @@
 """The leader table: the last word of each node, and the conclusions from all of them.
 
-The table does no I/O: `proxyd.cluster.endpoints` feeds it what arrives on the watch streams; all others ask
-it and wait for changes.
+The table does no I/O: `proxyd.cluster.leader_watch` feeds it what arrives on the watch streams; all others
+ask it and wait for changes.
 
 Invariants:
 - The known leader's term never goes down: the highest term wins, and a stale leader cannot come back.
@@ -18,7 +18,7 @@ import trio
 
 from proxyd.cluster.dial import address_of_url
 from proxyd.config import DEFAULT_ELECTION_TIMEOUT_MS, MAX_ENTRIES_BEHIND
-from raftd.shared.table_pb2 import TableAlarms, TableMember, TableUpdate
+from raftd.shared.pb.table_pb2 import TableAlarms, TableMember, TableUpdate
 
 HEALTHY: Final = "healthy"
 LEADERLESS: Final = "leaderless"

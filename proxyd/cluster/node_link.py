@@ -1,6 +1,6 @@
 """The data plane towards one node: its session stream for reads, and unary calls.
 
-A link lives as long as the watch on its node stands (`proxyd.cluster.endpoints` runs it). A read that its
+A link lives as long as the watch on its node stands (`proxyd.cluster.leader_watch` runs it). A read that its
 node does not answer ends as UNAVAILABLE, at once if the stream breaks, and `proxyd.routing.reads` sends it to
 another node. Writes have a stream of their own (`proxyd.cluster.leader_link`).
 """
@@ -20,7 +20,7 @@ from clientctl.session_stream.pipeline import Pipeline
 from clientctl.session_stream.reads import FinishReads, WaitingRead
 from proxyd import config
 from proxyd.cluster.dial import Channel, Dial
-from proxyd.cluster.refusals import Refused, ignore, is_permanent
+from proxyd.cluster.permanent_errors import Refused, ignore, is_permanent
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.limits import SMALL_REPLIES

@@ -6,7 +6,7 @@ import trio
 
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.node_link import NodeLink
-from proxyd.cluster.refusals import Refused
+from proxyd.cluster.permanent_errors import Refused
 from proxyd.cluster.user_streams import UserLink
 
 

@@ -16,7 +16,7 @@ from proxyd import config
 from proxyd.cluster.dial import Channel
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.node_link import MOVED, NodeLink, end_if_refused, redial_pause_s
-from proxyd.cluster.refusals import Refused
+from proxyd.cluster.permanent_errors import Refused
 from raftd.shared.errors import Status
 from raftd.shared.limits import SMALL_REPLIES
 from raftd.shared.transport.stream import MessageStream

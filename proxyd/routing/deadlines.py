@@ -7,7 +7,7 @@ import trio
 
 from proxyd.cluster.leader_table import LeaderTable
 from raftd.shared import errors, limits
-from raftd.shared.front import backend
+from raftd.shared.frontend import backend
 
 
 def waiting_deadline(table: LeaderTable, deadline: float, now: float | None = None) -> float:

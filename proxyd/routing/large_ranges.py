@@ -14,17 +14,18 @@ from typing import Final
 import trio
 
 from proxyd import config
-from proxyd.cluster.choice import NodeChoice
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.node_link import HasLinks
+from proxyd.cluster.node_selection import NodeChoice
 from proxyd.routing.deadlines import waiting_deadline, why_in_vain
-from proxyd.routing.divided_ranges import PARTS_MAX, borders_of, joined_replies, parts_of
 from proxyd.routing.reads import ConnectionState, Reads
-from raftd.shared import errors, rpc_pb2
+from proxyd.routing.split_ranges import PARTS_MAX, borders_of, joined_replies, parts_of
+from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.http2.parts import Serialized, beginning
+from raftd.shared.http2.chunks import Serialized, beginning
 from raftd.shared.limits import MIN_REVISION, RANGE_PARTS
-from raftd.shared.transport.unsent import Unsent
+from raftd.shared.pb import rpc_pb2
+from raftd.shared.transport.server.send_buffers import Unsent
 
 _Read = rpc_pb2.RangeRequest | rpc_pb2.TxnRequest
 _KV: Final = rpc_pb2.DESCRIPTOR.services_by_name["KV"]

@@ -21,17 +21,17 @@ import trio
 
 from clientctl.session_stream.reads import FinishReads, WaitingRead
 from proxyd import config
-from proxyd.cluster.choice import NodeChoice
 from proxyd.cluster.leader_table import LeaderTable, NodeView
 from proxyd.cluster.node_link import NodeLink
+from proxyd.cluster.node_selection import NodeChoice
 from proxyd.routing.deadlines import why_in_vain
 from raftd.shared import errors
-from raftd.shared.answer import Answer
 from raftd.shared.errors import Status
-from raftd.shared.http2.parts import Serialized, beginning
+from raftd.shared.http2.chunks import Serialized, beginning
 from raftd.shared.limits import REQUEST_BYTES_MAX
+from raftd.shared.session_stream.fast_codec import revision_of
 from raftd.shared.session_stream.messages import ReadResult
-from raftd.shared.session_stream.plain_requests import revision_of
+from raftd.shared.tasks.future import Answer
 
 SERIALIZABLE_TAG: Final = b"\x38"
 """The tag of `RangeRequest.serializable`: without it in the bytes, a request need not be parsed."""

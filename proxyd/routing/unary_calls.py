@@ -12,9 +12,9 @@ from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import Message
 
 from clientctl.errors import never_sent
-from proxyd.cluster.choice import NodeChoice
 from proxyd.cluster.leader_table import LeaderTable, NodeView
 from proxyd.cluster.node_link import HasLinks, NodeLink, redial_pause_s
+from proxyd.cluster.node_selection import NodeChoice
 from proxyd.routing.deadlines import check_leader_wanted, waiting_deadline, why_in_vain
 from raftd.shared import errors
 from raftd.shared.errors import Status

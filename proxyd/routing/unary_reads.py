@@ -13,12 +13,12 @@ import trio
 from clientctl.session_stream.reads import WaitingRead
 from proxyd import config
 from proxyd.cluster.leader_table import LeaderTable
+from proxyd.routing.batching import Gathering
 from proxyd.routing.deadlines import waiting_deadline
-from proxyd.routing.gathering import Gathering
 from proxyd.routing.reads import ConnectionState, ConnectionStates, Reader, Reads
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.http2.parts import Serialized
+from raftd.shared.http2.chunks import Serialized
 from raftd.shared.log import get_logger
 from raftd.shared.session_stream.messages import ReadResult
 from raftd.shared.transport.call import Call

@@ -15,14 +15,14 @@ from clientctl.session_stream.pipeline import Pipeline
 from clientctl.session_stream.session import Session
 from proxyd import config
 from proxyd.cluster.leader_table import LeaderTable
+from proxyd.routing.batching import Gathering
 from proxyd.routing.deadlines import check_leader_wanted, waiting_deadline, why_in_vain
-from proxyd.routing.gathering import Gathering
 from proxyd.routing.reads import ConnectionStates
 from raftd.shared import errors
 from raftd.shared.errors import NOT_DONE_OUTCOME, UNKNOWN_OUTCOME, Status
 from raftd.shared.limits import REQUEST_BYTES_MAX
+from raftd.shared.session_stream.fast_codec import revision_of
 from raftd.shared.session_stream.messages import Kind, Outcome, Result
-from raftd.shared.session_stream.plain_requests import revision_of
 from raftd.shared.transport.call import Call
 
 

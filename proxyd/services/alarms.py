@@ -8,9 +8,9 @@ from google.protobuf.message import DecodeError
 from proxyd import config
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.routing.unary_calls import Nodes
-from raftd.shared import rpc_pb2
 from raftd.shared.errors import Status
 from raftd.shared.gateway.calls import own_call
+from raftd.shared.pb import rpc_pb2
 
 _ALARM: Final = rpc_pb2.DESCRIPTOR.services_by_name["Maintenance"].methods_by_name["Alarm"]
 _NAMES: Final[dict[int, str]] = {number: name for name, number in rpc_pb2.AlarmType.items()}

@@ -10,22 +10,23 @@ from typing import Final
 
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.routing.deadlines import check_leader_wanted, waiting_deadline
-from proxyd.routing.keep_alives import KeepAlives
+from proxyd.routing.keepalives import KeepAlives
 from proxyd.routing.large_ranges import LargeRanges, may_have_many, may_take_long
 from proxyd.routing.reads import ConnectionStates, Reads
 from proxyd.routing.unary_calls import Nodes
 from proxyd.routing.unary_reads import UnaryReads
 from proxyd.routing.writes import Writes
-from proxyd.services.durations import Durations
-from raftd.shared import errors, rpc_pb2
+from proxyd.services.latency import Durations
+from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.front.kv import read_only_txn
-from raftd.shared.front.parsing import parse
-from raftd.shared.http2.parts import Serialized
+from raftd.shared.etcd.transactions import is_serializable
+from raftd.shared.frontend.kv import read_only_txn
+from raftd.shared.frontend.parsing import parse
+from raftd.shared.http2.chunks import Serialized
 from raftd.shared.limits import REQUEST_BYTES_MAX
+from raftd.shared.pb import rpc_pb2
+from raftd.shared.session_stream.fast_codec import plain_get
 from raftd.shared.session_stream.messages import Kind
-from raftd.shared.session_stream.plain_requests import plain_get
-from raftd.shared.transactions import is_serializable
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Start
 
@@ -35,7 +36,7 @@ _MAY_BE_LARGE: Final = {Kind.PUT: _KV["Put"], Kind.DELETE_RANGE: _KV["DeleteRang
 
 
 class ClusterBackend:
-    """See `raftd.shared.front.backend.Backend`. The starts are by the names of their methods."""
+    """See `raftd.shared.frontend.backend.Backend`. The starts are by the names of their methods."""
 
     def __init__(
         self,

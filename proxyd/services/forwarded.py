@@ -13,11 +13,12 @@ from google.protobuf.descriptor import MethodDescriptor
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.node_link import HasLinks
 from proxyd.routing.unary_calls import Nodes
-from raftd.shared import auth_pb2, election_pb2, errors, lock_pb2, rpc_pb2
-from raftd.shared.election_pb2 import CampaignRequest, LeaderRequest, LeaderResponse
+from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.front.parsing import parse
-from raftd.shared.token_names import CALLER_METADATA
+from raftd.shared.etcd.token_format import CALLER_METADATA
+from raftd.shared.frontend.parsing import parse
+from raftd.shared.pb import auth_pb2, election_pb2, lock_pb2, rpc_pb2
+from raftd.shared.pb.election_pb2 import CampaignRequest, LeaderRequest, LeaderResponse
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
 from raftd.shared.transport.stream import StreamEnded

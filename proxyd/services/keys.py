@@ -7,11 +7,12 @@ from typing import Any
 
 from clientctl.folders import folders
 from clientctl.history import Differences, deletion, differences, take_back
-from clientctl.keys import Keys
-from raftd.shared import errors, keys_pb2
+from clientctl.internal.kv_interface import Keys
+from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.front.kv import KV
-from raftd.shared.rpc_pb2 import RangeRequest, RangeResponse, TxnRequest, TxnResponse
+from raftd.shared.frontend.kv import KV
+from raftd.shared.pb import keys_pb2
+from raftd.shared.pb.rpc_pb2 import RangeRequest, RangeResponse, TxnRequest, TxnResponse
 from raftd.shared.transport.service import Service
 
 _KEYS = keys_pb2.DESCRIPTOR.services_by_name["Keys"]

@@ -14,8 +14,8 @@ from proxyd.cluster.dial import PROXY_METADATA
 from proxyd.cluster.leader_table import LeaderTable
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.front.leader_table import TableFront
-from raftd.shared.table_pb2 import TableUpdate, WatchTableRequest
+from raftd.shared.frontend.leader_table import TableFront
+from raftd.shared.pb.table_pb2 import TableUpdate, WatchTableRequest
 from raftd.shared.transport.call import Call
 
 

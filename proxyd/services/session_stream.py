@@ -20,11 +20,13 @@ from proxyd import config
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.routing.deadlines import waiting_deadline, why_in_vain
 from proxyd.routing.reads import SERIALIZABLE_TAG, ConnectionState, Reader, Reads
-from proxyd.services.durations import Durations, StreamSample
-from raftd.shared import errors, rpc_pb2, session_pb2
+from proxyd.services.latency import Durations, StreamSample
+from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.front.session_stream import SessionFront
+from raftd.shared.etcd.transactions import is_serializable
+from raftd.shared.frontend.session_stream import SessionFront
 from raftd.shared.limits import REQUEST_BYTES_MAX
+from raftd.shared.pb import rpc_pb2, session_pb2
 from raftd.shared.session_stream.messages import (
     Batch,
     Command,
@@ -36,7 +38,6 @@ from raftd.shared.session_stream.messages import (
     Written,
 )
 from raftd.shared.session_stream.replies import MemoryBudget
-from raftd.shared.transactions import is_serializable
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
 from raftd.shared.transport.stream import ServedStream, ends_its_call

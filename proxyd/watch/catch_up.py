@@ -11,14 +11,14 @@ import trio
 
 from proxyd import config
 from proxyd.cluster.node_link import redial_pause_s
-from proxyd.cluster.refusals import is_permanent
+from proxyd.cluster.permanent_errors import is_permanent
 from proxyd.watch.events import Fragments
 from proxyd.watch.feed import ClientWatch, Feed
 from proxyd.watch.shared_watches import SharedWatches
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.front.watch_rules import INVALID_WATCH_ID, refusal_of
-from raftd.shared.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
+from raftd.shared.frontend.watch_rules import INVALID_WATCH_ID, refusal_of
+from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 from raftd.shared.transport.stream import MessageStream
 
 

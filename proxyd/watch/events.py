@@ -8,11 +8,11 @@ from collections.abc import Sequence
 from functools import lru_cache
 from typing import Final
 
-from raftd.shared.front.watch_rules import PLAIN, EventOptions
-from raftd.shared.http2.parts import Serialized, joined
-from raftd.shared.kv_pb2 import Event
+from raftd.shared.frontend.watch_rules import PLAIN, EventOptions
+from raftd.shared.http2.chunks import Serialized, joined
 from raftd.shared.limits import WATCH_FRAGMENT_BYTES
-from raftd.shared.rpc_pb2 import ResponseHeader, WatchResponse
+from raftd.shared.pb.kv_pb2 import Event
+from raftd.shared.pb.rpc_pb2 import ResponseHeader, WatchResponse
 
 _FRAGMENT: Final = WatchResponse(fragment=True).SerializeToString()
 

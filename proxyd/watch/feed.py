@@ -13,8 +13,8 @@ import trio
 
 from proxyd import config
 from proxyd.watch.events import EventBatch
-from raftd.shared.front.watch_rules import PLAIN, EventOptions
-from raftd.shared.rpc_pb2 import WatchResponse
+from raftd.shared.frontend.watch_rules import PLAIN, EventOptions
+from raftd.shared.pb.rpc_pb2 import WatchResponse
 
 KeyRange = tuple[bytes, bytes]
 """etcd's key and range_end; an empty key has become the least one."""

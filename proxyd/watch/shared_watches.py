@@ -13,18 +13,18 @@ import trio
 from proxyd import config
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.node_link import NodeLink
-from proxyd.cluster.refusals import Refused, ignore
+from proxyd.cluster.permanent_errors import Refused, ignore
 from proxyd.routing.reads import ConnectionState, Reads
 from proxyd.watch.feed import ClientWatch, Feed, Kept, KeyRange
 from proxyd.watch.upstream import LOST_TEXT, Sources, Upstream
 from raftd.shared import errors, limits
 from raftd.shared.errors import Status
-from raftd.shared.front.outbox import Backlog
-from raftd.shared.front.send_pacing import SendPacing
-from raftd.shared.front.watch_rules import METHOD, refusal_text
-from raftd.shared.rpc_pb2 import RangeRequest, RequestOp, TxnRequest
-from raftd.shared.session_stream.plain_requests import revision_of
-from raftd.shared.transport.server import log_unexpected
+from raftd.shared.frontend.outbox import Backlog
+from raftd.shared.frontend.send_pacing import SendPacing
+from raftd.shared.frontend.watch_rules import METHOD, refusal_text
+from raftd.shared.pb.rpc_pb2 import RangeRequest, RequestOp, TxnRequest
+from raftd.shared.session_stream.fast_codec import revision_of
+from raftd.shared.transport.server.grpc_server import log_unexpected
 
 _ANY_READ = b""
 """A transaction that does nothing: every user may make it, and its reply's header has the revision."""

@@ -15,14 +15,15 @@ from proxyd.watch.catch_up import catch_up
 from proxyd.watch.events import encoded_header, events_responses
 from proxyd.watch.feed import ClientWatch, Feed, KeyRange
 from proxyd.watch.shared_watches import SharedWatches
-from raftd.shared import errors, limits, rpc_pb2
+from raftd.shared import errors, limits
 from raftd.shared.errors import Status
-from raftd.shared.front.outbox import Outbox
-from raftd.shared.front.watch import WatchFront
-from raftd.shared.front.watch_rules import INVALID_WATCH_ID, control_response, event_options
-from raftd.shared.http2.parts import Serialized, joined
+from raftd.shared.frontend.outbox import Outbox
+from raftd.shared.frontend.watch import WatchFront
+from raftd.shared.frontend.watch_rules import INVALID_WATCH_ID, control_response, event_options
+from raftd.shared.http2.chunks import Serialized, joined
 from raftd.shared.limits import REQUEST_BYTES_MAX
-from raftd.shared.rpc_pb2 import ResponseHeader, WatchCreateRequest
+from raftd.shared.pb import rpc_pb2
+from raftd.shared.pb.rpc_pb2 import ResponseHeader, WatchCreateRequest
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
 from raftd.shared.transport.stream import ServedStream, ends_its_call

@@ -11,19 +11,19 @@ from contextlib import suppress
 import trio
 
 from proxyd import config
-from proxyd.cluster.choice import NodeChoice, Rank
 from proxyd.cluster.dial import WATCH
 from proxyd.cluster.leader_table import LeaderTable, NodeView
 from proxyd.cluster.node_link import NodeLink, redial_pause_s
-from proxyd.cluster.refusals import Refused, ignore, is_permanent
+from proxyd.cluster.node_selection import NodeChoice, Rank
+from proxyd.cluster.permanent_errors import Refused, ignore, is_permanent
 from proxyd.routing.deadlines import why_in_vain
 from proxyd.watch.events import Fragments
 from proxyd.watch.feed import Feed
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.front.watch_rules import INVALID_WATCH_ID, EventOptions, refusal_of
-from raftd.shared.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
-from raftd.shared.transport.open_calls import STOPPING_TEXT
+from raftd.shared.frontend.watch_rules import INVALID_WATCH_ID, EventOptions, refusal_of
+from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
+from raftd.shared.transport.server.active_calls import STOPPING_TEXT
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 
 LOST_TEXT = (

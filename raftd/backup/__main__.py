@@ -5,7 +5,7 @@ import argparse
 import sys
 from pathlib import Path
 
-from raftd.backup.first_start import fill_from
+from raftd.backup.restore import fill_from
 from raftd.kv import TABLES
 from raftd.store import Fenced, Store, StoreRefused
 

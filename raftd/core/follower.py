@@ -15,7 +15,7 @@ from raftd.core.messages import (
     LogStart,
     ReadIndexReply,
 )
-from raftd.core.reads import ForwardedReads
+from raftd.core.read_index import ForwardedReads
 from raftd.core.ready import Role
 from raftd.core.replica import LOST_ENTRIES, OTHER_HISTORY, Replica
 

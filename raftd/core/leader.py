@@ -24,7 +24,7 @@ from raftd.core.messages import (
 from raftd.core.progress import Progress, ProgressState
 from raftd.core.proposal import ChangeUnderWay, NotLeader, Overloaded, Proposed
 from raftd.core.quorum import majority, reached_by_majority
-from raftd.core.reads import ReadRequest, ReadRounds
+from raftd.core.read_index import ReadRequest, ReadRounds
 from raftd.core.ready import LogRead, Role
 from raftd.core.replica import Replica
 from raftd.core.send_delay import SendDelay

@@ -12,6 +12,7 @@ from raftd.core.config import RaftConfig
 from raftd.core.follower import Follower
 from raftd.core.leader import Leader
 from raftd.core.log import Log
+from raftd.core.message_validation import is_malformed
 from raftd.core.messages import (
     REPLIES,
     AppendEntries,
@@ -31,12 +32,11 @@ from raftd.core.messages import (
     TimeoutNow,
 )
 from raftd.core.proposal import ChangeUnderWay, NotLeader, Overloaded, Proposed
-from raftd.core.reads import ForwardedReads
+from raftd.core.read_index import ForwardedReads
 from raftd.core.ready import Ready, Role, SoftState
 from raftd.core.replica import LOST_ENTRIES, OTHER_HISTORY, Replica
-from raftd.core.stale import refusal_of
+from raftd.core.stale_messages import refusal_of
 from raftd.core.status import RaftStatus, status_of
-from raftd.core.validity import is_malformed
 
 
 class Raft:

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from random import Random
 
 from raftd.core.config import RaftConfig
-from raftd.core.known_logs import KnownLogs
 from raftd.core.log import Log
+from raftd.core.lost_entries import KnownLogs
 from raftd.core.members import MemberHistory, Members
 from raftd.core.messages import Entry, Envelope, HardState, Message
 from raftd.core.ready import LogRead, ReadState

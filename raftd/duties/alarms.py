@@ -1,5 +1,5 @@
 """The alarms of all members, which the leader has to know: it refuses new data while one of them lacks space,
-and all writes while nobody can tell which members' data are right (`raftd.duties.comparison`).
+and all writes while nobody can tell which members' data are right (`raftd.duties.corruption_check`).
 
 Each member watches its own disk and tells the leader again and again, and at once when it changes. The
 reply names all members that have alarms, so that each node can show them, and is prepared when it leads.
@@ -14,14 +14,15 @@ from typing import Final
 import trio
 
 from raftd import config
-from raftd.kv.command import Applied
-from raftd.monitoring.agreement import DataAlarm
-from raftd.monitoring.space import SpaceAlarm
+from raftd.duties.corrupt_alarm import DataAlarm
+from raftd.duties.space_alarm import SpaceAlarm
+from raftd.kv.schema.log_entry import Applied
 from raftd.node.node import Node
 from raftd.peers.links import PeerLinks
-from raftd.shared import errors, peer_pb2
+from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.log import get_logger
+from raftd.shared.pb import peer_pb2
 from raftd.store import Space, Store, WriteTransaction
 
 log = get_logger()

@@ -7,12 +7,13 @@ import trio
 from raftd import config
 from raftd.core.messages import Entry
 from raftd.duties.retention import Retention
-from raftd.kv.command import Applied, Kind, Result, single
-from raftd.kv.policy import ROOT
+from raftd.kv.auth.policy import ROOT
+from raftd.kv.schema.log_entry import Applied, Kind, Result, single
 from raftd.node.node import Node
 from raftd.node.proposals import Refusal, execute
-from raftd.shared import errors, rpc_pb2
+from raftd.shared import errors
 from raftd.shared.log import get_logger
+from raftd.shared.pb import rpc_pb2
 
 log = get_logger()
 

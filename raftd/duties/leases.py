@@ -14,15 +14,15 @@ import trio
 
 from raftd import config
 from raftd.core.messages import Entry, EntryKind
-from raftd.duties.lease_clock import LeaseClock
-from raftd.kv.command import Applied, Kind, single
-from raftd.kv.leases import Lease, LeaseChange
+from raftd.duties.lease_countdown import LeaseClock
+from raftd.kv.schema.lease_rows import Lease, LeaseChange
+from raftd.kv.schema.log_entry import Applied, Kind, single
 from raftd.node.node import Node
 from raftd.node.proposals import Refusal, execute
 from raftd.node.reads import Read, answered
-from raftd.shared import session_pb2
 from raftd.shared.errors import Status
 from raftd.shared.log import get_logger
+from raftd.shared.pb import session_pb2
 from raftd.store import ReadTransaction
 
 log = get_logger()

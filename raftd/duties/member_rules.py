@@ -8,9 +8,9 @@ from raftd import config
 from raftd.core.quorum import majority
 from raftd.peers.links import removed_text
 from raftd.shared import errors
-from raftd.shared.configuration import url
 from raftd.shared.errors import NOT_DONE_OUTCOME, Status
-from raftd.shared.peer_pb2 import MemberChange
+from raftd.shared.pb.peer_pb2 import MemberChange
+from raftd.shared.settings.configuration import url
 from raftd.store import ClusterIdentity, Member, Part
 
 

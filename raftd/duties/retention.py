@@ -7,7 +7,7 @@ where it leads, so that a new leader knows as much as the old one.
 from collections import deque
 from typing import Final, Protocol
 
-from raftd.shared.configuration import seconds_of
+from raftd.shared.settings.configuration import seconds_of
 
 REVISION_CHECK_S: Final = 300.0
 """etcd's interval in mode `revision`."""

@@ -4,6 +4,6 @@
 knows neither LMDB nor Raft nor gRPC, and no clock.
 """
 
-from raftd.kv.machine import TABLES, StateMachine
+from raftd.kv.state_machine import TABLES, StateMachine
 
 __all__ = ["TABLES", "StateMachine"]

@@ -23,8 +23,8 @@ class Limits:
     """Per list of a transaction; nested transactions share what is left."""
     max_reply_bytes: int = REPLY_BYTES_MAX
     max_read_bytes: int = 32 * 1024 * 1024
-    """Bytes of keys and values that a transaction may read when it is applied (`raftd.kv.budget`), and a
-    delete for its reply."""
+    """Bytes of keys and values that a transaction may read when it is applied
+    (`raftd.kv.requests.read_budget`), and a delete for its reply."""
     read_row_bytes: int = 128
     """Bytes that count for a row that a delete looks at for its reply."""
     applied_row_bytes: int = 2048
@@ -39,7 +39,7 @@ class Limits:
     """More leases are refused as "too many requests"; etcd has no such bound."""
 
     keys_deleted_at_once: int = 10_000
-    """More are deleted in steps (`raftd.kv.deletion`): these take 40 ms."""
+    """More are deleted in steps (`raftd.kv.mvcc.lazy_delete`): these take 40 ms."""
     deletion_step_rows: int = 512
 
     compaction_step_rows: int = 512
@@ -51,7 +51,7 @@ class Limits:
     max_policy_bytes: int = 4 * 1024 * 1024
     """Users, roles and permissions are one row, which each change rewrites."""
     max_old_policy_bytes: int = 1024 * 1024
-    """The limit for a policy of version 1 (`raftd.kv.policy`)."""
+    """The limit for a policy of version 1 (`raftd.kv.auth.policy`)."""
 
     max_sessions: int = 10_000
     """One more session removes the one that has been idle for longest."""

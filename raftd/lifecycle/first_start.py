@@ -7,17 +7,17 @@ from typing import TypeVar
 import trio
 
 from raftd import config
-from raftd.lifecycle.damage import other_members
+from raftd.lifecycle.repair import other_members
 from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import ClusterExists, Dial, Introductions, address_of
 from raftd.peers.joining import ask_to_join
 from raftd.peers.links import Identity, PeerLinks
 from raftd.shared.log import get_logger
-from raftd.shared.process.shell import Shell
-from raftd.snapshots.fetching import SnapshotFetcher
+from raftd.shared.process.daemon import Shell
+from raftd.snapshots.fetcher import SnapshotFetcher
 from raftd.store import Member, Store, StoreRefused
-from raftd.store.environment import META
-from raftd.store.membership import decode_membership
+from raftd.store.files.environment import META
+from raftd.store.meta.membership import decode_membership
 
 log = get_logger()
 

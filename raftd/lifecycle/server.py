@@ -1,220 +1,350 @@
-"""One raftd process from start to stop: opens the data directory, forms or rejoins the cluster, serves, and
-stops in order.
+"""A member of the cluster with all its services, from its first connection to its orderly end."""
 
-Start: directory → peer port → cluster formed → Raft running → client port → ready. Stop: leadership handed
-over, and clients moved to the successor → no new calls → running calls drained → writer ended → directory
-closed. Called by `raftd.main`.
-"""
-
-import time
+import random
 from functools import partial
 
 import trio
 
 from raftd import config
-from raftd.backup.first_start import restore, restored_from
-from raftd.kv import TABLES
-from raftd.kv.upgrade import link_step, upgrade_step
-from raftd.lifecycle.alone import allow_next_use, go_on_alone
-from raftd.lifecycle.damage import Damage, loss_in, without_others
-from raftd.lifecycle.first_start import check_first_start, enter_cluster, unless_stopped
-from raftd.lifecycle.replacement import has_others, replaced
-from raftd.lifecycle.serving import REMOVED_TEXT, Server
+from raftd.backup.restore import restored_from
+from raftd.core.config import RaftConfig
+from raftd.duties.alarms import Alarms
+from raftd.duties.compactor import Compactor
+from raftd.duties.corruption_check import Comparison
+from raftd.duties.leases import Leases
+from raftd.duties.member_changes import MemberChanges
+from raftd.duties.space_alarm import SpaceAlarm
+from raftd.kv import StateMachine
 from raftd.monitoring.liveness import why_not_alive
-from raftd.monitoring.pages import NodeMonitoring
+from raftd.monitoring.metrics import NodeMetrics
+from raftd.node.membership import Roster, read_members
 from raftd.node.node import Node
+from raftd.node.writer_link import WriterThread
 from raftd.options import NodeConfiguration
-from raftd.peers.bootstrap import Introductions, address_of
-from raftd.peers.service import PeerService
+from raftd.peers.bootstrap import address_of
+from raftd.peers.links import Identity, PeerLinks
 from raftd.security import Security
-from raftd.shared.limits import LARGE_MESSAGE_BYTES_MAX
+from raftd.services.admin.alarm import AlarmCalls
+from raftd.services.admin.cluster import Cluster
+from raftd.services.admin.maintenance import Maintenance
+from raftd.services.auth.authentication import Callers
+from raftd.services.auth.service import Auth
+from raftd.services.auth.token_renewals import TokenRenewals
+from raftd.services.backend import NodeBackend
+from raftd.services.keepalive_forwarding import LeaseTimes
+from raftd.services.leader_table import LeaderTable
+from raftd.services.locks.election import Election
+from raftd.services.locks.lock import Lock
+from raftd.services.locks.wait_queue import KeyQueues
+from raftd.services.peer import MemberParts, PeerService
+from raftd.services.response_header import Headers
+from raftd.services.session_stream import SessionStreams
+from raftd.services.unary import Unary
+from raftd.services.watch import Watch
+from raftd.services.writes import Writes
+from raftd.shared import limits
+from raftd.shared.errors import Status
+from raftd.shared.frontend.health import Health
+from raftd.shared.frontend.kv import KV
+from raftd.shared.frontend.lease import Lease
+from raftd.shared.frontend.reflection import with_reflection
+from raftd.shared.frontend.send_pacing import SendPacing
+from raftd.shared.gateway.application import Gateway
+from raftd.shared.gateway.client_port import ClientPort
+from raftd.shared.gateway.routes import routes
+from raftd.shared.limits import MIB
 from raftd.shared.log import get_logger
-from raftd.shared.process.shell import EXIT_FAILURE, EXIT_OK, Shell
-from raftd.shared.transport.listening import check_free
-from raftd.shared.transport.server import serve
-from raftd.store import Damaged, Member, Store, StoreRefused, verify
-from raftd.store.offline import rewrite
-from raftd.store.snapshot import is_ready
+from raftd.shared.pb import peer_pb2
+from raftd.shared.process.daemon import Shell
+from raftd.shared.process.monitoring import Monitoring
+from raftd.shared.process.supervisor import kept_running
+from raftd.shared.tasks.events import any_of
+from raftd.shared.transport.options import RECEIVE_BYTES
+from raftd.shared.transport.server.grpc_server import serve
+from raftd.shared.transport.service import Service
+from raftd.snapshots.defragmenter import Defragmenter
+from raftd.snapshots.fetcher import SnapshotFetcher
+from raftd.snapshots.sender import CopySender
+from raftd.store import ClusterIdentity, Recovered, Store, StoreRefused, concerns_all_data
+from raftd.watch.publisher import Publisher
 
 log = get_logger()
 
-
-async def run(configuration: NodeConfiguration, shell: Shell) -> int:
-    """Run the node and return the exit status after an orderly stop.
-
-    Raises StoreRefused, Fenced, NewerFormat, FormationRefused, CertificateRefused or AddressInUse. The
-    directory is closed only if nothing can be using it any more; otherwise the end of the process does that.
-    """
-    security = await trio.to_thread.run_sync(Security, configuration)
-    security.clients.tell_risk()
-    for flag, given, taken in configuration.lowered():
-        log.warning("an option is above what a member can take", option=flag, given=given, taken=taken)
-    shell.on_reload.append(security.reload)
-    status, damage = None, Damage()
-    while status is None:
-        status = await _run_once(configuration, security, shell, damage)
-        if status is None and damage.lost:
-            shell.status("joining the cluster anew: the data are damaged")
-            shell.ready()
-            replacing = partial(replaced, configuration, security.dial, damage.lost)
-            new_configuration = await unless_stopped(shell, replacing)
-            if new_configuration is None:
-                return EXIT_OK
-            configuration, damage = new_configuration, Damage()
-    return status
+REMOVED_TEXT = (
+    "this member was removed from its cluster: to use the machine again, begin with an empty data directory "
+    "and let the cluster add it"
+)
 
 
-async def _run_once(
-    configuration: NodeConfiguration, security: Security, shell: Shell, damage: Damage
-) -> int | None:
-    """Run the node until it stops. Return its exit status, or None if it is to start anew: from a snapshot,
-    or to get one."""
-    try:
-        store = await trio.to_thread.run_sync(_open_store, configuration)
-    except Damaged as damaged:
-        if not has_others(configuration):
-            raise without_others(damaged) from damaged
-        damage.lost = damaged.text
-        return None
-    shell.why_not_alive = lambda: why_not_alive(store, None)
-    configuration = configuration.under_name(store.identity.name or configuration.name)
-    try:
-        # Client addresses are served only once the cluster has formed, and then it is too late to refuse
-        # them: the members remember each other's addresses. So they are checked here.
-        for url in configuration.listen_client_urls:
-            await check_free(address_of(url))
-    except OSError:
-        await trio.to_thread.run_sync(store.close)
-        raise
-    node = await _serve_peers(configuration, security, store, shell, damage)
-    has_snapshot = await trio.to_thread.run_sync(is_ready, store.directory)
-    if has_snapshot:
-        damage.reason = ""
-    starts_anew = has_snapshot or bool(damage.reason or damage.lost)
-    starts_anew = starts_anew and not shell.shutdown_requested.is_set()
-    if starts_anew and node is not None:
-        for _ in range(config.READS_LEFT_POLLS):
-            if node.has_left_store:
-                break
-            await trio.sleep(config.READS_LEFT_POLL_S)
-    if node is None or node.has_left_store:
-        await trio.to_thread.run_sync(store.close)
-        if node is not None and node.is_removed:
-            raise StoreRefused(REMOVED_TEXT)
-        return None if starts_anew else EXIT_OK
-    if node.writer_hangs:
-        log.error("the disk hangs: stopping without closing the data directory")
-        return EXIT_FAILURE
-    log.warning("a read is not done yet: stopping without closing the data directory")
-    return EXIT_FAILURE if starts_anew else EXIT_OK
+def _roster(store: Store, recovered: Recovered) -> Roster:
+    """Return the members. Raises StoreRefused if this node is none of them any more."""
+    with store.read() as reader:
+        roster = Roster(recovered.cluster, StateMachine(), reader, recovered.entries)
+    if roster.cluster.member(store.identity.member_id) is None:
+        raise StoreRefused(REMOVED_TEXT)
+    return roster
 
 
-def _open_store(configuration: NodeConfiguration) -> Store:
-    store = Store.open(configuration.directory, tables=TABLES)
-    store.trimming.kept_entries = configuration.snapshot_count
-    try:
-        store.claim(_its_name(configuration, store), configuration.initial_cluster_token)
-        if configuration.verify_data and (problems := verify(store).problems):
-            raise StoreRefused("; ".join(problem.text for problem in problems[: config.MAX_NAMED_PROBLEMS]))
-        _upgrade(store)
-        if configuration.restore is not None:
-            restore(store, configuration.restore, configuration.bump_revision)
-        if not configuration.force_new_cluster:
-            allow_next_use(store)
-        elif store.has_log:
-            go_on_alone(store)
-    except BaseException:
-        store.give_up()
-        raise
-    return store
-
-
-def _its_name(configuration: NodeConfiguration, store: Store) -> str:
-    """Return the name of the member. One that belongs to a cluster keeps its own: that given is often the
-    host's, which changes. Where --initial-cluster lists both names, they are two members, and the directory
-    is the other's."""
-    name, known = configuration.name, store.identity.name
-    is_free = store.identity.cluster_id is None
-    if is_free or known in (name, None) or {name, known} <= configuration.members.keys():
-        return name
-    log.warning("the data are of a member with another name, which it keeps", given=name, name=known)
-    return known
-
-
-def _upgrade(store: Store) -> None:
-    started_s = time.monotonic()
-    versions = rewrite(store, upgrade_step)
-    rewrite(store, link_step)
-    if versions:
-        seconds = round(time.monotonic() - started_s, 1)
-        log.info("data of an earlier release carried over", versions=versions, seconds=seconds)
-
-
-async def _serve_peers(
-    configuration: NodeConfiguration, security: Security, store: Store, shell: Shell, damage: Damage
-) -> Node | None:
-    """Serve as a member. Return the node once it has ended, or None if there was none: the cluster has not
-    formed, or data had to be fetched. Damage ends the node, and is noted."""
-    check_first_start(configuration, store)
-    servers: list[Server] = []
-    try:
-        await _serve_as_member(configuration, security, store, shell, damage, servers)
-    except Exception as error:
-        others = has_others(configuration)
-        if not await trio.to_thread.run_sync(partial(damage.take, error, store, has_others=others)):
-            loss = loss_in(error)
-            if loss is None:
-                raise
-            raise without_others(loss) from error
-        if damage.reason and not damage.lost:
-            log.error("a table is damaged: getting all data from the other members", reason=damage.reason)
-    return servers[0].node if servers else None
-
-
-async def _serve_as_member(
-    configuration: NodeConfiguration,
-    security: Security,
-    store: Store,
-    shell: Shell,
-    damage: Damage,
-    servers: list[Server],
-) -> None:
-    """Serve until asked to stop; the server is in `servers` as soon as there is one."""
-    me = Member(
-        store.identity.member_id,
-        configuration.name,
-        configuration.peer_urls,
-        configuration.client_urls,
+def _raft_config(configuration: NodeConfiguration, node_id: int, cluster: ClusterIdentity) -> RaftConfig:
+    return RaftConfig(
+        node_id,
+        cluster.voters,
+        learners=cluster.learners,
+        read_members=read_members,
+        tick_ms=config.TICK_MS,
+        heartbeat_ticks=configuration.heartbeat_interval_ms // config.TICK_MS,
+        election_timeout_ticks=configuration.election_timeout_ms // config.TICK_MS,
+        gather_ticks=config.GATHER_TICKS,
     )
-    introductions = Introductions(
-        configuration.initial_cluster_token,
-        me,
-        configuration.members,
-        security.dial,
-        restored_from=await trio.to_thread.run_sync(restored_from, store),
-    )
-    peer_service = PeerService(introductions)
-    monitoring = NodeMonitoring(store, configuration.host_whitelist)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(security.run)
-        nursery.start_soon(monitoring.pages.watch_lag)
-        if configuration.listen_metrics_urls:
-            urls = [address_of(url) for url in configuration.listen_metrics_urls]
-            log.info("serving metrics", on=await nursery.start(monitoring.pages.serve, urls))
-        addresses = [address_of(url) for url in configuration.listen_peer_urls]
-        # No grace: when this is cancelled, there is no node left that could answer.
-        serve_members = partial(
-            serve, guard=security.peers, grace_s=0.0, receive_bytes=LARGE_MESSAGE_BYTES_MAX
+
+
+class Server:
+    """A node with its services, made once the cluster is known."""
+
+    def __init__(
+        self,
+        configuration: NodeConfiguration,
+        security: Security,
+        store: Store,
+        recovered: Recovered,
+        peer_service: PeerService,
+    ) -> None:
+        node_id = store.identity.member_id
+        self._config = configuration
+        self._security = security
+        self._peer_service = peer_service
+        self._store = store
+        self._state_machine = StateMachine()
+        self.roster = _roster(store, recovered)
+        cluster = self.roster.cluster
+        address = address_of(configuration.peer_urls[0])
+        self._links = self._peer_links(Identity(node_id, cluster.cluster_id, address))
+        self.node: Node = Node(
+            _raft_config(configuration, node_id, cluster),
+            recovered,
+            store,
+            partial(WriterThread, store, go_on=self._state_machine.go_on),
+            self._state_machine,
+            self._links,
+            random.Random(),
         )
-        await nursery.start(serve_members, addresses, [peer_service.service()])
-        if damage.reason or not store.has_log:
-            await enter_cluster(configuration, store, me, introductions, security.dial, shell)
-        if store.has_log and not damage.reason:
-            recovered = await trio.to_thread.run_sync(store.recover)
-            server = Server(configuration, security, store, recovered, peer_service)
-            servers.append(server)
-            shell.program = server
-            introductions.joined(server.roster)
-            monitoring.show(server.node, server.metrics)
-            await server.run(shell, monitoring.pages)
-        nursery.cancel_scope.cancel()
+        self.node.applied.append(self.roster.applied)
+        self._follow_members()
+        self._writes = Writes(self.node, self._links, configuration.election_timeout_ms, configuration.limits)
+        self._changes = MemberChanges(self.node, self.roster, self._links, configuration.election_timeout_ms)
+        self._compactor = Compactor(self.node, configuration.retention)
+        self._leases = Leases(self.node, configuration.election_timeout_ms)
+        self._renewals = LeaseTimes(self.node, self._links, self._leases, renew=True)
+        self._questions = LeaseTimes(self.node, self._links, self._leases, renew=False)
+        self._token_renewals = TokenRenewals(self.node, self._writes)
+        self._publisher = Publisher(self.node, store)
+        self._copies = CopySender(self.node, store)
+        self._fetcher = SnapshotFetcher(store, self._links)
+        self.node.needs_snapshot = self._fetcher.need
+        self._defragmenter = Defragmenter(self.node, store, self._links, self._fetcher)
+        self._alarms = Alarms(self.node, self._links, store, self._space_alarm())
+        interval_s = configuration.corrupt_check_s
+        self._comparison = Comparison(self.node, self._links, self._alarms, self._fetcher, store, interval_s)
+        self._changes.lack_space = self._alarms.raised
+        hub = self._publisher.hub
+        self.metrics = NodeMetrics(
+            self.node, store, self._links, hub, security, self.roster, self._fetcher, self._alarms
+        )
+        self._pacing = SendPacing(limits.WATCH_SENDS_PER_TURN, trio.lowlevel.checkpoint)
+        self._headers = Headers(self.node, cluster.cluster_id, node_id)
+        self._members = Cluster(
+            self.node, self.roster, self._links, self._changes, self._writes, self._headers
+        )
+
+    def _peer_links(self, identity: Identity) -> PeerLinks:
+        return PeerLinks(
+            identity,
+            {},
+            receive=lambda sender, messages: self.node.receive(sender, messages),
+            broken=lambda peer: self.node.stream_broken(peer),
+            restored=lambda peer: self.node.stream_restored(peer),
+            dial=self._security.dial,
+            admit=lambda peer: self.node.raft.admit(peer),
+            configured={name: address_of(url) for name, url in self._config.members.items()},
+        )
+
+    def _space_alarm(self) -> SpaceAlarm:
+        return SpaceAlarm(min(self._config.quota_bytes, self._store.most_bytes))
+
+    async def run(self, shell: Shell, monitoring: Monitoring) -> None:
+        """Serve until asked to stop, then stop in order."""
+        services = self._services()
+        gateway = Gateway(routes(services), monitoring.health, self._config.host_whitelist)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.node.run)
+            shell.why_not_alive = lambda: why_not_alive(self._store, self.node)
+            nursery.start_soon(self._links.run)
+            duties = (self._compactor, self._leases, self._changes, self._alarms, self._comparison)
+            for part in (
+                *(*duties, self._renewals, self._questions, self._publisher, self._pacing),
+                *(self._copies, self._fetcher, self._defragmenter, self._token_renewals),
+            ):
+                nursery.start_soon(kept_running, part.run, concerns_all_data)
+            self._peer_service.parts = MemberParts(
+                self._links,
+                self._writes,
+                self._leases,
+                self._copies,
+                self._members,
+                self._alarms,
+                self._comparison,
+            )
+            nursery.start_soon(self._keep_members)
+            nursery.start_soon(self._tell_addresses)
+            nursery.start_soon(self._report_status, shell)
+            async with trio.open_nursery() as serving:
+                addresses = [address_of(url) for url in self._config.listen_client_urls]
+                drained = partial(
+                    serve,
+                    application=ClientPort(gateway, monitoring),
+                    guard=self._security.clients,
+                    unsent=self.node.reads.unsent,
+                    grace_s=config.SHUTDOWN_DRAIN_S,
+                    traffic=self.metrics.traffic,
+                    receive_bytes=max(RECEIVE_BYTES, self._config.limits.max_request_bytes + MIB),
+                )
+                await serving.start(drained, addresses, services)
+                log.info("serving", name=self._config.name, clients=addresses)
+                shell.ready()
+                await any_of(shell.shutdown_requested, self._fetcher.is_ready, self._links.is_removed)
+                if shell.hurried:
+                    log.info("stopping without handing over", name=self._config.name)
+                elif shell.shutdown_requested.is_set():
+                    await self._hand_over("stopping")
+                elif self._fetcher.is_ready.is_set():
+                    await self._hand_over("starting anew from the snapshot")
+                else:
+                    self.node.is_removed = True
+                    await trio.sleep(config.SHUTDOWN_SETTLE_S)  # whoever removed it waits for an answer
+                gateway.stop(config.SHUTDOWN_DRAIN_S)
+                serving.cancel_scope.cancel()  # drains
+            nursery.cancel_scope.cancel()
+
+    async def _keep_members(self) -> None:
+        """Follow changes of the members, until cancelled."""
+        while True:
+            await self.roster.changed.wait()
+            self._follow_members()
+            self.node.announce()
+
+    async def _tell_addresses(self) -> None:
+        """Let the cluster know the addresses of this member, if they have changed since its last start."""
+        change = peer_pb2.MemberChange(
+            action=peer_pb2.MemberChange.UPDATE,
+            id=self.node.raft.node_id,
+            peer_urls=self._config.peer_urls,
+            client_urls=self._config.client_urls,
+        )
+        while True:
+            known = self.roster.cluster.member(change.id)
+            if known is None or (known.peer_urls, known.client_urls) == (
+                self._config.peer_urls,
+                self._config.client_urls,
+            ):
+                return
+            try:
+                await self._members.change(change, trio.current_time() + config.JOIN_TIMEOUT_S)
+                log.info("the cluster knows this member's new addresses")
+                return
+            except Status as failed:
+                log.warning("the cluster does not know this member's new addresses yet", reason=failed.text)
+                await trio.sleep(config.JOIN_TIMEOUT_S)
+
+    def _follow_members(self) -> None:
+        """Keep streams to the present members. Ends the node's service if it is none of them any more."""
+        cluster, node_id = self.roster.cluster, self.node.raft.node_id
+        if cluster.member(node_id) is None:
+            self._links.is_removed.set()
+        others = [member for member in self.roster.reachable_members if member.id != node_id]
+        self._links.set_peers(
+            {member.id: address_of(member.peer_urls[0]) for member in others},
+            {member.id: member.name for member in others},
+            self.roster.changed_at.entry,
+            cluster.removed,
+        )
+
+    def _services(self) -> list[Service]:
+        node = self.node
+        headers = self._headers
+        state_machine = self._state_machine
+        unary = Unary(node, self._writes, headers)
+        queues = KeyQueues(unary, state_machine, self._publisher)
+        backend = NodeBackend(
+            unary,
+            self._writes,
+            self._renewals,
+            self._questions,
+            state_machine,
+            headers,
+            lambda: node.revision,
+        )
+        alarms = AlarmCalls(self._alarms, self._links, self.roster, self._writes, node.raft.node_id)
+        services = [
+            KV(backend).service(),
+            Lease(backend).service(),
+            Lock(queues).service(),
+            Election(queues).service(),
+            Watch(
+                node,
+                self._publisher,
+                self._pacing,
+                headers,
+                self._config.election_timeout_ms,
+                is_restored=bool(restored_from(self._store)),
+                progress_s=self._config.watch_progress_s,
+            ).service(),
+            SessionStreams(node, self._writes, state_machine, headers, self.roster).service(),
+            LeaderTable(
+                node, self.roster, self._config.election_timeout_ms, self._counters, alarms.raised
+            ).service(),
+            self._members.service(),
+            Maintenance(
+                node,
+                self._writes,
+                unary,
+                state_machine,
+                headers,
+                self._store,
+                alarms,
+                self._defragmenter.defragment,
+                self._security.warnings,
+            ).service(),
+        ]
+        callers = Callers(node, state_machine, unary, self._token_renewals)
+        services.append(Auth(node, callers, unary, self._token_renewals, headers).service())
+        services = [callers.guarded(service) for service in services]
+        return with_reflection([*services, Health(node, services, lambda: node.leaving).service()])
+
+    def _counters(self) -> dict[str, int]:
+        return {
+            "reads_served": self.node.reads.served,
+            **{f"raft_{reason}": count for reason, count in self.node.raft.status().ignored_messages.items()},
+            **self._links.counters,
+            **self._security.counters(),
+        }
+
+    async def _hand_over(self, event: str) -> None:
+        """Let the leader choose its successor before it leaves (thesis §3.10), so that nobody waits for an
+        election."""
+        self.node.leave()
+        log.info(event, name=self._config.name, role=self.node.soft_state.role.value)
+        if self.node.leads and len(self.node.raft.voters) > 1:
+            self.node.transfer_leadership()
+            with trio.move_on_after(config.SHUTDOWN_TRANSFER_S):
+                while self.node.soft_state.leader in (None, self.node.raft.node_id):
+                    await self.node.soft_state_changed.wait()
+            await trio.sleep(config.SHUTDOWN_SETTLE_S)
+
+    async def _report_status(self, shell: Shell) -> None:
+        while True:
+            changed = self.node.soft_state_changed
+            state = self.node.soft_state
+            leader = self.roster.name_of(state.leader) if state.leader else "none"
+            leaving = ", leaving" if self.node.leaving else ""
+            shell.status(f"{state.role.value}, term {state.term}, leader {leader}{leaving}")
+            await changed.wait()

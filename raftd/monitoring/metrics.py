@@ -12,13 +12,13 @@ from prometheus_client import Metric
 
 from raftd.core.ready import Role
 from raftd.duties.alarms import Alarms
+from raftd.node.membership import Roster
 from raftd.node.node import Node
-from raftd.node.roster import Roster
 from raftd.peers.links import PeerLinks
 from raftd.security import Security
 from raftd.shared.process.metrics import counter, counters, gauge, gauges, histogram, of_security, of_traffic
-from raftd.shared.transport.traffic import Traffic
-from raftd.snapshots.fetching import SnapshotFetcher
+from raftd.shared.transport.server.call_counters import Traffic
+from raftd.snapshots.fetcher import SnapshotFetcher
 from raftd.store import Store
 from raftd.watch.hub import Hub
 

@@ -9,7 +9,7 @@ import trio
 from raftd.config import QUORUM_LOST_TIMEOUTS
 from raftd.core.config import RaftConfig
 from raftd.core.messages import Entry
-from raftd.kv.command import decode_payload
+from raftd.kv.schema.log_entry import decode_payload
 
 
 class TurnClock:

@@ -22,15 +22,15 @@ from raftd.core.proposal import ChangeUnderWay, NotLeader, Overloaded, Proposed
 from raftd.core.raft import Raft
 from raftd.core.ready import LogRead, Ready, Role, SoftState
 from raftd.kv import StateMachine
-from raftd.kv.command import DECIDED_FORMAT, PAYLOAD_FORMAT, USERS_FORMAT, Applied
-from raftd.kv.decisions import Decisions
-from raftd.kv.latest import Latest
-from raftd.kv.mvcc import View
-from raftd.kv.policy import POLICY_VERSION
+from raftd.kv.auth.policy import POLICY_VERSION
+from raftd.kv.evaluate.evaluator import Decisions
+from raftd.kv.evaluate.leader_cache import Latest
+from raftd.kv.mvcc.store import View
+from raftd.kv.schema.log_entry import DECIDED_FORMAT, PAYLOAD_FORMAT, USERS_FORMAT, Applied
+from raftd.node.apply_progress import TablesProgress
 from raftd.node.clocks import ClusterClock, QuorumWatch, TurnClock
 from raftd.node.proposals import Proposals, Submission
 from raftd.node.reads import Read, Reads
-from raftd.node.tables_progress import TablesProgress
 from raftd.node.writer_link import Report, StartWriter, WriterLink
 from raftd.shared.log import get_logger
 from raftd.store import (

@@ -5,8 +5,8 @@ One log entry carries all commands that have gathered since the last turn (group
 command that is refused here is surely not done. A command that stands in the log is decided by the entry that
 gets committed at its index: by its own entry, and then it has a result; or by another one, and then it never
 happens, because two logs that agree at an index agree on all entries before it (§5.3). Most results are known
-before the entry is proposed (`raftd.kv.decisions`) and given when it is committed, others when it is applied.
-`raftd.node.node` alone calls this module, on the Trio thread.
+before the entry is proposed (`raftd.kv.evaluate.evaluator`) and given when it is committed, others when it is
+applied. `raftd.node.node` alone calls this module, on the Trio thread.
 """
 
 import math
@@ -21,7 +21,8 @@ from raftd.core.messages import Entry, EntryKind
 from raftd.core.proposal import Overloaded, Proposed
 from raftd.core.raft import Raft
 from raftd.core.ready import Role
-from raftd.kv.command import (
+from raftd.kv.evaluate.evaluator import Decisions, keeps_keys
+from raftd.kv.schema.log_entry import (
     COMMAND_OVERHEAD_BYTES,
     Applied,
     Decided,
@@ -30,10 +31,9 @@ from raftd.kv.command import (
     Result,
     encode_payload,
 )
-from raftd.kv.decided import one_by_one
-from raftd.kv.decisions import Decisions, keeps_keys
+from raftd.kv.schema.write_set import one_by_one
 from raftd.shared import errors
-from raftd.shared.answer import Answer
+from raftd.shared.tasks.future import Answer
 
 
 class Refusal(Enum):

@@ -6,11 +6,11 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 from raftd import config
-from raftd.kv.keyspace import KEYS
+from raftd.kv.schema.key_encoding import KEYS
 from raftd.node.read_queue import R, Read
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.http2.parts import Parts, Serialized
+from raftd.shared.http2.chunks import Parts, Serialized
 from raftd.store import CONCERNS_ALL_DATA, AppliedView, CorruptRecord, ReadTransaction, WriteTransaction
 
 T = TypeVar("T", ReadTransaction, WriteTransaction, AppliedView)

@@ -9,8 +9,8 @@ from typing import Any, Generic, TypeVar
 import trio
 
 from raftd import config
-from raftd.kv.transaction import BlockReader, Reader
-from raftd.shared.http2.parts import Serialized
+from raftd.kv.schema.tables import BlockReader, Reader
+from raftd.shared.http2.chunks import Serialized
 from raftd.store import AppliedView, ReadTransaction
 
 R = TypeVar("R", bytes, list[bytes], Serialized)

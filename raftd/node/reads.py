@@ -19,18 +19,18 @@ import trio
 from raftd import config
 from raftd.core.raft import Raft
 from raftd.core.ready import ReadState
-from raftd.kv.transaction import Reader
-from raftd.node.read_ahead import ReadAhead
+from raftd.kv.schema.tables import Reader
 from raftd.node.read_batch import LARGE, ReadBatch, Run, run_applied, run_committed, run_early, run_small
 from raftd.node.read_queue import R as R
 from raftd.node.read_queue import Read as Read
 from raftd.node.read_queue import ReadQueue
+from raftd.node.speculative_reads import ReadAhead
 from raftd.shared import errors
-from raftd.shared.answer import Answer
 from raftd.shared.errors import Status
-from raftd.shared.http2.parts import Serialized
+from raftd.shared.http2.chunks import Serialized
 from raftd.shared.log import get_logger
-from raftd.shared.transport.unsent import Unsent
+from raftd.shared.tasks.future import Answer
+from raftd.shared.transport.server.send_buffers import Unsent
 from raftd.store import AppliedView, CorruptRecord, ReadTransaction, Store, WriteTransaction
 
 log = get_logger()

@@ -10,7 +10,7 @@ import trio
 
 from raftd import config
 from raftd.core.messages import Entry, Envelope
-from raftd.kv.command import Applied
+from raftd.kv.schema.log_entry import Applied
 from raftd.store import Completion, Logged, Store, Visible, WriteJob, Writer, WriteTransaction
 
 Report = Logged | Completion[Applied] | Visible | Exception

@@ -13,12 +13,13 @@ from typing import Protocol
 import trio
 
 from raftd import config
-from raftd.shared import errors, peer_pb2
+from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.log import get_logger
+from raftd.shared.pb import peer_pb2
 from raftd.shared.transport.call import Call
-from raftd.shared.transport.channel import Channel, connect
-from raftd.shared.transport.tls.handshakes import is_refusal
+from raftd.shared.transport.client.channel import Channel, connect
+from raftd.shared.transport.tls.handshake_errors import is_refusal
 from raftd.store import ClusterIdentity, Member, form_cluster
 
 log = get_logger()

@@ -15,9 +15,9 @@ import msgspec
 from google.protobuf.message import DecodeError
 
 from raftd.core import messages as raft
-from raftd.shared.packing import pack
-from raftd.shared.peer_pb2 import Batch
-from raftd.shared.wire_format import read_varint, varint
+from raftd.shared.encoding.msgpack_packer import pack
+from raftd.shared.encoding.protobuf_wire import read_varint, varint
+from raftd.shared.pb.peer_pb2 import Batch
 
 
 class MalformedMessage(Exception):

@@ -7,10 +7,11 @@ import trio
 from raftd import config
 from raftd.peers.bootstrap import Dial
 from raftd.peers.links import removed_text
-from raftd.shared import errors, peer_pb2
+from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.log import get_logger
-from raftd.shared.transport.tls.handshakes import is_refusal
+from raftd.shared.pb import peer_pb2
+from raftd.shared.transport.tls.handshake_errors import is_refusal
 from raftd.store import Member, StoreRefused
 
 log = get_logger()

@@ -23,22 +23,23 @@ import trio
 
 from raftd import config
 from raftd.core.messages import BULK, REPLIES, Envelope, Message
-from raftd.kv.command import COMMANDS_FORMAT, DECIDED_FORMAT, PAYLOAD_FORMAT
+from raftd.kv.schema.log_entry import COMMANDS_FORMAT, DECIDED_FORMAT, PAYLOAD_FORMAT
 from raftd.peers.codec import MalformedMessage, decode, encode
-from raftd.shared import errors, peer_pb2
+from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.log import get_logger
+from raftd.shared.pb import peer_pb2
 from raftd.shared.transport.call import Call
-from raftd.shared.transport.channel import Channel, connect, stream_alone
-from raftd.shared.transport.client_connection import DialedStream
+from raftd.shared.transport.client.channel import Channel, connect, stream_alone
+from raftd.shared.transport.client.connection import DialedStream
 from raftd.shared.transport.options import PEER_OPTIONS
 from raftd.shared.transport.stream import MessageStream, StreamEnded
-from raftd.shared.transport.tls.handshakes import is_refusal
+from raftd.shared.transport.tls.handshake_errors import is_refusal
 
 log = get_logger()
 
 Dial = Callable[..., AbstractAsyncContextManager[Channel]]
-"""Connects like `raftd.shared.transport.channel.connect`, and by TLS if the cluster has it."""
+"""Connects like `raftd.shared.transport.client.channel.connect`, and by TLS if the cluster has it."""
 
 _PROCESS_KEY = "raftd-process"
 _MEMBERS_KEY = "raftd-members"

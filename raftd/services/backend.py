@@ -10,18 +10,18 @@ from typing import Final
 
 from raftd import config
 from raftd.kv import StateMachine
-from raftd.kv.lessor import UNKNOWN_LEASE_TTL_S
-from raftd.kv.transaction import Reader
+from raftd.kv.requests.lessor import UNKNOWN_LEASE_TTL_S
+from raftd.kv.schema.tables import Reader
 from raftd.node.reads import Read
-from raftd.services.header import Headers
-from raftd.services.lease_times import LeaseTimes
-from raftd.services.requests import range_read, txn_read
+from raftd.services.keepalive_forwarding import LeaseTimes
+from raftd.services.request_decoding import range_read, txn_read
+from raftd.services.response_header import Headers
 from raftd.services.unary import Unary
 from raftd.services.writes import Writes
-from raftd.shared import rpc_pb2
-from raftd.shared.front.parsing import off_trio_if_large, parse
-from raftd.shared.http2.parts import Serialized
+from raftd.shared.frontend.parsing import off_trio_if_large, parse
+from raftd.shared.http2.chunks import Serialized
 from raftd.shared.limits import MIN_REVISION, RANGE_PARTS
+from raftd.shared.pb import rpc_pb2
 from raftd.shared.session_stream.messages import Kind
 from raftd.shared.transport.call import Call
 
@@ -29,7 +29,7 @@ DIGITS_MAX: Final = 19
 
 
 class NodeBackend:
-    """See `raftd.shared.front.backend.Backend`."""
+    """See `raftd.shared.frontend.backend.Backend`."""
 
     def __init__(
         self,

@@ -4,11 +4,11 @@ from collections.abc import Callable
 
 import trio
 
+from raftd.node.membership import Roster
 from raftd.node.node import Node
-from raftd.node.roster import Roster
-from raftd.shared import table_pb2
-from raftd.shared.front.leader_table import TableFront
-from raftd.shared.rpc_pb2 import AlarmMember
+from raftd.shared.frontend.leader_table import TableFront
+from raftd.shared.pb import table_pb2
+from raftd.shared.pb.rpc_pb2 import AlarmMember
 from raftd.store import Member
 
 

@@ -13,13 +13,12 @@ import trio
 
 from raftd import config
 from raftd.kv import StateMachine
-from raftd.kv.command import Group, GroupResults, Written
+from raftd.kv.schema.log_entry import Group, GroupResults, Written
+from raftd.node.membership import Roster
 from raftd.node.node import Node
 from raftd.node.proposals import Refusal, Submission, in_entries, refusal_status
 from raftd.node.reads import Read
-from raftd.node.roster import Roster
-from raftd.services.header import Headers
-from raftd.services.requests import (
+from raftd.services.request_decoding import (
     Get,
     ReadGroup,
     check_batch,
@@ -28,13 +27,15 @@ from raftd.services.requests import (
     without_changes,
     without_new_data,
 )
+from raftd.services.response_header import Headers
 from raftd.services.writes import Writes
-from raftd.shared import limits, session_pb2
+from raftd.shared import limits
 from raftd.shared.errors import OK, PERMISSION_DENIED_ERROR, Status
-from raftd.shared.front.parsing import off_trio_if_large
-from raftd.shared.front.session_stream import SessionFront
-from raftd.shared.http2.parts import Serialized
+from raftd.shared.frontend.parsing import off_trio_if_large
+from raftd.shared.frontend.session_stream import SessionFront
+from raftd.shared.http2.chunks import Serialized
 from raftd.shared.limits import SMALL_REPLIES
+from raftd.shared.pb import session_pb2
 from raftd.shared.session_stream.messages import (
     Batch,
     Kind,

@@ -6,18 +6,19 @@ from dataclasses import replace
 
 import trio
 
+from raftd.kv.auth.policy import Access
 from raftd.kv.limits import Limits
-from raftd.kv.policy import Access
 from raftd.node.node import Node
 from raftd.node.reads import R, Read, answered
-from raftd.services.header import Headers
-from raftd.services.requests import check_command, completed
+from raftd.services.request_decoding import check_command, completed
+from raftd.services.response_header import Headers
 from raftd.services.writes import Writes
-from raftd.shared import errors, rpc_pb2
+from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.front.backend import check_leader_wanted
-from raftd.shared.front.parsing import off_trio_if_large
-from raftd.shared.http2.parts import Serialized
+from raftd.shared.frontend.backend import check_leader_wanted
+from raftd.shared.frontend.parsing import off_trio_if_large
+from raftd.shared.http2.chunks import Serialized
+from raftd.shared.pb import rpc_pb2
 from raftd.shared.session_stream.messages import Kind
 from raftd.shared.transport.call import Call
 

@@ -6,26 +6,27 @@ from collections.abc import Sequence
 import trio
 
 from raftd import config
-from raftd.kv.policy import Access
-from raftd.kv.state import State
-from raftd.kv.transaction import Reader
+from raftd.kv.auth.policy import Access
+from raftd.kv.schema.metadata import State
+from raftd.kv.schema.tables import Reader
 from raftd.node.node import Node
 from raftd.node.reads import Read, answered
-from raftd.services.header import Headers
-from raftd.shared import errors, limits, rpc_pb2
+from raftd.services.response_header import Headers
+from raftd.shared import errors, limits
 from raftd.shared.errors import Status
-from raftd.shared.front.backend import check_leader_wanted
-from raftd.shared.front.send_pacing import SendPacing
-from raftd.shared.front.watch import WatchFront
-from raftd.shared.front.watch_rules import MAY_NOT, event_options
-from raftd.shared.http2.parts import Serialized
-from raftd.shared.key_areas import NO_END
+from raftd.shared.etcd.key_ranges import NO_END
+from raftd.shared.frontend.backend import check_leader_wanted
+from raftd.shared.frontend.send_pacing import SendPacing
+from raftd.shared.frontend.watch import WatchFront
+from raftd.shared.frontend.watch_rules import MAY_NOT, event_options
+from raftd.shared.http2.chunks import Serialized
+from raftd.shared.pb import rpc_pb2
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
 from raftd.shared.transport.stream import ServedStream
 from raftd.watch.hub import Watcher, WatchersOutbox
 from raftd.watch.publisher import Publisher
-from raftd.watch.ranges import KeyRange, key_range
+from raftd.watch.range_index import KeyRange, key_range
 
 TOO_MANY_TEXT = f"raftd: a stream carries at most {config.MAX_STREAM_WATCHES} watches"
 STALLED_TEXT = f"raftd: the client took no events for {config.WATCH_STALLED_S:.0f} s"

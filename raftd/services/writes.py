@@ -9,15 +9,16 @@ unary services call this module, and the peer service does for forwarded command
 import trio
 
 from raftd import config
-from raftd.kv.command import Group, Result, single
 from raftd.kv.limits import ADMITTED, Limits
+from raftd.kv.schema.log_entry import Group, Result, single
 from raftd.node.node import Node
 from raftd.node.proposals import Refusal, execute, refusal_status
 from raftd.peers.links import PeerLinks
-from raftd.services.requests import adds_data
-from raftd.shared import errors, limits, peer_pb2
+from raftd.services.request_decoding import adds_data
+from raftd.shared import errors, limits
 from raftd.shared.errors import NOT_DONE_OUTCOME, UNKNOWN_OUTCOME, Status
-from raftd.shared.front.parsing import off_trio_if_large
+from raftd.shared.frontend.parsing import off_trio_if_large
+from raftd.shared.pb import peer_pb2
 
 
 class Writes:

@@ -1,7 +1,8 @@
 """What all programs of this project use.
 
-Programs import some of it as `proto.rpc_pb2` and the like, from the folder `proto`. A package of others may
-have that name and hide the folder, as proto-plus does; so the folder is searched after theirs.
+The generated modules in `pb` are also importable as `proto.rpc_pb2` and `raftd.shared.rpc_pb2`, through the
+aliases in the top-level folder `proto`. Another package may own the name `proto`, as proto-plus does, so an
+import hook searches that folder after everything else has failed.
 """
 
 import sys
@@ -13,14 +14,15 @@ if TYPE_CHECKING:
 _FOLDER = f"{__path__[0]}/../../proto"
 
 
-class _AfterOthers:
+class _AliasFinder:
     @staticmethod
     def find_spec(name: str, path: object = None, target: object = None) -> "ModuleSpec | None":
-        if name.rpartition(".")[0] != "proto":
+        package = name.rpartition(".")[0]
+        if package != "proto" and not (package == __name__ and name.endswith("_pb2")):
             return None
         from importlib.machinery import PathFinder
 
         return PathFinder.find_spec(name, [_FOLDER])
 
 
-sys.meta_path.append(_AfterOthers)
+sys.meta_path.append(_AliasFinder)

@@ -36,7 +36,7 @@ MIN_REVISION: Final = "raftd-min-revision"
 
 RANGE_PARTS: Final = "raftd-range-parts"
 """Metadata of a proxy's range read: into how many parts it would divide a large range, to have several nodes
-read it. The node then answers with the first keys of the parts (`raftd.kv.borders`)."""
+read it. The node then answers with the first keys of the parts (`raftd.kv.requests.split_points`)."""
 
 SMALL_REPLIES: Final = "raftd-small-replies"
 """Metadata of a session stream, "true" from proxies: reads with large replies are refused there, because they

@@ -17,7 +17,7 @@ A tour, in the order in which a start meets the modules:
 `journaled`    the log's database behind its journal.
 `log`          appending, truncating, trimming, reading along the chain.
 `trimming`     which entries may go.
-`transaction`  the ordered maps that the state machine sees (`raftd.kv.transaction`).
+`transaction`  the ordered maps that the state machine sees (`raftd.kv.schema.tables`).
 `store`        all of it behind one object: open, claim, bootstrap, recover, read.
 `jobs`         what is to be written, and what is reported.
 `applier`      the threads behind the tables.
@@ -35,14 +35,14 @@ newer format, `Damaged`) and `Fenced`.
 """
 
 from raftd.store.errors import CorruptRecord, Damaged, Fenced, StoreRefused
+from raftd.store.files.disk_usage import Space
+from raftd.store.files.storage_errors import CONCERNS_ALL_DATA, concerns_all_data
 from raftd.store.jobs import Completion, Logged, Visible, WriteJob
-from raftd.store.log import Trimmed
-from raftd.store.membership import ClusterIdentity, Member, Part, form_cluster
-from raftd.store.space import Space
-from raftd.store.state import Identity
-from raftd.store.storage_errors import CONCERNS_ALL_DATA, concerns_all_data
+from raftd.store.log.entries import Trimmed
+from raftd.store.meta.membership import ClusterIdentity, Member, Part, form_cluster
+from raftd.store.meta.persistent_state import Identity
 from raftd.store.store import Recovered, Store
-from raftd.store.transaction import AppliedView, ReadTransaction, WriteTransaction
+from raftd.store.tables.transaction import AppliedView, ReadTransaction, WriteTransaction
 from raftd.store.verify import Verification, verify
 from raftd.store.writer import Writer
 

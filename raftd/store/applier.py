@@ -18,7 +18,6 @@ from functools import partial
 from typing import Generic, TypeVar
 
 from raftd.core.messages import Entry
-from raftd.store.frozen import TableChanges
 from raftd.store.jobs import Completion, Report, Visible, WriteJob, take
 from raftd.store.limits import (
     APPLY_COMMIT_EARLIEST,
@@ -34,9 +33,10 @@ from raftd.store.limits import (
     STEP_INTERVAL_S,
     UNCOMMITTED_PART,
 )
+from raftd.store.reports import LogProgress, Reports
 from raftd.store.store import Store
-from raftd.store.threads import LogProgress, Reports
-from raftd.store.transaction import WriteTransaction
+from raftd.store.tables.immutable_memtable import TableChanges
+from raftd.store.tables.transaction import WriteTransaction
 
 T = TypeVar("T")
 

@@ -8,7 +8,7 @@ from typing import Any, Generic, TypeVar
 
 from raftd.core.messages import Entry, HardState
 from raftd.store.limits import MAX_JOBS_PER_COMMIT
-from raftd.store.transaction import WriteTransaction
+from raftd.store.tables.transaction import WriteTransaction
 
 T = TypeVar("T")
 J = TypeVar("J")

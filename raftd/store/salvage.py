@@ -5,12 +5,12 @@ from pathlib import Path
 
 import lmdb
 
-from raftd.store.directory import DATA_FILE, FIRST_START_FILE, LOG_FILE, sync_directory
-from raftd.store.environment import META, Environment
 from raftd.store.errors import StoreRefused
+from raftd.store.files.directory import DATA_FILE, FIRST_START_FILE, LOG_FILE, sync_directory
+from raftd.store.files.environment import META, Environment
 from raftd.store.limits import MAP_SIZE_BYTES
-from raftd.store.records import unseal
-from raftd.store.state import IDENTITY_KEY, STATE_KEY
+from raftd.store.meta.persistent_state import IDENTITY_KEY, STATE_KEY
+from raftd.store.meta.records import unseal
 
 
 def member_id_of(directory: Path) -> int | None:

@@ -12,7 +12,8 @@ from pathlib import Path
 import google_crc32c
 import lmdb
 
-from raftd.store.directory import (
+from raftd.store.errors import CorruptRecord, StoreRefused
+from raftd.store.files.directory import (
     DATA_FILE,
     EXTENT_SUFFIX,
     READERS_SUFFIX,
@@ -21,12 +22,17 @@ from raftd.store.directory import (
     refused_on_error,
     sync_directory,
 )
-from raftd.store.environment import Environment
-from raftd.store.errors import CorruptRecord, StoreRefused
+from raftd.store.files.environment import Environment
 from raftd.store.limits import BYTES_READ_TOGETHER, MAP_SIZE_BYTES, ROWS_PER_CALL
-from raftd.store.rows import checked_crcs, columns
-from raftd.store.state import SNAPSHOT_KEY, STATE_KEY, applied_index_of, read_state, sealed_snapshot
-from raftd.store.tally import HASH_MODULUS, Tally
+from raftd.store.meta.persistent_state import (
+    SNAPSHOT_KEY,
+    STATE_KEY,
+    applied_index_of,
+    read_state,
+    sealed_snapshot,
+)
+from raftd.store.tables.checksum import HASH_MODULUS, Tally
+from raftd.store.tables.row_encoding import checked_crcs, columns
 
 _BESIDE = (READERS_SUFFIX, EXTENT_SUFFIX)
 

@@ -19,8 +19,8 @@ from typing import Self
 import lmdb
 
 from raftd.core.messages import Entry, EntryKind, HardState
-from raftd.store.blocks import Blocks
-from raftd.store.directory import (
+from raftd.store.errors import CorruptRecord, StoreRefused
+from raftd.store.files.directory import (
     DATA_FILE,
     LOG_FILE,
     DirectoryLock,
@@ -32,14 +32,12 @@ from raftd.store.directory import (
     refused_on_error,
     sync_directory,
 )
-from raftd.store.environment import LOG, META, Environment
-from raftd.store.errors import CorruptRecord, StoreRefused
-from raftd.store.fence import FenceMark, runtime_directory
-from raftd.store.frozen import TableChanges
-from raftd.store.journal import Journal
-from raftd.store.journaled import Changes, JournaledEnvironment
+from raftd.store.files.disk_usage import Space
+from raftd.store.files.environment import LOG, META, Environment
+from raftd.store.files.fence import FenceMark, runtime_directory
+from raftd.store.files.storage_errors import StorageErrors
 from raftd.store.limits import DATA_MAP_PARTS, LOG_MAP_PARTS, MAP_SIZE_BYTES, MAP_USED_SHARE
-from raftd.store.log import (
+from raftd.store.log.entries import (
     POSITION_KEY,
     LogPosition,
     append_entries,
@@ -49,10 +47,11 @@ from raftd.store.log import (
     read_position,
     trim_entries,
 )
-from raftd.store.membership import ClusterIdentity, Member, encode_membership
-from raftd.store.snapshot import put_in_place
-from raftd.store.space import Space
-from raftd.store.state import (
+from raftd.store.log.journal import Journal
+from raftd.store.log.journaled_database import Changes, JournaledEnvironment
+from raftd.store.log.trimming import Trimming
+from raftd.store.meta.membership import ClusterIdentity, Member, encode_membership
+from raftd.store.meta.persistent_state import (
     CLUSTER_KEY,
     HARD_STATE_KEY,
     IDENTITY_KEY,
@@ -69,9 +68,10 @@ from raftd.store.state import (
     sealed_hard_state,
     sealed_identity,
 )
-from raftd.store.storage_errors import StorageErrors
-from raftd.store.transaction import ReadTransaction, WriteTransaction
-from raftd.store.trimming import Trimming
+from raftd.store.snapshot import put_in_place
+from raftd.store.tables.immutable_memtable import TableChanges
+from raftd.store.tables.row_counts import Blocks
+from raftd.store.tables.transaction import ReadTransaction, WriteTransaction
 
 BOOTSTRAP_INDEX = 1
 BOOTSTRAP_TERM = 1

@@ -7,15 +7,13 @@ what to do with a damaged member is decided by who has the other copies.
 
 from dataclasses import dataclass
 
-from raftd.kv.transaction import COUNTED
-from raftd.store.environment import LOG, META
+from raftd.kv.schema.tables import COUNTED
 from raftd.store.errors import CorruptRecord, StoreRefused
+from raftd.store.files.environment import LOG, META
 from raftd.store.limits import MAX_PROBLEMS
-from raftd.store.log import POSITION_KEY, LogPosition, read_position
-from raftd.store.membership import ClusterIdentity, encode_membership
-from raftd.store.records import decode_entry, log_index, stored_crc
-from raftd.store.rows import crc_of, opened
-from raftd.store.state import (
+from raftd.store.log.entries import POSITION_KEY, LogPosition, read_position
+from raftd.store.meta.membership import ClusterIdentity, encode_membership
+from raftd.store.meta.persistent_state import (
     CLUSTER_KEY,
     HARD_STATE_KEY,
     IDENTITY_KEY,
@@ -25,9 +23,11 @@ from raftd.store.state import (
     read_identity,
     read_state,
 )
+from raftd.store.meta.records import decode_entry, log_index, stored_crc
 from raftd.store.store import BOOTSTRAP_INDEX, Store
-from raftd.store.tally import HASH_MODULUS, Tally
-from raftd.store.transaction import ReadTransaction
+from raftd.store.tables.checksum import HASH_MODULUS, Tally
+from raftd.store.tables.row_encoding import crc_of, opened
+from raftd.store.tables.transaction import ReadTransaction
 
 
 @dataclass(frozen=True, slots=True)

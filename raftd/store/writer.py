@@ -21,9 +21,9 @@ from raftd.core.messages import Entry
 from raftd.store.applier import Applier, TablesJob
 from raftd.store.jobs import Logged, Report, WriteJob, take
 from raftd.store.limits import APPLY_COMMIT_DELAY_MS, MAX_QUEUED_JOBS
+from raftd.store.reports import LogProgress, Reports
 from raftd.store.store import Store
-from raftd.store.threads import LogProgress, Reports
-from raftd.store.transaction import WriteTransaction
+from raftd.store.tables.transaction import WriteTransaction
 
 T = TypeVar("T")
 

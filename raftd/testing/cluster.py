@@ -12,14 +12,14 @@ from typing import TYPE_CHECKING, Any, Self
 import trio
 
 from raftd import config
-from raftd.lifecycle import server
+from raftd.lifecycle import startup
 from raftd.options import NodeConfiguration
 from raftd.shared.errors import without_groups
-from raftd.shared.greenlets import are_threads_replaced
 from raftd.shared.log import guest_context
+from raftd.shared.process.daemon import Shell
 from raftd.shared.process.ports import PortGuard
-from raftd.shared.process.shell import Shell
-from raftd.shared.trio_thread import TrioThread
+from raftd.shared.tasks.greenlets import are_threads_replaced
+from raftd.shared.tasks.trio_thread import TrioThread
 
 if TYPE_CHECKING:
     from clientctl.sync import Client
@@ -81,7 +81,7 @@ class Member:
         """Start the node, which may have to wait for others before it serves."""
         self._cluster.thread.wait(self._make_shell)
         assert self._shell is not None
-        self._ended = self._cluster.thread.start(partial(server.run, self._configuration, self._shell))
+        self._ended = self._cluster.thread.start(partial(startup.run, self._configuration, self._shell))
 
     async def _make_shell(self) -> None:
         self._shell = _Shell()

@@ -14,13 +14,13 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from raftd.kv.events import Change, Wanted
-from raftd.shared.front.outbox import Outbox
-from raftd.shared.front.watch_rules import INVALID_WATCH_ID, PLAIN, EventOptions, control_response
-from raftd.shared.http2.parts import Serialized
-from raftd.shared.rpc_pb2 import ResponseHeader
+from raftd.kv.mvcc.events import Change, Wanted
+from raftd.shared.frontend.outbox import Outbox
+from raftd.shared.frontend.watch_rules import INVALID_WATCH_ID, PLAIN, EventOptions, control_response
+from raftd.shared.http2.chunks import Serialized
+from raftd.shared.pb.rpc_pb2 import ResponseHeader
 from raftd.watch.messages import event_field, events_response
-from raftd.watch.ranges import Group, KeyRange, RangeIndex
+from raftd.watch.range_index import Group, KeyRange, RangeIndex
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,8 +3,8 @@ from watcher to watcher are put around it by hand."""
 
 from typing import Final
 
-from raftd.shared.http2.parts import Parts, Serialized
-from raftd.shared.session_stream.plain_requests import header_only, varint
+from raftd.shared.http2.chunks import Parts, Serialized
+from raftd.shared.session_stream.fast_codec import header_only, varint
 
 _WATCH_ID_TAG: Final = b"\x10"
 _FRAGMENT: Final = b"\x38\x01"

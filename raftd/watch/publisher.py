@@ -13,13 +13,13 @@ import trio
 
 from raftd import config
 from raftd.core.messages import Entry
-from raftd.kv.command import Applied
-from raftd.kv.events import Wanted
-from raftd.node.tables_progress import TablesProgress
+from raftd.kv.mvcc.events import Wanted
+from raftd.kv.schema.log_entry import Applied
+from raftd.node.apply_progress import TablesProgress
 from raftd.shared import limits
 from raftd.shared.errors import unexpected
 from raftd.store import CONCERNS_ALL_DATA, Store, WriteTransaction
-from raftd.watch.applied import AppliedEvents, from_revision, log_failure, read_batch
+from raftd.watch.event_buffer import AppliedEvents, from_revision, log_failure, read_batch
 from raftd.watch.hub import Batch, Hub, Limits
 
 BY_ITSELF = "each watch gets these events by itself"

@@ -5,23 +5,23 @@ from random import Random
 
 import pytest
 
-from raftd.backup import first_start
+from raftd.backup import restore
 from raftd.backup.__main__ import main
-from raftd.backup.export import write_snapshot
-from raftd.backup.restore import NotRestorable, checked_digest, restored_rows
+from raftd.backup.snapshot_reader import NotRestorable, checked_digest, restored_rows
+from raftd.backup.snapshot_writer import write_snapshot
 from raftd.kv import TABLES
-from raftd.kv.administration import encode_change
-from raftd.kv.command import Kind
-from raftd.kv.events import Compacted, read_changes
-from raftd.kv.hashes import hash_kv
-from raftd.kv.keyspace import CHUNK_BYTES
-from raftd.lifecycle.server import _open_store
+from raftd.kv.auth.commands import encode_change
+from raftd.kv.mvcc.events import Compacted, read_changes
+from raftd.kv.mvcc.hashes import hash_kv
+from raftd.kv.schema.key_encoding import CHUNK_BYTES
+from raftd.kv.schema.log_entry import Kind
+from raftd.lifecycle.startup import _open_store
 from raftd.options import NodeConfiguration
-from raftd.shared import auth_pb2, rpc_pb2
 from raftd.shared.bolt.reader import BoltFile
 from raftd.shared.bolt.writer import write_bolt
+from raftd.shared.pb import auth_pb2, rpc_pb2
 from raftd.store import Store, StoreRefused, verify
-from raftd.store.offline import fill
+from raftd.store.bulk_load import fill
 from tests.kv.invariants import check_versions
 from tests.kv.replica import Replica
 
@@ -152,7 +152,7 @@ def test_a_restore_that_fails_leaves_an_empty_directory(tmp_path, damage, monkey
         raise NotRestorable("the rest is missing")
 
     with monkeypatch.context() as patched:
-        patched.setattr(first_start, "restored_rows", broken)
+        patched.setattr(restore, "restored_rows", broken)
         for number, begin in enumerate((main, open_for_raftd)):
             directory = tmp_path / f"data{number}"
             with pytest.raises(StoreRefused):

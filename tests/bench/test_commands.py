@@ -15,14 +15,15 @@ import trio
 from click.testing import CliRunner
 
 from bench.clusters import netns
-from bench.clusters.subject import ClusterFailed
+from bench.clusters.cluster_under_test import ClusterFailed
 from bench.main import main
 from bench.results.document import SCHEMA_VERSION
-from raftd.shared import errors, rpc_pb2
+from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.rpc_pb2 import PutRequest, PutResponse, RangeRequest, RangeResponse
+from raftd.shared.pb import rpc_pb2
+from raftd.shared.pb.rpc_pb2 import PutRequest, PutResponse, RangeRequest, RangeResponse
 from raftd.shared.transport.call import Call
-from raftd.shared.transport.server import serve
+from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.transport.service import Service
 
 BOUND_S = 60.0

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from bench.clusters import etcd
-from bench.clusters.subject import ClusterFailed
+from bench.clusters.cluster_under_test import ClusterFailed
 
 
 def program(path: Path, output: str) -> None:

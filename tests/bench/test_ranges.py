@@ -13,12 +13,12 @@ from bench import config
 from bench.ranges import reads
 from bench.ranges.database import Database, WrongAnswer
 from bench.ranges.deletion import delete_all
+from bench.ranges.historical_watch import watch_past
 from bench.ranges.loading import load
-from bench.ranges.past import watch_past
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.rpc_pb2 import PutResponse, RangeRequest, TxnResponse
-from raftd.shared.transport.channel import Channel
+from raftd.shared.pb.rpc_pb2 import PutResponse, RangeRequest, TxnResponse
+from raftd.shared.transport.client.channel import Channel
 from tests.node.serving import KV, serving
 
 KEYS = 450

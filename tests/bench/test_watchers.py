@@ -10,7 +10,7 @@ import trio.testing
 from bench.generator.watchers import END, HEADER, MISSED, REPEATED, UNFINISHED, Watchers
 from bench.generator.workload import Workload
 from clientctl.watch import Watch
-from raftd.shared.kv_pb2 import Event, KeyValue
+from raftd.shared.pb.kv_pb2 import Event, KeyValue
 
 WORKLOAD = Workload("watch", ("127.0.0.1:1",), seconds=2.0, rate=10.0, timeout_s=3.0, token="t")
 

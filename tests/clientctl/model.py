@@ -7,8 +7,8 @@ lost, or executed long after the stream broke, as the entries of a deposed leade
 from dataclasses import dataclass, field
 
 from raftd.shared import errors
-from raftd.shared.rpc_pb2 import PutResponse, ResponseHeader
-from raftd.shared.session_pb2 import Registered, Reply, Request
+from raftd.shared.pb.rpc_pb2 import PutResponse, ResponseHeader
+from raftd.shared.pb.session_pb2 import Registered, Reply, Request
 from raftd.shared.session_stream.messages import (
     Batch,
     Command,
@@ -19,7 +19,7 @@ from raftd.shared.session_stream.messages import (
     Result,
     encode_reply,
 )
-from tests.session_messages import asked
+from tests.support.session_messages import asked
 
 
 @dataclass

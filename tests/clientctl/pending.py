@@ -6,9 +6,9 @@ from clientctl.config import PipelineLimits
 from clientctl.session_stream.commands import Finish, each_of
 from clientctl.session_stream.pending import PendingOperations
 from clientctl.session_stream.reads import WaitingRead
-from raftd.shared.session_pb2 import Reply, Request
+from raftd.shared.pb.session_pb2 import Reply, Request
 from raftd.shared.session_stream.messages import Kind, Outcome, ReadResult, Result, encode_reply
-from tests.session_messages import asked
+from tests.support.session_messages import asked
 
 INF = float("inf")
 

@@ -6,8 +6,8 @@ from typing import Any
 
 import trio
 
-from raftd.shared import rpc_pb2, session_pb2
-from raftd.shared.transport.server import serve
+from raftd.shared.pb import rpc_pb2, session_pb2
+from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.transport.service import Service
 from tests.clientctl.servers import Node
 

@@ -17,17 +17,18 @@ from clientctl.cli.fast_start import call as blocking
 from clientctl.connection import link
 from raftd.core.messages import Entry, EntryKind
 from raftd.kv import TABLES, StateMachine
-from raftd.kv.command import Command as LoggedCommand
-from raftd.kv.command import Group, encode_payload
-from raftd.shared import errors, rpc_pb2
+from raftd.kv.schema.log_entry import Command as LoggedCommand
+from raftd.kv.schema.log_entry import Group, encode_payload
+from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.session_pb2 import NotLeader, Reply, Request
+from raftd.shared.pb import rpc_pb2
+from raftd.shared.pb.session_pb2 import NotLeader, Reply, Request
 from raftd.shared.session_stream.messages import Command, Kind, ReadResult, Result, encode_reply
 from raftd.shared.transport.stream import StreamEnded
 from tests.kv.replica import named
-from tests.memory_transaction import MemoryTransaction
-from tests.session_messages import asked
-from tests.streams import InMemoryStream, in_memory_pair
+from tests.support.memory_transaction import MemoryTransaction
+from tests.support.session_messages import asked
+from tests.support.streams import InMemoryStream, in_memory_pair
 
 CLUSTER_ID, TERM = 0xC1, 7
 

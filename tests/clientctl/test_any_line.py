@@ -9,7 +9,7 @@ import pytest
 
 from clientctl.main import root
 from tests.clientctl.command_line import CommandLine
-from tests.seeds import seeds
+from tests.support.seeds import seeds
 
 VALUES = (
     *("", " ", "a", "é", "\udcff", "\x01\n", "-", "--", "=", "a=b", "{", "0", "1", "-1", "0x5", "9" * 20),

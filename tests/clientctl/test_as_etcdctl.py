@@ -9,8 +9,8 @@ import pytest
 from google.protobuf.message import Message
 
 from clientctl import main
-from raftd.shared import rpc_pb2
 from raftd.shared.errors import Status
+from raftd.shared.pb import rpc_pb2
 from tests.clientctl.command_line import CommandLine
 
 

@@ -8,7 +8,7 @@ from google.protobuf.message import Message
 
 from clientctl.connection import link
 from clientctl.main import run
-from raftd.shared import rpc_pb2
+from raftd.shared.pb import rpc_pb2
 from tests.clientctl.servers import Network, Node, Store
 
 

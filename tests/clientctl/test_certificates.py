@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
-from clientctl.authority import CertificatesRefused
 from clientctl.certificates import CertificateDirectory, Holder
+from clientctl.internal.certificate_authority import CertificatesRefused
 from clientctl.main import run
 from raftd.shared.transport.tls.identity import Identity, Role
-from raftd.shared.transport.tls.material import Material, Usage, load
+from raftd.shared.transport.tls.loader import Material, Usage, load
 from raftd.shared.transport.tls.options import CertificateFiles
 
 CLUSTER = "blue cluster/1"

@@ -10,14 +10,14 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from clientctl.cli import check
-from clientctl.cli.load import Measured, write_all
+from clientctl.cli.admin import check
+from clientctl.cli.admin.check_load import Measured, write_all
 from clientctl.client import Client
 from clientctl.config import PERF_LOADS, Load
 from clientctl.connection import metrics
 from clientctl.errors import NotDone
 from raftd.shared import errors
-from raftd.shared.rpc_pb2 import PutResponse
+from raftd.shared.pb.rpc_pb2 import PutResponse
 from tests.clientctl.command_line import CommandLine
 from tests.clientctl.real_etcd import NEEDS_ETCD, Etcd
 

@@ -12,12 +12,12 @@ import trio
 import trio.testing
 
 from clientctl.cli.command import while_read
-from clientctl.cli.output_streams import plain_reason
+from clientctl.cli.output.streams import plain_reason
 from clientctl.connection import link
 from raftd.shared import errors
 from tests.clientctl.command_line import CommandLine
 from tests.clientctl.servers import Network
-from tests.session_messages import answered
+from tests.support.session_messages import answered
 
 
 def test_put_get_del(clientctl: CommandLine) -> None:
@@ -533,7 +533,7 @@ def test_a_whole_put_loads_nothing_that_is_not_needed() -> None:
         "cryptography",
         "grpc",
         "asyncio",
-        "raftd.shared.auth_pb2",
+        "raftd.shared.pb.auth_pb2",
     }
     ours = {name for name in loaded if name.startswith("raftd.")}
     assert ours == {name for name in ours if name.startswith("raftd.shared")}

@@ -12,9 +12,10 @@ from clientctl.cli.connecting import VerbClient, _by_authorities_of_the_system, 
 from clientctl.cli.settings import Settings
 from clientctl.connection import link
 from clientctl.user import SignInFailed
-from raftd.shared import errors, rpc_pb2
-from raftd.shared.auth_pb2 import AuthenticateRequest, AuthenticateResponse
+from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.pb import rpc_pb2
+from raftd.shared.pb.auth_pb2 import AuthenticateRequest, AuthenticateResponse
 
 HERE = Settings(endpoints=("127.0.0.1:1",))
 THERE = Settings(endpoints=("example.org:1",))

@@ -3,7 +3,7 @@
 import pytest
 
 from clientctl.config import ClientLimits
-from clientctl.endpoints import EndpointChoice, parse_endpoint
+from clientctl.connection.endpoints import EndpointChoice, parse_endpoint
 from clientctl.tls import Tls, check_transport
 
 LIMITS = ClientLimits(redial_pause_min_s=0.02, redial_pause_max_s=0.1, leader_hints_max=4)

@@ -1,6 +1,6 @@
 """clientctl has each verb and each flag of etcdctl.
 
-`tests/etcdctl_surface.py` makes the table from the help texts of etcdctl.
+`tests/clientctl/etcdctl_surface.py` makes the table from the help texts of etcdctl.
 """
 
 import json
@@ -9,7 +9,7 @@ import click
 import pytest
 
 from clientctl.main import root
-from tests.etcdctl_surface import SURFACE, flags, surface
+from tests.clientctl.etcdctl_surface import SURFACE, flags, surface
 
 VERBS: dict[str, dict[str, str]] = json.loads(SURFACE.read_text())
 
@@ -59,4 +59,4 @@ def test_flags_are_read_from_a_help_text() -> None:
 @pytest.mark.needs("etcdctl")
 def test_the_table_is_that_of_the_installed_etcdctl() -> None:
     for verb, found in surface("etcdctl").items():
-        assert found.items() <= VERBS[verb].items(), "run tests/etcdctl_surface.py"
+        assert found.items() <= VERBS[verb].items(), "run tests/clientctl/etcdctl_surface.py"

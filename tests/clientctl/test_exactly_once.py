@@ -19,7 +19,7 @@ from clientctl.session_stream.commands import Results, each_of
 from clientctl.session_stream.pending import PendingOperations
 from clientctl.session_stream.session import Numbering
 from raftd.shared import errors
-from raftd.shared.session_pb2 import Reply
+from raftd.shared.pb.session_pb2 import Reply
 from raftd.shared.session_stream.messages import Kind, Outcome, Result, encode_reply
 from tests.clientctl.model import Cluster, StoredSession, Upstream
 

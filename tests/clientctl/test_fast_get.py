@@ -6,21 +6,21 @@ from collections.abc import Mapping
 import pytest
 import trio
 
-from clientctl.cli import output
 from clientctl.cli.fast_start import call as blocking
 from clientctl.cli.fast_start.arguments import read_arguments
 from clientctl.cli.fast_start.get import _FLAGS, get, range_request
-from clientctl.cli.kv import TXN_LINES
-from clientctl.cli.plain_messages import PlainRange
-from clientctl.cli.range_output import range_output, whole
+from clientctl.cli.fast_start.plain_messages import PlainRange
+from clientctl.cli.keys.kv import TXN_LINES
+from clientctl.cli.output import replies
+from clientctl.cli.output.ranges import range_output, whole
 from clientctl.cli.settings import Settings
-from clientctl.limits import FAST_START_READ_KEYS_MAX
-from raftd.shared import kv_pb2, rpc_pb2
+from clientctl.internal.call_limits import FAST_START_READ_KEYS_MAX
+from raftd.shared.pb import kv_pb2, rpc_pb2
 from tests.clientctl.served import served
 from tests.clientctl.servers import Node, Store
 
 NOT_LOADED = {
-    *("click", "trio", "google.protobuf", "raftd.shared.rpc_pb2", "hpack", "msgpack", "msgspec", "grpc"),
+    *("click", "trio", "google.protobuf", "raftd.shared.pb.rpc_pb2", "hpack", "msgpack", "msgspec", "grpc"),
     *("asyncio", "dataclasses", "inspect", "json", "logging", "ssl", "subprocess", "tempfile", "tomllib"),
 }
 """Each of these would add several per cent to the time of the command."""
@@ -196,4 +196,4 @@ def test_plain_messages_look_the_same(write_out: str, reply: rpc_pb2.RangeRespon
 
     assert shown(PlainRange(message)) == shown(merged)
     if write_out == "json":
-        assert shown(merged) == output.json_line(output.json_value(merged))
+        assert shown(merged) == replies.json_line(replies.json_value(merged))

@@ -11,13 +11,13 @@ from clientctl.errors import NotDone, OutcomeUnknown
 from clientctl.main import run
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.kv_pb2 import KeyValue
-from raftd.shared.rpc_pb2 import RangeRequest, RangeResponse
-from raftd.shared.session_pb2 import Reply, Request
+from raftd.shared.pb.kv_pb2 import KeyValue
+from raftd.shared.pb.rpc_pb2 import RangeRequest, RangeResponse
+from raftd.shared.pb.session_pb2 import Reply, Request
 from raftd.shared.session_stream.messages import Kind, Outcome, Result, encode_reply
 from tests.clientctl.served import served
 from tests.clientctl.servers import Network, Node, Store
-from tests.session_messages import asked
+from tests.support.session_messages import asked
 
 NOT_LOADED = {"click", "trio", "google.protobuf", "hpack", "msgspec", "dataclasses", "inspect", "json", "ssl"}
 

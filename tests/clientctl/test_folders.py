@@ -7,10 +7,10 @@ import trio
 
 from clientctl.config import FOLDER_ENTRIES, FOLDER_KEYS, FOLDER_S
 from clientctl.folders import Entry, folders
-from clientctl.keys import Keys
-from raftd.shared.rpc_pb2 import PutRequest, ResponseOp, TxnResponse
+from clientctl.internal.kv_interface import Keys
+from raftd.shared.pb.rpc_pb2 import PutRequest, ResponseOp, TxnResponse
 from tests.clientctl.servers import Node, Store
-from tests.seeds import seeds
+from tests.support.seeds import seeds
 
 
 class Server(Keys):

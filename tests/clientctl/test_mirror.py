@@ -8,8 +8,8 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from clientctl.cli import mirror as verb
 from clientctl.cli.command import until_end_of
+from clientctl.cli.keys import mirror as verb
 from clientctl.client import Client
 from clientctl.config import MirrorLimits
 from clientctl.errors import Compacted, InvalidRequest, NotDone
@@ -17,8 +17,8 @@ from clientctl.mirror import Mirror, combined
 from clientctl.requests import delete_request, put_request
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.kv_pb2 import Event, KeyValue
-from raftd.shared.rpc_pb2 import RangeResponse, ResponseHeader, TxnRequest, WatchResponse
+from raftd.shared.pb.kv_pb2 import Event, KeyValue
+from raftd.shared.pb.rpc_pb2 import RangeResponse, ResponseHeader, TxnRequest, WatchResponse
 from tests.clientctl.command_line import CommandLine
 from tests.clientctl.real_etcd import NEEDS_ETCD, Etcd
 from tests.clientctl.servers import Network, Node, Store

@@ -2,9 +2,9 @@
 
 import pytest
 
-from clientctl.cli import output
-from raftd.shared.kv_pb2 import KeyValue
-from raftd.shared.rpc_pb2 import (
+from clientctl.cli.output import replies
+from raftd.shared.pb.kv_pb2 import KeyValue
+from raftd.shared.pb.rpc_pb2 import (
     DeleteRangeResponse,
     Member,
     MemberListResponse,
@@ -22,17 +22,18 @@ HEADER = ResponseHeader(cluster_id=(1 << 64) - 1, member_id=2, revision=3, raft_
 
 def test_simple_is_binary_safe() -> None:
     assert (
-        output.simple_range(RangeResponse(kvs=[PAIR, PAIR]), output.show_as(hex=False)) == b"k\xff\nv\n\n" * 2
+        replies.simple_range(RangeResponse(kvs=[PAIR, PAIR]), replies.show_as(hex=False))
+        == b"k\xff\nv\n\n" * 2
     )
     assert (
-        output.simple_range(RangeResponse(kvs=[PAIR]), output.show_as(hex=True))
+        replies.simple_range(RangeResponse(kvs=[PAIR]), replies.show_as(hex=True))
         == b"\\x6b\\xff\n\\x76\\x0a\n"
     )
     assert (
-        output.simple_range(RangeResponse(kvs=[PAIR]), output.show_as(hex=False), values_only=True)
+        replies.simple_range(RangeResponse(kvs=[PAIR]), replies.show_as(hex=False), values_only=True)
         == b"v\n\n"
     )
-    assert output.simple_range(RangeResponse(count=7), output.show_as(hex=False), count_only=True) == b"7\n"
+    assert replies.simple_range(RangeResponse(count=7), replies.show_as(hex=False), count_only=True) == b"7\n"
 
 
 def test_simple_txn() -> None:
@@ -47,12 +48,12 @@ def test_simple_txn() -> None:
     )
     pair = b"k\xff\nv\n\n"
     expected = b"SUCCESS\n\nOK\n" + pair + b"\n" + pair + b"\n1\n" + pair + b"\nFAILURE\n"
-    assert output.simple_txn(reply, output.show_as(hex=False)) == expected
+    assert replies.simple_txn(reply, replies.show_as(hex=False)) == expected
 
 
 def test_json_leaves_out_what_is_unset_and_keeps_64_bits() -> None:
     reply = RangeResponse(header=HEADER, kvs=[PAIR], more=True, count=9)
-    assert output.json_line(output.json_value(reply)) == (
+    assert replies.json_line(replies.json_value(reply)) == (
         b'{"header":{"cluster_id":18446744073709551615,"member_id":2,"revision":3,"raft_term":4},'
         b'"kvs":[{"key":"a/8=","create_revision":2,"mod_revision":3,"version":2,"value":"dgo="}],'
         b'"more":true,"count":9}\n'
@@ -66,13 +67,13 @@ def test_json_of_transactions_has_gos_names() -> None:
             ResponseOp(response_put=PutResponse()),
         ]
     )
-    assert output.json_line(output.json_value(reply)) == (
+    assert replies.json_line(replies.json_value(reply)) == (
         b'{"responses":[{"Response":{"ResponseDeleteRange":{"deleted":1}}},{"Response":{"ResponsePut":{}}}]}\n'
     )
 
 
 def test_table() -> None:
-    assert output.table(("ENDPOINT", "ID"), [["127.0.0.1:23790", "2e12"], ["a", ""]]).decode() == (
+    assert replies.table(("ENDPOINT", "ID"), [["127.0.0.1:23790", "2e12"], ["a", ""]]).decode() == (
         "+-----------------+------+\n"
         "|    ENDPOINT     |  ID  |\n"
         "+-----------------+------+\n"
@@ -80,21 +81,21 @@ def test_table() -> None:
         "|               a |      |\n"
         "+-----------------+------+\n"
     )
-    assert output.table(("COUNT",), []).decode() == "+-------+\n| COUNT |\n+-------+\n"
+    assert replies.table(("COUNT",), []).decode() == "+-------+\n| COUNT |\n+-------+\n"
 
 
 def test_cells_show_no_control_characters() -> None:
-    assert output.pair_row(PAIR, output.show_as(hex=False)) == ["k\\xff", "v\\n", "2", "3", "2", "0"]
+    assert replies.pair_row(PAIR, replies.show_as(hex=False)) == ["k\\xff", "v\\n", "2", "3", "2", "0"]
 
 
 def test_status_and_members() -> None:
     header = ResponseHeader(member_id=0x2E1259D415F2A040)
     status = StatusResponse(header=header, leader=0x2E1259D415F2A040, version="3.6.8", dbSize=20480)
     row = ["e:1", "2e1259d415f2a040", "3.6.8", "20 kB", "true", "false", "0", "0", "0", ""]
-    assert output.status_row("e:1", status) == row
+    assert replies.status_row("e:1", status) == row
     members = [Member(ID=255, name="n", peerURLs=["http://a", "http://b"]), Member(ID=1)]
     reply = MemberListResponse(members=members)
-    assert output.simple_lines(output.member_rows(reply)) == (
+    assert replies.simple_lines(replies.member_rows(reply)) == (
         b"ff, started, n, http://a,http://b, , false\n1, unstarted, , , , false\n"
     )
 
@@ -113,11 +114,11 @@ def test_status_and_members() -> None:
     ],
 )
 def test_sizes(size_bytes: int, text: str) -> None:
-    assert output.size(size_bytes) == text
+    assert replies.size(size_bytes) == text
 
 
 @pytest.mark.parametrize(
     ("seconds", "text"), [(0.000123, "123µs"), (0.001215, "1.215ms"), (0.5, "500ms"), (5.000642, "5.000642s")]
 )
 def test_durations(seconds: float, text: str) -> None:
-    assert output.duration(seconds) == text
+    assert replies.duration(seconds) == text

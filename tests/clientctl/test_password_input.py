@@ -4,7 +4,7 @@ import codecs
 
 import pytest
 
-from clientctl.cli import user
+from clientctl.cli.auth import user
 from clientctl.config import PASSWORD_BYTES_MAX
 from tests.clientctl.command_line import CommandLine
 

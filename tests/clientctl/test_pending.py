@@ -7,11 +7,11 @@ import pytest
 from clientctl.config import COMMAND_BYTES_OVERHEAD, DEADLINE_GRAIN_S, PipelineLimits
 from clientctl.session_stream.commands import Results, each_of
 from raftd.shared import errors
-from raftd.shared.rpc_pb2 import PutResponse
-from raftd.shared.session_pb2 import NotLeader
+from raftd.shared.pb.rpc_pb2 import PutResponse
+from raftd.shared.pb.session_pb2 import NotLeader
 from raftd.shared.session_stream.messages import Kind, Outcome, ReadResult, Result, Written, encode_reply
 from tests.clientctl.pending import INF, add, add_read, answer, operations, sequences
-from tests.session_messages import asked
+from tests.support.session_messages import asked
 
 
 @pytest.mark.parametrize("code", [errors.OK, errors.INVALID_ARGUMENT])

@@ -5,7 +5,7 @@ import pytest
 from clientctl.config import COMMAND_BYTES_OVERHEAD, REMAINING_MS_MAX, PipelineLimits
 from raftd.shared import errors
 from raftd.shared.limits import REQUEST_BYTES_MAX
-from raftd.shared.session_pb2 import Request
+from raftd.shared.pb.session_pb2 import Request
 from raftd.shared.session_stream.messages import (
     Batch,
     Command,
@@ -17,7 +17,7 @@ from raftd.shared.session_stream.messages import (
 )
 from raftd.shared.transport.options import RECEIVE_BYTES
 from tests.clientctl.pending import INF, add, add_read, answer, operations, sequences
-from tests.session_messages import asked
+from tests.support.session_messages import asked
 
 
 def test_one_batch_per_session_with_its_first_outstanding() -> None:

@@ -11,12 +11,12 @@ from clientctl.config import PipelineLimits
 from clientctl.session_stream.pipeline import DriveResult, Pipeline, result_of
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.session_pb2 import NotLeader, Reply, Request
+from raftd.shared.pb.session_pb2 import NotLeader, Reply, Request
 from raftd.shared.session_stream.messages import Kind, Outcome, ReadResult, Result, encode_reply
 from tests.clientctl.model import Cluster, StoredSession
 from tests.clientctl.pending import into
-from tests.session_messages import asked
-from tests.streams import InMemoryStream, in_memory_pair
+from tests.support.session_messages import asked
+from tests.support.streams import InMemoryStream, in_memory_pair
 
 
 def take(

@@ -17,7 +17,7 @@ from clientctl.requests import (
     txn_request,
     watch_request,
 )
-from raftd.shared.rpc_pb2 import Compare, RangeRequest, TxnRequest, TxnResponse
+from raftd.shared.pb.rpc_pb2 import Compare, RangeRequest, TxnRequest, TxnResponse
 
 
 @pytest.mark.parametrize(

@@ -11,11 +11,11 @@ from clientctl.config import SessionLimits
 from clientctl.session_stream.pipeline import Pipeline
 from clientctl.session_stream.session import Session
 from raftd.shared import errors
-from raftd.shared.session_pb2 import Reply, Request
+from raftd.shared.pb.session_pb2 import Reply, Request
 from raftd.shared.session_stream.messages import Kind, Outcome, Result
 from tests.clientctl.model import Cluster
-from tests.session_messages import asked
-from tests.streams import in_memory_pair
+from tests.support.session_messages import asked
+from tests.support.streams import in_memory_pair
 
 
 @asynccontextmanager

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from clientctl.cli.txn_script import ScriptError, parse_comparison, read_section, split_words, unquote
-from raftd.shared.rpc_pb2 import Compare
+from clientctl.cli.keys.txn_parser import ScriptError, parse_comparison, read_section, split_words, unquote
+from raftd.shared.pb.rpc_pb2 import Compare
 
 
 @pytest.mark.parametrize(

@@ -8,19 +8,19 @@ import pytest
 from click import UsageError
 from trio.testing import MockClock
 
-from clientctl.cli.member import found_member
-from clientctl.cli.role import shown_keys
-from clientctl.cli.watch import quoted
+from clientctl.cli.admin.member import found_member
+from clientctl.cli.auth.role import shown_keys
+from clientctl.cli.keys.watch import quoted
 from clientctl.client import Client
 from clientctl.errors import InvalidRequest
 from clientctl.main import run
 from raftd.shared import errors
-from raftd.shared.auth_pb2 import Permission
-from raftd.shared.rpc_pb2 import LeaseGrantRequest, LeaseGrantResponse, Member, MemberListResponse
-from raftd.shared.session_pb2 import Reply, Request
+from raftd.shared.pb.auth_pb2 import Permission
+from raftd.shared.pb.rpc_pb2 import LeaseGrantRequest, LeaseGrantResponse, Member, MemberListResponse
+from raftd.shared.pb.session_pb2 import Reply, Request
 from raftd.shared.session_stream.messages import Batch, Kind, Outcome, Result, encode_reply, encode_request
 from tests.clientctl.servers import Network, Node, Store
-from tests.session_messages import answered, asked
+from tests.support.session_messages import answered, asked
 
 
 @pytest.mark.parametrize(

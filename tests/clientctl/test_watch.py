@@ -13,7 +13,7 @@ from clientctl.watch import Watch
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from tests.clientctl.watch_servers import History, WatchNetwork, WatchServer
-from tests.seeds import seeds
+from tests.support.seeds import seeds
 
 
 def client_of(*servers: WatchServer, **arguments: object) -> Client:

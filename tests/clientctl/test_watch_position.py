@@ -4,8 +4,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from clientctl.connection.watch_position import WatchPosition
-from raftd.shared.kv_pb2 import Event, KeyValue
-from raftd.shared.rpc_pb2 import ResponseHeader, WatchCreateRequest, WatchResponse
+from raftd.shared.pb.kv_pb2 import Event, KeyValue
+from raftd.shared.pb.rpc_pb2 import ResponseHeader, WatchCreateRequest, WatchResponse
 
 
 def event(revision: int, key: bytes = b"k") -> Event:

@@ -11,8 +11,8 @@ from google.protobuf.descriptor import MethodDescriptor
 
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.kv_pb2 import Event, KeyValue
-from raftd.shared.rpc_pb2 import (
+from raftd.shared.pb.kv_pb2 import Event, KeyValue
+from raftd.shared.pb.rpc_pb2 import (
     LeaseKeepAliveResponse,
     ResponseHeader,
     WatchCreateRequest,
@@ -20,7 +20,7 @@ from raftd.shared.rpc_pb2 import (
     WatchResponse,
 )
 from raftd.shared.transport.stream import StreamEnded
-from tests.streams import InMemoryStream, in_memory_pair
+from tests.support.streams import InMemoryStream, in_memory_pair
 
 
 @dataclass

@@ -1,6 +1,6 @@
 """A follower's question to the leader may take longer than the interval after which it is repeated."""
 
-from raftd.core.reads import ForwardedReads
+from raftd.core.read_index import ForwardedReads
 
 
 def test_a_late_answer_still_answers() -> None:

@@ -1,6 +1,7 @@
 """Damaged inputs for everything that reads bytes from outside or from a disk, under a cap on memory and time.
 
-`python -m tests.decoders --inputs N --seed S` gives each decoder N inputs; `tests/test_decoders.py` runs it.
+`python -m tests.decoders --inputs N --seed S` gives each decoder N inputs; `tests/decoders/test_decoders.py`
+runs it.
 
     damage.py     changes valid bytes at random
     messages.py   what comes over the network

@@ -6,9 +6,9 @@ import tempfile
 import time
 from pathlib import Path
 
-from tests.arguments import positive
 from tests.decoders import disks, messages
 from tests.decoders.trial import limit_process, try_out
+from tests.support.arguments import positive
 
 
 def main() -> int:

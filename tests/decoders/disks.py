@@ -2,17 +2,18 @@
 
 from pathlib import Path
 
-from raftd.backup.export import write_snapshot
-from raftd.backup.restore import NotRestorable, checked_digest, restored_rows
+from raftd.backup.snapshot_reader import NotRestorable, checked_digest, restored_rows
+from raftd.backup.snapshot_writer import write_snapshot
 from raftd.core.messages import Entry, EntryKind
-from raftd.shared import rpc_pb2
-from raftd.shared.configuration_files import ConfigurationError, read_options
-from raftd.store import StoreRefused, rows
-from raftd.store.directory import SNAPSHOT_FILE, SNAPSHOT_PART_FILE
-from raftd.store.environment import Environment
-from raftd.store.journal import Journal
-from raftd.store.records import decode_entry, encode_entry, log_key, seal, unseal
+from raftd.shared.pb import rpc_pb2
+from raftd.shared.settings.configuration_files import ConfigurationError, read_options
+from raftd.store import StoreRefused
+from raftd.store.files.directory import SNAPSHOT_FILE, SNAPSHOT_PART_FILE
+from raftd.store.files.environment import Environment
+from raftd.store.log.journal import Journal
+from raftd.store.meta.records import decode_entry, encode_entry, log_key, seal, unseal
 from raftd.store.snapshot import copy_tables, crc_of_file, make_ready
+from raftd.store.tables import row_encoding
 from tests.decoders.trial import Subject
 from tests.kv.replica import Replica
 from tests.store.directories import TABLES, entry, open_member, write
@@ -44,13 +45,17 @@ client-transport-security:
 def subjects(folder: Path) -> list[Subject]:
     """`folder` is empty, and holds their files."""
     record, _ = encode_entry(77, ENTRY)
-    (row,), _ = rows.sealed([b"key"], [[1, b"value", {b"a": 2}]])
+    (row,), _ = row_encoding.sealed([b"key"], [[1, b"value", {b"a": 2}]])
     return [
         Subject(
             "records of the log", [record], lambda data: decode_entry(300, 77, data), (StoreRefused,), True
         ),
         Subject(
-            "rows of tables", [row], lambda data: rows.opened("keys", b"key", data), (StoreRefused,), True
+            "rows of tables",
+            [row],
+            lambda data: row_encoding.opened("keys", b"key", data),
+            (StoreRefused,),
+            True,
         ),
         Subject(
             "records of meta",

@@ -6,18 +6,18 @@ from google.protobuf.message import DecodeError, Message
 
 from raftd.core import messages as raft
 from raftd.peers import codec
-from raftd.shared import rpc_pb2
 from raftd.shared.errors import Status
 from raftd.shared.gateway import encoding
 from raftd.shared.http2 import frames
-from raftd.shared.session_pb2 import Reply, Request
+from raftd.shared.pb import rpc_pb2
+from raftd.shared.pb.session_pb2 import Reply, Request
 from raftd.shared.session_stream import messages as session
+from raftd.shared.session_stream.fast_codec import plain_get, plain_put
 from raftd.shared.session_stream.kinds import Kind
-from raftd.shared.session_stream.plain_requests import plain_get, plain_put
 from tests.decoders.trial import Subject
 from tests.http2 import wire
 from tests.kv.replica import Replica
-from tests.kv.test_key_writes import is_read_as_by_protobuf, update
+from tests.kv.test_parser import is_read_as_by_protobuf, update
 
 ENTRY = raft.Entry(5, 2, raft.EntryKind.COMMANDS, b"payload")
 PEER_MESSAGES = (

@@ -8,7 +8,7 @@ import yaml
 
 from proxyd.options import ProxyConfiguration
 from raftd.options import NodeConfiguration
-from raftd.shared.configuration import Answered, load
+from raftd.shared.settings.configuration import Answered, load
 from tests.deploy.stack import DEPLOY
 
 IMAGE = (DEPLOY / "container" / "Containerfile").read_text()

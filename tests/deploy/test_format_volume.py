@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.deploy.stack import DEPLOY
-from tests.needs import PATH
+from tests.support.needs import PATH
 
 KIB, MIB, GIB = 2**10, 2**20, 2**30
 SIZE = 4 * GIB

@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from bench.clusters import process
-from bench.clusters.serving import until_healthy
+from bench.clusters.readiness import until_healthy
 from raftd.shared.process.ports import PortGuard
 from tests.deploy.stack import DEPLOY
 from tests.processes.cluster import BOUND_S

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from raftd.store.directory import FENCE_FILE
+from raftd.store.files.directory import FENCE_FILE
 from tests.deploy.conftest import Releases
 from tests.deploy.machine import Fleet, Machine, needs_machines, until, writing
 from tests.deploy.stack import DEPLOY

@@ -1,8 +1,8 @@
 """Every state that a small cluster of the real `raftd.core.Raft` can reach, with crashes, and with messages
 lost, repeated and reordered.
 
-`python -m tests.exhaustive` searches one scope; `tests/test_exhaustive.py` has those of `make test` and of
-`make campaign`. After each step the properties of the paper's Figure 3 must hold.
+`python -m tests.exhaustive` searches one scope; `tests/exhaustive/test_exhaustive.py` has those of `make
+test` and of `make campaign`. After each step the properties of the paper's Figure 3 must hold.
 
     scope.py        the bounds: terms, entries, heartbeats, the logs at the start
     node.py         all states of one node; computes each of its steps once, by the core

@@ -11,12 +11,12 @@ import sys
 import time
 
 from raftd.core.raft import Raft
-from tests.arguments import count, positive
 from tests.exhaustive.scope import Scope
 from tests.exhaustive.search import STATES_MAX, Search
 from tests.exhaustive.story import story_of
 from tests.simulation.disk import Disk
 from tests.simulation.mutants import MUTANTS
+from tests.support.arguments import count, positive
 
 
 def _logs(text: str) -> tuple[tuple[int, ...], ...]:

@@ -14,8 +14,9 @@ from typing import NamedTuple
 
 from google.protobuf.message import Message
 
-from raftd.shared import auth_pb2, election_pb2, errors, lock_pb2
-from raftd.shared import rpc_pb2 as rpc
+from raftd.shared import errors
+from raftd.shared.pb import auth_pb2, election_pb2, lock_pb2
+from raftd.shared.pb import rpc_pb2 as rpc
 from tests.histories.facts import Facts
 from tests.histories.model import content
 from tests.histories.records import Call, Credentials, History, Watch, one_line

@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from raftd.shared.kv_pb2 import Event
+from raftd.shared.pb.kv_pb2 import Event
 from tests.histories.access import access_problems
 from tests.histories.leases import Leases
 from tests.histories.locks import lock_problems

@@ -8,7 +8,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from raftd.shared import rpc_pb2 as rpc
+from raftd.shared.pb import rpc_pb2 as rpc
 from tests.histories.records import Call, History, Outcome
 from tests.histories.revisions import Revisions, deletion
 from tests.histories.sightings import Sightings

@@ -7,8 +7,8 @@ import operator
 
 from google.protobuf.message import Message
 
-from raftd.shared import rpc_pb2 as rpc
-from raftd.shared.kv_pb2 import Event, KeyValue
+from raftd.shared.pb import rpc_pb2 as rpc
+from raftd.shared.pb.kv_pb2 import Event, KeyValue
 from tests.histories.revisions import Keys, Revisions, apply, deletion, in_range
 
 WRITES = (rpc.PutRequest, rpc.DeleteRangeRequest, rpc.TxnRequest)

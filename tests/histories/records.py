@@ -9,7 +9,7 @@ from typing import NamedTuple
 from google.protobuf import text_format
 from google.protobuf.message import Message
 
-from raftd.shared.kv_pb2 import Event
+from raftd.shared.pb.kv_pb2 import Event
 from tests.histories.facts import Facts
 
 

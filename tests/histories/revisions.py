@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Mapping
 from itertools import groupby
 
-from raftd.shared.kv_pb2 import Event, KeyValue
+from raftd.shared.pb.kv_pb2 import Event, KeyValue
 
 EMPTY_REVISION = 1
 

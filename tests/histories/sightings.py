@@ -2,7 +2,7 @@
 
 import math
 
-from raftd.shared.rpc_pb2 import LeaseRevokeRequest
+from raftd.shared.pb.rpc_pb2 import LeaseRevokeRequest
 from tests.histories.model import KEY_REQUESTS
 from tests.histories.records import History
 

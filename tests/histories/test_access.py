@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from raftd.shared import errors
-from raftd.shared.auth_pb2 import AuthenticateRequest, AuthenticateResponse
+from raftd.shared.pb.auth_pb2 import AuthenticateRequest, AuthenticateResponse
 from tests.histories.access import ENABLED
 from tests.histories.check import check
 from tests.histories.facts import Change

@@ -2,8 +2,8 @@
 
 import pytest
 
-from raftd.shared import rpc_pb2 as rpc
-from raftd.shared.kv_pb2 import Event, KeyValue
+from raftd.shared.pb import rpc_pb2 as rpc
+from raftd.shared.pb.kv_pb2 import Event, KeyValue
 from tests.histories.check import Verdict, check
 from tests.histories.records import Call, Delivery, History, Outcome, Watch
 from tests.histories.revisions import deletion

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 from google.protobuf.message import Message
 
-from raftd.shared import rpc_pb2 as rpc
+from raftd.shared.pb import rpc_pb2 as rpc
 from tests.histories.model import Execution, content
 from tests.histories.records import Call, History, Outcome
 from tests.histories.revisions import Revisions

@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 
 from raftd.shared.errors import INTERNAL
 from raftd.shared.http2 import frames, grpc
+from raftd.shared.http2.chunks import Parts
 from raftd.shared.http2.events import Received
 from raftd.shared.http2.header_blocks import encoded
-from raftd.shared.http2.parts import Parts
 from raftd.shared.http2.server import Requested
 from tests.http2.wire import ENDED, REQUEST, data, headers, message, sent, server
 

@@ -5,7 +5,7 @@ from hypothesis import strategies as st
 
 from raftd.shared.http2 import frames
 from raftd.shared.http2.client import ClientConnection
-from raftd.shared.http2.outgoing import Stream
+from raftd.shared.http2.flow_control import Stream
 from raftd.shared.http2.server import ServerConnection
 from tests.http2.wire import ENDED, REQUEST, RESPONSE, SETTINGS, data, headers, message, sent_bytes
 

@@ -12,11 +12,17 @@ import trio
 from google.protobuf.message import Message
 
 from clientctl.requests import compare, delete_request, put_request, range_request, txn_request
-from raftd.shared import rpc_pb2
 from raftd.shared.errors import UNAVAILABLE, Status
-from raftd.shared.front.watch_rules import INVALID_WATCH_ID
-from raftd.shared.rpc_pb2 import RangeResponse, TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse
-from raftd.shared.transport.channel import connect
+from raftd.shared.frontend.watch_rules import INVALID_WATCH_ID
+from raftd.shared.pb import rpc_pb2
+from raftd.shared.pb.rpc_pb2 import (
+    RangeResponse,
+    TxnResponse,
+    WatchCreateRequest,
+    WatchRequest,
+    WatchResponse,
+)
+from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 from tests.node.serving import BOUND_S
 

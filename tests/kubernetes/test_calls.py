@@ -9,9 +9,9 @@ import trio
 from proxyd import server as proxyd
 from proxyd.options import ProxyConfiguration
 from raftd.shared import errors
-from raftd.shared.configuration import load
 from raftd.shared.errors import Status
-from raftd.shared.process.shell import Shell
+from raftd.shared.process.daemon import Shell
+from raftd.shared.settings.configuration import load
 from raftd.testing import Cluster
 from tests.kubernetes.api_server import ApiServer, WatchCache
 

@@ -13,10 +13,10 @@ from random import Random
 
 from google.protobuf.message import Message
 
-from raftd.kv.events import Compacted
 from raftd.kv.limits import Limits
-from raftd.shared import kv_pb2, rpc_pb2
+from raftd.kv.mvcc.events import Compacted
 from raftd.shared.errors import Status
+from raftd.shared.pb import kv_pb2, rpc_pb2
 from tests.kv.etcd import RealEtcd
 from tests.kv.invariants import check_tables
 from tests.kv.model import in_range
@@ -30,7 +30,7 @@ from tests.kv.operations import (
 )
 from tests.kv.replica import Replica, events_from
 from tests.kv.replies import Reply, comparable
-from tests.needs import reason_to_skip
+from tests.support.needs import reason_to_skip
 
 Events = list[kv_pb2.Event] | int
 """The events that a watch received, or the compacted revision."""

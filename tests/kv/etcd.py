@@ -10,9 +10,9 @@ from types import TracebackType
 import grpc
 from google.protobuf.message import Message
 
-from raftd.kv.events import Compacted
-from raftd.shared import kv_pb2, rpc_pb2
+from raftd.kv.mvcc.events import Compacted
 from raftd.shared.errors import Status
+from raftd.shared.pb import kv_pb2, rpc_pb2
 
 START_S = 30.0
 CALL_S = 30.0

@@ -1,13 +1,12 @@
 """Invariants of the state machine's tables after every entry; raises AssertionError with the one that is
 broken."""
 
-from raftd.kv.command import Result
-from raftd.kv.keyspace import HISTORY, KEYS, LINKS, find
-from raftd.kv.leases import LEASE_KEYS, all_leases
-from raftd.kv.mvcc import ANCHOR_INTERVAL
-from raftd.kv.session import RESULTS, SESSION_AGES, SESSIONS, results_in
-from raftd.kv.state import State
-from raftd.kv.versions import (
+from raftd.kv.mvcc.store import ANCHOR_INTERVAL
+from raftd.kv.schema.key_encoding import HISTORY, KEYS, LINKS, find
+from raftd.kv.schema.lease_rows import LEASE_KEYS, all_leases
+from raftd.kv.schema.log_entry import Result
+from raftd.kv.schema.metadata import State
+from raftd.kv.schema.version_rows import (
     CREATED,
     DELETED,
     REVISIONS,
@@ -18,7 +17,8 @@ from raftd.kv.versions import (
     parsed,
     previous_of,
 )
-from tests.memory_transaction import MemoryTransaction
+from raftd.kv.sessions import RESULTS, SESSION_AGES, SESSIONS, results_in
+from tests.support.memory_transaction import MemoryTransaction
 
 _END = b"\xff" * 17
 
@@ -77,7 +77,7 @@ def check_versions(transaction: MemoryTransaction) -> None:
 
 
 def check_leases(transaction: MemoryTransaction) -> None:
-    """The invariant of `raftd.kv.leases`."""
+    """The invariant of `raftd.kv.schema.lease_rows`."""
     leases = {lease.id for lease in all_leases(transaction)}
     assert State.load(transaction).lease_count == len(leases)
     named = set()
@@ -95,7 +95,7 @@ def check_leases(transaction: MemoryTransaction) -> None:
 
 
 def check_sessions(transaction: MemoryTransaction) -> None:
-    """The invariants that `raftd.kv.session` names."""
+    """The invariants that `raftd.kv.sessions` names."""
     ages = {key[8:]: key[:8] for key, _ in transaction.scan(SESSION_AGES, b"", None)}
     sessions = dict(transaction.scan(SESSIONS, b"", None))
     assert State.load(transaction).session_count == len(sessions)

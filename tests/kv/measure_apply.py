@@ -22,7 +22,7 @@ from typing import NamedTuple
 
 from raftd.core.messages import Entry, EntryKind
 from raftd.kv import TABLES, StateMachine
-from raftd.kv.command import Command, Group, Kind, encode_payload, single
+from raftd.kv.schema.log_entry import Command, Group, Kind, encode_payload, single
 from raftd.store import Store
 
 SWITCH_INTERVAL_S = 0.0002

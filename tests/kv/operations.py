@@ -5,7 +5,7 @@ from random import Random
 
 from google.protobuf.message import Message
 
-from raftd.shared import rpc_pb2
+from raftd.shared.pb import rpc_pb2
 
 KEYS = (
     *(bytes((letter,)) for letter in b"abcdefgh"),

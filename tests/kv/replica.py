@@ -8,8 +8,10 @@ from google.protobuf.message import Message
 
 from raftd.core.messages import Entry, EntryKind
 from raftd.kv import TABLES, StateMachine
-from raftd.kv.check import check_delete_range, check_lease_grant, check_put, check_txn
-from raftd.kv.command import (
+from raftd.kv.limits import LIMITS, Limits
+from raftd.kv.mvcc.events import read_changes
+from raftd.kv.requests.validation import check_delete_range, check_lease_grant, check_put, check_txn
+from raftd.kv.schema.log_entry import (
     Applied,
     Command,
     Group,
@@ -21,13 +23,11 @@ from raftd.kv.command import (
     Written,
     encode_payload,
 )
-from raftd.kv.events import read_changes
-from raftd.kv.limits import LIMITS, Limits
-from raftd.kv.transaction import Reader
-from raftd.shared import kv_pb2, rpc_pb2
+from raftd.kv.schema.tables import Reader
 from raftd.shared.errors import TOO_MUCH_TO_READ, Status
-from raftd.shared.transactions import is_read_only
-from tests.memory_transaction import MemoryTransaction
+from raftd.shared.etcd.transactions import is_read_only
+from raftd.shared.pb import kv_pb2, rpc_pb2
+from tests.support.memory_transaction import MemoryTransaction
 
 Sent = tuple[Kind | None, int, int, bytes]
 """Kind, session, sequence, request. Without a kind: the client has seen all results below the sequence."""

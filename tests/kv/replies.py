@@ -4,7 +4,7 @@ import itertools
 
 from google.protobuf.message import Message
 
-from raftd.shared import kv_pb2, rpc_pb2
+from raftd.shared.pb import kv_pb2, rpc_pb2
 
 Reply = Message | tuple[int, str]
 """A response, or code and text of an error."""

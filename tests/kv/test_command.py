@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftd.core.messages import Entry, EntryKind
-from raftd.kv.command import (
+from raftd.kv.schema.log_entry import (
     Command,
     Decided,
     Group,
@@ -20,9 +20,9 @@ from raftd.kv.command import (
     encode_payload,
     single,
 )
-from raftd.kv.state import MEMBERS_KEY, STATE
-from raftd.shared import rpc_pb2
-from raftd.shared.session_stream.plain_requests import (
+from raftd.kv.schema.metadata import MEMBERS_KEY, STATE
+from raftd.shared.pb import rpc_pb2
+from raftd.shared.session_stream.fast_codec import (
     header_only,
     header_prefix,
     headers_only,

@@ -6,16 +6,16 @@ import pytest
 
 from raftd.core.messages import Entry, EntryKind
 from raftd.kv import TABLES, StateMachine
-from raftd.kv.command import Kind, encode_payload
-from raftd.kv.compaction import _Size
-from raftd.kv.keyspace import HISTORY
 from raftd.kv.limits import Limits
-from raftd.kv.versions import NO_PLACE, REVISIONS, key_of, put_row
-from raftd.shared import rpc_pb2
+from raftd.kv.mvcc.compaction import _Size
+from raftd.kv.schema.key_encoding import HISTORY
+from raftd.kv.schema.log_entry import Kind, encode_payload
+from raftd.kv.schema.version_rows import NO_PLACE, REVISIONS, key_of, put_row
 from raftd.shared.errors import COMPACTED, FUTURE_REVISION, Status
+from raftd.shared.pb import rpc_pb2
 from tests.kv.invariants import check_tables
 from tests.kv.replica import Replica, group_of, replay
-from tests.memory_transaction import MemoryTransaction
+from tests.support.memory_transaction import MemoryTransaction
 
 SMALL_STEPS = Limits(compaction_step_rows=2)
 

@@ -14,12 +14,12 @@ from google.protobuf.message import Message
 
 from raftd.core.messages import Entry, EntryKind
 from raftd.kv import TABLES, StateMachine
-from raftd.kv.command import Command, Group, Kind, Result, encode_payload
-from raftd.kv.keyspace import CHUNK_BYTES
 from raftd.kv.limits import Limits
-from raftd.kv.session import RESULTS, SESSION_AGES, SESSIONS
-from raftd.shared import rpc_pb2, session_pb2
-from raftd.shared.packing import pack
+from raftd.kv.schema.key_encoding import CHUNK_BYTES
+from raftd.kv.schema.log_entry import Command, Group, Kind, Result, encode_payload
+from raftd.kv.sessions import RESULTS, SESSION_AGES, SESSIONS
+from raftd.shared.encoding.msgpack_packer import pack
+from raftd.shared.pb import rpc_pb2, session_pb2
 from raftd.store import Store
 from tests.kv.invariants import check_tables
 from tests.kv.operations import random_compaction, random_request

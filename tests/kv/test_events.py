@@ -5,14 +5,14 @@ import random
 import pytest
 
 from raftd.core.messages import Entry, EntryKind
-from raftd.kv.command import Kind, encode_payload
-from raftd.kv.events import Change, Compacted, Wanted, read_changes
 from raftd.kv.limits import Limits
-from raftd.kv.versions import REVISIONS
-from raftd.shared import kv_pb2, rpc_pb2
+from raftd.kv.mvcc.events import Change, Compacted, Wanted, read_changes
+from raftd.kv.schema.log_entry import Kind, encode_payload
+from raftd.kv.schema.version_rows import REVISIONS
+from raftd.shared.pb import kv_pb2, rpc_pb2
 from tests.kv.invariants import check_tables
 from tests.kv.replica import Replica, events_from, group_of
-from tests.seeds import seeds
+from tests.support.seeds import seeds
 
 Seen = tuple[str, bytes, int]
 

@@ -2,11 +2,12 @@
 
 import pytest
 
-from raftd.kv import hashes, transaction
-from raftd.kv.hashes import HistoryHash
 from raftd.kv.limits import Limits
-from raftd.shared import rpc_pb2
+from raftd.kv.mvcc import hashes
+from raftd.kv.mvcc.hashes import HistoryHash
+from raftd.kv.schema import tables
 from raftd.shared.errors import COMPACTED, FUTURE_REVISION, Status
+from raftd.shared.pb import rpc_pb2
 from tests.kv.replica import Replica, replay
 
 
@@ -72,7 +73,7 @@ def test_a_sum_in_steps(compacted: int, monkeypatch: pytest.MonkeyPatch) -> None
     compact(replica, compacted)
     expected = hash_kv(replica, 14)
     monkeypatch.setattr(hashes, "_COLUMNS_PER_STEP", 1)
-    monkeypatch.setattr(transaction, "ROWS_IN_COLUMNS", 2)
+    monkeypatch.setattr(tables, "ROWS_IN_COLUMNS", 2)
     history, steps = HistoryHash(14), 0
     while (found := history.step(replica.transaction)) is None:
         steps += 1

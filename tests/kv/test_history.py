@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
-from raftd.kv.keyspace import CHUNK_BYTES, HISTORY
-from raftd.kv.mvcc import ANCHOR_INTERVAL
-from raftd.kv.versions import REVISIONS
-from raftd.shared import rpc_pb2
+from raftd.kv.mvcc.store import ANCHOR_INTERVAL
+from raftd.kv.schema.key_encoding import CHUNK_BYTES, HISTORY
+from raftd.kv.schema.version_rows import REVISIONS
+from raftd.shared.pb import rpc_pb2
 from tests.kv.invariants import check_tables
 from tests.kv.replica import Replica
 

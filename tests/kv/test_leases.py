@@ -3,12 +3,11 @@
 import pytest
 
 from raftd.core.messages import Entry, EntryKind
-from raftd.kv.check import check_lease_grant
-from raftd.kv.command import Kind, Outcome, encode_payload
-from raftd.kv.keyspace import CHUNK_BYTES
-from raftd.kv.leases import Lease
 from raftd.kv.limits import ADMITTED, Limits
-from raftd.shared import rpc_pb2, session_pb2
+from raftd.kv.requests.validation import check_lease_grant
+from raftd.kv.schema.key_encoding import CHUNK_BYTES
+from raftd.kv.schema.lease_rows import Lease
+from raftd.kv.schema.log_entry import Kind, Outcome, encode_payload
 from raftd.shared.errors import (
     LEASE_EXISTS,
     LEASE_NOT_FOUND,
@@ -17,6 +16,7 @@ from raftd.shared.errors import (
     TOO_MANY_REQUESTS,
     Status,
 )
+from raftd.shared.pb import rpc_pb2, session_pb2
 from tests.kv.invariants import check_tables
 from tests.kv.replica import Replica, events_from, group_of, named
 

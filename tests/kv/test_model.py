@@ -4,10 +4,10 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from raftd.kv.keyspace import CHUNK_BYTES
 from raftd.kv.limits import Limits
-from raftd.shared import kv_pb2
-from raftd.shared.rpc_pb2 import (
+from raftd.kv.schema.key_encoding import CHUNK_BYTES
+from raftd.shared.pb import kv_pb2
+from raftd.shared.pb.rpc_pb2 import (
     CompactionRequest,
     Compare,
     DeleteRangeRequest,

@@ -3,9 +3,9 @@
 import pytest
 
 from raftd.kv.limits import Limits
-from raftd.kv.small import SMALL_RANGE_KEYS, SMALL_REPLY_BYTES
+from raftd.kv.requests.inline_reads import SMALL_RANGE_KEYS, SMALL_REPLY_BYTES
 from raftd.shared.errors import REPLY_TOO_LARGE, Status
-from raftd.shared.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse
+from raftd.shared.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse
 from tests.kv.replica import Replica
 
 ALL = {"key": b"\x00", "range_end": b"\x00"}

@@ -5,16 +5,16 @@ from random import Random
 
 import pytest
 
-from raftd.kv.administration import SET_TOKEN_KEY, encode_change
-from raftd.kv.command import Command, Kind
-from raftd.kv.keyspace import CHUNK_BYTES
+from raftd.kv.auth.commands import SET_TOKEN_KEY, encode_change
+from raftd.kv.auth.token_renewals import PERIOD_S, TOKEN_S, encode_renewals, renewed_until_s
 from raftd.kv.limits import LIMITS
-from raftd.kv.renewals import PERIOD_S, TOKEN_S, encode_renewals, renewed_until_s
-from raftd.kv.state import STATE
-from raftd.shared import rpc_pb2
-from raftd.shared.key_areas import area_of, area_with, joined
+from raftd.kv.schema.key_encoding import CHUNK_BYTES
+from raftd.kv.schema.log_entry import Command, Kind
+from raftd.kv.schema.metadata import STATE
+from raftd.shared.etcd.key_ranges import area_of, area_with, joined
+from raftd.shared.pb import rpc_pb2
 from tests.kv.replica import Replica
-from tests.kv.test_rights import Cluster
+from tests.kv.test_authorization import Cluster
 
 
 def renew(cluster, *tokens):

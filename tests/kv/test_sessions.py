@@ -5,10 +5,10 @@ import itertools
 
 import pytest
 
-from raftd.kv.command import Command, Group, Kind, Outcome, Result, Written
 from raftd.kv.limits import Limits
-from raftd.shared import rpc_pb2, session_pb2
+from raftd.kv.schema.log_entry import Command, Group, Kind, Outcome, Result, Written
 from raftd.shared.errors import FAILED_PRECONDITION, RESOURCE_EXHAUSTED
+from raftd.shared.pb import rpc_pb2, session_pb2
 from tests.kv.invariants import check_sessions
 from tests.kv.replica import Replica, Sent, put, replay
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from raftd.kv.command import NewerFormat
-from raftd.kv.state import STATE, State
-from tests.memory_transaction import MemoryTransaction
+from raftd.kv.schema.log_entry import NewerFormat
+from raftd.kv.schema.metadata import STATE, State
+from tests.support.memory_transaction import MemoryTransaction
 
 KEY = b"state"
 

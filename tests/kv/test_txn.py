@@ -5,11 +5,11 @@ from typing import Any
 import pytest
 
 from raftd.kv import TABLES
-from raftd.kv.command import Kind
 from raftd.kv.limits import Limits
-from raftd.kv.versions import REVISIONS
+from raftd.kv.schema.log_entry import Kind
+from raftd.kv.schema.version_rows import REVISIONS
 from raftd.shared.errors import REPLY_TOO_LARGE, TOO_MUCH_TO_READ, Status
-from raftd.shared.rpc_pb2 import (
+from raftd.shared.pb.rpc_pb2 import (
     Compare,
     DeleteRangeRequest,
     DeleteRangeResponse,

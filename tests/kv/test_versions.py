@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftd.kv.versions import (
+from raftd.kv.schema.version_rows import (
     CREATED,
     DELETED,
     NO_PLACE,
@@ -16,7 +16,7 @@ from raftd.kv.versions import (
     put_row,
     put_rows,
 )
-from raftd.shared.kv_pb2 import KeyValue
+from raftd.shared.pb.kv_pb2 import KeyValue
 
 KEYS = st.binary(min_size=1, max_size=3) | st.just(b"k" * (1 << 14))
 VALUES = st.binary(max_size=3) | st.sampled_from([b"v" * 200, b"v" * (1 << 14)])

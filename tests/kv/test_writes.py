@@ -1,6 +1,6 @@
 """Put and DeleteRange with their options, and what they report of the versions before."""
 
-from raftd.shared.rpc_pb2 import (
+from raftd.shared.pb.rpc_pb2 import (
     DeleteRangeRequest,
     DeleteRangeResponse,
     PutRequest,

@@ -22,16 +22,16 @@ from raftd.core.messages import Entry, EntryKind
 from raftd.core.proposal import Proposed
 from raftd.core.raft import Raft
 from raftd.core.ready import Role
-from raftd.kv.command import Applied
-from raftd.kv.decisions import Decisions
-from raftd.kv.latest import Latest
+from raftd.kv.evaluate.evaluator import Decisions
+from raftd.kv.evaluate.leader_cache import Latest
 from raftd.kv.limits import LIMITS
+from raftd.kv.schema.log_entry import Applied
 from raftd.node.proposals import Proposals
-from raftd.services.requests import check_batch
+from raftd.services.request_decoding import check_batch
 from raftd.services.session_stream import SessionStream, SessionStreams
-from raftd.shared import rpc_pb2
+from raftd.shared.pb import rpc_pb2
+from raftd.shared.session_stream.fast_codec import header_prefix
 from raftd.shared.session_stream.messages import Batch, Command, Kind, Written, batches_of, encode_request
-from raftd.shared.session_stream.plain_requests import header_prefix
 from raftd.shared.session_stream.replies import MemoryBudget
 from raftd.shared.transport.stream import MessageStream
 

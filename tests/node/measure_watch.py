@@ -21,11 +21,11 @@ from pathlib import Path
 
 import trio
 
-from raftd.shared import kv_pb2, rpc_pb2, table_pb2
-from raftd.shared.transport.channel import Channel, connect
+from raftd.shared.pb import kv_pb2, rpc_pb2, table_pb2
+from raftd.shared.transport.client.channel import Channel, connect
 from raftd.watch.hub import Batch, Change, Hub, Watcher, WatchersOutbox
 from raftd.watch.publisher import LIMITS
-from raftd.watch.ranges import key_range
+from raftd.watch.range_index import key_range
 
 KV = rpc_pb2.DESCRIPTOR.services_by_name["KV"].methods_by_name
 WATCH = rpc_pb2.DESCRIPTOR.services_by_name["Watch"].methods_by_name["Watch"]

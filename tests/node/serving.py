@@ -15,15 +15,15 @@ from google.protobuf.descriptor import MethodDescriptor
 from proxyd import server as proxyd
 from proxyd.options import ProxyConfiguration
 from raftd.core.messages import Envelope
-from raftd.lifecycle import server
+from raftd.lifecycle import startup
 from raftd.node.node import Node
 from raftd.node.reads import Read, answered
 from raftd.options import NodeConfiguration
-from raftd.shared import rpc_pb2
-from raftd.shared.configuration import load
+from raftd.shared.pb import rpc_pb2
+from raftd.shared.process.daemon import Shell
 from raftd.shared.process.ports import PortGuard
-from raftd.shared.process.shell import Shell
-from raftd.shared.transport.channel import Channel, connect
+from raftd.shared.settings.configuration import load
+from raftd.shared.transport.client.channel import Channel, connect
 from raftd.store import StoreRefused
 
 BOUND_S = 60.0
@@ -54,7 +54,7 @@ class Member:
     def __init__(self, configuration: NodeConfiguration) -> None:
         self.configuration = configuration
         self.process = Process()
-        self.server: server.Server
+        self.server: startup.Server
         self.channel: Channel
         self.ended = trio.Event()
         self.status: int | None = None
@@ -127,7 +127,7 @@ class Members:
     async def _run(self, member: Member) -> None:
         async with connect(member.address, isolated=True) as member.channel:
             try:
-                member.status = await server.run(member.configuration, member.process)
+                member.status = await startup.run(member.configuration, member.process)
             except Exception as error:
                 while isinstance(error, ExceptionGroup):
                     error = error.exceptions[0]
@@ -161,7 +161,7 @@ async def until(condition: Callable[[], object], *members: Member) -> None:
                 await trio.sleep_forever()
 
 
-class _Watched(server.Server):
+class _Watched(startup.Server):
     """Tells its member of itself."""
 
     members: Mapping[str, Member]
@@ -196,8 +196,8 @@ async def serving(
     """A cluster of `count`, of which the first `started` run (all, if not said), serve and know a leader."""
     ports = PortGuard()
     members = [Member(configuration) for configuration in configurations(directory, ports, count, **options)]
-    original, _Watched.members = server.Server, {it.configuration.name: it for it in members}
-    server.Server = _Watched
+    original, _Watched.members = startup.Server, {it.configuration.name: it for it in members}
+    startup.Server = _Watched
     try:
         async with trio.open_nursery() as nursery:
             made = Members(nursery, members)
@@ -213,7 +213,7 @@ async def serving(
                 member.kept_back.clear()
                 member.process.shutdown_requested.set()
     finally:
-        server.Server = original
+        startup.Server = original
         ports.close()
 
 

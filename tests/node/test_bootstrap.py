@@ -6,8 +6,8 @@ import pytest
 import trio
 
 from raftd.peers.bootstrap import FormationRefused, Introductions
-from raftd.peers.service import PeerService
-from raftd.shared.transport.server import serve
+from raftd.services.peer import PeerService
+from raftd.shared.transport.server.grpc_server import serve
 from raftd.store import ClusterIdentity, Member, form_cluster
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from raftd.shared import rpc_pb2
+from raftd.shared.pb import rpc_pb2
 from tests.node.serving import BOUND_S, KV, serving
 from tests.node.test_lease_service import LEASE, grant, keep_alive, time_to_live
 

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from raftd.core import messages as raft
 from raftd.peers.codec import MalformedMessage, decode, encode
-from raftd.shared import peer_pb2
+from raftd.shared.pb import peer_pb2
 
 number = st.integers(0, 2**63 - 1)
 flag = st.booleans()

@@ -14,7 +14,8 @@ from raftd.duties.retention import KeepPeriod, KeepRevisions, Retention, retenti
 from raftd.kv.limits import LIMITS
 from raftd.node.proposals import Refusal
 from raftd.node.writer_link import Apply, Report
-from raftd.shared import errors, rpc_pb2
+from raftd.shared import errors
+from raftd.shared.pb import rpc_pb2
 from raftd.shared.session_stream.messages import Kind
 from raftd.store import Store, Visible, WriteJob
 from tests.node.harness import InlineWriter, Nodes, running_nodes, submit

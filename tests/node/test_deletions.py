@@ -6,8 +6,8 @@ import pytest
 
 from raftd.kv import StateMachine
 from raftd.kv.limits import Limits
-from raftd.lifecycle import serving as node_serving
-from raftd.shared import rpc_pb2
+from raftd.lifecycle import server as node_serving
+from raftd.shared.pb import rpc_pb2
 from raftd.store import Writer
 from tests.node.serving import KV, Member, serving, until
 

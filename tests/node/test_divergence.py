@@ -10,11 +10,12 @@ import trio
 from clientctl.client import Client
 from raftd import config
 from raftd.core.messages import EntryKind
-from raftd.shared import auth_pb2, errors, rpc_pb2
+from raftd.shared import errors
 from raftd.shared.errors import NOT_DONE_OUTCOME, Status
+from raftd.shared.pb import auth_pb2, rpc_pb2
 from tests.node.serving import BOUND_S, KV, serving, until
-from tests.node.test_comparison import MAINTENANCE, PUT, alarms, compare
-from tests.node.test_damage import read_until_served
+from tests.node.test_corruption_check import MAINTENANCE, PUT, alarms, compare
+from tests.node.test_repair import read_until_served
 from tests.node.test_space import refused
 
 RELEASES = Path(__file__).parent.parent / "releases"

@@ -4,9 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from raftd.services.downgrade import refusal
-from raftd.shared import errors, rpc_pb2
+from raftd.services.admin.downgrade import refusal
+from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.pb import rpc_pb2
 from tests.node.serving import serving
 from tests.node.test_space import MAINTENANCE
 

@@ -6,7 +6,7 @@ import pytest
 
 from raftd.etcd_options import ETCD
 from raftd.options import NodeConfiguration
-from raftd.shared.configuration import ConfigurationError, load, without_effect
+from raftd.shared.settings.configuration import ConfigurationError, load, without_effect
 
 SAMPLE = """\
 # This is the configuration file for the etcd server.

@@ -9,12 +9,12 @@ import trio
 
 from raftd import config
 from raftd.kv import TABLES
-from raftd.shared import peer_pb2
 from raftd.shared.errors import DEADLINE_EXCEEDED, UNAVAILABLE, Status
+from raftd.shared.pb import peer_pb2
 from raftd.shared.transport.stream import StreamEnded
-from raftd.snapshots.fetching import SnapshotFetcher
+from raftd.snapshots.fetcher import SnapshotFetcher
 from raftd.store import Store, snapshot
-from raftd.store.directory import SNAPSHOT_FILE
+from raftd.store.files.directory import SNAPSHOT_FILE
 from raftd.store.snapshot import copy_tables, crc_of_file
 from tests.store.directories import TOKEN, Member, entry, form_cluster, writing
 

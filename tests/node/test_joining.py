@@ -7,8 +7,9 @@ import structlog.testing
 import trio.testing
 
 from raftd.peers.joining import ask_to_join
-from raftd.shared import errors, peer_pb2
+from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.pb import peer_pb2
 from raftd.store import Member
 
 ME = Member(4, "n4", ("http://127.0.0.1:4",), ())

@@ -6,11 +6,12 @@ from typing import Any
 import pytest
 
 from raftd.kv.limits import LIMITS
-from raftd.shared import errors, rpc_pb2, session_pb2
+from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.pb import rpc_pb2, session_pb2
 from raftd.shared.session_stream.messages import Batch, Command, Kind, Result, encode_request
 from tests.node.serving import Member, Members, serving
-from tests.session_messages import answered
+from tests.support.session_messages import answered
 
 LEASE = rpc_pb2.DESCRIPTOR.services_by_name["Lease"].methods_by_name
 KV = rpc_pb2.DESCRIPTOR.services_by_name["KV"].methods_by_name

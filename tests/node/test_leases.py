@@ -12,11 +12,12 @@ from trio.testing import MockClock
 
 from raftd.core.messages import Entry
 from raftd.duties.leases import Leases
-from raftd.kv.command import Applied, Result
+from raftd.kv.schema.log_entry import Applied, Result
 from raftd.node.node import Node
 from raftd.node.proposals import Refusal
 from raftd.node.reads import Read, answered
-from raftd.shared import errors, rpc_pb2
+from raftd.shared import errors
+from raftd.shared.pb import rpc_pb2
 from raftd.shared.session_stream.messages import Kind
 from tests.node.harness import Nodes, running_nodes, submit
 

@@ -13,8 +13,9 @@ from pathlib import Path
 
 import trio
 
-from raftd.shared import errors, rpc_pb2
+from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.pb import rpc_pb2
 from tests.node.serving import Member, Members, serving, until
 
 MAINTENANCE = rpc_pb2.DESCRIPTOR.services_by_name["Maintenance"].methods_by_name

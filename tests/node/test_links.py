@@ -21,12 +21,13 @@ from raftd.core.messages import (
 from raftd.peers.bootstrap import Introductions
 from raftd.peers.codec import encode
 from raftd.peers.links import Identity, PeerLinks
-from raftd.peers.service import MemberParts, PeerService
+from raftd.services.peer import MemberParts, PeerService
 from raftd.services.writes import Writes
-from raftd.shared import errors, peer_pb2
+from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.transport.channel import connect
-from raftd.shared.transport.server import serve
+from raftd.shared.pb import peer_pb2
+from raftd.shared.transport.client.channel import connect
+from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.transport.stream import StreamEnded
 from raftd.store import Member
 

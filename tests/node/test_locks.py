@@ -7,11 +7,12 @@ from typing import Any
 import pytest
 import trio
 
-from raftd.services.election import EXPIRED_TEXT, MISSING_LEADER_TEXT, NO_LEADER_TEXT, NOT_LEADER_TEXT
-from raftd.services.key_queue import KeyQueues
-from raftd.services.lock import EXPIRED_TEXT as LOCK_EXPIRED_TEXT
-from raftd.shared import election_pb2, errors, lock_pb2, rpc_pb2
+from raftd.services.locks.election import EXPIRED_TEXT, MISSING_LEADER_TEXT, NO_LEADER_TEXT, NOT_LEADER_TEXT
+from raftd.services.locks.lock import EXPIRED_TEXT as LOCK_EXPIRED_TEXT
+from raftd.services.locks.wait_queue import KeyQueues
+from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.pb import election_pb2, lock_pb2, rpc_pb2
 from tests.node.serving import BOUND_S, Member, serving, until
 
 LOCK = lock_pb2.DESCRIPTOR.services_by_name["Lock"].methods_by_name

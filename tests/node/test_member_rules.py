@@ -6,13 +6,13 @@ from raftd import config
 from raftd.core.messages import Entry, EntryKind
 from raftd.duties.member_rules import Situation, changed
 from raftd.kv import TABLES, StateMachine
-from raftd.node.roster import Roster
+from raftd.node.membership import Roster
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.peer_pb2 import MemberChange
+from raftd.shared.pb.peer_pb2 import MemberChange
 from raftd.store import ClusterIdentity, Member, Part
-from raftd.store.membership import decode_membership, encode_membership
-from tests.memory_transaction import MemoryTransaction
+from raftd.store.meta.membership import decode_membership, encode_membership
+from tests.support.memory_transaction import MemoryTransaction
 
 NEW_ID = 77
 

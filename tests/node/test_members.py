@@ -9,13 +9,14 @@ from pathlib import Path
 import pytest
 import trio
 
-from clientctl.cli.member import replaced
+from clientctl.cli.admin.member import replaced
 from clientctl.client import Client
 from raftd.kv import TABLES
-from raftd.lifecycle import server
+from raftd.lifecycle import startup
 from raftd.peers.links import PeerLinks
-from raftd.shared import errors, rpc_pb2
+from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.pb import rpc_pb2
 from raftd.shared.process.ports import PortGuard
 from raftd.store import Part, Store, StoreRefused
 from tests.node.serving import Member, Members, serving, until
@@ -359,4 +360,4 @@ async def test_the_directory_of_another_member_is_refused(tmp_path: Path) -> Non
         exchanged = replace(member.configuration, data_dir=other.configuration.data_dir)
         with pytest.raises(StoreRefused, match=f"belongs to node '{other.configuration.name}'"):
             with trio.fail_after(10):
-                await server.run(exchanged, member.process)
+                await startup.run(exchanged, member.process)

@@ -8,14 +8,14 @@ import pytest
 import trio
 from prometheus_client.parser import text_string_to_metric_families
 
-from raftd.monitoring.pages import NodeMonitoring
-from raftd.shared import rpc_pb2
+from raftd.monitoring.endpoints import NodeMonitoring
 from raftd.shared.errors import Status
+from raftd.shared.pb import rpc_pb2
 from raftd.shared.process.metrics import of_traffic
-from raftd.shared.transport.channel import connect
-from tests.metrics_page import unexplained
+from raftd.shared.transport.client.channel import connect
 from tests.node.serving import BOUND_S, KV, Member, serving, until
 from tests.shared.http import get
+from tests.support.metrics_page import unexplained
 
 
 @asynccontextmanager

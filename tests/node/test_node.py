@@ -9,12 +9,12 @@ import structlog
 import trio
 from trio.testing import MockClock
 
-from raftd.kv.command import Command, Group, GroupResults, Kind, Written
+from raftd.kv.schema.log_entry import Command, Group, GroupResults, Kind, Written
 from raftd.node.node import Node
 from raftd.node.proposals import Refusal, Submission
 from raftd.node.reads import Read, answered
-from raftd.shared import rpc_pb2, session_pb2
 from raftd.shared.errors import Status
+from raftd.shared.pb import rpc_pb2, session_pb2
 from tests.node.harness import LazyWriter, running_nodes, submit
 
 

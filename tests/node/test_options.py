@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from raftd.options import NodeConfiguration
-from raftd.shared.configuration import Answered, ConfigurationError, changed, load
+from raftd.shared.settings.configuration import Answered, ConfigurationError, changed, load
 
 THREE = "n1=http://127.0.0.1:2380,n2=http://127.0.0.1:2390,n3=http://127.0.0.1:2400"
 

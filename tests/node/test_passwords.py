@@ -3,8 +3,8 @@
 import pytest
 import trio
 
-from raftd.services import passwords
-from raftd.services.passwords import CHECK_S, Caller, Passwords
+from raftd.services.auth import passwords
+from raftd.services.auth.passwords import CHECK_S, Caller, Passwords
 
 
 @pytest.fixture

@@ -12,10 +12,19 @@ from raftd.core.messages import Entry, EntryKind
 from raftd.core.proposal import NotLeader, Overloaded, Proposed
 from raftd.core.raft import Raft
 from raftd.core.ready import Role
-from raftd.kv.command import Applied, Command, Group, GroupResults, Kind, Result, Written, decode_payload
-from raftd.kv.decisions import Decisions
-from raftd.kv.latest import Latest
+from raftd.kv.evaluate.evaluator import Decisions
+from raftd.kv.evaluate.leader_cache import Latest
 from raftd.kv.limits import LIMITS
+from raftd.kv.schema.log_entry import (
+    Applied,
+    Command,
+    Group,
+    GroupResults,
+    Kind,
+    Result,
+    Written,
+    decode_payload,
+)
 from raftd.node.proposals import Proposals, Refusal, Submission, refusal_status
 from raftd.shared import errors
 from tests.node.measure_leader import measure

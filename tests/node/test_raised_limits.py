@@ -6,9 +6,10 @@ import pytest
 
 from raftd.kv.limits import ADMITTED, LIMITS
 from raftd.peers import links
-from raftd.shared import errors, rpc_pb2
+from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.transport.channel import connect
+from raftd.shared.pb import rpc_pb2
+from raftd.shared.transport.client.channel import connect
 from tests.node.serving import BOUND_S, KV, proxy_of, serving, until
 from tests.node.test_services import refused
 

@@ -14,7 +14,7 @@ from raftd.node.reads import Read
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.store import ReadTransaction
-from tests.node.desk import desk
+from tests.node.read_harness import desk
 
 
 async def test_a_slow_scan_does_not_delay_points(mock_clock: MockClock) -> None:

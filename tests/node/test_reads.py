@@ -9,7 +9,7 @@ from raftd import config
 from raftd.shared import errors, limits
 from raftd.shared.errors import Status
 from raftd.store import ReadTransaction
-from tests.node.desk import desk
+from tests.node.read_harness import desk
 
 
 async def test_a_round_answers_what_arrived_before_it(mock_clock: MockClock) -> None:

@@ -13,13 +13,13 @@ import bcrypt
 import pytest
 
 from raftd.kv import TABLES, StateMachine
-from raftd.kv.command import Kind, decode_payload
-from raftd.kv.policy import Access
-from raftd.kv.upgrade import upgrade_step
-from raftd.shared import rpc_pb2
+from raftd.kv.auth.policy import Access
+from raftd.kv.schema.log_entry import Kind, decode_payload
+from raftd.kv.schema.migration import upgrade_step
 from raftd.shared.errors import Status
+from raftd.shared.pb import rpc_pb2
 from raftd.store import Store
-from raftd.store.offline import rewrite
+from raftd.store.bulk_load import rewrite
 from tests.node.harness import nodes_of, submit
 
 RELEASES = Path(__file__).parent.parent / "releases"

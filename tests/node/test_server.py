@@ -1,4 +1,4 @@
-"""A server starts, refuses and ends: the whole of `raftd.lifecycle.server.run`, with something wrong."""
+"""A server starts, refuses and ends: the whole of `raftd.lifecycle.startup.run`, with something wrong."""
 
 import os
 import threading
@@ -15,18 +15,18 @@ import trio
 from raftd import config, main
 from raftd.core.messages import EntryKind
 from raftd.kv import TABLES
-from raftd.kv.command import NewerFormat
-from raftd.lifecycle import server
+from raftd.kv.schema.log_entry import NewerFormat
+from raftd.lifecycle import startup
 from raftd.node.node import void
 from raftd.node.writer_link import WriterThread
 from raftd.options import NodeConfiguration
-from raftd.shared.packing import pack
-from raftd.shared.process import shell
+from raftd.shared.encoding.msgpack_packer import pack
+from raftd.shared.process import daemon as shell
 from raftd.shared.process.ports import PortGuard
-from raftd.shared.transport.listening import AddressInUse
-from raftd.shared.transport.server import serve
+from raftd.shared.transport.server.grpc_server import serve
+from raftd.shared.transport.server.listener import AddressInUse
 from raftd.store import Fenced, Store, StoreRefused
-from raftd.store.rows import sealed
+from raftd.store.tables.row_encoding import sealed
 from tests.node.serving import BOUND_S, Member, Process, configurations, serving, until
 
 
@@ -44,7 +44,7 @@ async def run_until_ready(configuration: NodeConfiguration) -> int:
     async with trio.open_nursery() as nursery:
 
         async def run() -> None:
-            status.append(await server.run(configuration, process))
+            status.append(await startup.run(configuration, process))
             process.is_ready.set()
 
         nursery.start_soon(run)
@@ -60,7 +60,7 @@ async def test_a_stop_before_the_cluster_has_formed(tmp_path: Path, ports: PortG
     for _ in range(2):
         process = Process()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(server.run, alone, process)
+            nursery.start_soon(startup.run, alone, process)
             # Ready for systemd all the same: the others may be started only after this one.
             await until(partial(bool, process.told))
             assert process.told == ["forming the cluster: waiting for its members", "ready"]
@@ -74,7 +74,7 @@ async def test_an_empty_directory_forms_no_existing_cluster(tmp_path: Path, port
     (alone,) = configurations(tmp_path, ports, 1)
     existing = replace(alone, initial_cluster_state="existing")
     with pytest.raises(StoreRefused, match="belongs to no cluster, and --initial-cluster-state is existing"):
-        await server.run(existing, Process())
+        await startup.run(existing, Process())
     (again,) = configurations(tmp_path / "again", ports, 1)
     assert await run_until_ready(again) == shell.EXIT_OK
     assert await run_until_ready(replace(again, initial_cluster_state="existing")) == shell.EXIT_OK
@@ -84,7 +84,7 @@ async def test_nobody_goes_on_alone_without_data(tmp_path: Path, ports: PortGuar
     """The disk may be missing, or the name of the directory be wrong."""
     (alone,) = configurations(tmp_path, ports, 1)
     with pytest.raises(StoreRefused, match="belongs to no cluster that --force-new-cluster could go on with"):
-        await server.run(replace(alone, force_new_cluster=True), Process())
+        await startup.run(replace(alone, force_new_cluster=True), Process())
 
 
 @pytest.mark.parametrize("plane", ["listen_client_urls", "listen_peer_urls"])
@@ -98,7 +98,7 @@ async def test_a_port_in_use_is_named(tmp_path: Path, ports: PortGuard, plane: s
             flatten_subgroups=True,
             allow_unwrapped=True,
         ):
-            await server.run(alone, Process())
+            await startup.run(alone, Process())
         nursery.cancel_scope.cancel()
 
 
@@ -108,7 +108,7 @@ async def test_an_address_that_cannot_be_served_is_not_remembered(tmp_path: Path
     async with trio.open_nursery() as nursery:
         await nursery.start(serve, [alone.listen_client_urls[0].removeprefix("http://")], [])
         with pytest.raises(AddressInUse):
-            await server.run(alone, Process())
+            await startup.run(alone, Process())
         nursery.cancel_scope.cancel()
     (other,) = configurations(tmp_path / "other", ports, 1)
     moved = replace(
@@ -122,7 +122,7 @@ async def test_an_address_that_cannot_be_served_is_not_remembered(tmp_path: Path
 async def test_two_processes_on_one_directory(tmp_path: Path) -> None:
     async with serving(tmp_path, 1) as members:
         with pytest.raises(StoreRefused, match="in use"):
-            await server.run(members.all[0].configuration, Process())
+            await startup.run(members.all[0].configuration, Process())
         await members.all[0].put(b"k", b"v")
 
 
@@ -133,9 +133,9 @@ async def about_to_end(
     """A lone member that serves, and then ends with that error."""
     (configuration,) = configurations(directory, ports, 1)
     member = Member(configuration)
-    made: list[server.Server] = []
+    made: list[startup.Server] = []
 
-    class Watched(server.Server):
+    class Watched(startup.Server):
         def __init__(self, *arguments: object) -> None:
             super().__init__(*arguments)
             made.append(self)
@@ -143,8 +143,8 @@ async def about_to_end(
     with pytest.RaisesGroup(pytest.RaisesExc(error, match=text), flatten_subgroups=True):
         async with trio.open_nursery() as nursery:
             with pytest.MonkeyPatch.context() as patch:
-                patch.setattr(server, "Server", Watched)
-                nursery.start_soon(server.run, configuration, member.process)
+                patch.setattr(startup, "Server", Watched)
+                nursery.start_soon(startup.run, configuration, member.process)
                 with trio.fail_after(BOUND_S):
                     await member.process.is_ready.wait()
             (member.server,) = made
@@ -175,7 +175,7 @@ async def test_a_storage_error_while_writing_fences(
         propose(member, b"", EntryKind.NOOP)
     assert (tmp_path / "n1" / "FENCED").exists()
     with pytest.raises(Fenced, match="reboot"):
-        await server.run(member.configuration, Process())
+        await startup.run(member.configuration, Process())
 
 
 async def test_a_newer_entry_stops_the_node_for_good(tmp_path: Path, ports: PortGuard) -> None:
@@ -188,7 +188,7 @@ async def test_a_newer_entry_stops_the_node_for_good(tmp_path: Path, ports: Port
         recovered = store.recover()
         assert newer in [entry.payload for entry in recovered.entries], "in the log, and not applied"
     with pytest.RaisesGroup(NewerFormat, flatten_subgroups=True):
-        await server.run(member.configuration, Process())
+        await startup.run(member.configuration, Process())
 
 
 @pytest.mark.parametrize(
@@ -211,7 +211,7 @@ def test_each_end_has_its_line_and_exit_status(
     async def run(configuration: object, process: object) -> int:
         raise ExceptionGroup("", [ExceptionGroup("", [error])])
 
-    monkeypatch.setattr(server, "run", run)
+    monkeypatch.setattr(startup, "run", run)
     monkeypatch.setattr("sys.argv", ["raftd"])
     monkeypatch.setattr(shell, "set_up_logging", lambda level: None)
     # Later tests in this process need its own handlers.
@@ -260,7 +260,7 @@ async def test_data_is_verified_on_request(tmp_path: Path, ports: PortGuard) -> 
         with raw.begin(write=True) as damaging:
             damaging.put(b"key", older, db=raw.open_db(b"history", damaging))
     with pytest.raises(StoreRefused, match="table history: the hash over all records does not match"):
-        await server.run(verified, Process())
+        await startup.run(verified, Process())
 
 
 async def test_systemd_is_told_role_term_and_leader_by_name(tmp_path: Path) -> None:

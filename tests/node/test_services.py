@@ -9,12 +9,14 @@ import trio
 
 from raftd import config
 from raftd.core.messages import AppendEntriesReply
-from raftd.kv import StateMachine, check
+from raftd.kv import StateMachine
+from raftd.kv.requests import validation
 from raftd.node.reads import Read, answered
-from raftd.shared import errors, health_pb2, limits, rpc_pb2, session_pb2, table_pb2
+from raftd.shared import errors, limits
 from raftd.shared.errors import NOT_DONE_OUTCOME, UNKNOWN_OUTCOME, Status
-from raftd.shared.etcd_version import ETCD_VERSION
-from raftd.shared.process.shell import EXIT_OK
+from raftd.shared.etcd.version import ETCD_VERSION
+from raftd.shared.pb import health_pb2, rpc_pb2, session_pb2, table_pb2
+from raftd.shared.process.daemon import EXIT_OK
 from raftd.shared.session_stream.messages import Batch, Command, Kind, encode_request
 from raftd.shared.transport.stream import StreamEnded
 from tests.node.serving import BOUND_S, KV, Member, Members, serving, until
@@ -103,9 +105,9 @@ async def test_a_large_transaction_is_checked_off_the_trio_thread(tmp_path, monk
 
     def check_txn(request, limits):
         checked_by.append(threading.current_thread())
-        check.check_txn(request, limits)
+        validation.check_txn(request, limits)
 
-    monkeypatch.setattr("raftd.services.requests.check_txn", check_txn)
+    monkeypatch.setattr("raftd.services.request_decoding.check_txn", check_txn)
     monkeypatch.setattr(limits, "CHECKED_AT_ONCE_BYTES", 512)
     reads = rpc_pb2.TxnRequest(
         success=[rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=b"k")) for _ in range(128)]

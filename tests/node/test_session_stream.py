@@ -14,10 +14,11 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from raftd import config
 from raftd.node.node import Node
-from raftd.services.header import Headers
+from raftd.services.response_header import Headers
 from raftd.services.session_stream import SessionStream, SessionStreams
 from raftd.services.writes import Writes
-from raftd.shared import errors, limits, rpc_pb2, session_pb2
+from raftd.shared import errors, limits
+from raftd.shared.pb import rpc_pb2, session_pb2
 from raftd.shared.session_stream import replies
 from raftd.shared.session_stream.messages import (
     Batch,
@@ -32,8 +33,8 @@ from raftd.shared.session_stream.messages import (
 from raftd.shared.transport.options import STREAM_MESSAGES
 from raftd.store import ClusterIdentity, Member
 from tests.node.harness import Nodes, running_nodes
-from tests.session_messages import answered
-from tests.streams import InMemoryStream, in_memory_pair
+from tests.support.session_messages import answered
+from tests.support.streams import InMemoryStream, in_memory_pair
 
 
 class Client:
@@ -359,7 +360,7 @@ async def test_a_large_transaction_is_checked_off_the_trio_thread(tmp_path, monk
     def check_txn(request, limits):
         checked_by.append(threading.current_thread())
 
-    monkeypatch.setattr("raftd.services.requests.check_txn", check_txn)
+    monkeypatch.setattr("raftd.services.request_decoding.check_txn", check_txn)
     operation = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=b"k"))
     reads = rpc_pb2.TxnRequest(success=[operation] * 128)
     writes = rpc_pb2.TxnRequest(success=[operation] * 127)

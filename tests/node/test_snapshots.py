@@ -7,10 +7,11 @@ import trio
 
 from raftd import config
 from raftd.kv import TABLES
-from raftd.services.snapshots import Snapshots
-from raftd.shared import errors, rpc_pb2
+from raftd.services.admin.snapshots import Snapshots
+from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.snapshots.sending import STALLED_TEXT
+from raftd.shared.pb import rpc_pb2
+from raftd.snapshots.sender import STALLED_TEXT
 from raftd.store import Store
 
 

@@ -11,13 +11,14 @@ from clientctl.errors import NotDone
 from raftd import config
 from raftd.core.ready import Role, SoftState
 from raftd.duties.alarms import Alarms
-from raftd.kv.command import Command, Group
-from raftd.monitoring.space import SpaceAlarm
-from raftd.services.requests import adds_data, without_new_data
-from raftd.shared import errors, rpc_pb2
+from raftd.duties.space_alarm import SpaceAlarm
+from raftd.kv.schema.log_entry import Command, Group
+from raftd.services.request_decoding import adds_data, without_new_data
+from raftd.shared import errors
 from raftd.shared.errors import NOT_DONE_OUTCOME, Status
 from raftd.shared.limits import MIB
-from raftd.shared.peer_pb2 import AlarmReply, AlarmRequest
+from raftd.shared.pb import rpc_pb2
+from raftd.shared.pb.peer_pb2 import AlarmReply, AlarmRequest
 from raftd.shared.session_stream.messages import Kind, Outcome
 from raftd.store import Space, Store
 from tests.node.serving import KV, Member, Members, serving, until

@@ -5,11 +5,11 @@ from collections.abc import Iterator, Sequence
 
 import pytest
 
-from raftd.kv.events import Wanted
-from raftd.shared import kv_pb2, rpc_pb2
-from raftd.shared.front.watch_rules import EventOptions
+from raftd.kv.mvcc.events import Wanted
+from raftd.shared.frontend.watch_rules import EventOptions
+from raftd.shared.pb import kv_pb2, rpc_pb2
 from raftd.watch.hub import Batch, Change, Hub, Limits, Watcher, WatchersOutbox
-from raftd.watch.ranges import key_range
+from raftd.watch.range_index import key_range
 
 LIMITS = Limits(outbox_bytes=400, fragment_bytes=100, slice_watchers=2, catch_up_watchers=3)
 

@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftd.watch.ranges import Group, KeyRange, RangeIndex, key_range
+from raftd.watch.range_index import Group, KeyRange, RangeIndex, key_range
 
 KEYS = st.binary(max_size=3).filter(bool)
 RANGES = st.tuples(KEYS, st.one_of(st.none(), st.just(b"\x00"), KEYS)).map(

@@ -12,19 +12,20 @@ from trio.testing import MockClock
 from raftd import config
 from raftd.node.node import Node
 from raftd.node.proposals import Refusal
-from raftd.services.header import Headers
+from raftd.services.response_header import Headers
 from raftd.services.watch import STALLED_TEXT, Watch, WatchStream
-from raftd.shared import errors, kv_pb2, limits, rpc_pb2
+from raftd.shared import errors, limits
 from raftd.shared.errors import Status
-from raftd.shared.front.send_pacing import SendPacing, send_at_once
-from raftd.shared.front.watch_rules import DUPLICATE_ID_TEXT, EMPTY_RANGE_TEXT, EventOptions
+from raftd.shared.frontend.send_pacing import SendPacing, send_at_once
+from raftd.shared.frontend.watch_rules import DUPLICATE_ID_TEXT, EMPTY_RANGE_TEXT, EventOptions
+from raftd.shared.pb import kv_pb2, rpc_pb2
 from raftd.shared.session_stream.messages import Kind
-from raftd.watch.applied import AppliedEvents
+from raftd.watch.event_buffer import AppliedEvents
 from raftd.watch.hub import Batch, CatchUp, Hub, Watcher, WatchersOutbox
 from raftd.watch.publisher import Publisher
-from raftd.watch.ranges import key_range
+from raftd.watch.range_index import key_range
 from tests.node.harness import Nodes, running_nodes, submit
-from tests.streams import InMemoryStream, in_memory_pair
+from tests.support.streams import InMemoryStream, in_memory_pair
 
 CLUSTER_ID = 5
 ELECTION_TIMEOUT_MS = 300
@@ -483,7 +484,7 @@ async def test_turns_let_the_other_side_catch_up() -> None:
 
 
 async def test_what_is_sent_at_once_is_bounded_too(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftd.shared.front.send_pacing.WATCH_SENDS_AT_ONCE", 2)
+    monkeypatch.setattr("raftd.shared.frontend.send_pacing.WATCH_SENDS_AT_ONCE", 2)
     pacing = SendPacing(1, trio.lowlevel.checkpoint)
     ours, theirs = in_memory_pair()
     async with trio.open_nursery() as nursery:

@@ -12,13 +12,14 @@ import trio
 from trio.testing import MockClock
 
 from raftd.core.ready import Role, SoftState
-from raftd.kv.command import Result
+from raftd.kv.schema.log_entry import Result
 from raftd.node.node import Node
 from raftd.node.proposals import Refusal, Submission
 from raftd.peers.links import PeerLinks
 from raftd.services.writes import Writes
-from raftd.shared import errors, limits, peer_pb2
+from raftd.shared import errors, limits
 from raftd.shared.errors import NOT_DONE_OUTCOME, UNKNOWN_OUTCOME, Status
+from raftd.shared.pb import peer_pb2
 from raftd.shared.session_stream.messages import Kind
 
 Reply = peer_pb2.ForwardReply

@@ -17,12 +17,12 @@ from pathlib import Path
 import trio
 
 from bench.clusters import process
+from bench.clusters.readiness import until_healthy, until_leader_known
 from bench.clusters.records import ClusterRecord, NodeRecord, ProxyRecord, read_record, replace_pid
-from bench.clusters.serving import until_healthy, until_leader_known
 from clientctl.client import Client
 from clientctl.connection.link import Dial, dialling
 from clientctl.errors import KeyValueError
-from raftd.shared.rpc_pb2 import StatusResponse
+from raftd.shared.pb.rpc_pb2 import StatusResponse
 
 BOUND_S = 90.0
 """Far above what a healthy machine needs: several of these tests may run at once on two loaded cores."""

@@ -24,11 +24,12 @@ import trio
 from google.protobuf.message import Message
 
 from bench.clusters import process
-from raftd.shared import errors, rpc_pb2
+from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.kv_pb2 import Event
-from raftd.shared.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
-from raftd.shared.transport.channel import Channel, connect
+from raftd.shared.pb import rpc_pb2
+from raftd.shared.pb.kv_pb2 import Event
+from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
+from raftd.shared.transport.client.channel import Channel, connect
 from tests.clientctl.real_etcd import start_etcd, until_it_serves
 from tests.kv.model import in_range
 from tests.kv.operations import (
@@ -41,9 +42,9 @@ from tests.kv.operations import (
     random_watch_of_any_time,
 )
 from tests.kv.replies import Reply, comparable
-from tests.needs import reason_to_skip
 from tests.processes.cluster import BOUND_S, running_cluster
 from tests.processes.wire import WatchTalk, call, renew
+from tests.support.needs import reason_to_skip
 
 WATCHES_PER_STREAM = 6
 JOURNAL_ID = 1_000

@@ -9,7 +9,7 @@ import click
 import trio
 
 from clientctl.connection.link import KV
-from raftd.shared.rpc_pb2 import PutRequest
+from raftd.shared.pb.rpc_pb2 import PutRequest
 from tests.processes.cluster import BOUND_S, running_cluster
 from tests.processes.nginx import KINDS, Front, both, make_certificates, watching
 

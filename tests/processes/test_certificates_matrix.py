@@ -19,17 +19,18 @@ from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message_factory import GetMessageClass
 
 from bench.clusters.certificates import certificates_of
-from clientctl.authority import Authority
 from clientctl.certificates import CertificateDirectory, Holder
-from raftd.shared import election_pb2, errors, health_pb2, lock_pb2, peer_pb2, rpc_pb2, session_pb2, table_pb2
+from clientctl.internal.certificate_authority import Authority
+from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.pb import election_pb2, health_pb2, lock_pb2, peer_pb2, rpc_pb2, session_pb2, table_pb2
 from raftd.shared.transport.call import NOT_SENT_TEXTS
-from raftd.shared.transport.channel import connect
+from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.service import path_of
 from raftd.shared.transport.stream import StreamEnded
 from raftd.shared.transport.tls.credentials import TlsCredentials
 from raftd.shared.transport.tls.identity import IDENTITY_METADATA, Identity, Role
-from raftd.shared.transport.tls.rights import RIGHTS
+from raftd.shared.transport.tls.method_roles import RIGHTS
 from tests.processes.cluster import BOUND_S, LocalCluster, lasting_cluster
 from tests.shared.certificates import CALLING, SERVING, Issued, issue, period, self_signed, without_identity
 

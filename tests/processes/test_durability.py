@@ -13,8 +13,8 @@ import pytest
 import trio
 
 from clientctl.client import Client
-from raftd.shared import rpc_pb2
-from raftd.shared.transport.channel import connect
+from raftd.shared.pb import rpc_pb2
+from raftd.shared.transport.client.channel import connect
 from tests.processes.cluster import BOUND_S, LocalCluster, running_cluster
 
 pytestmark = [pytest.mark.processes, pytest.mark.needs("strace")]

@@ -10,7 +10,7 @@ from functools import partial
 import pytest
 import trio
 
-from raftd.shared.etcd_version import ETCD_VERSION
+from raftd.shared.etcd.version import ETCD_VERSION
 from tests.processes.cluster import BOUND_S, Ended, LocalCluster, run
 
 pytestmark = [pytest.mark.processes, pytest.mark.needs("etcdctl"), pytest.mark.xdist_group("etcdctl")]

@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from bench.clusters import process
-from bench.clusters.serving import until_healthy
+from bench.clusters.readiness import until_healthy
 from clientctl.client import Client
 from raftd.shared.process.ports import PortGuard
 from tests.processes.cluster import BOUND_S, run_python

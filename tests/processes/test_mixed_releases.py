@@ -16,7 +16,7 @@ from clientctl.requests import compare, put_request, range_request
 from clientctl.sync import Client
 from raftd.shared.process.ports import PortGuard
 from tests.processes.cluster import BOUND_S
-from tests.programs import unpack_release
+from tests.support.programs import unpack_release
 
 pytestmark = pytest.mark.processes
 

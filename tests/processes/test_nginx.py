@@ -11,9 +11,9 @@ from clientctl.client import Client
 from clientctl.connection.link import KV, Link
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.pb.rpc_pb2 import PutRequest
 from raftd.shared.process.ports import PortGuard
-from raftd.shared.rpc_pb2 import PutRequest
-from raftd.shared.transport.channel import connect
+from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.tls.credentials import TlsCredentials
 from tests.processes.cluster import BOUND_S, LocalCluster, lasting_cluster, run
 from tests.processes.load import Load

@@ -15,7 +15,7 @@ from random import Random
 import pytest
 
 from clientctl import Client, sync
-from raftd.shared import auth_pb2 as auth
+from raftd.shared.pb import auth_pb2 as auth
 from raftd.testing import Cluster
 from tests.processes.cluster import BOUND_S, lasting_cluster
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from bench.clusters import process
-from raftd.shared import rpc_pb2
+from raftd.shared.pb import rpc_pb2
 from raftd.shared.process.ports import PortGuard
 from tests.kv.etcd import RealEtcd
 from tests.processes.cluster import BOUND_S, lasting_cluster, run, run_python, until_text

@@ -5,9 +5,9 @@ from pathlib import Path
 import pytest
 import trio
 
-from raftd.shared import rpc_pb2
-from raftd.shared.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
-from raftd.shared.transport.channel import connect
+from raftd.shared.pb import rpc_pb2
+from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
+from raftd.shared.transport.client.channel import connect
 from tests.processes.cluster import BOUND_S, LocalCluster, running_cluster
 from tests.processes.load import Load
 

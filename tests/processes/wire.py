@@ -7,10 +7,10 @@ from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
-from raftd.shared import rpc_pb2
-from raftd.shared.kv_pb2 import Event
-from raftd.shared.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse, WatchRequest, WatchResponse
-from raftd.shared.transport.channel import Channel
+from raftd.shared.pb import rpc_pb2
+from raftd.shared.pb.kv_pb2 import Event
+from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse, WatchRequest, WatchResponse
+from raftd.shared.transport.client.channel import Channel
 from tests.processes.cluster import BOUND_S
 
 _SERVICES = rpc_pb2.DESCRIPTOR.services_by_name

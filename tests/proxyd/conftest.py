@@ -17,7 +17,7 @@ from trio.testing import MockClock
 from proxyd.proxy import Proxy
 from raftd.shared.errors import Status, unexpected
 from raftd.shared.limits import WATCH_NOTIFY_S
-from raftd.shared.rpc_pb2 import PutRequest, PutResponse, RangeRequest, RangeResponse
+from raftd.shared.pb.rpc_pb2 import PutRequest, PutResponse, RangeRequest, RangeResponse
 from raftd.shared.transport.service import Handler, Service
 from tests.proxyd.fake_nodes import FakeCluster
 

@@ -11,11 +11,12 @@ from typing import Any
 import trio
 from google.protobuf.descriptor import MethodDescriptor
 
-from raftd.shared import errors, session_pb2, table_pb2
-from raftd.shared.election_pb2 import LeaderResponse
+from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.kv_pb2 import KeyValue
-from raftd.shared.rpc_pb2 import (
+from raftd.shared.pb import session_pb2, table_pb2
+from raftd.shared.pb.election_pb2 import LeaderResponse
+from raftd.shared.pb.kv_pb2 import KeyValue
+from raftd.shared.pb.rpc_pb2 import (
     LeaseKeepAliveResponse,
     Member,
     MemberListResponse,
@@ -25,7 +26,8 @@ from raftd.shared.rpc_pb2 import (
     ResponseHeader,
     StatusResponse,
 )
-from raftd.shared.session_pb2 import NotLeader, Registered, Request
+from raftd.shared.pb.session_pb2 import NotLeader, Registered, Request
+from raftd.shared.pb.table_pb2 import TableMember, TableUpdate
 from raftd.shared.session_stream.messages import (
     Batch,
     Command,
@@ -36,12 +38,11 @@ from raftd.shared.session_stream.messages import (
     Result,
     encode_reply,
 )
-from raftd.shared.table_pb2 import TableMember, TableUpdate
 from raftd.shared.transport.service import Service
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 from tests.proxyd.fake_watching import FakeHistory, FakeWatching
-from tests.session_messages import asked
-from tests.streams import InMemoryStream, in_memory_pair
+from tests.support.session_messages import asked
+from tests.support.streams import InMemoryStream, in_memory_pair
 
 HEARTBEAT_S = 0.1
 ELECTION_TIMEOUT_MS = 300

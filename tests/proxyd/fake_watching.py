@@ -12,10 +12,10 @@ import trio
 
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.kv_pb2 import Event, KeyValue
-from raftd.shared.rpc_pb2 import ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse
+from raftd.shared.pb.kv_pb2 import Event, KeyValue
+from raftd.shared.pb.rpc_pb2 import ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse
 from raftd.shared.transport.stream import MessageStream, StreamEnded
-from tests.streams import InMemoryStream
+from tests.support.streams import InMemoryStream
 
 EVENTS_PER_FRAGMENT = 3
 

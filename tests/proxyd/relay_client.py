@@ -6,7 +6,7 @@ from typing import Any
 import trio
 
 from raftd.shared.errors import Status
-from raftd.shared.session_pb2 import Registered
+from raftd.shared.pb.session_pb2 import Registered
 from raftd.shared.session_stream.messages import (
     Batch,
     Command,
@@ -17,8 +17,8 @@ from raftd.shared.session_stream.messages import (
 )
 from raftd.shared.transport.stream import StreamEnded
 from tests.proxyd.conftest import Running, Setting
-from tests.session_messages import answered
-from tests.streams import InMemoryStream, in_memory_pair
+from tests.support.session_messages import answered
+from tests.support.streams import InMemoryStream, in_memory_pair
 
 
 class FakeClient:

@@ -17,9 +17,9 @@ from raftd.shared.gateway import limits
 from raftd.shared.gateway.application import Gateway
 from raftd.shared.gateway.encoding import parse, render
 from raftd.shared.gateway.routes import routes
-from raftd.shared.process.web import serve_http
-from raftd.shared.rpc_pb2 import PutRequest, TxnRequest, WatchRequest
-from raftd.shared.transport.listening import AddressInUse
+from raftd.shared.pb.rpc_pb2 import PutRequest, TxnRequest, WatchRequest
+from raftd.shared.process.http_server import serve_http
+from raftd.shared.transport.server.listener import AddressInUse
 from raftd.shared.transport.tls.identity import Identity, Role
 from tests.proxyd.conftest import Setting
 

@@ -9,11 +9,11 @@ import trio
 from clientctl import Client
 from clientctl.config import TXN_OPERATIONS
 from clientctl.requests import put_request
-from raftd.shared import auth_pb2 as auth
-from tests.browser import a_browser
+from raftd.shared.pb import auth_pb2 as auth
+from tests.auth.test_authentication import a_server
 from tests.node.serving import BOUND_S
 from tests.proxyd.test_server import cluster_and_proxy
-from tests.test_authentication import a_server
+from tests.support.browser import a_browser
 
 AUTH = auth.DESCRIPTOR.services_by_name["Auth"].methods_by_name
 

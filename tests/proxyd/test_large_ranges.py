@@ -6,13 +6,13 @@ import pytest
 import trio
 
 from proxyd import config
-from proxyd.routing import divided_ranges
+from proxyd.routing import split_ranges
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.http2.parts import Parts
-from raftd.shared.kv_pb2 import KeyValue
+from raftd.shared.http2.chunks import Parts
 from raftd.shared.limits import MIN_REVISION, RANGE_PARTS
-from raftd.shared.rpc_pb2 import RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest
+from raftd.shared.pb.kv_pb2 import KeyValue
+from raftd.shared.pb.rpc_pb2 import RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest
 from tests.proxyd.conftest import FakeCall
 
 WHOLE = RangeRequest(key=b"a", range_end=b"b")
@@ -229,7 +229,7 @@ async def test_a_refused_part_is_the_clients(setting):
 
 
 async def test_parts_together_have_the_limit_of_one_reply(setting, monkeypatch):
-    monkeypatch.setattr(divided_ranges, "REPLY_BYTES_MAX", 30)
+    monkeypatch.setattr(split_ranges, "REPLY_BYTES_MAX", 30)
     read_in_parts(setting)
     with pytest.raises(Status) as refused:
         await setting.proxy.kv.range(WHOLE.SerializeToString(), FakeCall())

@@ -10,7 +10,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 from proxyd import config
 from raftd.shared import errors, limits
 from raftd.shared.errors import Status
-from raftd.shared.rpc_pb2 import (
+from raftd.shared.pb.rpc_pb2 import (
     LeaseGrantRequest,
     LeaseKeepAliveRequest,
     LeaseKeepAliveResponse,
@@ -20,7 +20,7 @@ from raftd.shared.rpc_pb2 import (
 from raftd.shared.session_stream.messages import Kind
 from raftd.shared.transport.stream import StreamEnded
 from tests.proxyd.conftest import FakeCall, Setting
-from tests.streams import in_memory_pair
+from tests.support.streams import in_memory_pair
 
 
 def handler(setting, name):

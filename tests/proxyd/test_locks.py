@@ -8,12 +8,12 @@ import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from raftd.shared import errors
-from raftd.shared.election_pb2 import LeaderRequest, LeaderResponse
 from raftd.shared.errors import Status
-from raftd.shared.kv_pb2 import KeyValue
-from raftd.shared.lock_pb2 import LockRequest
+from raftd.shared.pb.election_pb2 import LeaderRequest, LeaderResponse
+from raftd.shared.pb.kv_pb2 import KeyValue
+from raftd.shared.pb.lock_pb2 import LockRequest
 from tests.proxyd.conftest import FakeCall, Setting
-from tests.streams import in_memory_pair
+from tests.support.streams import in_memory_pair
 
 
 def call() -> Any:

@@ -4,7 +4,7 @@ import pytest
 
 from proxyd.config import MAX_ENDPOINTS
 from proxyd.options import ProxyConfiguration
-from raftd.shared.configuration import ConfigurationError, load
+from raftd.shared.settings.configuration import ConfigurationError, load
 
 
 def given(*arguments: str, **environ: str) -> ProxyConfiguration:

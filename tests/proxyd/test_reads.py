@@ -11,7 +11,8 @@ from proxyd import config
 from proxyd.routing.reads import ConnectionState, ConnectionStates
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.rpc_pb2 import (
+from raftd.shared.etcd.transactions import is_read_only, is_serializable
+from raftd.shared.pb.rpc_pb2 import (
     PutRequest,
     RangeRequest,
     RangeResponse,
@@ -20,7 +21,6 @@ from raftd.shared.rpc_pb2 import (
     TxnRequest,
     TxnResponse,
 )
-from raftd.shared.transactions import is_read_only, is_serializable
 from tests.proxyd.conftest import FakeCall, Setting, call_unary
 
 

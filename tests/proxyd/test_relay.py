@@ -5,11 +5,11 @@ import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from proxyd import config
-from proxyd.services.durations import Durations, StreamSample
+from proxyd.services.latency import Durations, StreamSample
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.limits import REQUEST_BYTES_MAX
-from raftd.shared.rpc_pb2 import PutResponse, RangeRequest, RangeResponse
+from raftd.shared.pb.rpc_pb2 import PutResponse, RangeRequest, RangeResponse
 from raftd.shared.session_stream.messages import (
     Batch,
     Command,

@@ -12,19 +12,20 @@ import trio
 
 from proxyd import server
 from proxyd.options import ProxyConfiguration
-from raftd.shared import errors, health_pb2, rpc_pb2, session_pb2
-from raftd.shared.configuration import load
+from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.process.shell import Shell
-from raftd.shared.rpc_pb2 import PutRequest, PutResponse, RangeRequest, RangeResponse, StatusRequest
+from raftd.shared.pb import health_pb2, rpc_pb2, session_pb2
+from raftd.shared.pb.rpc_pb2 import PutRequest, PutResponse, RangeRequest, RangeResponse, StatusRequest
+from raftd.shared.process.daemon import Shell
 from raftd.shared.session_stream.messages import Batch, Command, Kind, encode_request
-from raftd.shared.transport.channel import Channel, connect
-from raftd.shared.transport.listening import AddressInUse
-from raftd.shared.transport.server import serve
-from tests.metrics_page import unexplained
+from raftd.shared.settings.configuration import load
+from raftd.shared.transport.client.channel import Channel, connect
+from raftd.shared.transport.server.grpc_server import serve
+from raftd.shared.transport.server.listener import AddressInUse
 from tests.proxyd.fake_nodes import FakeCluster
-from tests.session_messages import answered
 from tests.shared.http import get
+from tests.support.metrics_page import unexplained
+from tests.support.session_messages import answered
 
 BOUND_S = 30
 """For what happens in milliseconds."""

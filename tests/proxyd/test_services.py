@@ -11,10 +11,10 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 from proxyd import config
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.rpc_pb2 import MemberListRequest, MemberListResponse, StatusResponse
-from raftd.shared.table_pb2 import TableUpdate, WatchTableRequest
+from raftd.shared.pb.rpc_pb2 import MemberListRequest, MemberListResponse, StatusResponse
+from raftd.shared.pb.table_pb2 import TableUpdate, WatchTableRequest
 from tests.proxyd.conftest import FakeCall, Setting
-from tests.streams import in_memory_pair
+from tests.support.streams import in_memory_pair
 
 
 def call(timeout_s: float = math.inf) -> Any:

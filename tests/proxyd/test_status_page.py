@@ -15,11 +15,11 @@ from trio.testing import MockClock
 
 from proxyd import config
 from proxyd.monitoring import ProxyMonitoring
+from proxyd.pages.status_page import StatusPage
 from proxyd.proxy import Proxy
-from proxyd.status_page import StatusPage
-from raftd.shared.rpc_pb2 import NOSPACE, AlarmMember, AlarmResponse, PutRequest, RangeRequest
-from raftd.shared.table_pb2 import TableUpdate
-from raftd.shared.transport.channel import connect
+from raftd.shared.pb.rpc_pb2 import NOSPACE, AlarmMember, AlarmResponse, PutRequest, RangeRequest
+from raftd.shared.pb.table_pb2 import TableUpdate
+from raftd.shared.transport.client.channel import connect
 from tests.proxyd.conftest import Setting
 from tests.proxyd.fake_nodes import FakeCluster
 from tests.proxyd.test_server import BOUND_S, KV, cluster_and_proxy, until

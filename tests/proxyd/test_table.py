@@ -5,7 +5,7 @@ import pytest
 import trio
 
 from proxyd.cluster.leader_table import ForeignCluster, Leader, LeaderTable, NodeView
-from raftd.shared.table_pb2 import TableMember, TableUpdate
+from raftd.shared.pb.table_pb2 import TableMember, TableUpdate
 
 N1, N2, N3 = "127.0.0.1:2371", "127.0.0.1:2372", "127.0.0.1:2373"
 IDS = {N1: 1, N2: 2, N3: 3}

@@ -7,11 +7,11 @@ import trio
 from trio.testing import MockClock
 
 from proxyd import config
-from raftd.shared.rpc_pb2 import WatchCreateRequest
+from raftd.shared.pb.rpc_pb2 import WatchCreateRequest
 from tests.proxyd.conftest import Setting
 from tests.proxyd.fake_watching import FakeWatch
 from tests.proxyd.watching import WatchClient
-from tests.seeds import seeds
+from tests.support.seeds import seeds
 
 KEYS = [b"a", b"b", b"ba", b"c"]
 RANGES = [(b"a", b""), (b"b", b"c"), (b"a", b"\0"), (b"c", b"")]

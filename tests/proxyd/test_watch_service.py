@@ -8,10 +8,10 @@ from proxyd import config
 from proxyd.watch.stream import STALLED_TEXT, TOO_MANY_TEXT
 from raftd.shared import errors, limits
 from raftd.shared.errors import Status
-from raftd.shared.front.watch_rules import DUPLICATE_ID_TEXT, EMPTY_RANGE_TEXT, refusal_text
-from raftd.shared.kv_pb2 import Event
+from raftd.shared.frontend.watch_rules import DUPLICATE_ID_TEXT, EMPTY_RANGE_TEXT, refusal_text
 from raftd.shared.limits import REQUEST_BYTES_MAX
-from raftd.shared.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
+from raftd.shared.pb.kv_pb2 import Event
+from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 from tests.proxyd.conftest import Setting
 from tests.proxyd.fake_watching import FakeWatchStream
 from tests.proxyd.watching import WatchClient

@@ -10,8 +10,8 @@ from proxyd import config
 from proxyd.watch.events import EventBatch
 from proxyd.watch.feed import ClientWatch, Feed, Kept
 from proxyd.watch.upstream import LOST_TEXT
-from raftd.shared.kv_pb2 import Event, KeyValue
-from raftd.shared.rpc_pb2 import WatchCreateRequest, WatchResponse
+from raftd.shared.pb.kv_pb2 import Event, KeyValue
+from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchResponse
 from tests.proxyd.conftest import Setting
 from tests.proxyd.fake_nodes import FakeNode
 from tests.proxyd.watching import WatchClient

@@ -11,7 +11,7 @@ from proxyd import config
 from raftd.shared import errors
 from raftd.shared.errors import NOT_DONE_OUTCOME, UNKNOWN_OUTCOME, Status
 from raftd.shared.limits import REQUEST_BYTES_MAX
-from raftd.shared.rpc_pb2 import PutRequest, PutResponse
+from raftd.shared.pb.rpc_pb2 import PutRequest, PutResponse
 from raftd.shared.session_stream.messages import Command, Kind, Result, encode_request
 from raftd.shared.transport.options import RECEIVE_BYTES
 from tests.proxyd.conftest import FakeCall, Setting

@@ -6,11 +6,11 @@ from typing import Any
 import trio
 
 from raftd.shared.errors import Status
-from raftd.shared.kv_pb2 import Event
-from raftd.shared.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
+from raftd.shared.pb.kv_pb2 import Event
+from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 from raftd.shared.transport.stream import StreamEnded
 from tests.proxyd.conftest import Setting
-from tests.streams import in_memory_pair
+from tests.support.streams import in_memory_pair
 
 
 class WatchClient:

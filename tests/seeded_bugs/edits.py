@@ -122,7 +122,7 @@ EDITS = (
     Edit(
         31,
         "a compaction removes versions that can still be read",
-        "raftd/kv/compaction.py",
+        "raftd/kv/mvcc/compaction.py",
         "at_compacted = place_of(state.compacted_revision, 0)",
         "at_compacted = place_of(state.compacted_revision + 2, 0)",
         "tests/kv",
@@ -130,10 +130,10 @@ EDITS = (
     Edit(
         38,
         "a new leader gives leases no time of their own",
-        "raftd/duties/lease_clock.py",
+        "raftd/duties/lease_countdown.py",
         "now_ms + _ms(lease) + grace_ms",
         "now_ms + grace_ms",
-        "tests/node/test_lease_clock.py",
+        "tests/node/test_lease_countdown.py",
     ),
     Edit(
         40,
@@ -170,7 +170,7 @@ EDITS = (
     Edit(
         59,
         "the journal is not synced",
-        "raftd/store/journal.py",
+        "raftd/store/log/journal.py",
         "        sync_data(self._descriptor)\n        self.used_bytes += len(record)",
         "        self.used_bytes += len(record)",
         "tests/store",
@@ -178,7 +178,7 @@ EDITS = (
     Edit(
         60,
         "the checksums of rows are not compared",
-        "raftd/store/rows.py",
+        "raftd/store/tables/row_encoding.py",
         "if len(record) <= _CRC.size or google_crc32c.value(packed + key) != crc_of(record):",
         "if len(record) <= _CRC.size:",
         "tests/store",
@@ -186,7 +186,7 @@ EDITS = (
     Edit(
         61,
         "a failed sync leaves no mark",
-        "raftd/store/storage_errors.py",
+        "raftd/store/files/storage_errors.py",
         "place = self._mark.write(reason)",
         "place = None",
         "tests/store",
@@ -194,7 +194,7 @@ EDITS = (
     Edit(
         75,
         "a record of the log may follow any other",
-        "raftd/store/records.py",
+        "raftd/store/meta/records.py",
         "if crc32(payload, crc32(head)) != crc:",
         "if False:",
         "tests/store",
@@ -202,7 +202,7 @@ EDITS = (
     Edit(
         87,
         "a repeated write is executed again",
-        "raftd/kv/session.py",
+        "raftd/kv/sessions.py",
         "if session.highest < sequence < window_end:",
         "if sequence < window_end:",
         "tests/kv/test_sessions.py",
@@ -234,10 +234,10 @@ EDITS = (
     Edit(
         33,
         "a policy inherits the cache of valid tokens",
-        "raftd/kv/policy.py",
+        "raftd/kv/auth/policy.py",
         "_names: dict[str, str | None] = field(default_factory=dict, init=False,",
         "_names: dict[str, str | None] = field(default_factory=dict,",
-        "tests/kv/test_rights.py",
+        "tests/kv/test_authorization.py",
     ),
     Edit(
         34,
@@ -250,7 +250,7 @@ EDITS = (
     Edit(
         34,
         "a member with writes that only it has drops them",
-        "raftd/kv/execution.py",
+        "raftd/kv/apply.py",
         "is_ahead=revision > payload.revision",
         "is_ahead=False",
         "tests/node/test_divergence.py",
@@ -258,7 +258,7 @@ EDITS = (
     Edit(
         0,
         "a connection outlives its client's certificate",
-        "raftd/shared/transport/server.py",
+        "raftd/shared/transport/server/grpc_server.py",
         "if guard.expires_soon(served.certificate):",
         "if False:",
         "tests/shared/test_tls.py",
@@ -269,15 +269,15 @@ EDITS = (
         "deploy/container/compose.yaml",
         "--admin operator",
         "--client operator",
-        "tests/test_documents.py::test_the_operators_certificate_may_take_a_backup",
+        "tests/project/test_documents.py::test_the_operators_certificate_may_take_a_backup",
     ),
     Edit(
         0,
         "a refusal does not name the role that is needed",
-        "raftd/shared/transport/tls/guard.py",
+        "raftd/shared/transport/tls/access_control.py",
         "if Role.ADMIN in RIGHTS.get(path, ()) else",
         "if False else",
-        "tests/test_client_port.py",
+        "tests/cluster/test_client_port.py",
     ),
     Edit(
         0,
@@ -285,7 +285,7 @@ EDITS = (
         "clientctl/cli/connecting.py",
         "if lacks_user and (",
         "if False and (",
-        "tests/test_health.py",
+        "tests/cluster/test_health.py",
     ),
     Edit(
         0,
@@ -293,7 +293,7 @@ EDITS = (
         "proxyd/services/alarms.py",
         "if can_ask else self._reported()",
         "if can_ask else []",
-        "tests/test_health.py",
+        "tests/cluster/test_health.py",
     ),
     Edit(
         0,
@@ -314,7 +314,7 @@ EDITS = (
     Edit(
         0,
         "a reverse proxy that terminates TLS is refused",
-        "raftd/shared/gateway/browsers.py",
+        "raftd/shared/gateway/origin_checks.py",
         ' or (scheme == "https" and _hostname(origin) in allowed)',
         "",
         "tests/shared/test_browsers.py",
@@ -322,7 +322,7 @@ EDITS = (
     Edit(
         0,
         "an abandoned Lock call releases what its retry holds",
-        "raftd/shared/queue_recipe.py",
+        "raftd/shared/etcd/lock_recipe.py",
         "compare=[is_first], failure=",
         "success=",
         "tests/node/test_locks.py",
@@ -330,18 +330,18 @@ EDITS = (
     Edit(
         0,
         "a change without a password sets the empty one",
-        "raftd/services/auth.py",
+        "raftd/services/auth/service.py",
         "elif password or is_new:",
         "elif True:",
-        "tests/test_tokens.py::test_no_change_of_a_password_lets_the_empty_one_in",
+        "tests/auth/test_tokens.py::test_no_change_of_a_password_lets_the_empty_one_in",
     ),
     Edit(
         0,
         "only one member knows that a token is in use",
-        "raftd/services/callers.py",
+        "raftd/services/auth/authentication.py",
         "self._renewals.add(token)",
         "pass",
-        "tests/test_tokens.py::test_a_token_in_use_lasts_at_every_member_and_an_unused_one_expires",
+        "tests/auth/test_tokens.py::test_a_token_in_use_lasts_at_every_member_and_an_unused_one_expires",
     ),
     Edit(
         0,
@@ -349,7 +349,7 @@ EDITS = (
         "proxyd/cluster/node_link.py",
         "if error is not None and is_permanent(error):",
         "if False:",
-        "tests/test_tokens.py::test_a_proxy_passes_on_the_refusal_of_a_token_that_it_had_accepted",
+        "tests/auth/test_tokens.py::test_a_proxy_passes_on_the_refusal_of_a_token_that_it_had_accepted",
     ),
     Edit(
         0,
@@ -365,7 +365,7 @@ EDITS = (
         "raftd/services/backend.py",
         "if not self._unary.is_unrestricted(call.user):",
         "if False:",
-        "tests/test_tokens.py::test_only_who_may_write_the_keys_of_a_lease_renews_it",
+        "tests/auth/test_tokens.py::test_only_who_may_write_the_keys_of_a_lease_renews_it",
     ),
     Edit(
         0,
@@ -373,28 +373,28 @@ EDITS = (
         "proxyd/watch/stream.py",
         "if self._shared.is_of_user:",
         "if False:",
-        "tests/test_authentication.py",
+        "tests/auth/test_authentication.py",
     ),
     Edit(
         0,
         "an unknown permission type breaks snapshots",
-        "raftd/backup/policy.py",
+        "raftd/backup/auth_buckets.py",
         "kind = auth_pb2.Permission.Type.ValueType(it.access)",
         "kind = (0, 1, 2)[it.access]",
-        "tests/test_tokens.py::test_an_unknown_permission_type_permits_nothing_and_breaks_nothing",
+        "tests/auth/test_tokens.py::test_an_unknown_permission_type_permits_nothing_and_breaks_nothing",
     ),
     Edit(
         0,
         "tokens survive auth disable and auth enable",
-        "raftd/kv/administration.py",
+        "raftd/kv/auth/commands.py",
         "enabled=False, token_key=token_key",
         "enabled=False",
-        "tests/test_tokens.py::test_enabling_and_disabling_count_at_once_and_revoke_tokens",
+        "tests/auth/test_tokens.py::test_enabling_and_disabling_count_at_once_and_revoke_tokens",
     ),
     Edit(
         0,
         "each right sign-in costs a bcrypt check",
-        "raftd/services/passwords.py",
+        "raftd/services/auth/passwords.py",
         "self._verified[hashed] = digest",
         "pass",
         "tests/node/test_passwords.py",
@@ -402,7 +402,7 @@ EDITS = (
     Edit(
         0,
         "wrong passwords delay everybody",
-        "raftd/services/passwords.py",
+        "raftd/services/auth/passwords.py",
         "self._queues.setdefault(key, _Queue())",
         "self._queues.setdefault(key := key if key[0] == 'connection' else key[:1], _Queue())",
         "tests/node/test_passwords.py",
@@ -410,7 +410,7 @@ EDITS = (
     Edit(
         0,
         "the check of a lease reads each of its keys",
-        "raftd/kv/mvcc.py",
+        "raftd/kv/mvcc/store.py",
         "if keyspace.are_short([physical]):\n                _, end",
         "if False:\n                _, end",
         "tests/kv/test_renewals.py",
@@ -418,7 +418,7 @@ EDITS = (
     Edit(
         0,
         "an empty range inside a user's keys is denied",
-        "raftd/kv/policy.py",
+        "raftd/kv/auth/policy.py",
         'asked = area_of(key, b"")',
         "pass",
         "tests/kv/test_renewals.py",
@@ -426,10 +426,10 @@ EDITS = (
     Edit(
         0,
         "a name with NUL has no rights",
-        "raftd/kv/policy.py",
+        "raftd/kv/auth/policy.py",
         "split = str.rpartition if",
         "split = str.partition if",
-        "tests/test_tokens.py::test_a_name_with_nul_has_its_own_rights",
+        "tests/auth/test_tokens.py::test_a_name_with_nul_has_its_own_rights",
     ),
     Edit(
         0,
@@ -437,6 +437,6 @@ EDITS = (
         "raftd/services/unary.py",
         "as scope, self._node.quorum.cancelling(scope):",
         "as scope:",
-        "tests/test_tokens.py::test_a_survivor_signs_users_in_and_serves_what_recovery_needs",
+        "tests/auth/test_tokens.py::test_a_survivor_signs_users_in_and_serves_what_recovery_needs",
     ),
 )

@@ -9,7 +9,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from clientctl.authority import Authority, Period
+from clientctl.internal.certificate_authority import Authority, Period
 from raftd.shared.transport.tls.credentials import TlsCredentials
 from raftd.shared.transport.tls.identity import Identity, Role
 from raftd.shared.transport.tls.options import CertificateFiles

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from raftd.shared.errors import UNAVAILABLE, Status
-from raftd.shared.transport import asgi
+from raftd.shared.transport.server import asgi
 
 
 @pytest.mark.parametrize("error", [Status(UNAVAILABLE, "the server is stopping"), ZeroDivisionError()])

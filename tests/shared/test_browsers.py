@@ -4,12 +4,12 @@ from contextlib import nullcontext
 
 import pytest
 
-from raftd.shared.configuration import host_names
 from raftd.shared.errors import Status
-from raftd.shared.gateway.browsers import check_host, check_site
+from raftd.shared.gateway.origin_checks import check_host, check_site
+from raftd.shared.settings.configuration import host_names
+from tests.auth.test_authentication import a_server
+from tests.cluster.test_health import node_and_proxy
 from tests.shared.http import get
-from tests.test_authentication import a_server
-from tests.test_health import node_and_proxy
 
 
 @pytest.mark.parametrize(

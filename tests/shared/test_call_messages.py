@@ -7,10 +7,10 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from raftd.shared import rpc_pb2
 from raftd.shared.errors import (
     Status,
 )
+from raftd.shared.pb import rpc_pb2
 from raftd.shared.transport.http2_stream import StreamMessages
 from raftd.shared.transport.stream import StreamEnded
 from tests.shared.service import (

@@ -12,7 +12,6 @@ import trio
 import trio.testing
 from google.protobuf.descriptor import MethodDescriptor
 
-from raftd.shared import kv_pb2, peer_pb2, rpc_pb2
 from raftd.shared.errors import (
     CANCELLED,
     DEADLINE_EXCEEDED,
@@ -21,10 +20,11 @@ from raftd.shared.errors import (
     UNIMPLEMENTED,
     Status,
 )
+from raftd.shared.pb import kv_pb2, peer_pb2, rpc_pb2
 from raftd.shared.transport.call import Call
-from raftd.shared.transport.channel import connect
-from raftd.shared.transport.listening import AddressInUse, CannotListen
-from raftd.shared.transport.server import serve
+from raftd.shared.transport.client.channel import connect
+from raftd.shared.transport.server.grpc_server import serve
+from raftd.shared.transport.server.listener import AddressInUse, CannotListen
 from raftd.shared.transport.service import Service
 from raftd.shared.transport.stream import StreamEnded
 from tests.shared.service import (
@@ -202,7 +202,7 @@ async def test_a_unary_call_that_comes_while_the_server_stops(monkeypatch: pytes
         # As if the news had not arrived yet.
         monkeypatch.setattr("raftd.shared.http2.server.ServerConnection.take_no_more", lambda _: None)
         monkeypatch.setattr(
-            "raftd.shared.transport.client_connection.DialedConnection._go_away", lambda *_: None
+            "raftd.shared.transport.client.connection.DialedConnection._go_away", lambda *_: None
         )
         async with trio.open_nursery() as nursery:
             nursery.start_soon(call, channel, UNARY, b"wait")

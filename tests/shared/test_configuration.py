@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from raftd.shared.configuration import (
+from raftd.shared.settings.configuration import (
     Answered,
     Configuration,
     ConfigurationError,

@@ -14,12 +14,12 @@ import pytest
 import trio
 from google.protobuf.descriptor import MethodDescriptor
 
-from raftd.shared import rpc_pb2
 from raftd.shared.errors import UNAVAILABLE, Status
+from raftd.shared.pb import rpc_pb2
 from raftd.shared.transport import options
-from raftd.shared.transport.channel import connect
+from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.options import LINK_OPTIONS
-from raftd.shared.transport.server import serve
+from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.transport.service import Service
 from tests.shared.service import BIDIRECTIONAL, BOUND_S, UNARY, Host, batch, call, hosting
 
@@ -99,7 +99,7 @@ async def test_an_isolated_channel_has_a_connection_of_its_own(isolated: bool) -
 
 async def test_calls_that_come_together_share_a_failed_attempt(monkeypatch: pytest.MonkeyPatch) -> None:
     """One after the other they would all wait for a server that does not answer."""
-    monkeypatch.setattr("raftd.shared.transport.channel.CONNECT_S", 0.1)
+    monkeypatch.setattr("raftd.shared.transport.client.channel.CONNECT_S", 0.1)
     silent = trio.socket.socket()
     with silent:
         await silent.bind(("127.0.0.1", 0))
@@ -166,9 +166,9 @@ async def test_a_cancelled_start_leaves_no_server_behind() -> None:
 
 LEAVING = """
 import signal, sys, trio
-from raftd.shared.transport.channel import connect
-from raftd.shared.transport.server import serve
-from raftd.shared.transport.client_connection import DialedConnection
+from raftd.shared.transport.client.channel import connect
+from raftd.shared.transport.server.grpc_server import serve
+from raftd.shared.transport.client.connection import DialedConnection
 from tests.shared.service import BIDIRECTIONAL, UNARY, Host, batch, call
 
 take = DialedConnection._take
@@ -230,8 +230,8 @@ def test_a_process_leaves_quietly_whatever_is_open(how: str, status: int) -> Non
 
 UNFINISHED = """
 import trio
-from raftd.shared.transport.channel import connect
-from raftd.shared.transport.server import serve
+from raftd.shared.transport.client.channel import connect
+from raftd.shared.transport.server.grpc_server import serve
 from tests.shared.service import BIDIRECTIONAL, Host, batch
 
 contexts = []

@@ -9,8 +9,7 @@ from cryptography import x509
 
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.transport.tls.certificates import Certificates
-from raftd.shared.transport.tls.guard import Guard
+from raftd.shared.transport.tls.access_control import Guard
 from raftd.shared.transport.tls.identity import (
     CLIENT_ROLES,
     IDENTITY_METADATA,
@@ -19,9 +18,10 @@ from raftd.shared.transport.tls.identity import (
     Role,
     forwarded,
 )
-from raftd.shared.transport.tls.material import CertificateRefused, Usage
+from raftd.shared.transport.tls.loader import CertificateRefused, Usage
 from raftd.shared.transport.tls.options import CertificateFiles
-from raftd.shared.transport.tls.refusals import Refusals
+from raftd.shared.transport.tls.refusal_log import Refusals
+from raftd.shared.transport.tls.reloader import Certificates
 from tests.shared.certificates import SERVING
 from tests.shared.etcd_certificates import TOOLS, EtcdAuthority
 

@@ -10,7 +10,7 @@ import trio
 from trio.testing import MockClock
 
 from raftd.shared.errors import UNAVAILABLE, Status
-from raftd.shared.transport.channel import connect
+from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.options import CONNECT_S, CONNECT_S_MAX
 from raftd.shared.transport.tls.credentials import TlsCredentials
 from raftd.shared.transport.tls.identity import Role

@@ -9,10 +9,11 @@ import structlog.testing
 import trio
 
 from raftd.shared.errors import UNAVAILABLE, Status
-from raftd.shared.transport import options, server
-from raftd.shared.transport.channel import connect
-from raftd.shared.transport.tls.guard import Guard
-from raftd.shared.transport.tls.refusals import Refusals
+from raftd.shared.transport import options
+from raftd.shared.transport.client.channel import connect
+from raftd.shared.transport.server import grpc_server
+from raftd.shared.transport.tls.access_control import Guard
+from raftd.shared.transport.tls.refusal_log import Refusals
 from tests.shared.http import get
 from tests.shared.service import BOUND_S, UNARY, Host, call, hosting
 
@@ -39,7 +40,7 @@ async def test_http_and_grpc_on_one_port():
     host = Host()
     with trio.fail_after(BOUND_S):
         async with trio.open_nursery() as nursery:
-            serve = partial(server.serve, ["127.0.0.1:0"], host.services(), application=application)
+            serve = partial(grpc_server.serve, ["127.0.0.1:0"], host.services(), application=application)
             [port] = await nursery.start(serve)
             address = f"127.0.0.1:{port}"
             assert (await get(address, "/some/page")).text == "/some/page "
@@ -75,7 +76,7 @@ async def test_another_protocol_gets_an_answer_for_people(said):
 async def test_a_page_that_is_no_http():
     """The connection ends with an answer; the application is not asked."""
     async with trio.open_nursery() as nursery:
-        serve = partial(server.serve, ["127.0.0.1:0"], [], application=application)
+        serve = partial(grpc_server.serve, ["127.0.0.1:0"], [], application=application)
         [port] = await nursery.start(serve)
         for said in (b"GET / HTTP/1.1\r\n\r\n", b"GET /" + b"a" * 20_000 + b" HTTP/1.1\r\n\r\n"):
             stream = await trio.open_tcp_stream("127.0.0.1", port)
@@ -101,7 +102,7 @@ async def test_refused_connections_are_logged_with_their_address():
     guard = Guard("clients", None, (), Refusals())
     with structlog.testing.capture_logs() as lines, trio.fail_after(BOUND_S):
         async with trio.open_nursery() as nursery:
-            [port] = await nursery.start(partial(server.serve, ["127.0.0.1:0"], [], guard=guard))
+            [port] = await nursery.start(partial(grpc_server.serve, ["127.0.0.1:0"], [], guard=guard))
             stream = await trio.open_tcp_stream("127.0.0.1", port)
             address = stream.socket.getsockname()
             async with stream:
@@ -114,7 +115,7 @@ async def test_refused_connections_are_logged_with_their_address():
 
 async def test_a_server_that_stands_still_is_unavailable(monkeypatch):
     """Hazard 84. The system takes its connections; it itself says nothing."""
-    monkeypatch.setattr("raftd.shared.transport.channel.CONNECT_S", 0.05)
+    monkeypatch.setattr("raftd.shared.transport.client.channel.CONNECT_S", 0.05)
     silent = trio.socket.socket()
     with silent:
         await silent.bind(("127.0.0.1", 0))
@@ -127,7 +128,7 @@ async def test_a_server_that_stands_still_is_unavailable(monkeypatch):
 
 def test_alpn_is_offered():
     """Go's clients refuse a server without it."""
-    from clientctl.authority import Authority
+    from clientctl.internal.certificate_authority import Authority
     from raftd.shared.transport.tls import contexts
     from raftd.shared.transport.tls.identity import Role
     from tests.shared.certificates import issue, period
@@ -149,7 +150,7 @@ async def test_a_client_tells_what_a_server_of_another_protocol_says() -> None:
     async def answer(stream: trio.SocketStream) -> None:
         async with stream:
             await stream.receive_some()
-            await stream.send_all(server.answer_in_text("this port speaks TLS: use https://"))
+            await stream.send_all(grpc_server.answer_in_text("this port speaks TLS: use https://"))
 
     with trio.fail_after(BOUND_S):
         async with trio.open_nursery() as nursery:

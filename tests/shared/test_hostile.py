@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from raftd.shared.errors import CANCELLED, UNAVAILABLE, Status
-from raftd.shared.transport.channel import connect
+from raftd.shared.transport.client.channel import connect
 from tests.shared.service import BIDIRECTIONAL, BOUND_S, UNARY, batch, call, hosting, hosting_and_calling
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
@@ -72,7 +72,7 @@ async def test_half_open_and_silent_connections_do_not_keep_the_server_from_stop
 
 CLIENT = """
 import sys, trio
-from raftd.shared.transport.channel import connect
+from raftd.shared.transport.client.channel import connect
 from tests.shared.service import BIDIRECTIONAL, UNARY, batch, call
 
 async def main(address):
@@ -107,7 +107,7 @@ async def test_a_client_process_that_is_killed_in_mid_call_cancels_its_handlers(
 SERVER = """
 import trio
 from tests.shared.service import Host
-from raftd.shared.transport.server import serve
+from raftd.shared.transport.server.grpc_server import serve
 
 async def main():
     async with trio.open_nursery() as nursery:

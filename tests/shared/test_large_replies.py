@@ -5,19 +5,19 @@ import weakref
 
 import trio
 
-from raftd.shared import rpc_pb2
+from raftd.shared.http2.chunks import Parts
 from raftd.shared.http2.client import ClientConnection
 from raftd.shared.http2.connection import FRAME_BYTES
 from raftd.shared.http2.events import Reset
 from raftd.shared.http2.frames import DATA, FRAME_BYTES_MIN, WINDOW_UPDATE, ErrorCode
 from raftd.shared.http2.grpc import request_block
-from raftd.shared.http2.parts import Parts
 from raftd.shared.http2.server import ServerConnection
-from raftd.shared.transport import options, output
-from raftd.shared.transport.channel import connect
-from raftd.shared.transport.server import serve
+from raftd.shared.pb import rpc_pb2
+from raftd.shared.transport import options, write_coalescing
+from raftd.shared.transport.client.channel import connect
+from raftd.shared.transport.server.grpc_server import serve
+from raftd.shared.transport.server.send_buffers import Unsent
 from raftd.shared.transport.service import Service, path_of
-from raftd.shared.transport.unsent import Unsent
 from tests.http2.wire import split
 from tests.shared.service import BOUND_S, KV
 
@@ -120,12 +120,12 @@ class Kernel:
 
 def sent_to_a_large_window(monkeypatch, pieces, together_bytes):
     """Return what the kernel gets of a reply at a time, and its data."""
-    monkeypatch.setattr(output, "SENT_TOGETHER_BYTES", together_bytes)
+    monkeypatch.setattr(write_coalescing, "SENT_TOGETHER_BYTES", together_bytes)
     client, http2, kernel = ClientConnection(1 << 30), ServerConnection(1000, 10), Kernel()
     client.end(client.open(request_block(path_of(RANGE), "localhost", "http", ())))
     [requested, *_] = http2.receive(client.data_to_send())
     requested.stream.window = http2.outgoing.window = 1 << 30
-    sending = output.Output(http2, kernel)
+    sending = write_coalescing.Output(http2, kernel)
     http2.reply(requested.stream, Parts(pieces))
     sending.end()
     while kernel.is_asked:

@@ -11,8 +11,8 @@ from trio.testing import MockClock
 from raftd.shared.errors import Status
 from raftd.shared.http2 import frames
 from raftd.shared.http2.frames import ErrorCode
-from raftd.shared.transport import client_connection
-from raftd.shared.transport.client_connection import DialedConnection
+from raftd.shared.transport.client import connection as client_connection
+from raftd.shared.transport.client.connection import DialedConnection
 from raftd.shared.transport.options import Liveness
 
 

@@ -15,7 +15,7 @@ from raftd.shared.process.histogram import Histogram
 from raftd.shared.process.metrics import counter, counters, gauge, histogram
 from raftd.shared.process.monitoring import Check, Monitoring
 from raftd.shared.transport import options
-from raftd.shared.transport.listening import AddressInUse
+from raftd.shared.transport.server.listener import AddressInUse
 from tests.shared.http import get
 
 

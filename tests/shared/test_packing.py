@@ -2,7 +2,7 @@
 
 from threading import Thread
 
-from raftd.shared.packing import pack, packer, unpack
+from raftd.shared.encoding.msgpack_packer import pack, packer, unpack
 
 
 def test_each_thread_has_a_packer_of_its_own():

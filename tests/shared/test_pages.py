@@ -14,7 +14,8 @@ import pytest
 import structlog.testing
 import trio
 
-from raftd.shared.transport import options, server
+from raftd.shared.transport import options
+from raftd.shared.transport.server import grpc_server
 
 BOUND_S = 30
 LARGE = 3 << 20
@@ -102,7 +103,7 @@ async def connected() -> AsyncIterator[trio.SocketStream]:
     """To a server with the application."""
     with trio.fail_after(BOUND_S):
         async with trio.open_nursery() as nursery:
-            serve = partial(server.serve, ["127.0.0.1:0"], [], application=application)
+            serve = partial(grpc_server.serve, ["127.0.0.1:0"], [], application=application)
             [number] = await nursery.start(serve)
             async with await trio.open_tcp_stream("127.0.0.1", number) as stream:
                 yield stream
@@ -146,7 +147,7 @@ async def test_a_client_that_leaves_a_page() -> None:
 
 async def test_a_connection_stays_open_between_two_requests(monkeypatch: pytest.MonkeyPatch) -> None:
     """Clients keep connections in a pool, and do not repeat a write. But a request has to come in time."""
-    monkeypatch.setattr("raftd.shared.transport.http1.HTTP_IDLE_S", 0.05)
+    monkeypatch.setattr("raftd.shared.transport.server.http1.HTTP_IDLE_S", 0.05)
     request = b"GET /a HTTP/1.1\r\nHost: x\r\nx-mine: 1\r\n\r\n"
     async with connected() as stream:
         for _ in range(3):
@@ -163,7 +164,7 @@ async def test_a_connection_stays_open_between_two_requests(monkeypatch: pytest.
 
 def test_who_speaks_both_versions_gets_http2() -> None:
     """Balancers offer both, and carry gRPC."""
-    from clientctl.authority import Authority
+    from clientctl.internal.certificate_authority import Authority
     from raftd.shared.transport.tls import contexts
     from raftd.shared.transport.tls.identity import Role
     from tests.shared.certificates import issue, period

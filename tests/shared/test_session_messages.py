@@ -6,8 +6,8 @@ import msgpack
 import pytest
 
 from raftd.shared.errors import INTERNAL, Status
-from raftd.shared.rpc_pb2 import PutResponse
-from raftd.shared.session_pb2 import Reply, Request
+from raftd.shared.pb.rpc_pb2 import PutResponse
+from raftd.shared.pb.session_pb2 import Reply, Request
 from raftd.shared.session_stream.messages import (
     BATCHES_MAX,
     Batch,

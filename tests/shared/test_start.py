@@ -10,10 +10,11 @@ import pytest
 import trio
 import trio.testing
 
-from raftd.shared import errors, rpc_pb2
+from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.pb import rpc_pb2
 from raftd.shared.transport.call import Call
-from raftd.shared.transport.channel import Channel, connect
+from raftd.shared.transport.client.channel import Channel, connect
 from raftd.shared.transport.service import Service
 from tests.shared import service
 from tests.shared.service import BOUND_S, KV, REFUSAL, UNARY, Bug, Host

@@ -8,9 +8,9 @@ import grpc
 import pytest
 import trio
 
-from raftd.shared import peer_pb2, rpc_pb2
 from raftd.shared.errors import INTERNAL, UNAVAILABLE, UNIMPLEMENTED, Status
-from raftd.shared.transport.channel import connect
+from raftd.shared.pb import peer_pb2, rpc_pb2
+from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.options import RECEIVE_BYTES
 from tests.shared.service import (
     BIDIRECTIONAL,

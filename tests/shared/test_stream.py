@@ -7,10 +7,10 @@ import trio
 import trio.testing
 
 from raftd.shared.errors import Status
-from raftd.shared.front.outbox import Outbox
+from raftd.shared.frontend.outbox import Outbox
 from raftd.shared.limits import WATCH_SEND_BYTES
 from raftd.shared.transport.stream import MessageStream, StreamEnded
-from tests.streams import in_memory_pair
+from tests.support.streams import in_memory_pair
 
 
 async def test_both_ends_are_message_streams() -> None:

@@ -12,11 +12,13 @@ import pytest
 import structlog
 import trio
 
-from clientctl.authority import Authority
-from raftd.shared import (
+from clientctl.internal.certificate_authority import Authority
+from raftd.shared import errors
+from raftd.shared.errors import NOT_DONE_OUTCOME, Status
+from raftd.shared.http2.client import ClientConnection
+from raftd.shared.pb import (
     auth_pb2,
     election_pb2,
-    errors,
     health_pb2,
     keys_pb2,
     lock_pb2,
@@ -27,22 +29,21 @@ from raftd.shared import (
     session_pb2,
     table_pb2,
 )
-from raftd.shared.errors import NOT_DONE_OUTCOME, Status
-from raftd.shared.http2.client import ClientConnection
 from raftd.shared.transport import options
-from raftd.shared.transport.channel import connect
+from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.options import REFUSAL_LINES, REFUSAL_WINDOW_S
-from raftd.shared.transport.server import serve
+from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.transport.service import path_of
-from raftd.shared.transport.tls import guard, steady_time
-from raftd.shared.transport.tls.certificates import Certificates
+from raftd.shared.transport.tls import access_control as guard
+from raftd.shared.transport.tls import steady_clock
+from raftd.shared.transport.tls.access_control import Guard
 from raftd.shared.transport.tls.contexts import client_context
 from raftd.shared.transport.tls.credentials import TlsCredentials
-from raftd.shared.transport.tls.guard import Guard
 from raftd.shared.transport.tls.identity import CLIENT_ROLES, IDENTITY_METADATA, Identity, Role
-from raftd.shared.transport.tls.material import Usage
-from raftd.shared.transport.tls.refusals import Refusals
-from raftd.shared.transport.tls.rights import RIGHTS
+from raftd.shared.transport.tls.loader import Usage
+from raftd.shared.transport.tls.method_roles import RIGHTS
+from raftd.shared.transport.tls.refusal_log import Refusals
+from raftd.shared.transport.tls.reloader import Certificates
 from tests.shared.certificates import (
     CALLING,
     CLUSTER,
@@ -340,7 +341,7 @@ async def test_open_streams_end_with_their_certificate(
                         listener.files.revoked.write_bytes(list_pem(listener.callers, alice))
                         await listener.certificates.reload()
                     else:
-                        monkeypatch.setattr("raftd.shared.transport.tls.guard.datetime", LaterClock)
+                        monkeypatch.setattr("raftd.shared.transport.tls.access_control.datetime", LaterClock)
                         later = SimpleNamespace(now=lambda: LaterClock.now(UTC), follow=lambda: None)
                         monkeypatch.setattr(listener.certificates, "steady_time", later)
                         listener.certificates.changed.set()
@@ -399,12 +400,12 @@ async def test_a_clock_that_jumps_ends_no_connection(
         connect(listener.address, credentials=credentials, isolated=True) as channel,
     ):
         await channel.unary(UNARY, PUT, timeout=BOUND_S)
-        for module in ("guard", "steady_time"):
+        for module in ("access_control", "steady_clock"):
             monkeypatch.setattr(f"raftd.shared.transport.tls.{module}.datetime", clock)
         for _ in range(3):
             steady.follow()
             await channel.unary(UNARY, PUT, timeout=BOUND_S)
-        monkeypatch.setattr(steady_time, "JUMP_BELIEVED_S", 0.0)
+        monkeypatch.setattr(steady_clock, "JUMP_BELIEVED_S", 0.0)
         steady.follow()
         with pytest.raises(Status, match=r"expired at|not valid before"):
             await channel.unary(UNARY, PUT, timeout=BOUND_S)
@@ -435,7 +436,7 @@ def test_every_method_has_a_row() -> None:
 
 def test_refusals_are_logged_in_bounded_number(monkeypatch: pytest.MonkeyPatch) -> None:
     now = 1000.0
-    monkeypatch.setattr("raftd.shared.transport.tls.refusals.time.monotonic", lambda: now)
+    monkeypatch.setattr("raftd.shared.transport.tls.refusal_log.time.monotonic", lambda: now)
     refusals = Refusals()
     with structlog.testing.capture_logs() as logs:
         for number in range(REFUSAL_LINES + 5):

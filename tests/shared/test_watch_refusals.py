@@ -4,8 +4,8 @@ import pytest
 
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.front.watch_rules import refuse_watches
-from tests.streams import in_memory_pair
+from raftd.shared.frontend.watch_rules import refuse_watches
+from tests.support.streams import in_memory_pair
 
 
 @pytest.mark.parametrize("error", [errors.NO_LEADER, errors.TIMEOUT, errors.TOO_MANY_REQUESTS])

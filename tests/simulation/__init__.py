@@ -1,8 +1,8 @@
 """Whole clusters of the real `raftd.core.Raft` on a fake network, disk and clock: one seed, one history.
 
 No Trio, no thread, no clock: an event heap decides what happens next and one `random.Random` decides
-everything else. `python -m tests.simulation --seed N` replays a history; `tests/test_simulation.py` runs
-thousands.
+everything else. `python -m tests.simulation --seed N` replays a history;
+`tests/simulation/test_simulation.py` runs thousands.
 
     simulation.py   the event loop of one history: time, delivery, writes, clients
     convergence.py  the end phase: heals everything and demands liveness

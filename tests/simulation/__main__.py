@@ -9,8 +9,8 @@ import argparse
 import sys
 import time
 
-from tests.arguments import count, positive, seeds
 from tests.simulation.campaign import STEPS, HistoryFailed, Tally, run_seed, script, trace_digest
+from tests.support.arguments import count, positive, seeds
 
 
 def _arguments() -> argparse.Namespace:

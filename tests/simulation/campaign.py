@@ -7,7 +7,7 @@ from hashlib import sha256
 from typing import Any
 
 from raftd.core.raft import Raft
-from raftd.kv.decisions import Decisions
+from raftd.kv.evaluate.evaluator import Decisions
 from tests.simulation.disk import Disk
 from tests.simulation.node import MakeRaft
 from tests.simulation.simulation import Simulation

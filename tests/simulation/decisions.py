@@ -6,10 +6,10 @@ from contextlib import nullcontext
 
 from raftd.core.messages import Entry, EntryKind
 from raftd.core.ready import Role, SoftState
-from raftd.kv.command import Applied, Command, Group, Kind
-from raftd.kv.decisions import Decisions
-from raftd.kv.latest import Latest
+from raftd.kv.evaluate.evaluator import Decisions
+from raftd.kv.evaluate.leader_cache import Latest
 from raftd.kv.limits import LIMITS
+from raftd.kv.schema.log_entry import Applied, Command, Group, Kind
 from tests.simulation.checker import require
 
 _DECIDED = re.compile(rb"c\d+@(\d+)")

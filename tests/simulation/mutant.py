@@ -9,7 +9,7 @@ from raftd.core.log import Log
 from raftd.core.progress import Progress
 from raftd.core.raft import Raft
 from raftd.core.replica import Replica
-from raftd.kv.decisions import Decisions
+from raftd.kv.evaluate.evaluator import Decisions
 from tests.simulation.campaign import run_seed
 from tests.simulation.disk import Disk
 from tests.simulation.simulation import Simulation

@@ -16,7 +16,7 @@ from raftd.core.config import RaftConfig
 from raftd.core.messages import Entry, EntryKind, Envelope, LogStart, Message, TimeoutNow
 from raftd.core.raft import Raft
 from raftd.core.ready import LogRead, Ready
-from raftd.kv.decisions import Decisions
+from raftd.kv.evaluate.evaluator import Decisions
 from tests.simulation.changes import Changes
 from tests.simulation.checker import Checker, require
 from tests.simulation.clients import Clients

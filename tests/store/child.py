@@ -28,7 +28,7 @@ def main(directory: str, command: str, count: str = "0") -> None:
             case "write":
                 write(store, int(count))
             case "commit":
-                with mock.patch("raftd.store.journaled.JOURNAL_BYTES", 0):
+                with mock.patch("raftd.store.log.journaled_database.JOURNAL_BYTES", 0):
                     write(store, int(count))
             case "die":
                 die(store)

@@ -11,8 +11,8 @@ import lmdb
 import pytest
 
 from raftd.store import CorruptRecord, Store, StoreRefused, verify
-from raftd.store.records import encode_entry, log_key
-from raftd.store.rows import sealed
+from raftd.store.meta.records import encode_entry, log_key
+from raftd.store.tables.row_encoding import sealed
 from tests.store.directories import entry, open_member, raw, write
 
 LAST = 6

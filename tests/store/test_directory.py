@@ -14,7 +14,7 @@ import pytest
 import structlog.testing
 
 from raftd.store import Store, StoreRefused
-from raftd.store.environment import Environment
+from raftd.store.files.environment import Environment
 from tests.store.directories import ROOT, TABLES, child_command, open_member, open_store
 
 NOBODY = 65534
@@ -97,7 +97,7 @@ def test_the_names_of_new_directories_are_synced(tmp_path, created_by, monkeypat
     if created_by != "raftd":
         directory.mkdir(parents=True)
     synced = []
-    monkeypatch.setattr("raftd.store.directory.sync_directory", synced.append)
+    monkeypatch.setattr("raftd.store.files.directory.sync_directory", synced.append)
     Store.open(directory, tables=TABLES, runtime=tmp_path).close()
     assert {directory, directory.parent} <= set(synced)
     if created_by == "raftd":

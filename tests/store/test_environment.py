@@ -121,7 +121,7 @@ def test_a_process_with_few_addresses_has_smaller_maps(tmp_path: Path, addresses
 import resource, sys
 from pathlib import Path
 resource.setrlimit(resource.RLIMIT_AS, ({addresses_gib} << 30, {addresses_gib} << 30))
-from raftd.store.environment import Environment
+from raftd.store.files.environment import Environment
 from raftd.store import Store
 from tests.store.directories import TABLES
 with Store.open(Path(sys.argv[1]) / "data", tables=TABLES, runtime=Path(sys.argv[1])) as store:

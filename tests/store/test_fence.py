@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from raftd.store import Fenced, Logged, Store
-from raftd.store.fence import FenceMark, boot_id, runtime_directory
+from raftd.store.files.fence import FenceMark, boot_id, runtime_directory
 from tests.store.directories import TABLES, entry, open_member, open_store, writing
 from tests.store.injection import PLACES, needs_strace, run_injected
 

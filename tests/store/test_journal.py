@@ -10,8 +10,8 @@ import pytest
 from raftd.core.config import RaftConfig
 from raftd.core.messages import Entry, HardState
 from raftd.store import CorruptRecord, Store, verify
-from raftd.store.journal import BLOCK_BYTES
 from raftd.store.limits import MAX_JOURNAL_BYTES
+from raftd.store.log.journal import BLOCK_BYTES
 from tests.store.directories import entry, open_member
 
 
@@ -65,7 +65,7 @@ def power_loss_afterwards(directory: Path) -> Iterator[None]:
         nonlocal on_disk
         on_disk = journal.read_bytes()
 
-    with mock.patch("raftd.store.journal.sync_data", sync):
+    with mock.patch("raftd.store.log.journal.sync_data", sync):
         yield
     journal.write_bytes(on_disk)
 
@@ -79,7 +79,7 @@ def test_what_was_written_survives_a_power_loss(directory: Path) -> None:
 
 def test_a_record_that_a_start_found_in_the_page_cache_survives_a_power_loss(directory: Path) -> None:
     with power_loss_afterwards(directory):
-        with mock.patch("raftd.store.journal.sync_data"):  # killed before the sync
+        with mock.patch("raftd.store.log.journal.sync_data"):  # killed before the sync
             write_and_die(directory, [entry(2)])
         assert recovered(directory) == [entry(2)]
     assert recovered(directory) == [entry(2)]
@@ -110,7 +110,7 @@ def test_it_begins_anew_when_it_is_full(directory: Path) -> None:
     """Its earlier records stand behind the new ones, and are not taken for them."""
     entries = [entry(index, bytes(3000 * (index % 4))) for index in range(2, 100)]
     with (
-        mock.patch("raftd.store.journaled.JOURNAL_BYTES", 10 * BLOCK_BYTES),
+        mock.patch("raftd.store.log.journaled_database.JOURNAL_BYTES", 10 * BLOCK_BYTES),
         open_member(directory) as store,
     ):
         for written in entries:

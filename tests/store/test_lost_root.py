@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from raftd.store import CorruptRecord, Damaged
-from raftd.store.blocks import Blocks
-from raftd.store.rows import sealed
+from raftd.store.tables.row_counts import Blocks
+from raftd.store.tables.row_encoding import sealed
 from tests.store.directories import open_member, raw
 
 

@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 
 from raftd.core.messages import Entry, EntryKind
 from raftd.store import ClusterIdentity, CorruptRecord, Member, StoreRefused, form_cluster
-from raftd.store.membership import decode_membership, encode_membership
-from raftd.store.records import (
+from raftd.store.meta.membership import decode_membership, encode_membership
+from raftd.store.meta.records import (
     FORMAT,
     chained_crc,
     decode_entry,

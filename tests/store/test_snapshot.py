@@ -9,7 +9,7 @@ import pytest
 
 from raftd.core.messages import Entry, HardState
 from raftd.store import CorruptRecord, Store, StoreRefused, verify
-from raftd.store.directory import SNAPSHOT_FILE, SNAPSHOT_PART_FILE
+from raftd.store.files.directory import SNAPSHOT_FILE, SNAPSHOT_PART_FILE
 from raftd.store.snapshot import copy_tables, crc_of_file, make_ready
 from tests.store.directories import ROOT, TABLES, child_command, entry, open_member, raw, write
 from tests.store.injection import needs_strace

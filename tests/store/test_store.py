@@ -9,8 +9,8 @@ import pytest
 
 from raftd.core.messages import Entry, EntryKind, HardState
 from raftd.store import Member, Store, StoreRefused, form_cluster, verify
-from raftd.store.membership import encode_membership
-from raftd.store.records import FORMAT, log_key
+from raftd.store.meta.membership import encode_membership
+from raftd.store.meta.records import FORMAT, log_key
 from tests.store.directories import TOKEN, entry, open_member, open_store, raw, write, writing
 
 

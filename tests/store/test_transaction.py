@@ -8,14 +8,15 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from raftd.kv.transaction import Reader, Transaction
-from raftd.store import Store, WriteTransaction, frozen, memtable, verify
-from raftd.store import transaction as transactions
-from raftd.store.frozen import TableChanges
+from raftd.kv.schema.tables import Reader, Transaction
+from raftd.store import Store, WriteTransaction, verify
 from raftd.store.limits import LOOKS_WITHOUT_ORDER, MAX_CACHED_RECORD_BYTES
-from raftd.store.rows import crc_of
-from tests.memory_transaction import MemoryTransaction
+from raftd.store.tables import immutable_memtable, memtable
+from raftd.store.tables import transaction as transactions
+from raftd.store.tables.immutable_memtable import TableChanges
+from raftd.store.tables.row_encoding import crc_of
 from tests.store.directories import TABLES, commit, open_store
+from tests.support.memory_transaction import MemoryTransaction
 
 
 @pytest.fixture(scope="module", autouse=True, params=[0, LOOKS_WITHOUT_ORDER])
@@ -218,7 +219,7 @@ def test_what_is_remembered_follows_each_commit(tmp_path: Path) -> None:
 
 def test_few_small_rows_are_remembered(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(memtable, "MAX_CACHED_RECORDS", 2)
-    monkeypatch.setattr(frozen, "MAX_CACHED_RECORDS", 2)
+    monkeypatch.setattr(immutable_memtable, "MAX_CACHED_RECORDS", 2)
     with open_store(tmp_path / "data") as store, changing(store) as writing:
         known = writing.memtables["keys"].known
         for key in (b"a", b"b", b"c"):
@@ -289,7 +290,7 @@ def test_both_answer_the_same(
 ) -> None:
     memory = MemoryTransaction(TABLES)
     with pytest.MonkeyPatch.context() as patch, changing(store) as ours:
-        for module in (memtable, frozen):
+        for module in (memtable, immutable_memtable):
             patch.setattr(module, "MAX_CACHED_RECORDS", cached)
         patch.setattr(transactions, "ROWS_PER_PART", part)
         patch.setattr(memtable, "MAX_INSERTED_IN_ORDER", 2)
@@ -408,7 +409,7 @@ def test_a_reader_gets_many_rows_in_any_order(store: Store) -> None:
 
 
 def test_rows_that_gets_have_read_are_kept_for_their_commit_only(store: Store, monkeypatch) -> None:
-    monkeypatch.setattr("raftd.store.block_cache.MAX_CACHED_ROWS", 3)
+    monkeypatch.setattr("raftd.store.tables.block_cache.MAX_CACHED_ROWS", 3)
     with changing(store) as writing, ExitStack() as readers:
         seen = []
         for value in (b"1", b"2"):

@@ -50,7 +50,7 @@ def test_what_the_tables_lack_on_disk_stays(store: Store) -> None:
 
 
 def test_a_large_log_keeps_fewer_entries(store: Store) -> None:
-    with mock.patch("raftd.store.trimming.MAX_LOG_BYTES", 200_000):
+    with mock.patch("raftd.store.log.trimming.MAX_LOG_BYTES", 200_000):
         write_entries(store, 2, 300, size=2000)
     assert 0 < store.position.last_index - store.position.base_index < 200
     assert verify(store).problems == ()
@@ -117,7 +117,7 @@ def test_a_crash_undoes_trimming_or_keeps_it_whole(tmp_path: Path, writes_after:
 def test_freed_pages_are_used_again(store: Store) -> None:
     """The files stay as long as they are under constant data."""
     store.trimming.kept_entries = 10
-    with mock.patch("raftd.store.journaled.JOURNAL_BYTES", 100_000):
+    with mock.patch("raftd.store.log.journaled_database.JOURNAL_BYTES", 100_000):
         write_entries(store, 2, 200, size=2000)
         size_bytes = store.log.size_bytes()
         write_entries(store, 201, 800, size=2000)

@@ -8,17 +8,8 @@ from pathlib import Path
 import pytest
 
 from raftd.core.messages import Entry, HardState
-from raftd.store import (
-    Completion,
-    Fenced,
-    Logged,
-    Store,
-    Visible,
-    WriteTransaction,
-    applier,
-    memtable,
-    transaction,
-)
+from raftd.store import Completion, Fenced, Logged, Store, Visible, WriteTransaction, applier
+from raftd.store.tables import memtable, transaction
 from tests.store.directories import REPORT_TIMEOUT_S, WriterUnderTest, entry, open_member, write, writing
 
 

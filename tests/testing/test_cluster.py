@@ -10,7 +10,7 @@ import grpc
 import pytest
 import structlog
 
-from raftd.shared import rpc_pb2
+from raftd.shared.pb import rpc_pb2
 from raftd.shared.process.ports import PortGuard
 from raftd.testing import Cluster
 

@@ -33,5 +33,5 @@ trio.run(main)
 
 @pytest.mark.parametrize("program", [CLUSTER, CERTIFICATES], ids=["cluster", "certificates"])
 def test_without_what_only_linux_has(program: str, tmp_path: Path) -> None:
-    lines = f"import tests.other_system\n{program}"
+    lines = f"import tests.support.other_system\n{program}"
     subprocess.run([sys.executable, "-c", lines, tmp_path], cwd=ROOT, check=True, timeout=60)

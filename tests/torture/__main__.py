@@ -10,8 +10,8 @@ from pathlib import Path
 
 import trio
 
-from tests.needs import reason_to_skip
-from tests.programs import installed_packages
+from tests.support.needs import reason_to_skip
+from tests.support.programs import installed_packages
 from tests.torture.nemesis import FAULTS, named
 from tests.torture.report import Summary
 from tests.torture.run import NEEDS, Plan, interrupt_on_signals, run

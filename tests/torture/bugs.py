@@ -27,7 +27,7 @@ BUGS = (
     Edit(
         74,
         "a start relies on records that only the page cache has",
-        "raftd/store/journaled.py",
+        "raftd/store/log/journaled_database.py",
         "self._journal.sync()",
         "pass",
         CRASHES,
@@ -35,7 +35,7 @@ BUGS = (
     Edit(
         74,
         "a torn record of the journal is taken up",
-        "raftd/store/journal.py",
+        "raftd/store/log/journal.py",
         "== crc else None",
         ">= 0 else None",
         CRASHES,
@@ -43,7 +43,7 @@ BUGS = (
     Edit(
         76,
         "the names of files are not synced",
-        "raftd/store/directory.py",
+        "raftd/store/files/directory.py",
         "os.fsync(descriptor)",
         "pass",
         CRASHES,
@@ -53,7 +53,7 @@ BUGS = (
     Edit(
         39,
         "a node answers reads without asking the leader",
-        "raftd/services/requests.py",
+        "raftd/services/request_decoding.py",
         "linearizable = not request.serializable",
         "linearizable = False",
         f"{CLUSTER} partition",
@@ -61,7 +61,7 @@ BUGS = (
     Edit(
         38,
         "the renewal of a lease gives it no time",
-        "raftd/duties/lease_clock.py",
+        "raftd/duties/lease_countdown.py",
         "max(countdown.deadline_ms, now_ms + _ms(countdown.lease))",
         "countdown.deadline_ms",
         f"{CLUSTER} clock-ahead:follower",

@@ -16,9 +16,9 @@ from clientctl.connection.link import LEASE, METHOD_OF
 from clientctl.errors import OutcomeUnknown, error_of_unary_write
 from clientctl.tls import Tls
 from clientctl.user import AUTH
-from raftd.shared import auth_pb2 as auth
 from raftd.shared import errors
-from raftd.shared import rpc_pb2 as rpc
+from raftd.shared.pb import auth_pb2 as auth
+from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.transport.call import OUTCOME_TRAILER
 
 CALL_TIMEOUT_S = 3.0

@@ -11,14 +11,14 @@ from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import Message
 
 from bench.clusters import process
+from bench.clusters.cluster_under_test import ClusterFailed, last_line
 from bench.clusters.netns import Network
-from bench.clusters.subject import ClusterFailed, last_line
 from clientctl.client import Client
 from clientctl.connection.link import CLUSTER, KV, MAINTENANCE, Link, dialling
 from clientctl.errors import KeyValueError
 from raftd.shared.errors import Status
-from raftd.shared.rpc_pb2 import AlarmRequest, DeleteRangeRequest, Member, MemberListRequest, RangeRequest
-from tests.programs import installed_packages, unpack_release
+from raftd.shared.pb.rpc_pb2 import AlarmRequest, DeleteRangeRequest, Member, MemberListRequest, RangeRequest
+from tests.support.programs import installed_packages, unpack_release
 from tests.torture.clients import CALL_TIMEOUT_S, PASSWORD
 from tests.torture.hardware import build_library
 from tests.torture.links import Links

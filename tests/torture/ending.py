@@ -3,7 +3,7 @@
 from functools import partial
 
 from clientctl.connection.link import MAINTENANCE
-from raftd.shared.rpc_pb2 import HashKVRequest, RangeRequest
+from raftd.shared.pb.rpc_pb2 import HashKVRequest, RangeRequest
 from tests.histories.check import check
 from tests.torture.clients import Stock
 from tests.torture.cluster import Cluster, eventually

@@ -10,10 +10,10 @@ from random import Random
 import trio
 
 from bench.clusters import process
+from bench.clusters.cluster_under_test import address
 from bench.clusters.records import NodeRecord, ProxyRecord
-from bench.clusters.subject import address
-from raftd.store.directory import FENCE_FILE
-from tests.programs import environment_of
+from raftd.store.files.directory import FENCE_FILE
+from tests.support.programs import environment_of
 from tests.torture.disk import Disk, Image, lay_out
 from tests.torture.hardware import Hardware
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 import trio
 
-from raftd.shared.kv_pb2 import Event
+from raftd.shared.pb.kv_pb2 import Event
 from tests.histories.records import History, one_line
 
 SUMMARY_FILE = "summary.json"

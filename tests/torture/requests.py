@@ -6,7 +6,7 @@ from random import Random
 from google.protobuf.message import Message
 
 from clientctl.requests import txn_request
-from raftd.shared import rpc_pb2 as rpc
+from raftd.shared.pb import rpc_pb2 as rpc
 
 KEYS = tuple(b"k%d" % number for number in range(8))
 LEASED_KEYS = tuple(b"l%d" % number for number in range(24))

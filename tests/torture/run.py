@@ -13,7 +13,7 @@ import msgspec
 import trio
 
 from bench.clusters import netns, process
-from bench.clusters.subject import ClusterFailed, last_line
+from bench.clusters.cluster_under_test import ClusterFailed, last_line
 from raftd.shared.errors import without_groups
 from tests.torture import ending, nemesis, picture
 from tests.torture.cluster import Cluster

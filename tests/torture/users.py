@@ -12,10 +12,10 @@ from google.protobuf.message import Message
 from bench.clusters.certificates import ADMIN
 from clientctl.connection.link import KV
 from clientctl.user import AUTH
-from raftd.shared import auth_pb2 as auth
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.rpc_pb2 import DeleteRangeRequest
+from raftd.shared.pb import auth_pb2 as auth
+from raftd.shared.pb.rpc_pb2 import DeleteRangeRequest
 from tests.torture.clients import PASSWORD, by_library
 from tests.torture.cluster import Cluster, eventually
 from tests.torture.load import recorded

@@ -10,7 +10,7 @@ from clientctl.client import Client
 from clientctl.connection.link import WATCH
 from clientctl.errors import Compacted, KeyValueError
 from raftd.shared import errors
-from raftd.shared import rpc_pb2 as rpc
+from raftd.shared.pb import rpc_pb2 as rpc
 from tests.histories.records import Delivery, Watch
 from tests.histories.revisions import EMPTY_REVISION
 from tests.torture.clients import Stock

@@ -5,12 +5,12 @@ import time
 from collections import deque
 from typing import TYPE_CHECKING, Final, Self
 
-from clientctl.endpoints import host_of, parse_endpoint, scheme_of
-from clientctl.limits import FAST_START_CALL_S, FAST_START_REPLY_BYTES_MAX
+from clientctl.connection.endpoints import host_of, parse_endpoint, scheme_of
+from clientctl.internal.call_limits import FAST_START_CALL_S, FAST_START_REPLY_BYTES_MAX
 from raftd.shared.http2.client import ClientConnection, Ended
 from raftd.shared.http2.events import Received
 from raftd.shared.http2.grpc import request_block
-from raftd.shared.loopback import is_loopback
+from raftd.shared.settings.loopback import is_loopback
 
 if TYPE_CHECKING:
     from clientctl.cli.settings import Settings

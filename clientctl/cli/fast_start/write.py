@@ -13,12 +13,12 @@ import msgpack
 
 from clientctl.cli.fast_start.arguments import read_arguments
 from clientctl.cli.fast_start.call import BlockingStream
-from clientctl.cli.output_streams import DONE, Interrupted, write
-from clientctl.key_ranges import key_range
-from clientctl.limits import FAST_START_CLOSE_S
+from clientctl.cli.output.streams import DONE, Interrupted, write
+from clientctl.internal.call_limits import FAST_START_CLOSE_S
+from clientctl.internal.key_ranges import key_range
+from raftd.shared.encoding.protobuf_wire import encoded, fields_of
 from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.session_stream.kinds import Kind, Outcome
-from raftd.shared.wire_format import encoded, fields_of
 
 if TYPE_CHECKING:
     from clientctl.cli.settings import Settings

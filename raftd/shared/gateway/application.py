@@ -11,15 +11,15 @@ from google.protobuf.message import Message
 
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.etcd_version import CLUSTER_VERSION, ETCD_VERSION
+from raftd.shared.etcd.version import CLUSTER_VERSION, ETCD_VERSION
 from raftd.shared.gateway import limits
 from raftd.shared.gateway.calls import call_stream, call_unary, http_call, status_of
 from raftd.shared.gateway.encoding import compact, parse, render
 from raftd.shared.gateway.exchange import ClientLeft, Exchange
 from raftd.shared.gateway.routes import Route
-from raftd.shared.transport.asgi import Receive, Scope, Send
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.options import CERTIFICATES_POLL_S
+from raftd.shared.transport.server.asgi import Receive, Scope, Send
 
 HealthPage = Callable[[bytes], Awaitable[tuple[int, str]]]
 """Takes the query of /health and returns HTTP status and body."""

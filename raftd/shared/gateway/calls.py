@@ -10,10 +10,10 @@ from raftd.shared import errors
 from raftd.shared.errors import Status, status_for
 from raftd.shared.gateway import limits
 from raftd.shared.gateway.routes import Route
-from raftd.shared.http2.outgoing import Stream
-from raftd.shared.http2.parts import Serialized
+from raftd.shared.http2.chunks import Serialized
+from raftd.shared.http2.flow_control import Stream
 from raftd.shared.transport.call import Call
-from raftd.shared.transport.server import log_unexpected
+from raftd.shared.transport.server.grpc_server import log_unexpected
 from raftd.shared.transport.service import Method
 from raftd.shared.transport.tls.identity import Identity
 

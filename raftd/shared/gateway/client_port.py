@@ -5,7 +5,7 @@ from typing import Final
 from raftd.shared.errors import Status
 from raftd.shared.gateway.application import Gateway
 from raftd.shared.gateway.exchange import Exchange
-from raftd.shared.transport.asgi import Application, Receive, Scope, Send
+from raftd.shared.transport.server.asgi import Application, Receive, Scope, Send
 
 MONITORING_RIGHT: Final = "/etcdserverpb.Maintenance/Status"
 """Whoever may call this method may also see the pages of monitoring."""

@@ -8,12 +8,12 @@ from google.protobuf.message import Message
 
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.etcd.token_format import TOKEN_METADATA
 from raftd.shared.gateway import limits
-from raftd.shared.gateway.browsers import check_host, check_site
 from raftd.shared.gateway.encoding import compact, render
-from raftd.shared.token_names import TOKEN_METADATA
-from raftd.shared.transport.asgi import Receive, Scope, Send
+from raftd.shared.gateway.origin_checks import check_host, check_site
 from raftd.shared.transport.options import HTTP_IDLE_S
+from raftd.shared.transport.server.asgi import Receive, Scope, Send
 from raftd.shared.transport.tls.identity import Identity
 
 HTTP_STATUSES: Final = {

@@ -8,7 +8,7 @@ from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
-from raftd.shared import auth_pb2, election_pb2, keys_pb2, lock_pb2, rpc_pb2
+from raftd.shared.pb import auth_pb2, election_pb2, keys_pb2, lock_pb2, rpc_pb2
 from raftd.shared.transport.service import Handler, Method, Service
 
 _VERSIONS: Final = ("v3", "v3beta", "v3alpha")

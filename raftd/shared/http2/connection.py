@@ -11,13 +11,13 @@ from typing import Any, Final, Generic, TypeVar
 
 from raftd.shared.errors import INTERNAL, RESOURCE_EXHAUSTED, Status
 from raftd.shared.http2 import frames
+from raftd.shared.http2.chunks import Serialized
 from raftd.shared.http2.events import Broken, GoingAway, HasRoom, Ponged, Received, Refused, Reset
+from raftd.shared.http2.flow_control import Outgoing
+from raftd.shared.http2.flow_control import Stream as Stream
 from raftd.shared.http2.frames import ErrorCode, Setting
 from raftd.shared.http2.grpc import NOTHING_READ, BadMessage, MessageReader, message_prefix
 from raftd.shared.http2.header_blocks import Block, BlockReader, KnownBlocks, Malformed
-from raftd.shared.http2.outgoing import Outgoing
-from raftd.shared.http2.outgoing import Stream as Stream
-from raftd.shared.http2.parts import Serialized
 
 T = TypeVar("T")
 _SETTING: Final = Struct(">HI")

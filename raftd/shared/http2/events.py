@@ -3,8 +3,8 @@
 from typing import Any, NamedTuple
 
 from raftd.shared.errors import Status
+from raftd.shared.http2.flow_control import Stream
 from raftd.shared.http2.frames import ErrorCode
-from raftd.shared.http2.outgoing import Stream
 
 
 class Received:

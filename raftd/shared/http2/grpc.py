@@ -9,8 +9,8 @@ from typing import Any, Final, NamedTuple
 from urllib.parse import quote, unquote_to_bytes
 
 from raftd.shared.errors import OK, UNKNOWN
+from raftd.shared.http2.chunks import PARTS_FROM_BYTES, Parts, Serialized
 from raftd.shared.http2.header_blocks import Headers, KnownBlocks, encoded
-from raftd.shared.http2.parts import PARTS_FROM_BYTES, Parts, Serialized
 
 Metadata = tuple[tuple[str, str | bytes], ...]
 

@@ -3,12 +3,12 @@
 from typing import Any, Final
 
 from raftd.shared.http2 import frames
+from raftd.shared.http2.chunks import Parts, Serialized
 from raftd.shared.http2.connection import PONG_HELD_BYTES, Connection, Failure, Stream
 from raftd.shared.http2.events import Received
 from raftd.shared.http2.frames import ErrorCode, Setting
 from raftd.shared.http2.grpc import ENDED, KNOWN_REQUESTS, STARTED, PlainReader, Request, http_refusal
 from raftd.shared.http2.header_blocks import Block, Headers, encoded
-from raftd.shared.http2.parts import Parts, Serialized
 
 # A unary reply is one join of what is the same each time and what is not.
 _BEFORE_STARTED: Final = frames.header(len(STARTED), frames.HEADERS, frames.END_HEADERS, 0)[:5]

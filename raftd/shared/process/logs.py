@@ -1,7 +1,7 @@
 """Sets up a daemon's log: structlog, as coloured lines on a terminal, as entries of systemd's journal if
 stderr is connected to it, and as JSON lines otherwise.
 
-`raftd.shared.process.shell` calls this once; all other modules call `structlog.get_logger()`. Levels below
+`raftd.shared.process.daemon` calls this once; all other modules call `structlog.get_logger()`. Levels below
 the chosen one cost a method call that does nothing, and the level can be changed while the program runs.
 """
 

@@ -14,7 +14,7 @@ from prometheus_client.registry import Collector
 
 from raftd.shared.errors import CODE_NAMES, OK
 from raftd.shared.process.histogram import Histogram
-from raftd.shared.transport.traffic import Traffic
+from raftd.shared.transport.server.call_counters import Traffic
 
 OF_EVERY_PROCESS: Final[tuple[Collector, ...]] = (PROCESS_COLLECTOR, PLATFORM_COLLECTOR, GC_COLLECTOR)
 

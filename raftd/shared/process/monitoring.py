@@ -16,10 +16,10 @@ from raftd.shared.errors import NO_LEADER, Status
 from raftd.shared.gateway.encoding import compact
 from raftd.shared.gateway.exchange import Exchange
 from raftd.shared.process.histogram import Histogram
+from raftd.shared.process.http_server import serve_http
 from raftd.shared.process.metrics import histogram, rendered
-from raftd.shared.process.web import serve_http
 from raftd.shared.transport import options
-from raftd.shared.transport.asgi import Receive, Scope, Send
+from raftd.shared.transport.server.asgi import Receive, Scope, Send
 
 Check = Callable[[], Awaitable[str]]
 """Returns why the check fails, or nothing. May raise Status."""

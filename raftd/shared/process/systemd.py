@@ -1,6 +1,6 @@
 """Tells systemd about a daemon, by the protocol of sd_notify(3): ready, status, reloading, stopping, alive.
 
-Without NOTIFY_SOCKET in the environment every call does nothing. Only `raftd.shared.process.shell` uses this
+Without NOTIFY_SOCKET in the environment every call does nothing. Only `raftd.shared.process.daemon` uses this
 module.
 """
 

@@ -22,9 +22,9 @@ class Kind(IntEnum):
     COMPACT_STEP = 11
     """Only the leader writes it. Request: empty. Continues a compaction."""
     AUTH = 12
-    """Changes users, roles and permissions (`raftd.kv.administration`)."""
+    """Changes users, roles and permissions (`raftd.kv.auth.commands`)."""
     RENEW_TOKENS = 13
-    """Only members write it. Extends the life of tokens that are in use (`raftd.kv.renewals`)."""
+    """Only members write it. Extends the life of tokens that are in use (`raftd.kv.auth.token_renewals`)."""
 
 
 class Outcome(IntEnum):

@@ -11,12 +11,12 @@ from typing import Annotated, Any, Final, NamedTuple, TypeVar, get_type_hints
 
 import msgspec
 
+from raftd.shared.encoding.msgpack_packer import pack
 from raftd.shared.errors import INTERNAL, OK, Status
-from raftd.shared.packing import pack
-from raftd.shared.session_pb2 import NotLeader, Reply, Request
+from raftd.shared.pb.session_pb2 import NotLeader, Reply, Request
+from raftd.shared.session_stream.fast_codec import headers_only
 from raftd.shared.session_stream.kinds import Kind as Kind
 from raftd.shared.session_stream.kinds import Outcome as Outcome
-from raftd.shared.session_stream.plain_requests import headers_only
 
 Number = Annotated[int, msgspec.Meta(ge=0)]
 _Row = TypeVar("_Row", bound=tuple[Any, ...])

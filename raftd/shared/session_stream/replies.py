@@ -10,7 +10,7 @@ import trio
 
 from raftd.shared.errors import Status
 from raftd.shared.limits import KIB, MIB
-from raftd.shared.session_pb2 import NotLeader, Reply
+from raftd.shared.pb.session_pb2 import NotLeader, Reply
 from raftd.shared.session_stream.messages import ReadResult, Result, Written, encode_reply
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 

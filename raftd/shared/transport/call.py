@@ -14,7 +14,7 @@ from raftd.shared.errors import (
     status_for,
     without_groups,
 )
-from raftd.shared.http2.parts import Serialized
+from raftd.shared.http2.chunks import Serialized
 from raftd.shared.transport.http2_stream import StreamMessages, decoded
 from raftd.shared.transport.service import Handler, Method, Start
 from raftd.shared.transport.stream import StreamEnded

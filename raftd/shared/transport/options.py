@@ -106,7 +106,7 @@ PEER_OPTIONS: Final = LINK_OPTIONS._replace(liveness=Liveness(1.0, 4.0, without_
 """For the links between nodes. Raft notices a leader that stands still. One that is only short of processor
 time still answers: cutting its link would leave the outcome of the writes unknown that wait there."""
 
-# HTTP (raftd.shared.process.web), and monitoring by it (raftd.shared.process.monitoring).
+# HTTP (raftd.shared.process.http_server), and monitoring by it (raftd.shared.process.monitoring).
 HTTP_HEADERS_BYTES: Final = 16 * 1024
 HTTP_IDLE_S: Final = 60.0
 """A connection on which no request has come is closed after so long, and one whose request comes too slowly.

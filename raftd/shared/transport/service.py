@@ -1,7 +1,7 @@
 """Services and methods, read from protobuf descriptors: paths, kinds of streams, and the serialization of
 messages.
 
-Programs build a `Service` per descriptor; `raftd.shared.transport.server` serves it.
+Programs build a `Service` per descriptor; `raftd.shared.transport.server.grpc_server` serves it.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Mapping
@@ -13,7 +13,7 @@ from google.protobuf.descriptor import MethodDescriptor, ServiceDescriptor
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
-from raftd.shared.http2.parts import Parts, Serialized
+from raftd.shared.http2.chunks import Parts, Serialized
 
 Handler = Callable[..., Awaitable[Any]]
 """`async (request, call) -> response` for unary methods, `async (request, call) -> None` for server streams,

@@ -13,7 +13,7 @@ from unittest import mock
 
 from raftd.core.messages import HardState
 from raftd.store import Logged, Store, Visible
-from raftd.store.directory import SNAPSHOT_PART_FILE, sync_data
+from raftd.store.files.directory import SNAPSHOT_PART_FILE, sync_data
 from raftd.store.snapshot import copy_tables, crc_of_file, make_ready
 from tests.store.directories import TABLES, WriterUnderTest, open_member, writing
 from tests.torture.crashes.contents import FIRST_INDEX, apply, entry_at
@@ -21,10 +21,10 @@ from tests.torture.crashes.promises import LogState, Promises
 from tests.torture.trace import Kind, Record
 
 SMALL_BOUNDS = {
-    "raftd.store.journaled.JOURNAL_BYTES": 48 << 10,
-    "raftd.store.extent.ROOM_BYTES": 32 << 10,
-    "raftd.store.trimming.ENTRIES_TRIMMED_TOGETHER": 4,
-    "raftd.store.trimming.KEPT_ENTRIES": 4,
+    "raftd.store.log.journaled_database.JOURNAL_BYTES": 48 << 10,
+    "raftd.store.files.file_size.ROOM_BYTES": 32 << 10,
+    "raftd.store.log.trimming.ENTRIES_TRIMMED_TOGETHER": 4,
+    "raftd.store.log.trimming.KEPT_ENTRIES": 4,
 }
 """With these a few writes do what otherwise takes thousands."""
 ENTRIES_PER_JOB_MAX = 3

@@ -11,7 +11,7 @@ from collections import Counter
 from pathlib import Path
 from random import Random
 
-from raftd.store.directory import LOCK_FILE, READERS_SUFFIX
+from raftd.store.files.directory import LOCK_FILE, READERS_SUFFIX
 from tests.store.directories import ROOT
 from tests.torture.crashes.promises import Promises
 from tests.torture.crashes.recovery import check_recovery

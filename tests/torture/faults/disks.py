@@ -4,7 +4,7 @@ import errno
 
 import trio
 
-from raftd.store.directory import DATA_FILE, JOURNAL_FILE, LOG_FILE
+from raftd.store.files.directory import DATA_FILE, JOURNAL_FILE, LOG_FILE
 from tests.torture.faults.fault import ANY_NODES, ONE_NODE, Fault, Scene
 from tests.torture.faults.processes import die_in_sync, let_die
 from tests.torture.machine import stop

@@ -4,7 +4,7 @@ from contextlib import suppress
 
 from clientctl.connection.link import MAINTENANCE
 from raftd.shared.errors import Status
-from raftd.shared.rpc_pb2 import Member, MoveLeaderRequest
+from raftd.shared.pb.rpc_pb2 import Member, MoveLeaderRequest
 from tests.torture.cluster import eventually
 from tests.torture.faults.fault import ONE_NODE, Fault, Scene, Target
 from tests.torture.faults.processes import die_in_sync, let_die

@@ -23,7 +23,7 @@ USER_METADATA: Final = "raftd-user"
 
 
 class Role(StrEnum):
-    """`raftd.shared.transport.tls.rights` says what each role may do."""
+    """`raftd.shared.transport.tls.method_roles` says what each role may do."""
 
     NODE = "node"
     PROXY = "proxy"

@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
-from raftd.shared.configuration import ConfigurationError, option, path
-from raftd.shared.loopback import is_loopback as is_loopback
+from raftd.shared.settings.configuration import ConfigurationError, option, path
+from raftd.shared.settings.loopback import is_loopback as is_loopback
 
 CLIENT_PORT_TLS: Final = ("cert-file", "key-file", "trusted-ca-file")
 

@@ -1,0 +1,76 @@
+"""Waits until a process of a local cluster serves. The launcher, the demonstration and the tests call this
+module.
+
+The waits have no bound of their own: the caller sets one.
+"""
+
+from collections.abc import Callable
+from typing import Any
+
+import trio
+from google.protobuf.descriptor import MethodDescriptor
+from google.protobuf.message import Message
+
+from clientctl.connection.endpoints import parse_endpoint
+from clientctl.connection.link import Dial, dial
+from raftd.shared.errors import Status
+from raftd.shared.pb import health_pb2, rpc_pb2
+
+CALL_TIMEOUT_S = 1.0
+RETRY_DELAY_S = 0.05
+LISTEN_RETRY_S = 0.005
+
+_CHECK = health_pb2.DESCRIPTOR.services_by_name["Health"].methods_by_name["Check"]
+_RANGE = rpc_pb2.DESCRIPTOR.services_by_name["KV"].methods_by_name["Range"]
+_STATUS = rpc_pb2.DESCRIPTOR.services_by_name["Maintenance"].methods_by_name["Status"]
+
+
+async def until_leader_known(url: str, dial: Dial = dial) -> None:
+    """Wait until the node at `url` answers and knows a leader."""
+    await _until(url, dial, _STATUS, rpc_pb2.StatusRequest(), lambda reply: bool(reply.leader))
+
+
+async def until_healthy(url: str, dial: Dial = dial) -> None:
+    """Wait until the proxy at `url` reports SERVING."""
+    serving = health_pb2.HealthCheckResponse.SERVING
+    await _until(
+        url, dial, _CHECK, health_pb2.HealthCheckRequest(), lambda reply: bool(reply.status == serving)
+    )
+
+
+async def _until(
+    url: str, dial: Dial, method: MethodDescriptor, request: Message, good: Callable[[Any], bool]
+) -> None:
+    async with dial(parse_endpoint(url)) as channel:
+        while True:
+            try:
+                if good(await channel.unary(method, request, timeout=CALL_TIMEOUT_S)):
+                    return
+            except Status:
+                pass  # Not up yet, or restarting: asked again below.
+            await trio.sleep(RETRY_DELAY_S)
+
+
+async def until_reads_served(address: str, dial: Dial = dial) -> float:
+    """Wait until the node at `address` answers a linearizable read; return when it began to listen, on Trio's
+    clock.
+
+    A plain connection is tried first, at shorter intervals than those between a channel's own attempts.
+    """
+    host, _, port = address.rpartition(":")
+    while True:
+        try:
+            stream = await trio.open_tcp_stream(host.strip("[]"), int(port))
+        except OSError:
+            await trio.sleep(LISTEN_RETRY_S)
+            continue
+        listening_at = trio.current_time()
+        await stream.aclose()
+        break
+    while True:
+        try:
+            async with dial(address) as channel:
+                await channel.unary(_RANGE, rpc_pb2.RangeRequest(key=b"health"), timeout=CALL_TIMEOUT_S)
+                return listening_at
+        except Status:
+            await trio.sleep(LISTEN_RETRY_S)  # It listens, but has no leader yet.

@@ -1,0 +1,112 @@
+"""The verb endpoint caught-up, which a rolling restart uses to wait between servers."""
+
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING
+
+import click
+
+from clientctl.cli.command import verb, with_client
+from clientctl.cli.output.streams import DONE, NOT_DONE, say, say_error, write
+from clientctl.cli.settings import Settings
+from clientctl.config import CATCH_UP_ASK_S, CATCH_UP_RETRY_S
+
+if TYPE_CHECKING:
+    from clientctl.cli.connecting import VerbClient
+    from raftd.shared.pb.rpc_pb2 import StatusResponse
+
+
+def add_verbs(endpoint: click.Group) -> None:
+    """Add the verb caught-up to the group `endpoint`."""
+    cluster = click.option("--cluster", is_flag=True, help="Ask all members, not the endpoints.")
+    verb(endpoint, "caught-up")(cluster(_caught_up))
+
+
+def _caught_up(settings: Settings, cluster: bool) -> int:
+    """Wait until each server has applied all entries that the leader had committed at the start of the
+    command.
+
+    In a rolling restart, run it before each server's restart, and after the last one. Exits with 3 if a
+    server has not caught up within --timeout. It needs no user, even with authentication on.
+    """
+    import trio
+
+    from clientctl.cli.output import replies
+
+    progress = _Progress()
+
+    async def wait(client: "VerbClient") -> None:
+        with trio.move_on_after(settings.timeout):
+            endpoints = await client.member_urls() if cluster else settings.endpoints
+            while not progress.is_reached:
+                progress.take(await _ask(client, endpoints))
+                if not progress.is_reached:
+                    await trio.sleep(CATCH_UP_RETRY_S)
+
+    with_client(settings, wait)
+    write(replies.simple_lines([[line] for line in progress.lines()]))
+    if progress.is_reached:
+        return DONE
+    for problem in progress.problems():
+        say(problem)
+    say_error("not all servers have caught up in time")
+    return NOT_DONE
+
+
+class _Progress:
+    """The servers' progress towards `target`, the leader's commit index in its first answer; None before."""
+
+    def __init__(self) -> None:
+        self.target: int | None = None
+        self._answers: Mapping[str, StatusResponse | str] = {}
+
+    def take(self, answers: "Mapping[str, StatusResponse | str]") -> None:
+        self._answers = answers
+        if self.target is None:
+            leading = [
+                answer.raftIndex
+                for answer in answers.values()
+                if not isinstance(answer, str) and answer.leader == answer.header.member_id
+            ]
+            self.target = max(leading, default=None)
+
+    @property
+    def is_reached(self) -> bool:
+        return bool(self._answers) and not self.problems()
+
+    def lines(self) -> Sequence[str]:
+        return [
+            f"{endpoint} has caught up: applied {answer.raftAppliedIndex}, wanted {self.target}"
+            for endpoint, answer in self._answers.items()
+            if not isinstance(answer, str)
+            and self.target is not None
+            and answer.raftAppliedIndex >= self.target
+        ]
+
+    def problems(self) -> Sequence[str]:
+        found = [] if self.target is not None else ["no leader is among the servers asked"]
+        for endpoint, answer in self._answers.items():
+            if isinstance(answer, str):
+                found.append(f"{endpoint} does not answer: {answer}")
+            elif self.target is not None and answer.raftAppliedIndex < self.target:
+                found.append(f"{endpoint} has applied {answer.raftAppliedIndex}, wanted {self.target}")
+        return found
+
+
+async def _ask(client: "VerbClient", endpoints: Sequence[str]) -> "Mapping[str, StatusResponse | str]":
+    """Return each server's status, or an error message instead of one."""
+    import trio
+
+    from clientctl.errors import KeyValueError
+
+    answers: dict[str, StatusResponse | str] = {}
+
+    async def one(endpoint: str) -> None:
+        try:
+            answers[endpoint] = await client.progress(endpoint, CATCH_UP_ASK_S)
+        except KeyValueError as error:
+            answers[endpoint] = str(error)
+
+    async with trio.open_nursery() as nursery:
+        for endpoint in endpoints:
+            nursery.start_soon(one, endpoint)
+    return {endpoint: answers[endpoint] for endpoint in endpoints}

@@ -1,0 +1,46 @@
+"""The verb defrag."""
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+import click
+
+from clientctl.cli.admin.endpoint import CLUSTER, servers
+from clientctl.cli.command import verb, with_client
+from clientctl.cli.output.streams import DONE, plain_reason, say, write_line
+from clientctl.cli.settings import Settings
+
+if TYPE_CHECKING:
+    from clientctl.client import Client
+
+
+def add_verbs(group: click.Group) -> None:
+    """Add the verb defrag to the root command."""
+    data_dir = click.option("--data-dir", hidden=True, default="")
+    verb(group, "defrag")(CLUSTER(data_dir(_defrag)))
+
+
+def _defrag(settings: Settings, cluster: bool, data_dir: str) -> int:
+    """Have servers give back the disk space that deleted data left in their databases.
+
+    One server after the other is asked, because an etcd serves nobody meanwhile. --timeout is for each.
+    """
+
+    if data_dir:
+        raise click.UsageError("--data-dir is not supported: start the server, and defragment it then")
+
+    async def ask(client: "Client") -> Sequence[str]:
+        from clientctl.errors import KeyValueError
+
+        failed = []
+        for endpoint in await servers(client, settings, cluster=cluster):
+            try:
+                await client.defragment(endpoint)
+            except KeyValueError as error:
+                say(f"Failed to defragment etcd member[{endpoint}] ({plain_reason(str(error))})")
+                failed.append(endpoint)
+            else:
+                write_line(f"Finished defragmenting etcd member[{endpoint}]")
+        return failed
+
+    return settings.not_done if with_client(settings, ask) else DONE

@@ -1,0 +1,227 @@
+"""The verbs that show and change the members of the cluster."""
+
+import re
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from clientctl.cli.command import subgroup, verb, with_client
+from clientctl.cli.options import parse_text
+from clientctl.cli.output.formats import refuse_formats, write_reply
+from clientctl.cli.output.streams import DONE
+from clientctl.cli.settings import Settings
+
+if TYPE_CHECKING:
+    from clientctl.client import Client
+    from raftd.shared.pb.rpc_pb2 import Member, MemberAddResponse, MemberListResponse
+
+_PEER_URLS = click.option(
+    "--peer-urls",
+    required=True,
+    callback=parse_text,
+    metavar="URL,…",
+    help="Addresses under which the other members reach it.",
+)
+_MEMBER = click.argument("member", metavar="ID|NAME")
+
+
+def add_verbs(group: click.Group) -> None:
+    """Add the verb member to the root command."""
+    member = subgroup("member", "Show, add, remove or replace members of the cluster.")
+    group.add_command(member)
+    consistencies = click.Choice(["l", "s", "linearizable", "serializable"])
+    consistency = click.option(
+        "--consistency", type=consistencies, default="l", help="Linearizable (l) or serializable (s) read."
+    )
+    verb(member, "list")(consistency(_list))
+    learner = click.option("--learner", is_flag=True, help="It becomes a voter only by `member promote`.")
+    verb(member, "add")(click.argument("name")(_PEER_URLS(learner(_add))))
+    verb(member, "remove")(_MEMBER(_remove))
+    verb(member, "update")(_MEMBER(_PEER_URLS(_update)))
+    verb(member, "promote")(_MEMBER(_promote))
+    verb(member, "replace")(_MEMBER(_replace))
+
+
+def _list(settings: Settings, consistency: str) -> int:
+    """Show the members of the cluster."""
+    from clientctl.cli.output import replies
+
+    async def ask(client: "Client") -> "MemberListResponse":
+        linearizable = consistency.startswith("l")
+        return await client.member_list(consistency="linearizable" if linearizable else "serializable")
+
+    reply = with_client(settings, ask)
+    write_reply(
+        settings,
+        reply,
+        lambda: replies.simple_lines(replies.member_rows(reply)),
+        json=lambda: replies.member_json(reply, hex=settings.hex),
+        table=lambda: replies.table(replies.MEMBER_HEADINGS, replies.member_rows(reply)),
+    )
+    return DONE
+
+
+def _add(settings: Settings, name: str, peer_urls: str, learner: bool) -> int:
+    """Add a member, and show how to start it. It becomes a voter by itself when it has all data."""
+
+    refuse_formats(settings, "table")
+
+    async def add(client: "Client") -> Any:
+        if not settings.as_etcdctl:
+            _check_new(name, await client.member_list())
+        return await client.member_add(peer_urls.split(","), learner=learner)
+
+    reply = with_client(settings, add, writes=True)
+    part = " as learner " if learner else " "
+    _show(
+        settings,
+        reply,
+        f"Member {reply.member.ID:16x} added{part}to cluster {reply.header.cluster_id:16x}\n",
+        _start_settings(name, reply.member, reply.members),
+    )
+    return DONE
+
+
+def _check_new(name: str, listed: "MemberListResponse") -> None:
+    """Raise click's UsageError if there is a member of this name: the new one could not join."""
+    if any(member.name == name for member in listed.members):
+        raise click.UsageError(
+            f"there is a member {name} already: give the new one another name, or run `clientctl member "
+            f"replace {name}` if the other one is lost"
+        )
+
+
+def _start_settings(name: str, added: "Member", members: "Sequence[Member]") -> str:
+    """Return etcd's variables for the start of the new member."""
+    cluster = [
+        f"{name if member.ID == added.ID else member.name}={url}"
+        for member in members
+        if member.name or member.ID == added.ID
+        for url in member.peerURLs
+    ]
+    return "\n".join(
+        (
+            f'ETCD_NAME="{name}"',
+            f'ETCD_INITIAL_CLUSTER="{",".join(cluster)}"',
+            f'ETCD_INITIAL_ADVERTISE_PEER_URLS="{",".join(added.peerURLs)}"',
+            'ETCD_INITIAL_CLUSTER_STATE="existing"',
+        )
+    )
+
+
+def _remove(settings: Settings, member: str) -> int:
+    """Remove a member. Its node stops."""
+    return _change(settings, member, lambda client, found: client.member_remove(found.ID), "removed from")
+
+
+def _update(settings: Settings, member: str, peer_urls: str) -> int:
+    """Change the addresses under which the other members reach a member."""
+    urls = peer_urls.split(",")
+    return _change(settings, member, lambda client, found: client.member_update(found.ID, urls), "updated in")
+
+
+def _promote(settings: Settings, member: str) -> int:
+    """Make a voter of a learner that has all data."""
+    return _change(settings, member, lambda client, found: client.member_promote(found.ID), "promoted in")
+
+
+def _replace(settings: Settings, member: str) -> int:
+    """Let a member whose data are lost begin anew: remove it, and add one under its addresses.
+
+    Start its node with an empty data directory, before or after.
+    """
+
+    refuse_formats(settings, "table")
+
+    async def replace(client: "Client") -> Any:
+        found = found_member(await client.member_list(), member)
+        return found, await replaced(client, found)
+
+    lost, reply = with_client(settings, replace, writes=True)
+    _show(
+        settings,
+        reply,
+        f"Member {lost.ID:16x} replaced by {reply.member.ID:16x} in cluster {reply.header.cluster_id:16x}\n",
+        _start_settings(lost.name, reply.member, reply.members),
+    )
+    return DONE
+
+
+async def replaced(client: "Client", lost: "Member") -> "MemberAddResponse":
+    """Remove a member, and add one under its addresses. Raises KeyValueError."""
+    from clientctl.connection.link import CLUSTER
+    from clientctl.errors import KeyValueError
+    from raftd.shared import errors
+    from raftd.shared.pb.rpc_pb2 import MemberAddRequest, MemberAddResponse
+
+    removed = await client.member_remove(lost.ID)
+    request = MemberAddRequest(peerURLs=lost.peerURLs)
+    endpoints = _other_endpoints(client.endpoints, lost, removed.members)
+    for endpoint in endpoints:
+        try:
+            reply: MemberAddResponse = await client.call_once(
+                CLUSTER["MemberAdd"], request, endpoint=endpoint
+            )
+            return reply
+        except KeyValueError as error:
+            # The node that was asked may be the one that was removed, and stop. If another one has added the
+            # member all the same, the next one says that its addresses exist.
+            if error.code != errors.UNAVAILABLE or endpoint == endpoints[-1]:
+                raise
+    raise AssertionError("a member that is alone cannot be removed")
+
+
+def _other_endpoints(
+    endpoints: "Sequence[str]", lost: "Member", remaining: "Sequence[Member]"
+) -> "Sequence[str]":
+    """Return the endpoints without the lost member's, and after them the addresses of the others: all that
+    were given may be of the member that stops."""
+    from clientctl.connection.endpoints import parse_endpoint
+
+    tried = {parse_endpoint(url) for url in lost.clientURLs}
+    given = [endpoint for endpoint in endpoints if parse_endpoint(endpoint) not in tried]
+    return [*given, *(url for member in remaining for url in member.clientURLs)]
+
+
+def _change(
+    settings: Settings, member: str, change: "Callable[[Client, Member], Awaitable[Any]]", done: str
+) -> int:
+    refuse_formats(settings, "table")
+
+    async def find_and_change(client: "Client") -> Any:
+        listed = await client.member_list()
+        found = found_member(listed, member, is_id=settings.as_etcdctl)
+        return found, await change(client, found)
+
+    found, reply = with_client(settings, find_and_change, writes=True)
+    _show(settings, reply, f"Member {found.ID:16x} {done} cluster {reply.header.cluster_id:16x}")
+    return DONE
+
+
+def found_member(listed: "MemberListResponse", member: str, *, is_id: bool = False) -> "Member":
+    """Return the member of this id, as `member list` shows it, or of this name.
+
+    Raises click's UsageError. With `is_id` the server is to refuse an id that is not in the list.
+    """
+    from raftd.shared.pb.rpc_pb2 import Member
+
+    for each in listed.members:
+        if member.lower() == f"{each.ID:x}" or member == each.name:
+            return each
+    if is_id and re.fullmatch("[0-9a-fA-F]{1,16}", member):
+        return Member(ID=int(member, 16))
+    # A new or replaced member tells its name only when it starts.
+    known = ", ".join(each.name or f"{each.ID:x} (not started yet)" for each in listed.members)
+    raise click.UsageError(f"there is no member {member}; there are {known}")
+
+
+def _show(settings: Settings, reply: Any, *lines: str) -> None:
+    from clientctl.cli.output import replies
+
+    write_reply(
+        settings,
+        reply,
+        lambda: "".join(f"{line}\n" for line in lines).encode("utf-8", "surrogateescape"),
+        json=lambda: replies.member_json(reply, hex=settings.hex),
+    )

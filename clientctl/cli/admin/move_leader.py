@@ -1,0 +1,63 @@
+"""The verb move-leader."""
+
+from typing import TYPE_CHECKING
+
+import click
+
+from clientctl.cli.admin.member import found_member
+from clientctl.cli.command import verb, with_client
+from clientctl.cli.output.formats import refuse_formats, write_reply
+from clientctl.cli.output.streams import DONE
+from clientctl.cli.settings import Settings
+
+if TYPE_CHECKING:
+    from clientctl.client import Client
+    from raftd.shared.pb.rpc_pb2 import MemberListResponse, MoveLeaderResponse
+
+
+def add_verbs(group: click.Group) -> None:
+    """Add the verb move-leader to the root command."""
+    verb(group, "move-leader")(click.argument("member", metavar="ID|NAME")(_move_leader))
+
+
+def _move_leader(settings: Settings, member: str) -> int:
+    """Have another member lead the cluster.
+
+    The endpoints may be any servers of the cluster: the present leader is found by itself.
+    """
+    refuse_formats(settings, "table")
+
+    async def move(client: "Client") -> "tuple[int, int, MoveLeaderResponse]":
+        from clientctl.connection.link import MAINTENANCE
+        from raftd.shared.pb.rpc_pb2 import MoveLeaderRequest
+
+        listed = await client.member_list()
+        target = found_member(listed, member, is_id=True).ID
+        leader, endpoint = await _leader(client, listed)
+        request = MoveLeaderRequest(targetID=target)
+        return leader, target, await client.call_once(MAINTENANCE["MoveLeader"], request, endpoint=endpoint)
+
+    leader, target, reply = with_client(settings, move, writes=True)
+    write_reply(settings, reply, lambda: f"Leadership transferred from {leader:x} to {target:x}\n".encode())
+    return DONE
+
+
+async def _leader(client: "Client", listed: "MemberListResponse") -> tuple[int, str]:
+    """Return the id of the leader, and the endpoint that is the leader or speaks for it as a proxy does, else
+    the address that the leader gives to clients. Raises `NotDone` if there is none."""
+    from clientctl.errors import KeyValueError, NotDone
+    from raftd.shared import errors
+
+    failure: KeyValueError = NotDone(*errors.NO_LEADER)
+    for endpoint in client.endpoints:
+        try:
+            status = await client.status(endpoint)
+        except KeyValueError as error:
+            failure = error
+            continue
+        if status.leader and status.leader == status.header.member_id:
+            return status.leader, endpoint
+        for member in listed.members:
+            if status.leader == member.ID and member.clientURLs:
+                return member.ID, member.clientURLs[0]
+    raise failure

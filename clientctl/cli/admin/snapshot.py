@@ -1,0 +1,179 @@
+"""The verbs of backups: snapshot save, status and restore."""
+
+import sys
+from dataclasses import dataclass
+from pathlib import Path
+
+import click
+
+from clientctl.cli.command import subgroup, verb, with_client
+from clientctl.cli.options import combined
+from clientctl.cli.output.formats import refuse_formats, write_rows
+from clientctl.cli.output.paths import OutputPath
+from clientctl.cli.output.streams import DONE, ETCDCTL_BROKEN_OFF, say, say_error, write_line
+from clientctl.cli.settings import Settings
+from raftd.shared.limits import BUMP_REVISION_MAX
+
+_DIGEST_BYTES = 32
+_PAGE_BYTES = 512
+"""A file without a digest has a multiple of this length."""
+_GIVEN_AT_START = (
+    "--initial-cluster",
+    "--initial-cluster-token",
+    "--initial-advertise-peer-urls",
+    "--wal-dir",
+)
+"""Flags of etcdctl that have no effect here: raftd gets them when it starts."""
+_UNITS = ("B", "kB", "MB", "GB", "TB")
+
+
+def add_verbs(group: click.Group) -> None:
+    snapshot = subgroup("snapshot", "Save the whole database, and look into such a file.")
+    group.add_command(snapshot)
+    file = click.argument("file", type=OutputPath())
+    verb(snapshot, "save")(file(_save))
+    verb(snapshot, "status")(file(_status))
+    flags = combined(
+        click.option(
+            "--data-dir",
+            type=click.Path(file_okay=False, path_type=Path),
+            help="Data directory of the new member, empty or not there yet; NAME.raftd if not given.",
+        ),
+        click.option("--name", default="default", help="Name of the new member."),
+        *(click.option(flag, hidden=True, expose_value=False) for flag in _GIVEN_AT_START),
+        click.option(
+            "--skip-hash-check",
+            is_flag=True,
+            help="Take a file without a digest: member/snap/db of an etcd that does not run any more.",
+        ),
+        click.option(
+            "--bump-revision",
+            type=click.IntRange(0, BUMP_REVISION_MAX),
+            default=0,
+            metavar="REVISIONS",
+            help="Begin so many revisions later: more than were written since the backup.",
+        ),
+        click.option(
+            "--mark-compacted",
+            is_flag=True,
+            help="With --bump-revision: older revisions count as compacted, so that who watches is told.",
+        ),
+    )
+    verb(snapshot, "restore")(file(flags(_restore)))
+
+
+def _save(settings: Settings, file: Path) -> int:
+    """Save a snapshot of the first endpoint that can be reached to FILE; - is standard output.
+
+    `raftd --restore FILE` begins a new cluster with it, `etcdctl snapshot restore FILE` an etcd.
+    """
+    from raftd.shared.settings.output_file import names_standard_output
+
+    is_piped = names_standard_output(file)
+    if is_piped and sys.stdout is not None and sys.stdout.isatty():
+        raise click.UsageError("standard output is a terminal: redirect it, or name a file")
+    try:
+        with_client(settings, lambda client: client.save_snapshot(file))
+    except OSError as error:
+        say_error(f"cannot write {file}: {error.strerror}")
+        return ETCDCTL_BROKEN_OFF if settings.as_etcdctl else settings.not_done
+    (say if is_piped else write_line)(f"Snapshot saved at {file}")
+    return DONE
+
+
+def _restore(
+    settings: Settings,
+    file: Path,
+    data_dir: Path | None,
+    name: str,
+    skip_hash_check: bool,
+    bump_revision: int,
+    mark_compacted: bool,
+) -> int:
+    """Begin a member of a new cluster with the snapshot in FILE.
+
+    Do it for each member with the same file, then start raftd with these directories. `raftd --restore FILE`
+    does both at once.
+    """
+    import subprocess
+
+    if bool(bump_revision) != mark_compacted:
+        raise click.UsageError("--bump-revision and --mark-compacted go together: give both or neither")
+    data_dir = data_dir or Path(f"{name}.raftd")
+    # A program of its own, because the client's packages know nothing of a node's files.
+    command = [sys.executable, "-m", "raftd.backup", str(file.absolute()), str(data_dir.absolute())]
+    if skip_hash_check:
+        command.append("--skip-hash-check")
+    if bump_revision:
+        command += ["--bump-revision", str(bump_revision)]
+    ended = subprocess.run(command, stderr=subprocess.PIPE, text=True, check=False)
+    if ended.returncode:
+        say_error(ended.stderr.strip())
+        return settings.not_done
+    write_line(f"{data_dir} begins with {file}")
+    return DONE
+
+
+@dataclass(frozen=True, slots=True)
+class _Summary:
+    hash: int
+    revision: int
+    keys: int
+    size_bytes: int
+
+
+def _status(settings: Settings, file: Path) -> int:
+    """Show checksum, revision, number of rows and size of the snapshot in FILE."""
+    from raftd.shared.bolt.reader import NotBolt
+
+    refuse_formats(settings, "protobuf")
+    try:
+        found = _summary(file)
+    except (OSError, NotBolt) as error:
+        reason = error.strerror if isinstance(error, OSError) else error
+        say_error(f"{file} is not a snapshot: {reason}")
+        return settings.not_done
+    row = [f"{found.hash:x}", str(found.revision), str(found.keys), _human(found.size_bytes)]
+    numbers = (found.hash, found.revision, found.keys, found.size_bytes)
+
+    def fields() -> bytes:
+        from clientctl.cli.output.fields_format import as_lines, field
+
+        return as_lines(map(field, ("Hash", "Revision", "Keys", "Size"), numbers))
+
+    write_rows(
+        settings,
+        ("HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE"),
+        [row],
+        json=lambda: dict(zip(("hash", "revision", "totalKey", "totalSize"), numbers, strict=True)),
+        fields=fields,
+    )
+    return DONE
+
+
+def _summary(path: Path) -> _Summary:
+    """Read everything, as etcdctl does for the same checksum. Raises OSError, NotBolt."""
+    import google_crc32c
+
+    from raftd.shared.bolt.reader import BoltFile
+
+    size_bytes = path.stat().st_size
+    size_bytes -= _DIGEST_BYTES if size_bytes % _PAGE_BYTES == _DIGEST_BYTES else 0
+    checksum = revision = keys = 0
+    with BoltFile(path, size_bytes) as file:
+        for bucket in file.buckets():
+            checksum = google_crc32c.extend(checksum, bucket)
+            for key, value in file.rows(bucket):
+                checksum = google_crc32c.extend(google_crc32c.extend(checksum, key), value)
+                keys += 1
+                if bucket == b"key":
+                    revision = int.from_bytes(key[:8], "big")
+    return _Summary(checksum, revision, keys, size_bytes)
+
+
+def _human(size_bytes: int) -> str:
+    """Return a size as etcdctl writes it."""
+    size, unit = float(size_bytes), 0
+    while size >= 999.5 and unit + 1 < len(_UNITS):
+        size, unit = size / 1000, unit + 1
+    return f"{size:.1f} {_UNITS[unit]}" if unit and size < 9.95 else f"{size:.0f} {_UNITS[unit]}"

@@ -1,0 +1,115 @@
+"""The verbs that show and change the roles of an etcd, and what they permit."""
+
+from typing import TYPE_CHECKING
+
+import click
+
+from clientctl.cli.auth.enable import change, one_per_line, show
+from clientctl.cli.command import subgroup, verb
+from clientctl.cli.options import FROM_KEY, PREFIX, check_range, combined, parse_text
+from clientctl.cli.settings import Settings
+from clientctl.internal.key_ranges import key_range
+
+if TYPE_CHECKING:
+    from raftd.shared.pb.auth_pb2 import AuthRoleGetResponse, Permission
+
+KEYS = combined(click.argument("key"), click.argument("range_end", required=False), PREFIX, FROM_KEY)
+"""The arguments of `key_and_end`."""
+_OPEN_END = b"\0"
+
+
+def add_verbs(group: click.Group) -> None:
+    """Add the verb role to the root command."""
+    role = subgroup("role", "Show, add, change or delete the roles of an etcd.")
+    group.add_command(role)
+    name = click.argument("role", callback=parse_text)
+    kinds = click.Choice(["read", "write", "readwrite"], case_sensitive=False)
+    kind = click.argument("kind", type=kinds, metavar="read|write|readwrite")
+    verb(role, "add")(name(_add))
+    verb(role, "delete")(name(_delete))
+    verb(role, "get")(name(_get))
+    verb(role, "list")(_list)
+    verb(role, "grant-permission")(name(kind(KEYS(_grant))))
+    verb(role, "revoke-permission")(name(KEYS(_revoke)))
+
+
+def _add(settings: Settings, role: str) -> int:
+    """Add a role."""
+    return change(settings, "RoleAdd", f"Role {role} created", name=role)
+
+
+def _delete(settings: Settings, role: str) -> int:
+    """Delete a role."""
+    return change(settings, "RoleDelete", f"Role {role} deleted", role=role)
+
+
+def _get(settings: Settings, role: str) -> int:
+    """Show the keys that a role may read and write."""
+    return show(settings, "RoleGet", lambda reply: simple_role(settings, role, reply), role=role)
+
+
+def simple_role(settings: Settings, role: str, reply: "AuthRoleGetResponse") -> bytes:
+    """Format a role: the keys that it may read, then those that it may write."""
+    from raftd.shared.pb.auth_pb2 import Permission
+
+    lines = [f"Role {role}".encode()]
+    for heading, access in ((b"KV Read:", Permission.READ), (b"KV Write:", Permission.WRITE)):
+        lines.append(heading)
+        permissions = [it for it in reply.perm if it.permType in (access, Permission.READWRITE)]
+        lines += [b"\t" + shown_keys(it, as_etcdctl=settings.as_etcdctl) for it in permissions]
+    return b"".join(line + b"\n" for line in lines)
+
+
+def access_name(permission: "Permission") -> str:
+    """Return the name of a permission's type. Servers also keep unknown types, which permit nothing."""
+    known = permission.Type.DESCRIPTOR.values_by_number.get(permission.permType)
+    return str(permission.permType) if known is None else known.name
+
+
+def shown_keys(permission: "Permission", *, as_etcdctl: bool = False) -> bytes:
+    """Format the keys of a permission as etcdctl does, but for all keys: there it writes a NUL."""
+    key, end = permission.key, permission.range_end
+    if key == end == _OPEN_END and not as_etcdctl:
+        return b"all keys"
+    if not end:
+        return key
+    shown = b"[%s, <open ended>" % key if end == _OPEN_END else b"[%s, %s)" % (key, end)
+    is_prefix = end == key_range(key, None, prefix=True, from_key=False)[1]
+    return shown + (b" (prefix %s)" % key if is_prefix else b"")
+
+
+def _list(settings: Settings) -> int:
+    """Show the names of all roles."""
+    return show(settings, "RoleList", lambda reply: one_per_line(reply.roles))
+
+
+def _grant(
+    settings: Settings, role: str, kind: str, key: str, range_end: str | None, prefix: bool, from_key: bool
+) -> int:
+    """Permit a role to read or write KEY, or a range of keys."""
+    from raftd.shared.pb.auth_pb2 import Permission
+
+    start, end = key_and_end(key, range_end, prefix, from_key)
+    permission = Permission(permType=Permission.Type.Value(kind.upper()), key=start, range_end=end)
+    return change(settings, "RoleGrantPermission", f"Role {role} updated", name=role, perm=permission)
+
+
+def _revoke(
+    settings: Settings, role: str, key: str, range_end: str | None, prefix: bool, from_key: bool
+) -> int:
+    """Take a permission from a role. Name the same keys as when it was granted."""
+    start, end = key_and_end(key, range_end, prefix, from_key)
+    shown = end.decode("utf-8", "replace")
+    what = f"key {key}"
+    if end:
+        what = f"range [{key}, <open ended>" if end == _OPEN_END else f"range [{key}, {shown})"
+    done = f"Permission of {what} is revoked from role {role}"
+    return change(settings, "RoleRevokePermission", done, role=role, key=start, range_end=end)
+
+
+def key_and_end(key: str, range_end: str | None, prefix: bool, from_key: bool) -> tuple[bytes, bytes]:
+    """Return the `key` and `range_end` of a permission. Raises UsageError."""
+    end = None if range_end is None else range_end.encode("utf-8", "surrogateescape")
+    check_range(end, prefix, from_key)
+    start, end = key_range(key, end, prefix=prefix, from_key=from_key)
+    return start or b"\0", end

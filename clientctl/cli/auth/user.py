@@ -1,0 +1,139 @@
+"""The verbs that show and change the users of an etcd."""
+
+import sys
+from typing import TYPE_CHECKING
+
+import click
+
+from clientctl.cli.auth import user_permissions
+from clientctl.cli.auth.enable import call, change, one_per_line, show
+from clientctl.cli.auth.role import simple_role
+from clientctl.cli.command import subgroup, verb, with_client
+from clientctl.cli.input_lines import InputLines
+from clientctl.cli.options import combined, parse_text
+from clientctl.cli.output.formats import refuse_formats, write_reply
+from clientctl.cli.output.streams import DONE, write
+from clientctl.cli.settings import Settings, is_text
+from clientctl.config import PASSWORD_BYTES_MAX
+
+if TYPE_CHECKING:
+    from clientctl.client import Client
+    from raftd.shared.pb.auth_pb2 import AuthUserGetResponse
+
+_USER = click.argument("user", callback=parse_text)
+_ROLE = click.argument("role", callback=parse_text)
+_INTERACTIVE = click.option(
+    "--interactive",
+    is_flag=True,
+    flag_value=True,
+    default=True,
+    help="Ask for the password on the terminal; =false: read it from standard input.",
+)
+
+
+def add_verbs(group: click.Group) -> None:
+    """Add the verb user to the root command."""
+    user = subgroup("user", "Show, add, change or delete the users of an etcd.")
+    group.add_command(user)
+    flags = combined(
+        _INTERACTIVE,
+        click.option("--new-user-password", callback=parse_text, metavar="PASSWORD", help="The password."),
+        click.option(
+            "--no-password", is_flag=True, help="The user shows a certificate, and has no password."
+        ),
+    )
+    verb(user, "add")(click.argument("user", callback=parse_text, metavar="USER[:PASSWORD]")(flags(_add)))
+    verb(user, "delete")(_USER(_delete))
+    detail = click.option("--detail", is_flag=True, help="Show the permissions of the user's roles too.")
+    verb(user, "get")(_USER(detail(_get)))
+    verb(user, "list")(_list)
+    verb(user, "passwd")(_USER(_INTERACTIVE(_change_password)))
+    verb(user, "grant-role")(_USER(_ROLE(_grant_role)))
+    verb(user, "revoke-role")(_USER(_ROLE(_revoke_role)))
+    user_permissions.add_verb(user)
+
+
+def _add(
+    settings: Settings, user: str, interactive: bool, new_user_password: str | None, no_password: bool
+) -> int:
+    """Add a user."""
+    refuse_formats(settings, "table")
+    name, separator, password = user.partition(":")
+    if not name:
+        raise click.UsageError("empty user name is not allowed")
+    if new_user_password is not None:
+        name, password = user, new_user_password
+    elif not separator and not no_password:
+        password = _read_password(name, interactive=interactive)
+    options = {"no_password": no_password}
+    return change(settings, "UserAdd", f"User {name} created", name=name, password=password, options=options)
+
+
+def _delete(settings: Settings, user: str) -> int:
+    """Delete a user."""
+    return change(settings, "UserDelete", f"User {user} deleted", name=user)
+
+
+def _get(settings: Settings, user: str, detail: bool) -> int:
+    """Show the roles of a user."""
+    refuse_formats(settings, "table")
+
+    async def get(client: "Client") -> "tuple[AuthUserGetResponse, bytes]":
+        found = await call(client, "UserGet", name=user)
+        roles = b""
+        for role in found.roles if detail else ():
+            reply = await call(client, "RoleGet", role=role)
+            roles += b"\n" + simple_role(settings, role, reply)
+        return found, roles
+
+    found, roles = with_client(settings, get)
+    if detail:
+        write(f"User: {user}\n".encode() + roles)
+    else:
+        write_reply(settings, found, lambda: f"User: {user}\n{' '.join(('Roles:', *found.roles))}\n".encode())
+    return DONE
+
+
+def _list(settings: Settings) -> int:
+    """Show the names of all users."""
+    return show(settings, "UserList", lambda reply: one_per_line(reply.users))
+
+
+def _change_password(settings: Settings, user: str, interactive: bool) -> int:
+    """Change the password of a user."""
+    refuse_formats(settings, "table")
+    password = _read_password(user, interactive=interactive)
+    return change(settings, "UserChangePassword", "Password updated", name=user, password=password)
+
+
+def _grant_role(settings: Settings, user: str, role: str) -> int:
+    """Give a role to a user."""
+    return change(settings, "UserGrantRole", f"Role {role} is granted to user {user}", user=user, role=role)
+
+
+def _revoke_role(settings: Settings, user: str, role: str) -> int:
+    """Take a role from a user."""
+    return change(
+        settings, "UserRevokeRole", f"Role {role} is revoked from user {user}", name=user, role=role
+    )
+
+
+def _read_password(user: str, *, interactive: bool) -> str:
+    """Return the password that the user types, or the first word on standard input. Raises UsageError."""
+    if not interactive:
+        # As bytes, which only the white space of ASCII divides.
+        words = InputLines(PASSWORD_BYTES_MAX).read().encode("utf-8", "surrogateescape").split()
+        password = words[0].decode("utf-8", "surrogateescape") if words else ""
+    elif sys.stdin is None or not sys.stdin.isatty():
+        raise click.UsageError("there is no terminal to ask for the password: give --interactive=false")
+    else:
+        password = str(click.prompt(f"Password of {user}", hide_input=True, err=True))
+        again = click.prompt(f"Type password of {user} again for confirmation", hide_input=True, err=True)
+        if password != again:
+            raise click.UsageError("given passwords are different")
+    if not password:
+        raise click.UsageError("empty password")
+    # UTF-16 without a byte-order mark may pass for UTF-8, but then has control characters.
+    if not is_text(password) or min(password) < " ":
+        raise click.UsageError("the password is not UTF-8 text, or has control characters; save it as UTF-8")
+    return password

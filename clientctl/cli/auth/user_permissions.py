@@ -1,0 +1,71 @@
+"""The verb user may: what a user may do with keys, and by which roles."""
+
+from typing import TYPE_CHECKING
+
+import click
+
+from clientctl.cli.auth.enable import call
+from clientctl.cli.auth.role import KEYS, access_name, key_and_end, shown_keys
+from clientctl.cli.command import verb, with_client
+from clientctl.cli.options import parse_text
+from clientctl.cli.output.formats import refuse_formats
+from clientctl.cli.output.streams import DONE, write
+from clientctl.cli.settings import Settings
+
+if TYPE_CHECKING:
+    from clientctl.client import Client
+    from raftd.shared.pb.auth_pb2 import Permission
+
+_ROOT = "root"
+
+
+def add_verb(user: click.Group) -> None:
+    """Add the verb to the group user."""
+    verb(user, "may")(click.argument("user", callback=parse_text)(KEYS(_may)))
+
+
+def _may(settings: Settings, user: str, key: str, range_end: str | None, prefix: bool, from_key: bool) -> int:
+    """Say if a user may read and write KEY, or all keys of a range, and what the user's roles permit."""
+    from raftd.shared.pb.auth_pb2 import Permission
+
+    refuse_formats(settings, "fields", "json", "protobuf", "table")
+    start, end = key_and_end(key, range_end, prefix, from_key)
+
+    async def roles_of_user(client: "Client") -> "dict[str, list[Permission]]":
+        found = await call(client, "UserGet", name=user)
+        return {
+            # The role root may do everything, and need not exist as a role of its own.
+            role: [] if role == _ROOT else list((await call(client, "RoleGet", role=role)).perm)
+            for role in found.roles
+        }
+
+    roles = with_client(settings, roles_of_user)
+    lines = [
+        b"read: " + _yes_or_no(roles, Permission.READ, start, end),
+        b"write: " + _yes_or_no(roles, Permission.WRITE, start, end),
+    ]
+    for role, permissions in roles.items():
+        heading = f"role {role}:".encode()
+        if role == _ROOT:
+            lines.append(heading + b" everything")
+        else:
+            lines.append(heading + (b"" if permissions else b" nothing"))
+        for permission in permissions:
+            kind = access_name(permission).lower()
+            lines.append(f"\t{kind} ".encode() + shown_keys(permission))
+    write(b"".join(line + b"\n" for line in lines))
+    return DONE
+
+
+def _yes_or_no(roles: "dict[str, list[Permission]]", access: int, key: bytes, range_end: bytes) -> bytes:
+    """Decide as the server does: several permissions may cover a range together."""
+    from raftd.shared.etcd.key_ranges import area_of, covers, joined
+    from raftd.shared.pb.auth_pb2 import Permission
+
+    allowed = joined(
+        area_of(permission.key, permission.range_end)
+        for permissions in roles.values()
+        for permission in permissions
+        if permission.permType in (access, Permission.READWRITE)
+    )
+    return b"yes" if _ROOT in roles or covers(allowed, area_of(key, range_end)) else b"no"

@@ -1,0 +1,183 @@
+"""The verbs history and undelete."""
+
+import sys
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from clientctl.cli.command import verb, with_client
+from clientctl.cli.options import FROM_KEY, INT64, PREFIX, check_range, combined, parse_bytes
+from clientctl.cli.output.formats import refuse_formats
+from clientctl.cli.output.ranges import show_as
+from clientctl.cli.output.streams import DONE, say, say_error, write
+from clientctl.cli.output.tables import printable, table
+from clientctl.cli.settings import Settings
+from clientctl.config import HISTORY_CHANGES
+from clientctl.internal.key_ranges import key_range
+
+if TYPE_CHECKING:
+    from clientctl.client import Client
+    from clientctl.history import Change, Differences, History
+
+_RANGE = combined(
+    click.argument("key", callback=parse_bytes),
+    click.argument("range_end", required=False, callback=parse_bytes),
+    PREFIX,
+    FROM_KEY,
+)
+
+
+def add_verbs(group: click.Group) -> None:
+    """Add the verbs history and undelete to the root command."""
+    limit = click.option(
+        "--limit",
+        type=click.IntRange(1, (1 << 31) - 1),
+        default=HISTORY_CHANGES,
+        help=f"Show at most this many changes, the newest ones; {HISTORY_CHANGES} if not given.",
+    )
+    verb(group, "history")(_RANGE(limit(_history)))
+    flags = combined(
+        click.option(
+            "--rev",
+            type=INT64,
+            default=0,
+            help="What was there at this revision; else before the last deletion.",
+        ),
+        click.option(
+            "--exactly",
+            is_flag=True,
+            help="Also take values back, and delete keys that were not there: all as it was.",
+        ),
+        click.option("--yes", is_flag=True, help="Do it without a question."),
+    )
+    verb(group, "undelete")(_RANGE(flags(_undelete)))
+
+
+def _history(
+    settings: Settings, key: bytes, range_end: bytes | None, prefix: bool, from_key: bool, limit: int
+) -> int:
+    """Show the changes of KEY, or of a range of keys, the newest first.
+
+    The range is from KEY up to but without RANGE_END. What has been compacted is gone.
+
+    Exits with 1 if there is none.
+    """
+    from clientctl.history import history
+
+    refuse_formats(settings, "fields", "protobuf")
+    check_range(range_end, prefix, from_key)
+    keys = key_range(key, range_end, prefix=prefix, from_key=from_key)
+    found = with_client(
+        settings, lambda client: history(client, *keys, limit=limit, timeout=settings.timeout)
+    )
+    _show_history(settings, found)
+    return DONE if found.changes else settings.negative
+
+
+def _show_history(settings: Settings, found: "History") -> None:
+    from clientctl.cli.output import replies
+
+    newest_first = list(reversed(found.changes))
+    if settings.write_out == "json":
+        changes = [_as_json(change) for change in newest_first]
+        write(
+            replies.json_line(
+                {"revision": found.revision, "oldest": found.oldest_revision, "changes": changes}
+            )
+        )
+        return
+    show = show_as(hex=settings.hex)
+    rows = [
+        (
+            *(str(change.revision), "delete" if change.value is None else "put"),
+            *(printable(show(change.key)), printable(show(change.value or b""))),
+        )
+        for change in newest_first
+    ]
+    if settings.write_out == "table":
+        write(table(("REVISION", "CHANGE", "KEY", "VALUE"), rows))
+    else:
+        write("".join("\t".join(row).rstrip("\t") + "\n" for row in rows).encode("utf-8", "surrogateescape"))
+    if found.oldest_revision > 1:
+        say(f"compacted before revision {found.oldest_revision}")
+
+
+def _as_json(change: "Change") -> dict[str, Any]:
+    """Bytes are in base64, as in etcdctl's JSON."""
+    from base64 import b64encode
+
+    shown = {"revision": change.revision, "key": b64encode(change.key).decode()}
+    if change.value is None:
+        return {**shown, "deleted": True}
+    value = b64encode(change.value).decode()
+    return {**shown, "value": value, "version": change.version, "lease": change.lease}
+
+
+def _undelete(
+    settings: Settings,
+    key: bytes,
+    range_end: bytes | None,
+    prefix: bool,
+    from_key: bool,
+    rev: int,
+    exactly: bool,
+    yes: bool,
+) -> int:
+    """Bring KEY back, or what was deleted of a range of keys, in one transaction.
+
+    The range is from KEY up to but without RANGE_END. What will be done is shown first. Keys that are there
+    stay as they are without --exactly. Leases do not come back.
+
+    Exits with 1 if there is nothing to bring back.
+    """
+    refuse_formats(settings, "json", "fields", "protobuf", "table")
+    check_range(range_end, prefix, from_key)
+    keys = key_range(key, range_end, prefix=prefix, from_key=from_key)
+
+    async def look(client: "Client") -> "Differences | None":
+        from clientctl.history import differences, history
+
+        revision = rev
+        if not revision:
+            found = await history(client, *keys, limit=1, deletions_only=True, timeout=settings.timeout)
+            revision = found.newest_deletion - 1
+        if revision < 1:
+            return None
+        changed = await differences(client, *keys, revision=revision, timeout=settings.timeout)
+        return changed if exactly else changed.deleted()
+
+    found = with_client(settings, look)
+    if found is None:
+        say_error("nothing was deleted, as far as the history goes")
+        return settings.negative
+    if not found.keys:
+        at = found.past_revision
+        say_error(f"there is nothing to bring back from revision {at}; --rev names an earlier one")
+        return settings.negative
+    show = show_as(hex=settings.hex)
+    for each in found.keys:
+        write(b"%s %s\n" % (b"delete" if each.past is None else b"put", printable(show(each.key)).encode()))
+    if not yes and not _is_confirmed(found):
+        return settings.negative
+
+    async def do(client: "Client") -> bool:
+        from clientctl.history import take_back
+
+        return await take_back(client, found)
+
+    if not with_client(settings, do, writes=True):
+        say_error("nothing was changed: somebody has written one of these keys meanwhile; look again")
+        return settings.not_done
+    is_one = len(found.keys) == 1
+    told = "1 key is as it was" if is_one else f"{len(found.keys)} keys are as they were"
+    say(f"{told} at revision {found.past_revision}")
+    return DONE
+
+
+def _is_confirmed(found: "Differences") -> bool:
+    """Ask on the terminal. Raises click's UsageError if there is none."""
+    if sys.stdin is None or not sys.stdin.isatty():
+        raise click.UsageError("there is no terminal to ask: give --yes to do this")
+    these = "this key what it was" if len(found.keys) == 1 else f"these {len(found.keys)} keys what they were"
+    question = f"Make {these} at revision {found.past_revision}?"
+    return click.confirm(question, err=True)

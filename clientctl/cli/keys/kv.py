@@ -1,0 +1,334 @@
+"""The verbs put, get and del, and the requests that they are as lines of a transaction."""
+
+import sys
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from clientctl.cli.command import execute_write, read_input, verb, with_client
+from clientctl.cli.options import (
+    FROM_KEY,
+    INT64,
+    PREFIX,
+    check_range,
+    combined,
+    parse_bytes,
+    parse_lease_id,
+)
+from clientctl.cli.output.formats import write_reply
+from clientctl.cli.output.streams import DONE, say, write
+from clientctl.cli.parsing import Verb
+from clientctl.cli.settings import Settings
+from clientctl.config import VALUE_BYTES_MAX
+from raftd.shared.session_stream.kinds import Kind
+
+if TYPE_CHECKING:
+    from clientctl.cli.output.ranges import RangeOutput
+    from clientctl.client import Client
+    from raftd.shared.pb.kv_pb2 import KeyValue
+    from raftd.shared.pb.rpc_pb2 import (
+        DeleteRangeRequest,
+        DeleteRangeResponse,
+        PutRequest,
+        PutResponse,
+        RangeRequest,
+        ResponseHeader,
+    )
+
+_SORT_TARGETS = ("key", "version", "create", "modify", "value")
+_ORDERS = ("ascend", "descend")
+_CONSISTENCIES = {
+    "l": "linearizable",
+    "s": "serializable",
+    "linearizable": "linearizable",
+    "serializable": "serializable",
+}
+
+
+def _choice(*names: str) -> "click.Choice[str]":
+    return click.Choice(names, case_sensitive=False)
+
+
+_KEY = click.argument("key", callback=parse_bytes)
+_RANGE_END = click.argument("range_end", required=False, callback=parse_bytes)
+_PREV_KV = click.option("--prev-kv", is_flag=True, help="Show the previous key and value too.")
+_PUT = combined(
+    _KEY,
+    click.argument("value", required=False, callback=parse_bytes),
+    _PREV_KV,
+    click.option("--ignore-value", is_flag=True, help="Keep the value, and make a new version."),
+    click.option("--ignore-lease", is_flag=True, help="Keep the lease."),
+    click.option(
+        "--lease",
+        callback=parse_lease_id,
+        default="0",
+        help="Delete the key when this lease ends.",
+        metavar="ID",
+    ),
+)
+_GET = combined(
+    _KEY,
+    _RANGE_END,
+    PREFIX,
+    FROM_KEY,
+    click.option("--limit", type=INT64, default=0, help="Show at most this many keys; 0: all."),
+    click.option("--rev", type=INT64, default=0, help="Read at this revision; 0: the newest."),
+    click.option("--keys-only", is_flag=True, help="Show the keys without the values."),
+    click.option("--count-only", is_flag=True, help="Show the number of keys."),
+    click.option("--print-value-only", is_flag=True, help="Show the values without the keys."),
+    click.option("--sort-by", type=_choice(*_SORT_TARGETS), default="key", help="Field to sort by."),
+    click.option("--order", type=_choice(*_ORDERS), default=None, help="Direction to sort in."),
+    click.option(
+        "--consistency",
+        type=_choice(*_CONSISTENCIES),
+        default="l",
+        help="Linearizable (l) or serializable (s) read.",
+    ),
+    click.option("--min-mod-rev", type=INT64, default=0, help="Keys changed at this revision or later."),
+    click.option("--max-mod-rev", type=INT64, default=0, help="Keys changed at this revision or earlier."),
+    click.option("--min-create-rev", type=INT64, default=0, help="Keys created at this revision or later."),
+    click.option("--max-create-rev", type=INT64, default=0, help="Keys created at this revision or earlier."),
+)
+# With it etcdctl 3.6 deletes a range at once.
+_AT_ONCE = click.option("--range", is_flag=True, hidden=True, expose_value=False)
+_DEL = combined(_KEY, _RANGE_END, PREFIX, FROM_KEY, _PREV_KV, _AT_ONCE)
+
+
+# Requests
+
+
+def _put_request(
+    key: bytes, value: bytes | None, prev_kv: bool, ignore_value: bool, ignore_lease: bool, lease: int
+) -> "PutRequest":
+    from clientctl.requests import put_request
+
+    if ignore_value and value is not None:
+        raise click.UsageError("put needs no value when --ignore-value is set")
+    if value is None and not ignore_value:
+        raise click.UsageError("put needs a value")
+    if ignore_lease and lease:
+        raise click.UsageError("--lease and --ignore-lease exclude each other")
+    return put_request(
+        key, value or b"", prev_kv=prev_kv, ignore_value=ignore_value, ignore_lease=ignore_lease, lease=lease
+    )
+
+
+def _get_request(
+    key: bytes,
+    range_end: bytes | None,
+    prefix: bool,
+    from_key: bool,
+    limit: int,
+    rev: int,
+    keys_only: bool,
+    count_only: bool,
+    sort_by: str,
+    order: str | None,
+    consistency: str,
+    print_value_only: bool,
+    min_mod_rev: int,
+    max_mod_rev: int,
+    min_create_rev: int,
+    max_create_rev: int,
+) -> "RangeRequest":
+    from clientctl.requests import range_request
+
+    check_range(range_end, prefix, from_key)
+    if keys_only and count_only:
+        raise click.UsageError("--keys-only and --count-only exclude each other")
+    return range_request(
+        key,
+        range_end,
+        prefix=prefix,
+        from_key=from_key,
+        limit=limit,
+        revision=rev,
+        keys_only=keys_only,
+        count_only=count_only,
+        sort_by="mod" if sort_by == "modify" else sort_by,  # type: ignore[arg-type]
+        order=order or "none",  # type: ignore[arg-type]
+        consistency=_CONSISTENCIES[consistency],  # type: ignore[arg-type]
+        min_mod_revision=min_mod_rev,
+        max_mod_revision=max_mod_rev,
+        min_create_revision=min_create_rev,
+        max_create_revision=max_create_rev,
+    )
+
+
+def _del_request(
+    key: bytes, range_end: bytes | None, prefix: bool, from_key: bool, prev_kv: bool
+) -> "DeleteRangeRequest":
+    from clientctl.requests import delete_request
+
+    check_range(range_end, prefix, from_key)
+    return delete_request(key, range_end, prefix=prefix, from_key=from_key, prev_kv=prev_kv)
+
+
+TXN_LINES = {
+    name: click.command(name, cls=Verb, add_help_option=False)(parameters(build))
+    for name, parameters, build in (
+        ("put", _PUT, _put_request),
+        ("get", _GET, _get_request),
+        ("del", _DEL, _del_request),
+    )
+}
+"""Commands that return the request instead of sending it. `clientctl.cli.keys.txn` parses its lines with
+them."""
+
+
+# Verbs
+
+
+def add_verbs(group: click.Group) -> None:
+    """Add the verbs put, get and del to the root command."""
+    ttl = click.option(
+        "--ttl", type=click.IntRange(1, (1 << 63) - 1), help="Delete the key after this many seconds."
+    )
+    verb(group, "put")(_PUT(ttl(_put)))
+    verb(group, "get")(_GET(_get))
+    verb(group, "del")(_DEL(_del))
+
+
+def _put(
+    settings: Settings, value: bytes | None, ignore_value: bool, ttl: int | None, **parameters: Any
+) -> int:
+    """Set KEY to VALUE, or to the bytes on standard input.
+
+    Give a value that begins with a dash after "--".
+    """
+    from raftd.shared.pb.rpc_pb2 import PutResponse
+
+    if value is None and not ignore_value:
+        value = _read_value(settings)
+    request = _put_request(value=value, ignore_value=ignore_value, **parameters)
+    if ttl and (request.lease or request.ignore_lease):
+        raise click.UsageError("--ttl excludes --lease and --ignore-lease")
+
+    async def put(client: "Client") -> "PutResponse":
+        if ttl:
+            request.lease = (await client.lease_grant(ttl)).ID
+        return await client.execute_put(request)
+
+    if ttl:
+        reply = with_client(settings, put, writes=True)
+    else:
+        reply = execute_write(settings, Kind.PUT, request, PutResponse(), put)
+    _show_put(settings, reply)
+    return DONE
+
+
+def _read_value(settings: Settings) -> bytes:
+    """Return the bytes on standard input. Raises click's UsageError."""
+    if sys.stdin is not None and sys.stdin.isatty() and not settings.as_etcdctl:
+        say("Type the value, and end it with Ctrl-D.")
+    value = read_input(lambda stream: stream.read(VALUE_BYTES_MAX + 1))
+    if len(value) > VALUE_BYTES_MAX:
+        raise click.UsageError(f"the value on standard input has more than {VALUE_BYTES_MAX} bytes")
+    if settings.as_etcdctl and not value:
+        raise click.UsageError("put command needs 1 argument and input from stdin or 2 arguments")
+    return value
+
+
+def _get(settings: Settings, **parameters: Any) -> int:
+    """Show KEY, or a range of keys.
+
+    The range is from KEY up to but without RANGE_END.
+
+    Exits with 1 if a single key is absent.
+    """
+    values_only = parameters["print_value_only"]
+    if values_only and settings.write_out != "simple":
+        raise click.UsageError("--print-value-only is for simple output only")
+    request = _get_request(**parameters)
+    from clientctl.cli.output.ranges import range_output
+
+    output = range_output(settings, values_only=values_only, count_only=request.count_only)
+    count = with_client(settings, lambda client: _show_range(client, request, output))
+    return settings.negative if not request.range_end and count == 0 else DONE
+
+
+async def _show_range(client: "Client", request: "RangeRequest", output: "RangeOutput") -> int:
+    """Show each page of a range when it arrives, and return the number of keys in the range.
+
+    Raises `NotDone`, which says if a part has been shown.
+    """
+    from clientctl.errors import NotDone
+
+    if output.needs_widths:
+        async for page in client.execute_range_pages(request):
+            output.measure(page)
+            request.revision = request.revision or page.header.revision
+    count = shown = 0
+    try:
+        async for page in client.execute_range_pages(request):
+            write(output.page(page))
+            count = count or page.count
+            shown += len(page.kvs)
+    except NotDone as error:
+        if not shown:
+            raise
+        text = f"{error.text}; the output is incomplete: it ends after {shown} keys"
+        raise NotDone(error.code, text) from None
+    write(output.end())
+    return count
+
+
+def _del(settings: Settings, **parameters: Any) -> int:
+    """Delete KEY, or a range of keys, and show their number.
+
+    The range is from KEY up to but without RANGE_END.
+    """
+    from raftd.shared.pb.rpc_pb2 import DeleteRangeResponse
+
+    request = _del_request(**parameters)
+    reply = execute_write(
+        settings,
+        Kind.DELETE_RANGE,
+        request,
+        DeleteRangeResponse(),
+        lambda client: client.execute_delete(request),
+    )
+    _show_delete(settings, reply)
+    return DONE
+
+
+# Output
+
+
+def _show_put(settings: Settings, reply: "PutResponse") -> None:
+    from clientctl.cli.output import replies
+
+    def table() -> bytes:
+        previous = _pairs(settings, [reply.prev_kv]) if reply.HasField("prev_kv") else b""
+        return _header(reply.header) + previous
+
+    write_reply(
+        settings, reply, lambda: replies.simple_put(reply, replies.show_as(hex=settings.hex)), table=table
+    )
+
+
+def _show_delete(settings: Settings, reply: "DeleteRangeResponse") -> None:
+    from clientctl.cli.output import replies
+
+    def table() -> bytes:
+        previous = _pairs(settings, reply.prev_kvs) if reply.prev_kvs else b""
+        return replies.table(("DELETED",), [[str(reply.deleted)]]) + previous
+
+    write_reply(
+        settings, reply, lambda: replies.simple_delete(reply, replies.show_as(hex=settings.hex)), table=table
+    )
+
+
+def _pairs(settings: Settings, pairs: "Sequence[KeyValue]") -> bytes:
+    from clientctl.cli.output import replies
+
+    rows = [replies.pair_row(pair, replies.show_as(hex=settings.hex)) for pair in pairs]
+    return replies.table(replies.PAIR_HEADINGS, rows)
+
+
+def _header(header: "ResponseHeader") -> bytes:
+    from clientctl.cli.output import replies
+
+    row = [f"{header.cluster_id:x}", f"{header.member_id:x}", str(header.revision), str(header.raft_term)]
+    return replies.table(("CLUSTER ID", "MEMBER ID", "REVISION", "RAFT TERM"), [row])

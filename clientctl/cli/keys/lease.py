@@ -1,0 +1,154 @@
+"""The verbs lease grant, revoke, keep-alive, timetolive and list."""
+
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from clientctl.cli.command import subgroup, verb, with_client
+from clientctl.cli.options import parse_lease_id
+from clientctl.cli.output.formats import refuse_formats, write_reply
+from clientctl.cli.output.streams import DONE, write
+from clientctl.cli.settings import Settings
+
+if TYPE_CHECKING:
+    from clientctl.client import Client
+    from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveResponse, LeaseTimeToLiveResponse, ResponseHeader
+
+_SECONDS = click.IntRange(-(1 << 63), (1 << 63) - 1)
+"""All times that a request can hold. The server raises times that are too short, and refuses too long
+ones."""
+_ID = click.argument("lease", callback=parse_lease_id)
+
+
+def add_verbs(group: click.Group) -> None:
+    """Add the verb lease to the root command."""
+    lease = subgroup("lease", "Manage leases, which delete their keys when they end.")
+    group.add_command(lease)
+    once = click.option("--once", is_flag=True, help="Renew once, and exit.")
+    keys = click.option("--keys", is_flag=True, help="Show the attached keys too.")
+    verb(lease, "grant")(click.argument("ttl", type=_SECONDS)(_grant))
+    verb(lease, "revoke")(_ID(_revoke))
+    verb(lease, "keep-alive")(_ID(once(_keep_alive)))
+    verb(lease, "timetolive")(_ID(keys(_time_to_live)))
+    verb(lease, "list")(_list)
+
+
+def _grant(settings: Settings, ttl: int) -> int:
+    """Grant a lease of TTL seconds, for `put --lease`."""
+    refuse_formats(settings, "table")
+    reply = with_client(settings, lambda client: client.lease_grant(ttl), writes=True)
+    write_reply(
+        settings,
+        reply,
+        lambda: b"lease %016x granted with TTL(%ds)\n" % (reply.ID, reply.TTL),
+        json=lambda: _json(reply.header, {"ID": reply.ID, "TTL": reply.TTL, "Error": reply.error}),
+    )
+    return DONE
+
+
+def _revoke(settings: Settings, lease: int) -> int:
+    """End a lease, and delete the keys that are attached to it."""
+    from clientctl.errors import InvalidRequest
+
+    refuse_formats(settings, "table")
+    try:
+        reply = with_client(settings, lambda client: client.lease_revoke(lease), writes=True)
+    except InvalidRequest as error:
+        text = f"failed to revoke lease ({error.text})" if settings.as_etcdctl else error.text
+        raise InvalidRequest(error.code, text) from None
+    write_reply(settings, reply, lambda: b"lease %016x revoked\n" % lease)
+    return DONE
+
+
+def _keep_alive(settings: Settings, lease: int, once: bool) -> int:
+    """Keep a lease alive until interrupted.
+
+    Exits with 1 if the lease has ended.
+    """
+    from clientctl.errors import InvalidRequest
+    from raftd.shared import errors
+
+    refuse_formats(settings, "table")
+    if not once:
+        return with_client(settings, lambda client: _keep(settings, client, lease), writes=True)
+    reply = with_client(settings, lambda client: client.lease_keep_alive(lease), writes=True)
+    if reply.TTL <= 0:
+        raise InvalidRequest(*errors.LEASE_NOT_FOUND)
+    _show_renewal(settings, reply)
+    return DONE
+
+
+async def _keep(settings: Settings, client: "Client", lease: int) -> int:
+    import trio
+
+    left_s = settings.timeout
+    while True:
+        asked_at = trio.current_time()
+        reply = await client.lease_keep_alive(lease, timeout=left_s)
+        if reply.TTL <= 0:
+            if settings.write_out == "simple":
+                write(b"lease %016x expired or revoked.\n" % lease)
+            return settings.negative
+        _show_renewal(settings, reply)
+        await trio.sleep_until(asked_at + reply.TTL / 3)
+        left_s = max(0.0, asked_at + reply.TTL - trio.current_time())
+
+
+def _show_renewal(settings: Settings, reply: "LeaseKeepAliveResponse") -> None:
+    write_reply(
+        settings,
+        reply,
+        lambda: b"lease %016x keepalived with TTL(%d)\n" % (reply.ID, reply.TTL),
+        json=lambda: _json(reply.header, {"ID": reply.ID, "TTL": reply.TTL}),
+    )
+
+
+def _time_to_live(settings: Settings, lease: int, keys: bool) -> int:
+    """Show the time that a lease has left.
+
+    Exits with 1 if the lease has ended.
+    """
+    refuse_formats(settings, "table")
+    reply = with_client(settings, lambda client: client.lease_time_to_live(lease, keys=keys))
+    write_reply(
+        settings,
+        reply,
+        lambda: _time_to_live_line(reply, keys=keys),
+        json=lambda: _json(reply.header, _time_to_live_json(reply)),
+    )
+    return DONE if reply.TTL > 0 else settings.negative
+
+
+def _time_to_live_line(reply: "LeaseTimeToLiveResponse", *, keys: bool) -> bytes:
+    if reply.TTL <= 0:
+        return b"lease %016x already expired\n" % reply.ID
+    line = b"lease %016x granted with TTL(%ds), remaining(%ds)" % (reply.ID, reply.grantedTTL, reply.TTL)
+    return line + (b", attached keys([%s])" % b" ".join(reply.keys) if keys else b"") + b"\n"
+
+
+def _time_to_live_json(reply: "LeaseTimeToLiveResponse") -> dict[str, Any]:
+    from clientctl.cli.output import replies
+
+    keys = [replies.json_value(key) for key in reply.keys] or None
+    return {"id": reply.ID, "ttl": reply.TTL, "granted-ttl": reply.grantedTTL, "keys": keys}
+
+
+def _list(settings: Settings) -> int:
+    """Show the ids of all leases."""
+    refuse_formats(settings, "table")
+    reply = with_client(settings, lambda client: client.leases())
+    write_reply(
+        settings,
+        reply,
+        lambda: (
+            b"found %d leases\n" % len(reply.leases) + b"".join(b"%016x\n" % one.ID for one in reply.leases)
+        ),
+        json=lambda: _json(reply.header, {"leases": [{"id": lease.ID} for lease in reply.leases]}),
+    )
+    return DONE
+
+
+def _json(header: "ResponseHeader", fields: dict[str, Any]) -> dict[str, Any]:
+    """Return a reply as etcdctl has it for leases: the header's fields stand beside the others."""
+    numbers = ("cluster_id", "member_id", "revision", "raft_term")
+    return {**{name: getattr(header, name) for name in numbers}, **fields}

@@ -1,0 +1,111 @@
+"""The verbs lock and elect."""
+
+import os
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+import click
+
+from clientctl.cli.command import run_command, until_signal, verb, with_client
+from clientctl.cli.options import parse_bytes
+from clientctl.cli.output.formats import refuse_formats, write_reply
+from clientctl.cli.output.streams import DONE, Interrupted, say_error
+from clientctl.cli.settings import Settings
+from clientctl.config import ELECTION_TTL_S, LOCK_TTL_S
+
+if TYPE_CHECKING:
+    from clientctl.client import Client
+    from raftd.shared.pb.rpc_pb2 import RangeResponse
+
+_SECONDS = click.IntRange(1, (1 << 63) - 1)
+_TTL_HELP = "Seconds until the place is free again if this program crashes."
+
+
+def add_verbs(group: click.Group) -> None:
+    """Add the verbs lock and elect to the root command."""
+    name = click.argument("name", callback=parse_bytes)
+    command = click.argument("command", nargs=-1, type=click.UNPROCESSED)
+    lock_ttl = click.option("--ttl", type=_SECONDS, default=LOCK_TTL_S, help=_TTL_HELP)
+    verb(group, "lock")(name(command(lock_ttl(_lock))))
+    value = click.argument("value", required=False, callback=parse_bytes)
+    listen = click.option("-l", "--listen", is_flag=True, help="Show the leaders, without standing.")
+    ttl = click.option("--ttl", type=_SECONDS, default=ELECTION_TTL_S, help=_TTL_HELP)
+    verb(group, "elect")(name(value(listen(ttl(_elect)))))
+
+
+def _lock(settings: Settings, name: bytes, command: Sequence[str], ttl: int) -> int:
+    """Hold the lock NAME until interrupted, or while a command runs.
+
+    Without a command, the holder's key is shown once the lock is held. A command has the key and its revision
+    in ETCD_LOCK_KEY and ETCD_LOCK_REV, and clientctl exits with its status. If the lock is lost, because no
+    server answers, the command gets SIGTERM.
+    """
+    refuse_formats(settings, "table")
+
+    async def hold(client: "Client") -> int:
+        held = False
+
+        async def run() -> int:
+            nonlocal held
+            async with client.lock(name, ttl=ttl) as lock:
+                held = True
+                if not command:
+                    _show(settings, await client.get(lock.key))
+                    await sleep_forever()
+                variables = {"ETCD_LOCK_KEY": os.fsdecode(lock.key), "ETCD_LOCK_REV": str(lock.revision)}
+                status, problem = await run_command(command, variables)
+            if problem:
+                say_error(problem)
+            return status
+
+        from trio import sleep_forever
+
+        status = await until_signal(run)
+        if status is None and not (held and not command):
+            raise Interrupted("interrupted; the lock is not held")
+        return status or DONE
+
+    return with_client(settings, hold, writes=True)
+
+
+def _elect(settings: Settings, name: bytes, value: bytes | None, listen: bool, ttl: int) -> int:
+    """Stand for the election NAME, or show its leader.
+
+    Once elected, proclaim VALUE, and lead until interrupted. With -l, show the leader's key and value, now
+    and after each change.
+    """
+    refuse_formats(settings, "table")
+    if listen and value is not None:
+        raise click.UsageError("a value is given, but -l only listens")
+    if not listen and value is None:
+        raise click.UsageError("elect needs a value, or -l")
+
+    async def stand(client: "Client") -> int:
+        won = False
+
+        async def lead() -> None:
+            nonlocal won
+            async with client.election(name, ttl=ttl).campaign(value or b"") as leadership:
+                won = True
+                _show(settings, await client.get(leadership.key))
+                await sleep_forever()
+
+        from trio import sleep_forever
+
+        await until_signal(lead)
+        if not won:
+            raise Interrupted("interrupted; not elected")
+        return DONE
+
+    async def observe(client: "Client") -> int:
+        with client.election(name).observe() as observation:
+            while True:
+                _show(settings, await observation.receive())
+
+    return with_client(settings, observe if listen else stand, writes=not listen)
+
+
+def _show(settings: Settings, reply: "RangeResponse") -> None:
+    from clientctl.cli.output import replies
+
+    write_reply(settings, reply, lambda: replies.simple_range(reply, replies.show_as(hex=settings.hex)))

@@ -1,0 +1,106 @@
+"""The verb txn, which reads a transaction in etcdctl's syntax from standard input."""
+
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from typing import TYPE_CHECKING
+
+import click
+
+from clientctl.cli.command import execute_write, verb, with_client
+from clientctl.cli.input_lines import InputLines
+from clientctl.cli.keys.kv import TXN_LINES
+from clientctl.cli.output.formats import refuse_formats, write_reply
+from clientctl.cli.output.streams import DONE, say, write
+from clientctl.cli.parsing import InvalidInput
+from clientctl.cli.settings import Settings
+from clientctl.config import TXN_LINE_BYTES_MAX
+from raftd.shared.session_stream.kinds import Kind
+
+if TYPE_CHECKING:
+    from clientctl.requests import Operation
+    from raftd.shared.pb.rpc_pb2 import TxnRequest, TxnResponse
+
+
+def add_verbs(group: click.Group) -> None:
+    """Add the verb txn to the root command."""
+    interactive = click.option("-i", "--interactive", is_flag=True, help="Prompt for each section.")
+    verb(group, "txn")(interactive(_txn))
+
+
+def _txn(settings: Settings, interactive: bool) -> int:
+    """Do operations atomically, if conditions hold.
+
+    Standard input has three sections, each ended by an empty line: conditions such as value("k") = "v", the
+    operations if all of them hold (put, get and del, as on the command line), and the operations otherwise.
+
+    Exits with 1 if a condition is false.
+    """
+    from clientctl.cli.keys.txn_parser import ScriptError, check_end, parse_comparison, read_section
+    from clientctl.cli.output import replies
+    from clientctl.requests import txn_request
+
+    refuse_formats(settings, "table")
+    titles = ("compares:", "success requests (get, put, del):", "failure requests (get, put, del):")
+    lines = InputLines(TXN_LINE_BYTES_MAX)
+    sections: list[list[str]] = []
+    try:
+        for title in titles:
+            if interactive and settings.as_etcdctl:
+                write(f"{title}\n".encode())
+            elif interactive:
+                say(title)
+            sections.append(list(read_section(lines.read, is_last=title is titles[-1])))
+        if not (interactive or settings.as_etcdctl or sys.stdin.isatty()):
+            with _without_waiting():
+                check_end(lines.read)
+        conditions = [parse_comparison(line) for line in sections[0]]
+        success, failure = ([_operation(line) for line in section] for section in sections[1:])
+    except ScriptError as error:
+        raise InvalidInput(str(error)) from None
+    request = txn_request(conditions, success, failure)
+    reply = _execute(settings, request)
+    write_reply(settings, reply, lambda: replies.simple_txn(reply, replies.show_as(hex=settings.hex)))
+    return DONE if reply.succeeded else settings.negative
+
+
+@contextmanager
+def _without_waiting() -> Iterator[None]:
+    """Within the block, standard input ends where it would block: a program may keep its pipe open until it
+    has the answer."""
+    with ExitStack() as undo:
+        with suppress(OSError):  # not a file
+            undo.callback(os.set_blocking, sys.stdin.fileno(), os.get_blocking(sys.stdin.fileno()))
+            os.set_blocking(sys.stdin.fileno(), False)
+        yield
+
+
+def _execute(settings: Settings, request: "TxnRequest") -> "TxnResponse":
+    from clientctl.cli.fast_start.call import call
+    from clientctl.requests import is_read_only
+    from raftd.shared.pb.rpc_pb2 import TxnResponse
+
+    if not is_read_only(request):
+        return execute_write(
+            settings, Kind.TXN, request, TxnResponse(), lambda client: client.execute_txn(request)
+        )
+    reply = call(settings, "/etcdserverpb.KV/Txn", request.SerializeToString())
+    if reply is not None:
+        return TxnResponse.FromString(reply)
+    return with_client(settings, lambda client: client.execute_txn(request), writes=True)
+
+
+def _operation(line: str) -> "Operation":
+    from clientctl.cli.keys.txn_parser import ScriptError, split_words
+
+    name, *arguments = (word.decode("utf-8", "surrogateescape") for word in split_words(line))
+    command = TXN_LINES.get(name)
+    if command is None:
+        raise ScriptError(f"not put, get or del: {line}")
+    try:
+        with command.make_context(name, arguments) as context:
+            operation: Operation = command.invoke(context)
+    except click.UsageError as error:
+        raise ScriptError(f"{line}: {error.format_message()}") from None
+    return operation

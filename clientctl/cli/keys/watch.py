@@ -1,0 +1,259 @@
+"""The verbs watch and compaction."""
+
+import os
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from clientctl.cli.command import run_command, verb, while_read, with_client
+from clientctl.cli.input_lines import InputLines
+from clientctl.cli.options import FROM_KEY, INT64, PREFIX, check_range, combined, parse_bytes
+from clientctl.cli.output.formats import refuse_formats, write_reply
+from clientctl.cli.output.quoting import quoted
+from clientctl.cli.output.streams import (
+    DONE,
+    ETCDCTL_BROKEN_OFF,
+    ETCDCTL_INVALID_INPUT,
+    NEGATIVE,
+    NotShown,
+    say,
+    say_error,
+    write,
+)
+from clientctl.cli.parsing import Verb
+from clientctl.cli.settings import Settings
+from clientctl.config import WATCH_LINE_BYTES_MAX
+
+if TYPE_CHECKING:
+    from clientctl.client import Client
+    from clientctl.watch import Watch
+    from raftd.shared.pb.kv_pb2 import Event
+    from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchResponse
+
+_COMMAND = "clientctl.command_of_watch"
+
+_WATCH = combined(
+    click.argument("key", required=False, callback=parse_bytes),
+    click.argument("range_end", required=False, callback=parse_bytes),
+    PREFIX,
+    FROM_KEY,
+    click.option("--rev", type=INT64, default=0, help="Begin at this revision; 0: now."),
+    click.option("--prev-kv", is_flag=True, help="Show the previous key and value too."),
+    click.option("--progress-notify", is_flag=True, help="Show the server's revision while nothing changes."),
+)
+
+
+def add_verbs(group: click.Group) -> None:
+    """Add the verbs watch and compaction to the root command."""
+    interactive = click.option("-i", "--interactive", is_flag=True, help="Read watches from standard input.")
+    verb(group, "watch", cls=_WithCommand)(interactive(_WATCH(_watch)))
+    physical = click.option("--physical", is_flag=True, help="Wait until the disk is compacted too.")
+    verb(group, "compaction")(click.argument("revision", type=INT64)(physical(_compaction)))
+
+
+class _WithCommand(Verb):
+    """A verb whose arguments after "--" are a command of the user's."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        if "--" in args:
+            position = args.index("--")
+            ctx.meta[_COMMAND] = tuple(args[position + 1 :])
+            args = args[:position]
+        return super().parse_args(ctx, args)
+
+
+def _request(
+    key: bytes | None,
+    range_end: bytes | None,
+    prefix: bool,
+    from_key: bool,
+    rev: int,
+    prev_kv: bool,
+    progress_notify: bool,
+) -> "tuple[WatchCreateRequest, Sequence[str]]":
+    """Return the request for a watch, and the user's command for its events."""
+    from clientctl.requests import watch_request
+
+    command = click.get_current_context().meta.get(_COMMAND, ())
+    if key is None:
+        key, range_end = _range_of_variables()
+    check_range(range_end, prefix, from_key)
+    request = watch_request(
+        key,
+        range_end,
+        prefix=prefix,
+        from_key=from_key,
+        start_revision=rev,
+        prev_kv=prev_kv,
+        progress_notify=progress_notify,
+    )
+    return request, command
+
+
+def _range_of_variables() -> tuple[bytes, bytes | None]:
+    """Return key and range end from the environment. Raises click's UsageError if there is no key."""
+    for prefix in (b"CLIENTCTL", b"ETCDCTL"):
+        if (key := os.environb.get(prefix + b"_WATCH_KEY")) is not None:
+            return key, os.environb.get(prefix + b"_WATCH_RANGE_END") or None
+    raise click.UsageError("watch needs a key or a prefix")
+
+
+_LINE = click.command("watch", cls=_WithCommand, add_help_option=False)(_WATCH(_request))
+
+
+def _watch(settings: Settings, interactive: bool, **parameters: Any) -> int:
+    """Show changes of KEY, or of a range of keys.
+
+    The range is from KEY up to but without RANGE_END. The watch ends when interrupted.
+
+    A command after "--" is run for each event, with ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE,
+    ETCD_WATCH_KEY and ETCD_WATCH_VALUE in its environment. The watch goes on when a connection is lost, and
+    misses no event.
+
+    With -i, each line of standard input begins a watch ("watch KEY --prefix") or asks for the "progress".
+    """
+    from clientctl.errors import Compacted, WatchCanceled
+
+    refuse_formats(settings, "table")
+    request, command = (None, ()) if interactive else _request(**parameters)
+
+    async def show(client: "Client") -> int:
+        if request is None:
+            return await while_read(lambda: _read_watches(settings, client))
+        async with client.watch_request(request) as watch:
+            return await while_read(lambda: _show_all(settings, watch, command))
+
+    try:
+        return with_client(settings, show)
+    except (Compacted, WatchCanceled) as ended:
+        if not settings.as_etcdctl:
+            raise
+        say(f"watch was canceled ({ended.text})")
+        say_error("watch is canceled by the server")
+        return ETCDCTL_BROKEN_OFF
+
+
+async def _show_all(settings: Settings, watch: "Watch", command: Sequence[str]) -> int:
+    """Show all events. Returns an exit status when a command of the user's has failed."""
+    while True:
+        response = await watch.receive()
+        if not response.events:
+            write(b"progress notify: %d\n" % response.header.revision)
+        _show(settings, response)
+        for event in response.events if command else ():
+            if not await _run(command, response.header.revision, event):
+                return NEGATIVE
+
+
+def _show(settings: Settings, response: "WatchResponse") -> None:
+    from clientctl.cli.output import replies
+
+    response.ClearField("watch_id")  # etcdctl does not write it either
+    write_reply(
+        settings,
+        response,
+        lambda: _simple(settings, response),
+        json=lambda: {
+            "Header": replies.json_value(response.header),
+            "Events": [replies.json_value(event) for event in response.events],
+            "CompactRevision": response.compact_revision,
+            "Canceled": response.canceled,
+            "Created": response.created,
+        },
+    )
+
+
+def _simple(settings: Settings, response: "WatchResponse") -> bytes:
+    from clientctl.cli.output import replies
+
+    show = replies.show_as(hex=settings.hex)
+    lines = b""
+    for event in response.events:
+        previous = replies.simple_pair(event.prev_kv, show) if event.HasField("prev_kv") else b""
+        kind = b"DELETE\n" if event.type else b"PUT\n"
+        lines += kind + previous + replies.simple_pair(event.kv, show)
+    return lines
+
+
+async def _run(command: Sequence[str], revision: int, event: "Event") -> bool:
+    """Run the user's command for one event. False, after an error message, if it failed."""
+    variables = {
+        "ETCD_WATCH_REVISION": str(revision),
+        "ETCD_WATCH_EVENT_TYPE": '"DELETE"' if event.type else '"PUT"',
+        "ETCD_WATCH_KEY": quoted(event.kv.key),
+        "ETCD_WATCH_VALUE": quoted(event.kv.value),
+    }
+    status, problem = await run_command(command, variables)
+    if status:
+        words = " ".join(quoted(os.fsencode(word)) for word in command)
+        say(f"command [{words}] error ({problem})")
+    return status == 0
+
+
+async def _read_watches(settings: Settings, client: "Client") -> int:
+    """Begin a watch for each line, until the input ends."""
+    import trio
+
+    from clientctl.errors import KeyValueError
+
+    lines = InputLines(WATCH_LINE_BYTES_MAX)
+    watches: list[Watch] = []
+    failures: list[Exception] = []
+    status = DONE
+
+    async def show(watch: "Watch", command: Sequence[str]) -> None:
+        nonlocal status
+        try:
+            async with watch:
+                status = await _show_all(settings, watch, command)
+        except (KeyValueError, NotShown) as error:
+            failures.append(error)
+        nursery.cancel_scope.cancel()
+
+    async with trio.open_nursery() as nursery:
+        while line := await trio.to_thread.run_sync(lines.read, abandon_on_cancel=True):
+            text = line.strip()
+            if text == "progress":
+                # One request is enough, because all watches get the answer.
+                for watch in watches[:1]:
+                    watch.request_progress()
+            elif text and (wanted := _parse(text)) is not None:
+                request, command = wanted
+                watches.append(client.watch_request(request))
+                nursery.start_soon(show, watches[-1], command)
+        if settings.as_etcdctl:
+            say_error("Error reading watch request line: EOF")
+            status = ETCDCTL_INVALID_INPUT
+        nursery.cancel_scope.cancel()
+    if failures:
+        raise failures[0]
+    return status
+
+
+def _parse(text: str) -> "tuple[WatchCreateRequest, Sequence[str]] | None":
+    """Parse a line such as `watch KEY --prefix`. None, after an error message, if it is malformed."""
+    from clientctl.cli.keys.txn_parser import ScriptError, split_words
+
+    try:
+        name, *words = (word.decode("utf-8", "surrogateescape") for word in split_words(text))
+        if name != "watch":
+            say(f"Invalid command {text} (only support watch)")
+            return None
+        with _LINE.make_context(name, words) as context:
+            wanted: tuple[WatchCreateRequest, Sequence[str]] = _LINE.invoke(context)
+            return wanted
+    except (click.UsageError, ScriptError) as error:
+        reason = error.format_message() if isinstance(error, click.UsageError) else str(error)
+        say(f"Invalid command {text} ({reason})")
+        return None
+
+
+def _compaction(settings: Settings, revision: int, physical: bool) -> int:
+    """Compact the history before REVISION.
+
+    Older revisions can no longer be read or watched.
+    """
+    with_client(settings, lambda client: client.compact(revision, physical=physical), writes=True)
+    write(b"compacted revision %d\n" % revision)
+    return DONE

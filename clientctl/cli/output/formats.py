@@ -1,0 +1,81 @@
+"""Writes replies in the format that --write-out names."""
+
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from clientctl.cli.output.streams import write
+from clientctl.cli.settings import Settings
+
+if TYPE_CHECKING:
+    from google.protobuf.message import Message
+
+
+class UnsupportedFormat(click.UsageError):
+    """The verb has no such output."""
+
+    def __init__(self, write_out: str) -> None:
+        context = click.get_current_context()
+        verb = context.command_path.partition(" ")[2]
+        super().__init__(f"{write_out} is not an output format of {verb}", context)
+        self.write_out = write_out
+
+
+def refuse_formats(settings: Settings, *write_outs: str) -> None:
+    """Raise `UnsupportedFormat` if the user wants one of these formats. Call it before anything is sent."""
+    if settings.write_out in write_outs:
+        raise UnsupportedFormat(settings.write_out)
+
+
+def write_reply(
+    settings: Settings,
+    reply: "Message",
+    simple: Callable[[], bytes],
+    *,
+    json: Callable[[], Any] | None = None,
+    table: Callable[[], bytes] | None = None,
+) -> None:
+    """Write a server's reply.
+
+    `json` returns the value for JSON, if that is not the reply itself. Without `table` the verb has to refuse
+    this format first.
+    """
+    from clientctl.cli.output import replies
+
+    match settings.write_out:
+        case "json":
+            write(replies.json_line(replies.json_value(reply) if json is None else json()))
+        case "fields":
+            from clientctl.cli.output.fields_format import field_lines
+
+            write(field_lines(reply))
+        case "protobuf":
+            write(reply.SerializeToString())
+        case "table":
+            assert table is not None, "the format is refused before the call"
+            write(table())
+        case _:
+            write(simple())
+
+
+def write_rows(
+    settings: Settings,
+    headings: Sequence[str],
+    rows: Sequence[Sequence[str]],
+    *,
+    json: Callable[[], Any],
+    fields: Callable[[], bytes],
+) -> None:
+    """Write what is a table, and comma-separated lines in the simple format. There is no protobuf of it."""
+    from clientctl.cli.output import replies
+
+    match settings.write_out:
+        case "json":
+            write(replies.json_line(json()))
+        case "fields":
+            write(fields())
+        case "table":
+            write(replies.table(headings, rows))
+        case _:
+            write(replies.simple_lines(rows))

@@ -1,0 +1,207 @@
+"""Formats the keys and values of a range, page by page, as etcdctl formats the whole range."""
+
+from binascii import b2a_base64
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING
+
+from clientctl.cli.output.tables import Table, printable, table
+
+if TYPE_CHECKING:
+    from clientctl.cli.fast_start.plain_messages import PlainHeader, PlainPair, PlainRange
+    from clientctl.cli.settings import Settings
+    from raftd.shared.pb.kv_pb2 import KeyValue
+    from raftd.shared.pb.rpc_pb2 import RangeResponse, ResponseHeader
+
+    Pair = KeyValue | PlainPair
+    Page = RangeResponse | PlainRange
+
+Show = Callable[[bytes], bytes]
+
+PAIR_HEADINGS = ("KEY", "VALUE", "CREATE REVISION", "MOD REVISION", "VERSION", "LEASE")
+_HEADER_FIELDS = ("cluster_id", "member_id", "revision", "raft_term")
+_PAIR_FIELDS = ("key", "create_revision", "mod_revision", "version", "value", "lease")
+
+
+class RangeOutput:
+    """Formats pages of keys and values as simple lines.
+
+    If `needs_widths`, all pages are given to `measure` before the first one is given to `page`.
+    """
+
+    needs_widths = False
+
+    def __init__(self, show: Show, *, values_only: bool = False, count_only: bool = False) -> None:
+        self._show = show
+        self._values_only = values_only
+        self._count_only = count_only
+
+    def measure(self, page: "Page") -> None:
+        """Note how wide the columns of a table are."""
+
+    def page(self, page: "Page") -> bytes:
+        """Format the next page."""
+        return simple_range(page, self._show, values_only=self._values_only, count_only=self._count_only)
+
+    def end(self) -> bytes:
+        """Return what follows the last page."""
+        return b""
+
+
+class _CountTable(RangeOutput):
+    def page(self, page: "Page") -> bytes:
+        return table(("COUNT",), [[str(page.count)]])
+
+
+class _Json(RangeOutput):
+    """One object for all pages. The first page has the header and the count of the whole range."""
+
+    def __init__(self, show: Show) -> None:
+        super().__init__(show)
+        self._has_begun = self._has_pairs = self._more = False
+        self._count = 0
+
+    def page(self, page: "Page") -> bytes:
+        pairs = ",".join([_json_object(pair, _PAIR_FIELDS) for pair in page.kvs])
+        self._more = page.more
+        if self._has_begun:
+            return f",{pairs}".encode() if pairs else b""
+        self._has_begun, self._has_pairs, self._count = True, bool(pairs), page.count
+        header = _json_object(page.header, _HEADER_FIELDS)
+        return (f'{{"header":{header}' + (f',"kvs":[{pairs}' if pairs else "")).encode()
+
+    def end(self) -> bytes:
+        more = b',"more":true' if self._more else b""
+        count = b',"count":%d' % self._count if self._count else b""
+        return (b"]" if self._has_pairs else b"") + more + count + b"}\n"
+
+
+class _Fields(RangeOutput):
+    """As etcdctl's fields: the number of keys stands at the end."""
+
+    def __init__(self, show: Show) -> None:
+        super().__init__(show)
+        self._count: int | None = None
+        self._more = False
+
+    def page(self, page: "Page") -> bytes:
+        from clientctl.cli.output.fields_format import as_lines, header_lines, pair_lines
+
+        lines = [line for pair in page.kvs for line in pair_lines(pair)]
+        self._more = page.more
+        if self._count is None:
+            self._count = page.count
+            lines = [*header_lines(page.header), *lines]
+        return as_lines(lines)
+
+    def end(self) -> bytes:
+        from clientctl.cli.output.fields_format import as_lines, field
+
+        return as_lines([field("More", self._more), field("Count", self._count or 0)])
+
+
+class _Protobuf(RangeOutput):
+    """One RangeResponse for all pages, with the header and the count of the first one."""
+
+    def __init__(self, show: Show) -> None:
+        super().__init__(show)
+        self._count: int | None = None
+        self._more = False
+
+    def page(self, page: "Page") -> bytes:
+        from raftd.shared.pb.rpc_pb2 import RangeResponse
+
+        assert isinstance(page, RangeResponse), "the fast start has other formats"
+        self._more = page.more
+        header = page.header if self._count is None else None
+        self._count = page.count if self._count is None else self._count
+        return RangeResponse(header=header, kvs=page.kvs).SerializeToString()
+
+    def end(self) -> bytes:
+        from raftd.shared.pb.rpc_pb2 import RangeResponse
+
+        return RangeResponse(more=self._more, count=self._count or 0).SerializeToString()
+
+
+class _PairTable(RangeOutput):
+    needs_widths = True
+
+    def __init__(self, show: Show) -> None:
+        super().__init__(show)
+        self._table = Table(PAIR_HEADINGS)
+        self._has_head = self._has_rows = False
+
+    def measure(self, page: "Page") -> None:
+        self._table.measure(self._rows(page))
+
+    def page(self, page: "Page") -> bytes:
+        head = b"" if self._has_head else self._table.head()
+        self._has_head = True
+        self._has_rows = self._has_rows or len(page.kvs) > 0
+        return head + self._table.rows(self._rows(page))
+
+    def end(self) -> bytes:
+        return self._table.rule() if self._has_rows else b""
+
+    def _rows(self, page: "Page") -> list[list[str]]:
+        return [pair_row(pair, self._show) for pair in page.kvs]
+
+
+def range_output(settings: "Settings", *, values_only: bool, count_only: bool) -> RangeOutput:
+    """Return the output that the global flags ask for."""
+    show = show_as(hex=settings.hex)
+    match settings.write_out:
+        case "json":
+            return _Json(show)
+        case "fields":
+            return _Fields(show)
+        case "protobuf":
+            return _Protobuf(show)
+        case "table":
+            return _CountTable(show) if count_only else _PairTable(show)
+        case _:
+            return RangeOutput(show, values_only=values_only, count_only=count_only)
+
+
+def whole(output: RangeOutput, reply: "Page") -> bytes:
+    """Format a range that is one page."""
+    output.measure(reply)
+    return output.page(reply) + output.end()
+
+
+def show_as(*, hex: bool) -> Show:
+    r"""Return the function that writes a key or value: unchanged, or with `hex` as \xNN for each byte."""
+    return _as_hex if hex else bytes
+
+
+def _as_hex(data: bytes) -> bytes:
+    return b"".join(b"\\x%02x" % byte for byte in data)
+
+
+def simple_pair(pair: "Pair", show: Show) -> bytes:
+    """Format a key and its value, on a line each."""
+    return show(pair.key) + b"\n" + show(pair.value) + b"\n"
+
+
+def simple_range(reply: "Page", show: Show, *, values_only: bool = False, count_only: bool = False) -> bytes:
+    """Format the reply to a read: keys and values, or with `count_only` the count."""
+    if count_only:
+        return b"%d\n" % reply.count
+    if values_only:
+        return b"".join(show(pair.value) + b"\n" for pair in reply.kvs)
+    return b"".join(simple_pair(pair, show) for pair in reply.kvs)
+
+
+def pair_row(pair: "Pair", show: Show) -> list[str]:
+    """Return the row of a key and value in a table."""
+    numbers = (pair.create_revision, pair.mod_revision, pair.version, pair.lease)
+    return [printable(show(pair.key)), printable(show(pair.value)), *map(str, numbers)]
+
+
+def _json_object(message: "Pair | ResponseHeader | PlainHeader", names: Sequence[str]) -> str:
+    """Format a message as Go's JSON encoder does: without unset fields, and with bytes in base64."""
+    fields = [(name, getattr(message, name)) for name in names]
+    return "{" + ",".join([f'"{name}":{_json_value(value)}' for name, value in fields if value]) + "}"
+
+
+def _json_value(value: int | bytes) -> str:
+    return f'"{b2a_base64(value, newline=False).decode()}"' if isinstance(value, bytes) else str(value)

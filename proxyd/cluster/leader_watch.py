@@ -1,0 +1,209 @@
+"""The control plane: one `LeaderTable.Watch` per node, for as long as proxyd runs.
+
+It watches all of --endpoints and the members that they name, dials lost ones again, feeds the leader table,
+and keeps a data link to every node that answers. Nothing is polled: in a quiet minute only heartbeats come
+in.
+"""
+
+import math
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+
+import structlog
+import trio
+
+from proxyd import config
+from proxyd.cluster.dial import PROXY_METADATA, WATCH_TABLE, Dial
+from proxyd.cluster.leader_table import ForeignCluster, LeaderTable, Replaced
+from proxyd.cluster.node_link import NodeLink, redial_pause_s
+from raftd.shared import errors
+from raftd.shared.errors import Status
+from raftd.shared.pb.table_pb2 import TableUpdate, WatchTableRequest
+from raftd.shared.transport.stream import MessageStream, StreamEnded
+from raftd.shared.transport.tls.handshake_errors import is_refusal
+
+
+class Refused(Exception):
+    """The address answers, but cannot be an endpoint."""
+
+
+class Lost(Exception):
+    """The node at the address cannot be heard (any more)."""
+
+
+@dataclass(slots=True)
+class _Watch:
+    """The watch of one address, and the last that was logged about it."""
+
+    scope: trio.CancelScope
+    up: bool = False
+    last_said: str = ""
+    refusal: str = ""
+    is_wanted: bool = True
+    """False for a former member. Its watch ends with its connection: it may still have calls to answer."""
+
+
+class Endpoints:
+    """`links` holds the data link of every address whose watch stands."""
+
+    def __init__(
+        self,
+        addresses: Sequence[str],
+        table: LeaderTable,
+        dial: Dial,
+        proxy_id: str,
+        log: structlog.stdlib.BoundLogger,
+    ) -> None:
+        self.is_replaced = trio.Event()
+        """Set when another cluster has taken the place of this one: what this proxy knows is void."""
+        self._configured = tuple(addresses)
+        self._table = table
+        self._dial = dial
+        self._metadata: Mapping[str, str] = {PROXY_METADATA: proxy_id}
+        self._log = log
+        self._watches: dict[str, _Watch] = {}
+        self._links: dict[str, NodeLink] = {}
+
+    @property
+    def links(self) -> Mapping[str, NodeLink]:
+        return self._links
+
+    async def run(self) -> None:
+        """Run until cancelled. Also logs each change of leader."""
+        self._watches.clear()
+        async with trio.open_nursery() as nursery:
+            leader = self._table.leader
+            while True:
+                self._reconcile(nursery)
+                await self._table.wait_change()
+                if self._table.leader != leader:
+                    leader = self._table.leader
+                    self._log_leader()
+
+    def _log_leader(self) -> None:
+        leader = self._table.leader
+        if leader is None:
+            self._log.warning("no leader", term=self._table.term)
+        else:
+            name, address = self._table.name_of(leader.member_id), self._table.leader_address()
+            self._log.info("leader changed", leader=name, term=leader.term, address=address)
+
+    def _reconcile(self, nursery: trio.Nursery) -> None:
+        """Watch the configured addresses, and members that none of them speaks for."""
+        wanted = [*self._configured, *self._table.addresses_of_unknown_members(self._configured)]
+        wanted = wanted[: config.MAX_ENDPOINTS]
+        for address in wanted:
+            if address not in self._watches:
+                self._watches[address] = _Watch(trio.CancelScope())
+                nursery.start_soon(self._keep_watching, address, self._watches[address], nursery)
+        for address, watch in list(self._watches.items()):
+            watch.is_wanted = address in wanted
+            if not watch.is_wanted and not watch.up:
+                del self._watches[address]
+                watch.scope.cancel()
+
+    async def _keep_watching(self, address: str, watch: _Watch, nursery: trio.Nursery) -> None:
+        with watch.scope:
+            while watch.is_wanted:
+                pause_s = redial_pause_s()
+                try:
+                    await self._watch_once(address, watch, nursery)
+                except Lost as lost:
+                    if watch.up or not watch.last_said:
+                        event = "node down" if watch.up else "node not reachable yet"
+                        self._log.warning(event, address=address, reason=str(lost))
+                    watch.up, watch.last_said, watch.refusal = False, "lost", ""
+                except Refused as refused:
+                    if watch.last_said != str(refused):
+                        self._log.error("endpoint refused", address=address, reason=str(refused))
+                    watch.up, watch.last_said, watch.refusal = False, str(refused), str(refused)
+                    pause_s = config.REFUSED_REDIAL_S
+                finally:
+                    self._table.lost(address)
+                self._tell_refusals()
+                await trio.sleep(pause_s)
+        if self._watches.get(address) is watch:
+            del self._watches[address]
+        self._table.forget(address)
+
+    def _tell_refusals(self) -> None:
+        """Tell the leader table if no address can be an endpoint: then waiting for one is in vain."""
+        refusals = [f"{address}: {watch.refusal}" for address, watch in self._watches.items()]
+        all_refused = all(watch.refusal for watch in self._watches.values())
+        # For a replaced cluster the proxy restarts, and then serves the clients that retry.
+        is_permanent = all_refused and not self.is_replaced.is_set()
+        self._table.no_endpoint = "; ".join(refusals) if is_permanent else ""
+
+    async def _watch_once(self, address: str, watch: _Watch, nursery: trio.Nursery) -> None:
+        """Watch one address on a new connection. Raises Lost or Refused at the end."""
+        try:
+            async with (
+                self._dial(address) as channel,
+                channel.stream(WATCH_TABLE, WatchTableRequest(), metadata=self._metadata) as updates,
+            ):
+                await self._follow(address, watch, updates, nursery)
+        except ForeignCluster as foreign:
+            if isinstance(foreign, Replaced):
+                self.is_replaced.set()
+            raise Refused(str(foreign)) from foreign
+        except StreamEnded as ended:
+            raise Lost("it ended its stream") from ended
+        except OSError as error:
+            raise Lost(str(error)) from error
+        except Status as status:
+            if status.code in (errors.FAILED_PRECONDITION, errors.UNIMPLEMENTED) or is_refusal(status):
+                raise Refused(status.text) from status
+            raise Lost(str(status)) from status
+
+    async def _follow(
+        self, address: str, watch: _Watch, updates: MessageStream, nursery: trio.Nursery
+    ) -> None:
+        self._take(address, await _receive(updates, config.FIRST_UPDATE_TIMEOUT_S))
+        watch.up, watch.last_said, watch.refusal = True, "up", ""
+        self._tell_refusals()
+        self._log.info("node up", address=address, node=self._name(address))
+        link = self._links[address] = NodeLink(address, self._dial)
+        nursery.start_soon(link.run)
+        try:
+            while True:
+                self._take(address, await self._next_updates(address, updates, link))
+        finally:
+            # The link leaves the table first, so that nothing asks for it any more; then its reads move.
+            self._table.lost(address)
+            del self._links[address]
+            link.close()
+
+    async def _next_updates(self, address: str, updates: MessageStream, link: NodeLink) -> list[TableUpdate]:
+        """Take updates of a node. After one election timeout of silence it serves no reads; after some more
+        it is lost. A node that is busy with a very large answer does not count as silent: any other node
+        would take as long for it."""
+        patience_s = self._table.election_timeout_s
+        received_bytes = -1
+        while received_bytes != link.received_bytes:
+            received_bytes = link.received_bytes
+            with trio.move_on_after(patience_s):
+                return await updates.receive_all()
+            await trio.lowlevel.checkpoint()  # this program may be the one that was busy: look first
+        self._table.silent(address)
+        link.give_up_reads()
+        limit_s = max(config.SILENCE_MIN_S, config.SILENCE_ELECTION_TIMEOUTS * patience_s)
+        return await _receive(updates, limit_s - patience_s)
+
+    def _take(self, address: str, updates: Sequence[TableUpdate]) -> None:
+        now = trio.current_time()
+        for update in updates:
+            if not update.member_id:
+                raise Refused("it speaks for no member of a cluster")
+            self._table.observe(address, update, now)
+
+    def _name(self, address: str) -> str:
+        for view in self._table.live_nodes():
+            if view.address == address:
+                return self._table.name_of(view.member_id)
+        return ""
+
+
+async def _receive(updates: MessageStream, timeout_s: float = math.inf) -> list[TableUpdate]:
+    with trio.move_on_after(timeout_s):
+        return await updates.receive_all()
+    raise Lost(f"silent for {timeout_s:.1f} s")

@@ -1,0 +1,78 @@
+"""The page that shows the cluster in a browser, as this proxy sees it, and the JSON that it asks for.
+
+The page is one file without outside resources. It asks once a second, and computes rates and latencies from
+the differences of two answers.
+"""
+
+from collections.abc import Mapping
+from importlib import metadata
+from typing import Any
+
+import trio
+
+from proxyd.pages.responses import html_page, json_page
+from proxyd.proxy import Proxy
+from raftd.shared.pb.table_pb2 import TableMember
+from raftd.shared.process.histogram import Histogram
+from raftd.shared.process.monitoring import Page
+
+
+class StatusPage:
+    def __init__(self, proxy: Proxy) -> None:
+        self._proxy = proxy
+
+    def pages(self) -> Mapping[str, Page]:
+        """Return the page and its JSON by their paths: /status is for ports that have something else at /."""
+        page = html_page("status_page.html")
+        return {"/": page, "/status": page, "/status.json": json_page(self.status)}
+
+    async def status(self) -> dict[str, Any]:
+        """Return what the page shows. `alarms` is null if the leader does not tell them in time, `leader` if
+        none is known; then `reason` may say why."""
+        alarms = await self._alarms()
+        table = self._proxy.table
+        members = sorted(table.members, key=lambda member: table.name_of(member.id))
+        return {
+            "proxy": self._proxy.id,
+            "version": metadata.version("raftd"),
+            "clock_s": trio.current_time(),
+            "cluster_id": f"{table.cluster_id:x}",
+            "leader": None if table.leader is None else table.name_of(table.leader.member_id),
+            "reason": table.no_endpoint,
+            "term": table.term,
+            "revision": table.revision,
+            "members": [self._member(member) for member in members],
+            "alarms": alarms,
+            "counters": self._proxy.counters(),
+            "durations": {
+                "reads": _counted(self._proxy.read_durations),
+                "writes": _counted(self._proxy.write_durations),
+            },
+        }
+
+    async def _alarms(self) -> list[dict[str, str]] | None:
+        if (raised := await self._proxy.alarms.raised()) is None:
+            return None
+        name_of = self._proxy.table.name_of
+        return [
+            {"member": name_of(member) if member else "the cluster", "alarm": name} for member, name in raised
+        ]
+
+    def _member(self, member: TableMember) -> dict[str, Any]:
+        table, now = self._proxy.table, trio.current_time()
+        view = table.view_of(member.id)
+        answers = view is not None and view.live
+        leads = table.leader is not None and table.leader.member_id == member.id
+        return {
+            "id": f"{member.id:x}",
+            "name": table.name_of(member.id),
+            "client_urls": list(member.client_urls),
+            "role": "leader" if leads else "follower" if answers else None,
+            "state": table.health(view, now),
+            "entries_behind": table.entries_behind(view) if view is not None and answers else None,
+            "heard_ago_s": None if view is None else now - view.heard_at,
+        }
+
+
+def _counted(durations: Histogram) -> dict[str, Any]:
+    return {"bounds_s": durations.bounds_s, "counts": [count for _, count in durations.cumulative()]}

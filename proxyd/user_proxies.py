@@ -1,0 +1,220 @@
+"""Isolates signed-in users: each token, or user named by a certificate, has its own proxy within this one.
+
+Nodes see the credentials on every stream of that proxy and check each request themselves, so nothing is
+shared across rights, and a change of users or roles counts at once. Callers without credentials share one
+proxy.
+
+When a node refuses a user's stream, the clients' streams end as UNAVAILABLE. Clients then open them again,
+get the refusal, and sign in.
+"""
+
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any, Final
+
+import trio
+
+from proxyd import config
+from proxyd.proxy import Proxy, UserOf
+from raftd.shared import errors
+from raftd.shared.errors import Status
+from raftd.shared.etcd.token_format import TOKEN_METADATA, named_in, token_in
+from raftd.shared.frontend.watch_rules import METHOD as WATCH_METHOD
+from raftd.shared.frontend.watch_rules import refuse_watches
+from raftd.shared.pb import auth_pb2
+from raftd.shared.process.supervisor import kept_running
+from raftd.shared.transport.call import Call
+from raftd.shared.transport.service import Handler, Service, Start
+from raftd.shared.transport.tls.identity import Identity, forwarded
+
+_USER_GET: Final = auth_pb2.DESCRIPTOR.services_by_name["Auth"].methods_by_name["UserGet"]
+_FOR_EVERYBODY: Final = frozenset(
+    {
+        "raftd.table.LeaderTable",
+        "grpc.health.v1.Health",
+        "grpc.reflection.v1.ServerReflection",
+        "grpc.reflection.v1alpha.ServerReflection",
+    }
+)
+"""Services that tell no keys."""
+_SWITCHES: Final = {"/etcdserverpb.Auth/AuthEnable": True, "/etcdserverpb.Auth/AuthDisable": False}
+
+_Credentials = str | Identity
+"""A token, or the identity in a certificate."""
+
+
+class _User:
+    """A proxy, its handlers by the paths of their methods, and the calls that they serve."""
+
+    def __init__(self, proxy: Proxy) -> None:
+        self.proxy = proxy
+        self.handlers: dict[str, Handler] = {}
+        self.starts: dict[str, Start] = {}
+        for service in proxy.checked_services():
+            for name, (method, handler) in service.methods.items():
+                if handler is not None:
+                    self.handlers[method.path] = handler
+                if name in service.starts:
+                    self.starts[method.path] = service.starts[name]
+        self.calls: dict[Call, None] = {}
+        self.used_at = trio.current_time()
+
+    def end_streams(self) -> None:
+        for call in list(self.calls):
+            if call.method.is_stream:
+                call.fail(Status(*errors.USERS_CHANGED))
+
+    async def wait_until_idle(self) -> None:
+        while (idle_at := self.used_at + config.USER_IDLE_S) > trio.current_time():
+            await trio.sleep_until(idle_at)
+            if self._is_busy():
+                self.used_at = trio.current_time()
+
+    def _is_busy(self) -> bool:
+        """Calls without a task are not in `calls`, and may wait for a leader for as long as they like."""
+        return bool(self.calls or len(self.proxy.leader_link.pipeline) or len(self.proxy.reads))
+
+
+class Users:
+    """`make` returns the proxy of a user. `run` has to run while calls are served."""
+
+    def __init__(self, everybody: Proxy, make: Callable[[UserOf], Proxy]) -> None:
+        self._table = everybody.table
+        self._everybody = _User(everybody)
+        self._make = make
+        self._users: dict[_Credentials, _User] = {}
+        self._nursery: trio.Nursery | None = None
+        self._runs = trio.Event()
+
+    def services(self) -> list[Service]:
+        """Return the services of all proxies together."""
+        return [self._divided(service) for service in self._everybody.proxy.services()]
+
+    async def run(self) -> None:
+        """Run the users' proxies until cancelled."""
+        async with trio.open_nursery() as self._nursery:
+            self._runs.set()
+            while True:
+                had_users = self._table.has_users
+                await self._table.wait_change()
+                if self._table.has_users and not had_users:
+                    self._everybody.end_streams()
+
+    async def drain(self) -> None:
+        """Take nothing new on session streams; return when all that was taken is answered."""
+        async with trio.open_nursery() as nursery:
+            for proxy in self._proxies():
+                nursery.start_soon(proxy.relay.drain)
+
+    async def close(self) -> None:
+        """End the sessions of all proxies. Bounded in time."""
+        async with trio.open_nursery() as nursery:
+            for proxy in self._proxies():
+                nursery.start_soon(proxy.close)
+
+    def _proxies(self) -> list[Proxy]:
+        return [self._everybody.proxy, *self._everybody.proxy.users]
+
+    def _divided(self, service: Service) -> Service:
+        if service.name in _FOR_EVERYBODY:
+            return service
+        for name, (method, handler) in service.methods.items():
+            if handler is None or method.path == "/etcdserverpb.Auth/Authenticate":
+                continue
+            service.methods[name] = method, partial(self._answer, method.path)
+            if name in service.starts:
+                service.starts[name] = partial(self._start, method.path)
+        return service
+
+    def _start(self, path: str, request: Any, call: Call) -> bool:
+        user = self._known_user(call)
+        if user is not self._everybody:
+            if user is None or call.method.is_stream:
+                return False
+            user.used_at = trio.current_time()
+        return user.starts[path](request, call)
+
+    async def _answer(self, path: str, *arguments: Any) -> Any:
+        call: Call = arguments[-1]
+        try:
+            user = self._known_user(call) or await self._checked_user(call)
+        except Status as refused:
+            if path != WATCH_METHOD:
+                raise
+            return await refuse_watches(call, refused)
+        user.calls[call] = None
+        try:
+            reply = await user.handlers[path](*arguments)
+        finally:
+            del user.calls[call]
+            user.used_at = trio.current_time()
+        if path in _SWITCHES:  # the caller's next call may be routed by the table
+            with trio.move_on_after(config.AUTH_SWITCH_S):
+                while self._table.has_users != _SWITCHES[path]:
+                    await self._table.wait_change()
+        return reply
+
+    def _known_user(self, call: Call) -> _User | None:
+        """Return who serves a call, or None if a node has to check its credentials first."""
+        token = token_in(call.metadata)
+        if token and named_in(token) is not None:
+            return self._users.get(token)  # the table may not show yet that authentication is enabled
+        if not self._table.has_users:
+            return self._everybody
+        return None if token or call.identity is None else self._users.get(call.identity)
+
+    async def _checked_user(self, call: Call) -> _User:
+        """Have a node check the credentials of a call, and return who serves it. Raises Status."""
+        token, identity = token_in(call.metadata), call.identity
+        if token:
+            name = named_in(token)
+            await self._check(name or "", metadata := {TOKEN_METADATA: token})
+            return self._everybody if name is None else await self._user(token, metadata)
+        if identity is not None and identity.user:
+            await self._check(identity.user, named := forwarded(identity) or {})
+            return await self._user(identity, named)
+        await self._check("", {})  # it passes if authentication was disabled a moment ago
+        return self._everybody
+
+    async def _check(self, name: str, metadata: Mapping[str, str]) -> None:
+        """Raise Status unless nodes accept calls with this metadata, by this user."""
+        request = auth_pb2.AuthUserGetRequest(name=name).SerializeToString()
+        deadline = trio.current_time() + config.TOKEN_CHECK_TIMEOUT_S
+        try:
+            await self._everybody.proxy.nodes.ask_as(_USER_GET, request, metadata, deadline)
+        except Status as refused:
+            if (refused.code, refused.text) != errors.USER_NOT_FOUND:  # only while authentication is off
+                raise Status(refused.code, refused.text, errors.NOT_DONE_OUTCOME) from None
+
+    async def _user(self, key: _Credentials, metadata: Mapping[str, str]) -> _User:
+        await self._runs.wait()
+        assert self._nursery is not None
+        if (user := self._users.get(key)) is not None:
+            return user
+        if len(self._users) >= config.USERS_AT_ONCE:
+            text = f"proxyd: more than {config.USERS_AT_ONCE} tokens and certificates are in use: add a proxy"
+            raise Status(errors.RESOURCE_EXHAUSTED, text, errors.NOT_DONE_OUTCOME)
+
+        def refused(status: Status) -> None:
+            if (status.code, status.text) in errors.SIGN_IN_NEEDED:
+                self._forget(key, made)
+                made.end_streams()
+
+        made = self._users[key] = _User(self._make(UserOf(self._everybody.proxy, metadata, refused)))
+        self._everybody.proxy.users.add(made.proxy)
+        self._nursery.start_soon(self._run, key, made)
+        return made
+
+    async def _run(self, key: _Credentials, user: _User) -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(kept_running, user.proxy.run)
+            await user.wait_until_idle()
+            self._forget(key, user)
+            await user.proxy.close()
+            nursery.cancel_scope.cancel()
+        self._everybody.proxy.remove_user(user.proxy)
+
+    def _forget(self, key: _Credentials, user: _User) -> None:
+        """Have the next call with these credentials checked again."""
+        if self._users.get(key) is user:
+            del self._users[key]

@@ -1,0 +1,53 @@
+"""Users, roles and permissions as they stand in etcd's database file."""
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Final
+
+from raftd.kv.auth.policy import Permission, Policy, User
+from raftd.shared.pb import auth_pb2
+
+BUCKETS: Final = (b"auth", b"authRoles", b"authUsers")
+_ENABLED, _REVISION = b"authEnabled", b"authRevision"
+
+Rows = Iterator[tuple[bytes, bytes]]
+
+
+def buckets_of(policy: Policy) -> Mapping[bytes, Rows]:
+    """Return the rows of each bucket, in order."""
+    head = [(_ENABLED, b"\1" if policy.enabled else b"\0"), (_REVISION, policy.revision.to_bytes(8, "big"))]
+    return dict(zip(BUCKETS, (iter(head), _roles(policy), _users(policy)), strict=True))
+
+
+def _roles(policy: Policy) -> Rows:
+    for name, permissions in sorted(policy.roles.items(), key=lambda it: it[0].encode()):
+        role = auth_pb2.StoredRole(name=name.encode())
+        for it in permissions:
+            kind = auth_pb2.Permission.Type.ValueType(it.access)
+            role.keyPermission.add(permType=kind, key=it.key, range_end=it.range_end)
+        yield role.name, role.SerializeToString()
+
+
+def _users(policy: Policy) -> Rows:
+    for name, user in sorted(policy.users.items(), key=lambda it: it[0].encode()):
+        options = auth_pb2.UserAddOptions(no_password=not user.password)
+        stored = auth_pb2.StoredUser(
+            name=name.encode(), password=user.password, roles=user.roles, options=options
+        )
+        yield stored.name, stored.SerializeToString()
+
+
+def policy_in(rows: Callable[[bytes], Iterable[tuple[bytes, bytes]]]) -> Policy:
+    """Return the policy of a file, given the rows of a bucket by its name."""
+    head_rows, role_rows, user_rows = map(rows, BUCKETS)
+    head = dict(head_rows)
+    roles = [auth_pb2.StoredRole.FromString(row) for _, row in role_rows]
+    users = [auth_pb2.StoredUser.FromString(row) for _, row in user_rows]
+    return Policy(
+        head.get(_ENABLED) == b"\1",
+        int.from_bytes(head.get(_REVISION, b"\1"), "big"),
+        {it.name.decode(): User(it.password, tuple(sorted(it.roles))) for it in users},
+        {
+            it.name.decode(): tuple(Permission(p.permType, p.key, p.range_end) for p in it.keyPermission)
+            for it in roles
+        },
+    )

@@ -1,0 +1,190 @@
+"""Reads a snapshot of etcd and makes the rows of a new store of it.
+
+The file may come from etcd (3.4 and 3.5 are tried) or from raftd. Each member of a new cluster reads the same
+one, and all come to the same rows.
+"""
+
+import hashlib
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any, Final, cast
+
+from google.protobuf.message import DecodeError
+
+from raftd.backup.auth_buckets import policy_in
+from raftd.kv.auth.policy import Policy
+from raftd.kv.mvcc.store import ANCHOR_INTERVAL
+from raftd.kv.schema import key_encoding
+from raftd.kv.schema.key_encoding import HISTORY, KEYS, LINKS
+from raftd.kv.schema.lease_rows import LEASE_KEYS, LEASES, lease_key
+from raftd.kv.schema.metadata import POLICY_KEY, STATE, STATE_KEY, State
+from raftd.kv.schema.tables import Transaction
+from raftd.kv.schema.version_rows import (
+    CREATED,
+    NO_PLACE,
+    REVISIONS,
+    UPDATED,
+    Live,
+    delete_rows,
+    main_and_sub,
+    place_in,
+)
+from raftd.shared.bolt.layout import PAGE_BYTES
+from raftd.shared.bolt.reader import BoltFile, NotBolt
+from raftd.shared.pb import kv_pb2, rpc_pb2
+
+ROWS_TOGETHER: Final = 8192
+BYTES_TOGETHER: Final = 16 << 20
+"""Bounds of the rows that are handed on at a time."""
+RESTORED_KEY: Final = b"restored"
+"""A row of table `state`: the digest of the snapshot that the store began with."""
+_READ_BYTES: Final = 1 << 20
+_DIGEST_BYTES: Final = 32
+_REVISION_BYTES: Final = 17
+_NO_SUB: Final = b"_" + bytes(8)
+_FIRST_GRANT: Final = 1 << 63
+"""Above every grant by the log."""
+
+Rows = Mapping[str, dict[bytes, Any]]
+"""New rows by table."""
+
+
+class NotRestorable(Exception):
+    """A file that is no snapshot, or one that cannot be taken over; the text says why."""
+
+
+def checked_digest(path: Path, *, is_stored: bool = True) -> bytes:
+    """Return the digest of a snapshot. Raises NotRestorable if the file is not what it was when it was
+    saved. With `is_stored` False the file may have no digest, or a wrong one."""
+    try:
+        size_bytes = path.stat().st_size
+        with path.open("rb") as file:
+            digest = hashlib.sha256()
+            left_bytes = size_bytes - size_bytes % PAGE_BYTES
+            while left_bytes and (data := file.read(min(_READ_BYTES, left_bytes))):
+                digest.update(data)
+                left_bytes -= len(data)
+            stored = file.read()
+    except OSError as error:
+        raise NotRestorable(f"cannot read {path}: {error.strerror}") from None
+    if is_stored and stored != digest.digest():
+        raise NotRestorable(f"{path} is not a whole snapshot: its digest does not match; save it again")
+    return digest.digest()
+
+
+def bumped_digest(digest: bytes, bump_revision: int) -> bytes:
+    """Return what tells a store that began with this snapshot and a bump of its revision from all others."""
+    return hashlib.sha256(digest + b"%d" % bump_revision).digest() if bump_revision else digest
+
+
+def restored_rows(path: Path, digest: bytes, bump_revision: int = 0) -> Iterator[Rows]:
+    """Yield all rows of the new store. With `bump_revision` it begins so many revisions later, and all before
+    is compacted, as after etcd's `--bump-revision --mark-compacted`. Raises NotRestorable."""
+    try:
+        size_bytes = path.stat().st_size
+        with BoltFile(path, size_bytes - size_bytes % PAGE_BYTES) as file:
+            yield from _Restoration(file, bump_revision).rows(digest)
+    except (NotBolt, DecodeError) as error:
+        raise NotRestorable(f"{path} is damaged: {error}") from None
+
+
+class _Restoration:
+    def __init__(self, file: BoltFile, bump_revision: int = 0) -> None:
+        self._file = file
+        self._bump_revision = bump_revision
+        self._state = State()
+        self._live: dict[bytes, Live] = {}
+        """The rows of `keys` so far."""
+        self._links = _Links()
+
+    def rows(self, digest: bytes) -> Iterator[Rows]:
+        yield from self._versions()
+        leases = self._leases()
+        yield {LEASES: {lease_key(lease): row for lease, row in leases.items()}}
+        state = self._state
+        state.lease_count = len(leases)
+        state.compacted_revision = self._compacted_revision()
+        yield dict.fromkeys((KEYS, HISTORY, LINKS), self._links.rows)
+        physicals = sorted(self._live)
+        for first in range(0, len(physicals), ROWS_TOGETHER):
+            live = {}
+            for physical in physicals[first : first + ROWS_TOGETHER]:
+                *numbers, lease = self._live[physical]
+                # Like etcd, keep a key whose lease is not there, and never delete it.
+                live[physical] = (*numbers, lease if lease in leases else 0)
+            attached = {lease_key(row[-1]) + key: () for key, row in live.items() if row[-1] in leases}
+            yield {KEYS: live, LEASE_KEYS: attached}
+        policy = policy_in(self._file.rows)
+        if policy != Policy():
+            state.policy_changes = 1
+            yield {STATE: {POLICY_KEY: policy.row()}}
+        yield {STATE: {STATE_KEY: state.row(), RESTORED_KEY: digest}}
+
+    def _versions(self) -> Iterator[Rows]:
+        versions: dict[bytes, bytes] = {}
+        anchors: dict[bytes, Any] = {}
+        size_bytes = 0
+        for revision, key_value in self._versions_of_file():
+            if len(revision) not in (_REVISION_BYTES, _REVISION_BYTES + 1):
+                raise NotBolt(f"{revision!r} is not a revision")
+            place = revision[:8] + revision[9:_REVISION_BYTES]
+            kv = kv_pb2.KeyValue.FromString(key_value)
+            physical = key_encoding.place(cast(Transaction, self._links), kv.key, self._state)
+            main, sub = main_and_sub(place)
+            before = self._live.pop(physical, None)
+            previous = NO_PLACE if before is None else place_in(before)
+            if len(revision) > _REVISION_BYTES:
+                (versions[place],) = delete_rows([previous], [kv.key], [main])
+                anchors[physical + place] = ()
+            else:
+                change = CREATED if kv.version == 1 else UPDATED
+                versions[place] = b"%b%c%b" % (previous, change, key_value)
+                self._live[physical] = (kv.create_revision, main, sub, kv.version, kv.lease)
+                if kv.version % ANCHOR_INTERVAL == 0:
+                    anchors[physical + place] = ()
+            self._state.revision = max(self._state.revision, main)
+            size_bytes += len(key_value)
+            if len(versions) == ROWS_TOGETHER or size_bytes > BYTES_TOGETHER:
+                yield {REVISIONS: versions, HISTORY: anchors}
+                versions, anchors, size_bytes = {}, {}, 0
+        yield {REVISIONS: versions, HISTORY: anchors}
+
+    def _versions_of_file(self) -> Iterator[tuple[bytes, bytes]]:
+        """Yield revisions and versions as they stand in etcd's bucket, and after them the one that marks a
+        bump: it has a revision and nothing else."""
+        latest = b""
+        for latest, key_value in self._file.rows(b"key"):
+            yield latest, key_value
+        if self._bump_revision:
+            main = (int.from_bytes(latest[:8], "big") or 1) + self._bump_revision
+            yield main.to_bytes(8, "big") + (latest[8:_REVISION_BYTES] or _NO_SUB), b""
+
+    def _leases(self) -> dict[int, tuple[int, int]]:
+        """Return the rows of the leases by id."""
+        found = {}
+        for number, (_, row) in enumerate(self._file.rows(b"lease")):
+            # Of etcd's leasepb.Lease, field 1 is the id and field 2 the TTL; here it is the other way round.
+            swapped = rpc_pb2.LeaseGrantRequest.FromString(row)
+            found[swapped.TTL] = (swapped.ID, _FIRST_GRANT + number)
+        return found
+
+    def _compacted_revision(self) -> int:
+        if self._bump_revision:
+            return self._state.revision
+        meta = dict(self._file.rows(b"meta"))
+        found = [meta[name][:8] for name in (b"scheduledCompactRev", b"finishedCompactRev") if name in meta]
+        return max((int.from_bytes(revision, "big") for revision in found), default=-1)
+
+
+class _Links:
+    """The links of long keys, the same rows in three tables: as much of a `Transaction` as `keyspace.place`
+    needs."""
+
+    def __init__(self) -> None:
+        self.rows: dict[bytes, Any] = {}
+
+    def get(self, table: str, key: bytes) -> Any:
+        return self.rows.get(key)
+
+    def insert(self, table: str, key: bytes, value: Any) -> None:
+        self.rows[key] = value

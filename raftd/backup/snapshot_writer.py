@@ -1,0 +1,88 @@
+"""Writes the keys of a store as a snapshot of etcd: its database file, with a digest behind it.
+
+`etcdctl snapshot restore` makes an etcd of such a file, with the same revisions, versions and leases. What
+only raftd has, such as sessions, is left out.
+"""
+
+import hashlib
+from collections.abc import Callable, Iterator
+from typing import BinaryIO, Final
+
+from raftd.backup.auth_buckets import buckets_of
+from raftd.kv.auth.policy import Policies
+from raftd.kv.mvcc.hashes import replaced_up_to
+from raftd.kv.mvcc.masked_view import whole
+from raftd.kv.schema.lease_rows import all_leases
+from raftd.kv.schema.metadata import State
+from raftd.kv.schema.tables import Reader
+from raftd.kv.schema.version_rows import (
+    DELETED,
+    REVISIONS,
+    change_of,
+    deleted_key_value,
+    key_value_of,
+    place_of,
+    varint,
+)
+from raftd.shared.bolt.writer import write_bolt
+
+READ_BYTES: Final = 1 << 20
+_EMPTY_BUCKETS: Final = (
+    b"alarm",
+    b"cluster",
+    b"members",
+    b"members_removed",
+)
+_UNSIGNED: Final = (1 << 64) - 1
+
+
+def write_snapshot(reader: Reader, file: BinaryIO, go_on: Callable[[], None] = lambda: None) -> int:
+    """Write the snapshot to an empty file, and return its length. `go_on` is called now and then; it raises
+    what is to end the work."""
+    state = State.load(reader)
+    reader = whole(reader, state)
+    meta = {}
+    if state.compacted_revision > 0:
+        compacted = _revision(place_of(state.compacted_revision, 0))
+        meta = {b"finishedCompactRev": compacted, b"scheduledCompactRev": compacted}
+    filled = {
+        b"key": _keys(reader, state, go_on),
+        b"lease": _leases(reader),
+        b"meta": sorted(meta.items()),
+        **buckets_of(Policies().of(reader, state)),
+    }
+    size_bytes = write_bolt(file, {**dict.fromkeys(_EMPTY_BUCKETS, ()), **filled})
+    file.seek(0)
+    digest = hashlib.sha256()
+    while data := file.read(READ_BYTES):
+        go_on()
+        digest.update(data)
+    return size_bytes + file.write(digest.digest())
+
+
+def _keys(reader: Reader, state: State, go_on: Callable[[], None]) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the versions that etcd would have: of those up to the compacted revision only what lived
+    there."""
+    compacted = place_of(max(state.compacted_revision, 0) + 1, 0)
+    replaced = replaced_up_to(reader, state, state.compacted_revision)
+    for places, rows in reader.scan_columns(REVISIONS, b"", None):
+        go_on()
+        for place, row in zip(places, rows, strict=True):
+            is_delete = change_of(row) == DELETED
+            if place < compacted and (is_delete or place in replaced):
+                continue
+            if is_delete:
+                yield _revision(place) + b"t", deleted_key_value(row)
+            else:
+                yield _revision(place), key_value_of(row)
+
+
+def _revision(place: bytes) -> bytes:
+    return place[:8] + b"_" + place[8:]
+
+
+def _leases(reader: Reader) -> Iterator[tuple[bytes, bytes]]:
+    """Yield etcd's leases: id, TTL and the time left, which is the whole TTL after a restore."""
+    for lease in sorted(all_leases(reader), key=lambda lease: lease.id & _UNSIGNED):
+        identity = lease.id & _UNSIGNED
+        yield identity.to_bytes(8, "big"), b"\x08" + varint(identity) + b"\x10" + varint(lease.ttl_s)

@@ -1,0 +1,146 @@
+"""The leader's duty for the members: it changes them one after the other, and makes voters of those that have
+joined and caught up."""
+
+import random
+from collections.abc import Callable, Collection
+
+import trio
+
+from raftd import config
+from raftd.core.progress import ProgressState
+from raftd.core.proposal import ChangeUnderWay, NotLeader, Overloaded, Proposed
+from raftd.duties.member_rules import Situation, changed
+from raftd.node.membership import Roster
+from raftd.node.node import Node
+from raftd.peers.links import PeerLinks
+from raftd.shared import errors
+from raftd.shared.errors import NOT_DONE_OUTCOME, UNKNOWN_OUTCOME, Status
+from raftd.shared.log import get_logger
+from raftd.shared.pb import peer_pb2
+from raftd.shared.tasks.events import any_of
+from raftd.shared.tasks.future import Answer
+from raftd.store import Part
+from raftd.store.meta.membership import encode_membership
+
+log = get_logger()
+
+
+class MemberChanges:
+    def __init__(self, node: Node, roster: Roster, links: PeerLinks, election_timeout_ms: int) -> None:
+        self.lack_space: Callable[[], Collection[int]] = tuple
+        """Returns the members that are not to vote yet, because their disks are too small."""
+        self._node = node
+        self._roster = roster
+        self._links = links
+        self._patience_ticks = election_timeout_ms // config.TICK_MS
+        self._changing = trio.Lock()
+
+    async def run(self) -> None:
+        """Promote members that were added to become voters, until cancelled."""
+        while True:
+            changed = self._roster.changed
+            joining = [member.id for member in self._roster.members if member.part is Part.JOINING]
+            if not joining:
+                await changed.wait()
+                continue
+            await trio.sleep(config.PROMOTION_CHECK_S)
+            for member_id in joining if self._node.leads else ():
+                if member_id in self._caught_up():
+                    promote = peer_pb2.MemberChange(action=peer_pb2.MemberChange.PROMOTE, id=member_id)
+                    try:
+                        await self.execute(promote, trio.current_time() + config.PROMOTION_TIMEOUT_S)
+                    except Status as failed:
+                        log.warning(
+                            "a member is not promoted yet", member=f"{member_id:x}", reason=failed.text
+                        )
+
+    async def execute(self, change: peer_pb2.MemberChange, deadline: float) -> peer_pb2.MemberChangeReply:
+        """Make the change, or answer that this node does not lead. Raises Status with an outcome."""
+        async with self._changing:
+            while self._node.leads:
+                await self._wait_for_last_change(deadline)
+                after, member_id = changed(self._roster.cluster, change, self._situation())
+                if after == self._roster.cluster:
+                    return self._reply(member_id)
+                self._check_releases()
+                if change.action == change.REMOVE and member_id == self._node.raft.node_id:
+                    await self._hand_over(deadline)
+                    break
+                match await self._propose(encode_membership(after), deadline):
+                    case Proposed() as proposed:
+                        await self._wait_until_applied(proposed, deadline)
+                        action = peer_pb2.MemberChange.Action.Name(change.action).lower()
+                        log.info("the members have changed", action=action, member=f"{member_id:x}")
+                        return self._reply(member_id)
+                    case Overloaded():
+                        raise Status(*errors.TOO_MANY_REQUESTS, outcome=NOT_DONE_OUTCOME)
+                    case ChangeUnderWay():
+                        await trio.sleep(config.READ_RETRY_S)
+        return peer_pb2.MemberChangeReply(not_leader=True)
+
+    def _reply(self, member_id: int) -> peer_pb2.MemberChangeReply:
+        return peer_pb2.MemberChangeReply(
+            id=member_id,
+            leader=self._node.raft.node_id,
+            members=encode_membership(self._roster.cluster),
+            members_index=self._roster.changed_at.entry,
+        )
+
+    def _situation(self) -> Situation:
+        followers = self._node.raft.status().followers
+        heard = [it.node_id for it in followers if it.ticks_since_contact < self._patience_ticks]
+        new_id = random.SystemRandom().getrandbits(64) or 1
+        return Situation([self._node.raft.node_id, *heard], self._caught_up(), new_id)
+
+    def _caught_up(self) -> list[int]:
+        status = self._node.raft.status()
+        return [
+            follower.node_id
+            for follower in status.followers
+            if follower.state is ProgressState.REPLICATE
+            and follower.node_id not in self.lack_space()
+            and follower.ticks_since_contact < self._patience_ticks
+            and status.commit_index - follower.match_index < config.CAUGHT_UP_ENTRIES
+        ]
+
+    def _check_releases(self) -> None:
+        """Refuse changes that some member would not understand."""
+        if old := self._links.too_old_for_changes():
+            text = f"raftd: upgrade {', '.join(old)} first: their release cannot change members"
+            raise Status(errors.FAILED_PRECONDITION, text, NOT_DONE_OUTCOME)
+
+    async def _propose(
+        self, payload: bytes, deadline: float
+    ) -> Proposed | NotLeader | Overloaded | ChangeUnderWay:
+        answer = Answer[Proposed | NotLeader | Overloaded | ChangeUnderWay]()
+        self._node.change_members(payload, answer.set)
+        await answer.wait(deadline)
+        if answer.value is None:
+            raise Status(*errors.TIMEOUT, outcome=UNKNOWN_OUTCOME)
+        return answer.value
+
+    async def _wait_for_last_change(self, deadline: float) -> None:
+        """Wait until this node has applied the last change, on which the next one is based."""
+        node = self._node
+        with trio.move_on_at(deadline):
+            while node.leads and node.raft.members_changed_at > node.tables.applied_index:
+                await any_of(self._roster.changed, node.soft_state_changed)
+            return
+        raise Status(*errors.TIMEOUT, outcome=NOT_DONE_OUTCOME)
+
+    async def _wait_until_applied(self, proposed: Proposed, deadline: float) -> None:
+        """Raises Status if this node ceases to lead before: another leader decides then."""
+        node, place = self._node, (proposed.index, proposed.term)
+        with trio.move_on_at(deadline):
+            while self._roster.changed_at != place and node.leads and node.raft.term == proposed.term:
+                await any_of(self._roster.changed, node.soft_state_changed)
+        if self._roster.changed_at != place:
+            raise Status(*errors.LEADER_CHANGED, outcome=UNKNOWN_OUTCOME)
+
+    async def _hand_over(self, deadline: float) -> None:
+        """Let another node lead, which then can remove this one."""
+        with trio.move_on_at(deadline):
+            while self._node.leads:
+                self._node.transfer_leadership()
+                with trio.move_on_after(config.TRANSFER_RETRY_S):
+                    await self._node.soft_state_changed.wait()

@@ -1,0 +1,359 @@
+"""One entry's commands, in order: what the leader has decided is written, the others are executed here. Each
+changes the tables or is refused, and has a result.
+
+`raftd.kv.state_machine` makes an `Execution` per entry. A client's mistake is a `Result` with etcd's code and
+text, and has changed nothing.
+
+A mistake in this program is a `Result` as well. If it ended the node, it would end all nodes, and again at
+each restart, because every node executes the same command. So the changes of that one command are taken back;
+the others of the entry are executed. All nodes come to the same result, as long as they run the same version.
+"""
+
+import traceback
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from itertools import repeat
+from typing import Final
+
+from google.protobuf.message import DecodeError
+
+from raftd.core.messages import Entry
+from raftd.kv.auth.authorization import Rights
+from raftd.kv.auth.commands import changed
+from raftd.kv.auth.policy import POLICY_VERSION, Policy
+from raftd.kv.auth.token_renewals import renew
+from raftd.kv.limits import Limits
+from raftd.kv.mvcc.compaction import begin_compaction, step_compaction
+from raftd.kv.mvcc.store import Store
+from raftd.kv.requests.lessor import Lessor
+from raftd.kv.requests.read_budget import Budget
+from raftd.kv.requests.txn import execute_txn
+from raftd.kv.requests.validation import check_delete_range, check_lease_grant, check_put, check_txn
+from raftd.kv.requests.writes import check_put_alone, execute_delete_range, execute_put
+from raftd.kv.schema.lease_rows import LeaseChange
+from raftd.kv.schema.log_entry import (
+    Decided,
+    Divergence,
+    Group,
+    GroupResults,
+    Kind,
+    Outcome,
+    Payload,
+    Result,
+    ResultFields,
+)
+from raftd.kv.schema.metadata import POLICY_KEY, STATE, State
+from raftd.kv.schema.tables import Transaction
+from raftd.kv.schema.undo_log import UndoableTransaction
+from raftd.kv.schema.write_set import Changes
+from raftd.kv.sessions import SESSION_UNKNOWN_TEXT, SessionTable
+from raftd.shared.encoding.msgpack_packer import pack
+from raftd.shared.errors import (
+    COMPACTED,
+    FAILED_PRECONDITION,
+    FUTURE_REVISION,
+    INVALID_ARGUMENT,
+    OK,
+    PERMISSION_DENIED_ERROR,
+    RESOURCE_EXHAUSTED,
+    UNKNOWN,
+    USER_EMPTY,
+    Status,
+)
+from raftd.shared.pb import rpc_pb2, session_pb2
+from raftd.shared.session_stream.fast_codec import header_only
+
+MISPLACED_COMMAND_TEXT: Final = "raftd: the command is not one for this place"
+MALFORMED_REQUEST_TEXT: Final = "raftd: the request is not a protobuf message of its kind"
+MISTAKE_TEXT: Final = "raftd: nothing was changed, because of an unexpected error; see the nodes' logs"
+
+MISTAKES: Final = (
+    ArithmeticError,
+    AssertionError,
+    AttributeError,
+    LookupError,
+    NameError,
+    RecursionError,
+    TypeError,
+    ValueError,
+)
+"""Errors that follow from the command and the tables alone, and so happen on every node. Errors of memory or
+disk are one node's own: they are raised, and end it."""
+
+
+class Execution:
+    """Executes the commands of one entry: `run` once, then `state` is to be saved."""
+
+    def __init__(
+        self, transaction: Transaction, state: State, policy: Policy, limits: Limits, entry: Entry
+    ) -> None:
+        self._transaction = UndoableTransaction(transaction)
+        self._state = state
+        self._limits = limits
+        self._entry = entry
+        self._store = Store(self._transaction, state)
+        self._sessions = SessionTable(transaction, state, limits)
+        self._lessor = Lessor(self._transaction, state, self._store, limits)
+        self.mistakes: list[str] = []
+        """Tracebacks of commands that failed for a mistake in this program."""
+        self.highest_numbers: list[int] = []
+        """As in `Applied`."""
+        self._executed = 0
+        """Number of commands executed so far."""
+        self.divergence: Divergence | None = None
+        self.policy = policy
+        self._user = ""
+        """The name of whoever has sent the present group."""
+        self._changes = Changes()
+        """What is decided but not written yet: writing many changes together costs a third of writing them
+        one by one."""
+
+    @property
+    def lease_changes(self) -> Sequence[LeaseChange]:
+        return self._lessor.changes
+
+    @property
+    def new_versions(self) -> Sequence[Mapping[bytes, bytes]] | None:
+        return self._store.new_versions
+
+    @property
+    def deleted(self) -> tuple[bytes, bytes | None] | None:
+        """The bounds of the keys that were deleted in steps, if there are any."""
+        return self._store.deleted
+
+    def run(self, payload: Payload) -> list[GroupResults]:
+        """Execute the groups and return the results of each, first of those that are decided."""
+        self._sessions.expire()
+        revision = self._state.revision
+        results = [self._take(group) for group in payload.decided]
+        for group, self._user in zip(payload.groups, payload.users or repeat(""), strict=False):
+            results.append(self._in_session(group) if group.session else self._without_session(group))
+        self._write_changes()
+        self._sessions.flush()
+        if payload.decided and payload.revision != revision:
+            reason = f"the leader was at revision {payload.revision}, this member at {revision}"
+            self.divergence = Divergence(reason, is_ahead=revision > payload.revision)
+        elif self._store.missed_deletes:
+            self.divergence = Divergence("the leader deleted keys that this member lacks", is_ahead=False)
+        return results
+
+    def _take(self, group: Decided) -> GroupResults:
+        """Take over what the leader has decided."""
+        results = group.results(self._changes.add(group, self._state.revision))
+        session = self._sessions.use(group.session) if group.session else None
+        if session is not None:
+            self._sessions.acknowledge(session, group.first_outstanding)
+            self._sessions.record_all(session, results)
+        self._executed += len(group.sequences)
+        return results
+
+    @property
+    def _place(self) -> int:
+        """The place of the present command in the log: unique, and growing."""
+        return self._entry.index << 16 | self._executed
+
+    def _without_session(self, group: Group) -> list[ResultFields]:
+        results = []
+        self.highest_numbers.append(-1)
+        for sequence, kind, key, request in _commands(group):
+            if kind == _REGISTER:
+                results.append(self._register(sequence))
+            else:
+                results.append(self._execute(0, sequence, kind, key, request))
+            self._executed += 1
+        return results
+
+    def _register(self, sequence: int) -> ResultFields:
+        if self.policy.enabled and self.policy.name_of(self._user) not in self.policy.users:
+            return Result(0, sequence, *(PERMISSION_DENIED_ERROR if self._user else USER_EMPTY))
+        session_id = self._place
+        self._sessions.register(session_id, self.policy.owner_of(self._user))
+        body = session_pb2.Registered(session=session_id).SerializeToString()
+        return Result(0, sequence, OK, "", body, Outcome.DECIDED)
+
+    def _in_session(self, group: Group) -> GroupResults:
+        sessions, session_id = self._sessions, group.session
+        session = sessions.use(session_id)
+        if session is not None and self.policy.enabled and session.user != self.policy.owner_of(self._user):
+            session = None  # or one user could ask for another's results
+        if session is not None:
+            sessions.acknowledge(session, group.first_outstanding)
+            has_keys = bool(group.keys) and all(group.keys) and not self.policy.enabled
+            if has_keys and sessions.are_new(session, group.sequences):
+                # Members of earlier releases keep one result for such a group, and all tables must be equal.
+                puts = Decided(session_id, 0, group.sequences, group.keys, group.requests)
+                written = self._take(puts)
+                self.highest_numbers.append(session.highest)
+                return written
+        results: list[ResultFields] = []
+        for sequence, kind, key, request in _commands(group):
+            if session is None:
+                result = _expired(session_id, sequence)
+            elif kind == _CLOSE:
+                sessions.close(session)
+                session = None
+                result = Result(session_id, sequence)
+            else:
+                found = sessions.answer_without_executing(session, sequence)
+                if found is None:
+                    result = self._execute(session_id, sequence, kind, key, request)
+                    sessions.record(session, result)
+                else:
+                    result = found
+            results.append(result)
+            self._executed += 1
+        self.highest_numbers.append(-1 if session is None else session.highest)
+        return results
+
+    def _write_changes(self) -> None:
+        """Write the gathered changes, before anything else looks at the store."""
+        if self._changes.keys:
+            self._store.write(self._changes)
+            self._changes = Changes()
+
+    def _execute(self, session: int, sequence: int, kind: int, key: bytes, request: bytes) -> ResultFields:
+        if key and not self.policy.enabled:
+            put = Decided(session, 0, (sequence,), (key,), (request,))
+            revision = self._changes.add(put, self._state.revision)
+            return session, sequence, OK, "", header_only(revision), _DECIDED
+        self._write_changes()
+        state, policy = self._state.fields(), self.policy
+        lease_changes = len(self._lessor.changes)
+        self._transaction.begin()
+        try:
+            try:
+                if self.policy.enabled:
+                    Rights(self.policy, self._user, self._store).check_command(kind, key, request)
+                body = self._put_plainly(key, request) if key else _EXECUTORS[kind](self, request)
+            except Status as status:
+                return self._refused(Result(session, sequence, status.code, status.text))
+            except DecodeError:
+                return self._refused(Result(session, sequence, INVALID_ARGUMENT, MALFORMED_REQUEST_TEXT))
+        except MISTAKES as mistake:
+            self._transaction.undo()
+            self._state.restore(state)
+            self.policy = policy
+            del self._lessor.changes[lease_changes:]
+            self._store.forget_changes()
+            self.mistakes.append(traceback.format_exc())
+            # The text has nothing but the error's type, because it is stored and must be the same on each
+            # node.
+            return Result(session, sequence, UNKNOWN, f"{MISTAKE_TEXT} ({type(mistake).__name__})")
+        self._transaction.commit()
+        self._store.end()
+        return session, sequence, OK, "", body, _DECIDED
+
+    def _refused(self, result: Result) -> ResultFields:
+        assert not self._store.has_changes, f"{result.text}, after a write"
+        self._transaction.commit()
+        return result
+
+    def _put_plainly(self, key: bytes, value: bytes) -> bytes:
+        return header_only(self._store.put(key, value, 0))
+
+    def _put(self, data: bytes) -> bytes:
+        request = rpc_pb2.PutRequest.FromString(data)
+        check_put(request, self._limits)
+        check_put_alone(self._store, request)
+        response = rpc_pb2.PutResponse()
+        execute_put(self._store, request, response)
+        return response.SerializeToString()
+
+    def _delete_range(self, data: bytes) -> bytes:
+        request = rpc_pb2.DeleteRangeRequest.FromString(data)
+        check_delete_range(request, self._limits)
+        Budget(self._store, self._limits).delete_range(request)
+        response = rpc_pb2.DeleteRangeResponse()
+        execute_delete_range(self._store, request, response, self._limits.keys_deleted_at_once)
+        return response.SerializeToString()
+
+    def _txn(self, data: bytes) -> bytes:
+        request = rpc_pb2.TxnRequest.FromString(data)
+        check_txn(request, self._limits)
+        return execute_txn(self._store, request, self._limits).SerializeToString()
+
+    def _lease_grant(self, data: bytes) -> bytes:
+        request = rpc_pb2.LeaseGrantRequest.FromString(data)
+        check_lease_grant(request, self._limits)
+        return self._lessor.grant(request, self._place).SerializeToString()
+
+    def _lease_revoke(self, data: bytes) -> bytes:
+        self._lessor.revoke(rpc_pb2.LeaseRevokeRequest.FromString(data).ID)
+        return header_only(self._store.revision)
+
+    def _lease_expire(self, data: bytes) -> bytes:
+        self._lessor.expire(session_pb2.LeaseExpiry.FromString(data), self._entry.term)
+        return header_only(self._store.revision)
+
+    def _change_policy(self, data: bytes) -> bytes:
+        after = changed(self.policy, data)
+        if after is not self.policy:
+            self._save_policy(after)
+        return header_only(self._store.revision)
+
+    def _save_policy(self, policy: Policy) -> None:
+        row = policy.row()
+        limits = self._limits
+        max_bytes = (
+            limits.max_policy_bytes if policy.version >= POLICY_VERSION else limits.max_old_policy_bytes
+        )
+        if len(pack(row)) > max_bytes:
+            text = f"raftd: users, roles and permissions would take more than {max_bytes >> 20} MiB"
+            raise Status(RESOURCE_EXHAUSTED, text)
+        self._transaction.put(STATE, POLICY_KEY, row)
+        self._state.policy_changes += 1
+        self.policy = policy
+
+    def _renew_tokens(self, data: bytes) -> bytes:
+        if self.policy.version < POLICY_VERSION:
+            self._save_policy(replace(self.policy, version=POLICY_VERSION))
+        renew(self._transaction, data, self._state.cluster_time_ms)
+        return header_only(self._store.revision)
+
+    def _compact(self, data: bytes) -> bytes:
+        """The first step comes with the command, so that a small compaction is done at once."""
+        revision = rpc_pb2.CompactionRequest.FromString(data).revision
+        if revision <= self._state.compacted_revision:
+            raise Status(*COMPACTED)
+        if revision > self._state.revision:
+            raise Status(*FUTURE_REVISION)
+        begin_compaction(self._state, revision)
+        return self._compact_step(b"")
+
+    def _misplaced(self, data: bytes) -> bytes:
+        """Refuse REGISTER in a session, and CLOSE without one."""
+        raise Status(INVALID_ARGUMENT, MISPLACED_COMMAND_TEXT)
+
+    def _compact_step(self, data: bytes) -> bytes:
+        step_compaction(self._transaction, self._state, self._limits)
+        return header_only(self._store.revision)
+
+
+def _commands(group: Group) -> Iterator[tuple[int, int, bytes, bytes]]:
+    """Yield number, kind, key and request of each command."""
+    return zip(group.sequences, group.kinds, group.keys, group.requests, strict=True)
+
+
+def _expired(session: int, sequence: int) -> ResultFields:
+    return Result(
+        session, sequence, FAILED_PRECONDITION, SESSION_UNKNOWN_TEXT, outcome=Outcome.SESSION_EXPIRED
+    )
+
+
+_REGISTER: Final = int(Kind.REGISTER)
+_CLOSE: Final = int(Kind.CLOSE)
+_DECIDED: Final = int(Outcome.DECIDED)
+_EXECUTORS: Final[dict[int, Callable[[Execution, bytes], bytes]]] = {
+    Kind.PUT: Execution._put,
+    Kind.DELETE_RANGE: Execution._delete_range,
+    Kind.TXN: Execution._txn,
+    Kind.COMPACT: Execution._compact,
+    Kind.LEASE_GRANT: Execution._lease_grant,
+    Kind.LEASE_REVOKE: Execution._lease_revoke,
+    Kind.LEASE_EXPIRE: Execution._lease_expire,
+    Kind.COMPACT_STEP: Execution._compact_step,
+    Kind.AUTH: Execution._change_policy,
+    Kind.RENEW_TOKENS: Execution._renew_tokens,
+    Kind.REGISTER: Execution._misplaced,
+    Kind.CLOSE: Execution._misplaced,
+}

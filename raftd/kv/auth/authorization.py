@@ -1,0 +1,143 @@
+"""Asks the policy about every key that a request touches: nested operations of both branches, compares,
+earlier values, and the keys of leases.
+
+`raftd.kv.state_machine` asks for reads, `raftd.kv.apply` and `raftd.kv.evaluate.evaluator` for commands.
+"""
+
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from raftd.kv.auth.policy import Access, Policy
+from raftd.kv.mvcc.store import View
+from raftd.kv.schema.log_entry import Kind
+from raftd.shared import errors
+from raftd.shared.errors import Status
+from raftd.shared.pb import rpc_pb2
+
+_FREE: Final = frozenset({Kind.REGISTER, Kind.CLOSE, Kind.LEASE_EXPIRE, Kind.COMPACT_STEP, Kind.RENEW_TOKENS})
+"""Commands that touch no keys of the caller's choice."""
+
+
+class Rights:
+    """What one user may do, while authentication is enabled. An empty name is a caller who has not signed
+    in. `view` tells which keys a lease has; without it only root may use leases. The checks raise Status."""
+
+    def __init__(self, policy: Policy, user: str, view: View | None) -> None:
+        self._policy = policy
+        self._user = user
+        self._view = view
+        self._is_root = policy.is_root(user)
+        self._permitted_leases: set[tuple[int, int]] = set()
+
+    def check_signed_in(self) -> None:
+        if not self._user:
+            raise Status(*errors.USER_EMPTY)
+        name = self._policy.name_of(self._user)
+        if name is None:
+            raise Status(*errors.INVALID_AUTH_TOKEN)
+        if name not in self._policy.users:
+            raise _denied()
+
+    def forbidden(self, access: Access, keys: Iterable[bytes]) -> list[bytes]:
+        """Return those of the keys to which the user lacks this access."""
+        self.check_signed_in()
+        return (
+            []
+            if self._is_root
+            else [key for key in keys if not self._policy.permits(self._user, access, key)]
+        )
+
+    def check_keys(self, access: Access, keys: Iterable[bytes]) -> None:
+        if self.forbidden(access, keys):
+            raise _denied()
+
+    def check_range(self, access: Access, key: bytes, range_end: bytes) -> None:
+        self.check_signed_in()
+        if not self._policy.permits(self._user, access, key, range_end):
+            raise _denied()
+
+    def check_command(self, kind: int, key: bytes, request: bytes) -> None:
+        """`key` is that of a plain put, whose request is the value."""
+        if kind in _FREE:
+            return
+        self.check_signed_in()
+        if self._is_root:
+            return
+        if key:
+            self.check_keys(Access.WRITE, (key,))
+        elif kind == Kind.PUT:
+            self._check_put(rpc_pb2.PutRequest.FromString(request))
+        elif kind == Kind.DELETE_RANGE:
+            self._check_delete(rpc_pb2.DeleteRangeRequest.FromString(request))
+        elif kind == Kind.TXN:
+            self.check_txn(rpc_pb2.TxnRequest.FromString(request))
+        elif kind == Kind.LEASE_REVOKE:
+            self._check_lease(Access.WRITE, rpc_pb2.LeaseRevokeRequest.FromString(request).ID)
+        elif kind != Kind.LEASE_GRANT:
+            raise _denied()  # compactions, and changes of the policy
+
+    def check_txn(self, request: rpc_pb2.TxnRequest) -> None:
+        """Both branches count: which one is taken would already tell something."""
+        self.check_signed_in()
+        if self._is_root:
+            return
+        for compare in request.compare:
+            self.check_range(Access.READ, compare.key, compare.range_end)
+        self._check_operations(request.success)
+        self._check_operations(request.failure)
+
+    def check_time_to_live(self, request: rpc_pb2.LeaseTimeToLiveRequest) -> None:
+        self.check_signed_in()
+        if request.keys:
+            self._check_lease(Access.READ, request.ID)
+
+    def check_keep_alive(self, lease: int) -> None:
+        """Renewing a lease keeps its keys alive, which takes the right to write them."""
+        self.check_signed_in()
+        self._check_lease(Access.WRITE, lease)
+
+    def check_leases(self) -> None:
+        """Leases are listed for those who may read all their keys."""
+        self.check_signed_in()
+        if not self._is_root and self._view is not None:
+            for lease in self._view.all_leases():
+                self._check_lease(Access.READ, lease.id)
+
+    def _check_operations(self, operations: Sequence[rpc_pb2.RequestOp]) -> None:
+        for operation in operations:
+            match operation.WhichOneof("request"):
+                case "request_range":
+                    asked = operation.request_range
+                    self.check_range(Access.READ, asked.key, asked.range_end)
+                case "request_put":
+                    self._check_put(operation.request_put)
+                case "request_delete_range":
+                    self._check_delete(operation.request_delete_range)
+                case "request_txn":
+                    self.check_txn(operation.request_txn)
+
+    def _check_put(self, request: rpc_pb2.PutRequest) -> None:
+        self.check_keys(Access.WRITE, (request.key,))
+        if request.prev_kv:
+            self.check_keys(Access.READ, (request.key,))
+        if request.lease:
+            # Whoever attaches a key to a lease may also end it, and with it the other keys.
+            self._check_lease(Access.WRITE, request.lease)
+
+    def _check_delete(self, request: rpc_pb2.DeleteRangeRequest) -> None:
+        self.check_range(Access.WRITE, request.key, request.range_end)
+        if request.prev_kv:
+            self.check_range(Access.READ, request.key, request.range_end)
+
+    def _check_lease(self, access: Access, lease: int) -> None:
+        if self._is_root or (access, lease) in self._permitted_leases:
+            return
+        if self._view is None or not self._view.is_lease_within(
+            lease, self._policy.areas(self._user, access)
+        ):
+            raise _denied()
+        self._permitted_leases.add((access, lease))
+
+
+def _denied() -> Status:
+    return Status(*errors.PERMISSION_DENIED_ERROR)

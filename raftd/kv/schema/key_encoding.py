@@ -1,0 +1,271 @@
+"""etcd keys of any length as LMDB keys of at most 511 bytes, in the same order.
+
+A key is escaped (0x00 becomes 0x00 0xFF), so that a terminator (0x00 and a byte below 0xFF) sorts before
+every continuation and no physical key is a prefix of another one. An escaped key longer than a chunk is a
+path in a trie: each full chunk is a *link* to a node of the next level, named by an 8-byte id.
+
+    physical key = id of the trie node (8 bytes, 0 = root) + chunk + END            this key ends here
+                   id of the trie node             + chunk + LINK -> child's id     longer keys go on below
+
+Table `keys` has one row per live key under its physical key, `history` rows under the physical key and a
+revision (`raftd.kv.mvcc.store`). Both hold all the links, in the place where the longer keys sort, and a walk
+descends into them; `links` has them alone, to count without them. A link's value is the bytes of an id; all
+other values of the first two tables are tuples.
+Links stay when their keys go. Only `raftd.kv.mvcc.store` calls this.
+"""
+
+import heapq
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from operator import itemgetter
+from typing import Any, Final
+
+from raftd.kv.schema.metadata import State
+from raftd.kv.schema.tables import MAX_KEY_BYTES, BlockReader, Reader, Transaction, in_columns
+
+KEYS: Final = "keys"
+HISTORY: Final = "history"
+LINKS: Final = "links"
+
+LINKS_COUNTED_MAX: Final = 1000
+"""Nodes of the trie that `count` looks at."""
+REVISION_BYTES: Final = 16
+_ID_BYTES: Final = 8
+_ROOT: Final = bytes(_ID_BYTES)
+_END: Final = b"\x00\x01"
+_LINK: Final = b"\x00\x02"
+_escaped: Final[Callable[[bytes], bytes]] = itemgetter(slice(_ID_BYTES, -len(_END)))
+_node_of: Final[Callable[[bytes], bytes]] = itemgetter(slice(0, _ID_BYTES))
+
+_Scan = Callable[[bytes, bytes], Iterator[Any]]
+
+CHUNK_BYTES: Final = MAX_KEY_BYTES - _ID_BYTES - len(_END) - REVISION_BYTES - 1
+"""A chunk is the shortest run of whole escaped bytes that is at least this long; it is at most one byte
+longer."""
+
+
+def _chunks(key: bytes) -> list[bytes]:
+    """Return the chunks of the escaped key. Each cut depends only on the bytes before it."""
+    escaped = key.replace(b"\x00", b"\x00\xff")
+    if len(escaped) <= CHUNK_BYTES:
+        return [escaped]
+    chunks = []
+    begin = 0
+    while len(escaped) - begin > CHUNK_BYTES:
+        cut = begin + CHUNK_BYTES
+        if escaped[cut - 1] == 0:
+            cut += 1
+        chunks.append(escaped[begin:cut])
+        begin = cut
+    if begin < len(escaped):
+        chunks.append(escaped[begin:])
+    return chunks
+
+
+def find(reader: Reader, key: bytes) -> bytes | None:
+    """Return the physical key of `key`, or None if no key ever took its path: then it has no version."""
+    escaped = key.replace(b"\x00", b"\x00\xff")
+    if len(escaped) <= CHUNK_BYTES:
+        return _ROOT + escaped + _END
+    *links, last = _chunks(key)
+    node = _ROOT
+    for chunk in links:
+        child = reader.get(KEYS, node + chunk + _LINK)
+        if child is None:
+            return None
+        node = child
+    return node + last + _END
+
+
+def row_before(bound: bytes) -> bytes:
+    """Return the physical key of the short key with which a bound of table `history` begins, or else the
+    bound."""
+    end = bound.find(_END, _ID_BYTES)  # nowhere else is a zero followed by this byte
+    return bound if end < 0 else bound[: end + len(_END)]
+
+
+def places(transaction: Transaction, keys: Sequence[bytes], state: State) -> list[bytes]:
+    """Return `place` of each key."""
+    if b"\x00" in b"".join(keys) or max(map(len, keys)) > CHUNK_BYTES:
+        return [place(transaction, key, state) for key in keys]
+    return [_ROOT + key + _END for key in keys]
+
+
+def place(transaction: Transaction, key: bytes, state: State) -> bytes:
+    """Return the physical key of `key`, and make its path if it is missing."""
+    *links, last = _chunks(key)
+    node = _ROOT
+    for chunk in links:
+        link = node + chunk + _LINK
+        child = transaction.get(KEYS, link)
+        if child is None:
+            child = state.next_node_id.to_bytes(_ID_BYTES, "big")
+            state.next_node_id += 1
+            transaction.insert(KEYS, link, child)
+            transaction.insert(HISTORY, link, child)
+            transaction.insert(LINKS, link, child)
+        node = child
+    return node + last + _END
+
+
+class _Level:
+    """The rows of one trie node that a walk has still to visit. A bound of None does not restrict them."""
+
+    __slots__ = ("_depth", "_end", "_node", "_scan", "_start", "rows")
+
+    def __init__(
+        self, scan: _Scan, node: bytes, depth: int, start: list[bytes] | None, end: list[bytes] | None
+    ) -> None:
+        self._scan, self._node, self._depth, self._start, self._end = scan, node, depth, start, end
+        self.rows = scan(*_bounds(node, depth, start, end))
+
+    def child(self, link: bytes, node: bytes) -> "_Level":
+        start = _below(self._node, self._depth, self._start, link)
+        end = _below(self._node, self._depth, self._end, link)
+        return _Level(self._scan, node, self._depth + 1, start, end)
+
+
+def _below(node: bytes, depth: int, bound: list[bytes] | None, link: bytes) -> list[bytes] | None:
+    """Return the bound of a walk for the node that this link leads to."""
+    if bound is None or depth + 1 >= len(bound):
+        return None
+    return bound if link == node + bound[depth] + _LINK else None
+
+
+def _bounds(
+    node: bytes, depth: int, start: list[bytes] | None, end: list[bytes] | None
+) -> tuple[bytes, bytes]:
+    """Return the first row's key of a node that a walk visits, and the first one after these."""
+    low = node
+    if start is not None:
+        low = node + start[depth] + (_LINK if depth + 1 < len(start) else b"")
+    if end is None:
+        return low, (int.from_bytes(node, "big") + 1).to_bytes(_ID_BYTES, "big")
+    return low, node + end[depth] + (_LINK + b"\x00" if depth + 1 < len(end) else b"")
+
+
+def count(reader: Reader, start: bytes, end: bytes | None, has_links: bool) -> int | None:
+    """Return the number of live keys with start ≤ key < end (None: no end). None if there are so many links
+    that a walk is as quick."""
+    if end is not None and end <= start:
+        return 0
+    if not has_links:
+        return reader.count_between(KEYS, *bounds(start, end))
+    total = links = 0
+    nodes: list[tuple[bytes, int, list[bytes] | None, list[bytes] | None]]
+    nodes = [(_ROOT, 0, _chunks(start), None if end is None else _chunks(end))]
+    while nodes:
+        node, depth, low, high = nodes.pop()
+        rows = _bounds(node, depth, low, high)
+        total += reader.count_between(KEYS, *rows)
+        for link, child in reader.scan(LINKS, *rows):
+            links += 1
+            if links > LINKS_COUNTED_MAX:
+                return None
+            nodes.append((child, depth + 1, _below(node, depth, low, link), _below(node, depth, high, link)))
+    return total - links
+
+
+def columns(
+    reader: Reader, start: bytes, end: bytes | None, has_links: bool
+) -> Iterator[tuple[Sequence[bytes], Sequence[Any]]]:
+    """Yield what `walk` yields from table `keys`, many rows at a time. With `has_links` there may be links:
+    only the columns that have some are walked row by row."""
+    if end is not None and end <= start:
+        return
+    for physicals, values in reader.scan_columns(KEYS, *bounds(start, end)):
+        if has_links and bytes in set(map(type, values)):
+            level = _root_level(partial(reader.scan, KEYS), start, end)
+            level.rows = zip(physicals, values, strict=True)
+            yield from in_columns(_rows_below(level))
+        else:
+            yield physicals, values
+
+
+def block_starts(reader: BlockReader, start: bytes, end: bytes | None) -> Sequence[bytes]:
+    """Return keys with start < key < end that divide them into parts of about the same size, unless there are
+    many long ones."""
+    starts = reader.block_starts(KEYS, *bounds(start, end))
+    return short_keys([start for start in starts if start.endswith(_END)])
+
+
+def walk_back(reader: Reader, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, Any]]:
+    """Yield what `walk` yields from table `keys`, from the last to the first, if there are no links."""
+    if end is not None and end <= start:
+        return iter(())
+    return reader.scan(KEYS, *bounds(start, end), reverse=True)
+
+
+def bounds(start: bytes, end: bytes | None) -> tuple[bytes, bytes]:
+    """Return the first row of `keys` for start ≤ key < end (None: no end), and the first one after these, if
+    there are no links."""
+    return _bounds(_ROOT, 0, _chunks(start), None if end is None else _chunks(end))
+
+
+def are_short(physicals: Sequence[bytes]) -> bool:
+    """True if no links lead to these physical keys."""
+    return set(map(_node_of, physicals)) <= {_ROOT}
+
+
+def short_keys(physicals: Sequence[bytes]) -> Sequence[bytes]:
+    """Return the keys with these physical keys, to which no links lead."""
+    keys = list(map(_escaped, physicals))
+    return [key.replace(b"\x00\xff", b"\x00") for key in keys] if b"\x00" in b"".join(keys) else keys
+
+
+def short_key(physical: bytes) -> bytes | None:
+    """Return the key with this physical key; None if it is a long one, which its links would have to tell."""
+    if not physical.startswith(_ROOT):
+        return None
+    return _escaped(physical).replace(b"\x00\xff", b"\x00")
+
+
+def walk(reader: Reader, table: str, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, Any]]:
+    """Yield (row's key, value) of all keys with start ≤ key < end (None: no end), in the order of the
+    keys."""
+    return _walk(partial(reader.scan, table), start, end)
+
+
+def walk_both(reader: Reader, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, Any, str]]:
+    """Yield (row's key, value, table) from `keys` and `history` together, in the order of the keys: first the
+    row of a key in `keys`, then those in `history`."""
+
+    def scan(low: bytes, high: bytes) -> Iterator[tuple[bytes, Any, str]]:
+        keys = _with_table(KEYS, reader.scan(KEYS, low, high))
+        history = _with_table(HISTORY, reader.scan(HISTORY, low, high))
+        return heapq.merge(keys, history, key=itemgetter(0))
+
+    return _walk(scan, start, end)
+
+
+def _with_table(table: str, rows: Iterator[tuple[bytes, Any]]) -> Iterator[tuple[bytes, Any, str]]:
+    """Yield the rows with the name of their table, without the links of `history`, which `keys` has, too."""
+    for row, value in rows:
+        if table != HISTORY or type(value) is not bytes:
+            yield row, value, table
+
+
+def _walk(scan: _Scan, start: bytes, end: bytes | None) -> Iterator[Any]:
+    """Yield the rows that `scan` finds between two rows' keys, without the links: tuples of a row's key, its
+    value and anything else."""
+    if end is not None and end <= start:
+        return
+    yield from _rows_below(_root_level(scan, start, end))
+
+
+def _root_level(scan: _Scan, start: bytes, end: bytes | None) -> _Level:
+    return _Level(scan, _ROOT, 0, _chunks(start), None if end is None else _chunks(end))
+
+
+def _rows_below(top: _Level) -> Iterator[Any]:
+    """Yield the rows of a level, and in place of each link those to which it leads."""
+    levels = [top]
+    while levels:
+        level = levels[-1]
+        for row in level.rows:
+            if type(row[1]) is bytes:
+                levels.append(level.child(row[0], row[1]))
+                break
+            yield row
+        else:
+            levels.pop()

@@ -1,0 +1,273 @@
+"""Sessions: each numbered command is executed at most once, however often it stands in the log (thesis §6.3).
+
+    sessions      id (8 bytes)                -> (first outstanding, last used ms, kept bytes, highest,
+                                                 ((number, bytes), ...)), and its user if it has one
+    session_ages  last used ms (8) + id (8)   -> (): the sessions in the order in which they expire
+    results       id (8) + number (8)         -> (result or (numbers, first revision), ...)
+
+One row of `results` holds what one entry finished, under the highest number in it; it goes when that number
+is acknowledged. Results of puts that were done together are their numbers and the first one's revision. The
+session names its rows, in order, each with the bytes of its bodies. Numbers below the
+first outstanding one are never executed; those above `highest` have not been yet. A session's id is made from
+the index of the entry that registered it, so it is never reused.
+
+Invariants: every number executed, from the first outstanding one on, has its result in exactly one row; no
+row's highest number is below the first outstanding one; `session_ages` has one row per row of `sessions`.
+Time is the cluster's (`State.cluster_time_ms`), never a clock (hazard 33).
+"""
+
+from bisect import insort
+from collections.abc import Sequence
+from typing import Any, Final
+
+from raftd.kv.limits import Limits
+from raftd.kv.schema.log_entry import GroupResults, Outcome, Result, ResultFields, Written
+from raftd.kv.schema.metadata import State
+from raftd.kv.schema.tables import Transaction
+from raftd.shared.errors import TOO_MANY_REQUESTS, UNKNOWN
+from raftd.shared.pb import rpc_pb2
+
+SESSIONS: Final = "sessions"
+SESSION_AGES: Final = "session_ages"
+RESULTS: Final = "results"
+
+SESSION_UNKNOWN_TEXT: Final = "raftd: the session is not known or has expired"
+ACKNOWLEDGED_TEXT: Final = "raftd: the command has been acknowledged already"
+REPLY_GONE_TEXT: Final = "raftd: applied at revision {revision}, reply gone"
+_WRITTEN_FIELDS: Final = 2
+
+
+def _be8(number: int) -> bytes:
+    return number.to_bytes(8, "big")
+
+
+class Session:
+    """One session while an entry is applied. Its row in `sessions` has the first fields."""
+
+    __slots__ = (
+        "earlier",
+        "first_outstanding",
+        "fresh",
+        "highest",
+        "id",
+        "kept_bytes",
+        "last_used_ms",
+        "rows",
+        "user",
+        "written",
+    )
+
+    def __init__(
+        self,
+        id: int,
+        first_outstanding: int,
+        last_used_ms: int,
+        kept_bytes: int = 0,
+        highest: int = -1,
+        rows: tuple[tuple[int, int], ...] = (),
+        user: str = "",
+    ) -> None:
+        self.id = id
+        self.first_outstanding = first_outstanding
+        self.last_used_ms = last_used_ms
+        self.kept_bytes = kept_bytes
+        self.highest = highest
+        self.rows = list(rows)
+        self.user = user
+        """Who has registered it. Its results are for nobody else."""
+        self.fresh: dict[int, ResultFields] = {}
+        """Results of this entry, by number."""
+        self.written: list[Written] = []
+        """Results of puts that were done together in this entry; each has higher numbers than the one
+        before."""
+        self.earlier: dict[int, ResultFields] | None = None
+        """Results of earlier entries and of `written`, once somebody has asked for them."""
+
+
+class SessionTable:
+    """The sessions while an entry is applied; `flush` writes them back."""
+
+    def __init__(self, transaction: Transaction, state: State, limits: Limits) -> None:
+        self._transaction = transaction
+        self._state = state
+        self._limits = limits
+        self._loaded: dict[int, Session | None] = {}
+
+    def register(self, session_id: int, user: str = "") -> None:
+        """Make a session. If there are too many, the one that has been idle for longest is removed."""
+        state = self._state
+        while state.session_count >= self._limits.max_sessions:
+            age, _ = next(iter(self._transaction.scan(SESSION_AGES, b"", None)))
+            self._remove(int.from_bytes(age[8:], "big"))
+        session = self._loaded[session_id] = Session(session_id, 0, state.cluster_time_ms, user=user)
+        self._transaction.insert(SESSION_AGES, _age(session), ())
+        state.session_count += 1
+
+    def use(self, session_id: int) -> Session | None:
+        """Return a session, whose idle time begins anew, or None if it is not known."""
+        if session_id in self._loaded:
+            session = self._loaded[session_id]
+        else:
+            session = self._loaded[session_id] = self._load(session_id)
+        now_ms = self._state.cluster_time_ms
+        if session is not None and now_ms - session.last_used_ms >= self._limits.session_touch_ms:
+            self._transaction.delete(SESSION_AGES, _age(session))
+            session.last_used_ms = now_ms
+            self._transaction.insert(SESSION_AGES, _age(session), ())
+        return session
+
+    def answer_without_executing(self, session: Session, sequence: int) -> ResultFields | None:
+        """Return the result of a number that must not be executed (again), or None if it is to be executed
+        now."""
+        window_end = session.first_outstanding + self._limits.session_window_commands
+        if session.highest < sequence < window_end:
+            return None
+        if sequence < session.first_outstanding:
+            return Result(session.id, sequence, UNKNOWN, ACKNOWLEDGED_TEXT, b"", Outcome.UNKNOWN)
+        if sequence >= window_end:
+            # This is not recorded, so another sending of this number may still be executed: the outcome is
+            # not decided.
+            return Result(session.id, sequence, *TOO_MANY_REQUESTS, b"", Outcome.UNKNOWN)
+        if session.earlier is None:
+            session.earlier = self._results(session) | _by_number(session.written)
+        return session.fresh.get(sequence) or session.earlier.get(sequence)
+
+    def record(self, session: Session, result: ResultFields) -> None:
+        """Remember the result of a number just executed, without its body if that is too large."""
+        _, sequence, _, _, body, _ = result
+        limits, body_bytes = self._limits, len(body)
+        if (
+            body_bytes > limits.max_kept_result_bytes
+            or session.kept_bytes + body_bytes > limits.max_kept_session_bytes
+        ):
+            result = _without_body(result)
+        else:
+            session.kept_bytes += body_bytes
+        session.fresh[sequence] = result
+        if sequence > session.highest:
+            session.highest = sequence
+
+    def are_new(self, session: Session, numbers: Sequence[int]) -> bool:
+        """True if all of these numbers are to be executed."""
+        return are_new(numbers, session.first_outstanding, session.highest, self._limits)
+
+    def record_all(self, session: Session, results: GroupResults) -> None:
+        """Remember the results of a group that the leader has decided."""
+        if not isinstance(results, Written):
+            for result in results:
+                self.record(session, result)
+            return
+        session.written.append(results)
+        if session.earlier is not None:
+            session.earlier |= _by_number([results])
+        session.highest = max(results.sequences)
+
+    def acknowledge(self, session: Session, first_outstanding: int) -> None:
+        """Forget all results below `first_outstanding`, which the client has seen. That number never goes
+        back."""
+        if first_outstanding <= session.first_outstanding:
+            return
+        session.first_outstanding = first_outstanding
+        session.highest = max(session.highest, first_outstanding - 1)
+        rows = session.rows
+        while rows and rows[0][0] < first_outstanding:
+            number, body_bytes = rows.pop(0)
+            self._transaction.delete(RESULTS, _be8(session.id) + _be8(number))
+            session.kept_bytes -= body_bytes
+        for number in [number for number in session.fresh if number < first_outstanding]:
+            _, _, _, _, body, _ = session.fresh.pop(number)
+            session.kept_bytes -= len(body)
+        while session.written and max(session.written[0].sequences) < first_outstanding:
+            del session.written[0]
+
+    def close(self, session: Session) -> None:
+        self._remove(session.id)
+
+    def expire(self) -> None:
+        """End sessions that have been idle too long, up to a bound; the next entry continues."""
+        state, limits = self._state, self._limits
+        now_ms = state.cluster_time_ms
+        if now_ms < state.next_expiry_ms:
+            return
+        state.next_expiry_ms = now_ms + limits.session_idle_ms
+        expired: list[int] = []
+        for age, _ in self._transaction.scan(SESSION_AGES, b"", None):
+            expires_ms = int.from_bytes(age[:8], "big") + limits.session_idle_ms
+            if expires_ms > now_ms or len(expired) == limits.max_expired_per_entry:
+                state.next_expiry_ms = expires_ms
+                break
+            expired.append(int.from_bytes(age[8:], "big"))
+        for session_id in expired:
+            self._remove(session_id)
+
+    def flush(self) -> None:
+        """Write back the sessions that the entry has used."""
+        for session in self._loaded.values():
+            if session is None:
+                continue
+            key = _be8(session.id)
+            if session.fresh or session.written:
+                highest = max([*session.fresh, *(max(each.sequences) for each in session.written)])
+                results = tuple(session.fresh.values())
+                together = tuple((each.sequences, each.first_revision) for each in session.written)
+                self._transaction.insert(RESULTS, key + _be8(highest), results + together)
+                insort(session.rows, (highest, sum(len(body) for _, _, _, _, body, _ in results)))
+            row = (
+                session.first_outstanding,
+                session.last_used_ms,
+                session.kept_bytes,
+                session.highest,
+                tuple(session.rows),
+            )
+            self._transaction.put(SESSIONS, key, (*row, session.user) if session.user else row)
+        self._loaded.clear()
+
+    def _load(self, session_id: int) -> Session | None:
+        row = self._transaction.get(SESSIONS, _be8(session_id))
+        return None if row is None else Session(session_id, *row)
+
+    def _results(self, session: Session) -> dict[int, ResultFields]:
+        """Return all results of a session that are in the table, by number."""
+        found = {}
+        for number, _ in session.rows:
+            row = self._transaction.get(RESULTS, _be8(session.id) + _be8(number))
+            found.update(results_in(session.id, row))
+        return found
+
+    def _remove(self, session_id: int) -> None:
+        session = self._loaded.get(session_id) or self._load(session_id)
+        assert session is not None, session_id
+        for number, _ in session.rows:
+            self._transaction.delete(RESULTS, _be8(session_id) + _be8(number))
+        self._transaction.delete(SESSIONS, _be8(session_id))
+        self._transaction.delete(SESSION_AGES, _age(session))
+        self._loaded[session_id] = None
+        self._state.session_count -= 1
+
+
+def are_new(numbers: Sequence[int], first_outstanding: int, highest: int, limits: Limits) -> bool:
+    """True if all numbers are to be executed in a session that has used numbers up to `highest`."""
+    window_end = first_outstanding + limits.session_window_commands
+    return highest < min(numbers) and max(numbers) < window_end and len(set(numbers)) == len(numbers)
+
+
+def results_in(session: int, row: Sequence[Any]) -> dict[int, ResultFields]:
+    """Return the results in a row of `results`, by number."""
+    results = [Result(*fields) for fields in row if len(fields) == len(Result._fields)]
+    written = [Written(session, *fields) for fields in row if len(fields) == _WRITTEN_FIELDS]
+    return {result.sequence: result for result in results} | _by_number(written)
+
+
+def _by_number(written: Sequence[Written]) -> dict[int, ResultFields]:
+    return {result.sequence: result for each in written for result in each.results()}
+
+
+def _age(session: Session) -> bytes:
+    return _be8(session.last_used_ms) + _be8(session.id)
+
+
+def _without_body(result: ResultFields) -> ResultFields:
+    session, sequence, _, _, body, _ = result
+    # The header is field 1 of the reply to any write.
+    text = REPLY_GONE_TEXT.format(revision=rpc_pb2.CompactionResponse.FromString(body).header.revision)
+    return Result(session, sequence, UNKNOWN, text, b"", Outcome.UNKNOWN)

@@ -1,0 +1,267 @@
+"""The state machine: applies committed entries, and serves reads of its state.
+
+`apply` is deterministic: equal logs make equal tables, on every node, whatever its clock, memory or hash seed
+(hazard 33). It may fail for two reasons only: `NewerFormat` (the node stops) and an error of the transaction
+itself (the node fences). A mistake of a client or of this program is a `Result` (`raftd.kv.apply`).
+`raftd.node.node` calls `apply` on the writer thread, and the reading functions on any thread with a read
+transaction.
+"""
+
+import math
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Final
+
+from raftd.core.messages import Entry, EntryKind
+from raftd.kv.apply import Execution
+from raftd.kv.auth.authorization import Rights
+from raftd.kv.auth.policy import Access, Policies, Policy
+from raftd.kv.limits import LIMITS, Limits
+from raftd.kv.mvcc.compaction import compaction_pending
+from raftd.kv.mvcc.count_cache import Counts
+from raftd.kv.mvcc.hashes import hash_kv, hash_tables
+from raftd.kv.mvcc.lazy_delete import carry_on
+from raftd.kv.mvcc.store import View
+from raftd.kv.mvcc.version_cache import RecentVersions
+from raftd.kv.requests.inline_reads import execute_small_range, execute_small_txn
+from raftd.kv.requests.lessor import execute_leases, execute_time_to_live
+from raftd.kv.requests.ranges import execute_gets, execute_range
+from raftd.kv.requests.split_points import find_borders
+from raftd.kv.requests.txn import execute_read_txn
+from raftd.kv.requests.validation import check_range, check_txn
+from raftd.kv.schema.key_encoding import HISTORY, KEYS, LINKS
+from raftd.kv.schema.lease_rows import LEASE_KEYS, LEASES, Lease, LeaseChange, all_leases
+from raftd.kv.schema.log_entry import Applied, GroupResults, decode_payload
+from raftd.kv.schema.metadata import MEMBERS_KEY, STATE, State
+from raftd.kv.schema.tables import BlockReader, Reader, Transaction
+from raftd.kv.schema.version_rows import REVISIONS
+from raftd.kv.sessions import RESULTS, SESSION_AGES, SESSIONS
+from raftd.shared.errors import Status
+from raftd.shared.etcd.transactions import is_read_only
+from raftd.shared.pb import rpc_pb2
+
+TABLES: Final = (
+    *(KEYS, HISTORY, LINKS, REVISIONS),
+    *(LEASES, LEASE_KEYS),
+    *(SESSIONS, SESSION_AGES, RESULTS),
+    STATE,
+)
+"""Every table of the state machine, to be opened by the store."""
+
+
+class StateMachine:
+    """Has no state of its own: everything is in the transaction's tables. It serves one store."""
+
+    def __init__(self, limits: Limits = LIMITS) -> None:
+        self.limits = limits
+        self._counts = Counts()
+        self._recent = RecentVersions()
+        self._policies = Policies()
+
+    def apply(self, transaction: Transaction, entry: Entry) -> Applied:
+        """Execute the entry's commands, in order. Raises NewerFormat, and then the transaction must not be
+        committed."""
+        state = State.load(transaction)
+        first_revision = state.revision + 1
+        results: list[GroupResults] = []
+        lease_changes: Sequence[LeaseChange] = ()
+        mistakes: Sequence[str] = ()
+        highest_numbers: Sequence[int] = ()
+        new_versions: Sequence[Mapping[bytes, bytes]] | None = ()
+        deleted: tuple[bytes, bytes | None] | None = None
+        policy = None
+        divergence = None
+        if entry.kind is EntryKind.COMMANDS:
+            payload = decode_payload(entry.payload)
+            state.cluster_time_ms = max(state.cluster_time_ms, payload.cluster_time_ms)
+            execution = Execution(
+                transaction, state, self._policies.of(transaction, state), self.limits, entry
+            )
+            results = execution.run(payload)
+            lease_changes, mistakes = execution.lease_changes, execution.mistakes
+            highest_numbers, new_versions = execution.highest_numbers, execution.new_versions
+            policy, divergence = execution.policy, execution.divergence
+            deleted = execution.deleted if state.revision == first_revision else None
+            state.save(transaction)
+        elif entry.kind is EntryKind.MEMBERSHIP:
+            transaction.put(STATE, MEMBERS_KEY, (entry.index, entry.term, entry.payload))
+        return Applied(
+            results,
+            first_revision,
+            state.revision,
+            state.compacted_revision,
+            compaction_pending(state),
+            lease_changes,
+            mistakes,
+            highest_numbers,
+            state.session_count,
+            new_versions,
+            deleted,
+            state.cluster_time_ms,
+            policy,
+            divergence,
+        )
+
+    def go_on(self, transaction: Transaction) -> bool:
+        """Take the next step of what an entry has left to do later (`raftd.kv.mvcc.lazy_delete`). Return True
+        if there is more. It changes nothing that anybody can see."""
+        state = State.load(transaction)
+        if not state.deletions:
+            return False
+        carry_on(transaction, state, self.limits.deletion_step_rows)
+        state.save(transaction)
+        return bool(state.deletions)
+
+    def policy(self, reader: Reader) -> Policy:
+        """Return users, roles and permissions."""
+        return self._policies.of(reader, State.load(reader))
+
+    def _view_for(self, reader: Reader, user: str | None, check: Callable[[Rights], None]) -> View:
+        """Return the store, if `check` lets the user read; it raises Status otherwise. Everything is allowed
+        to this program itself, whose `user` is None."""
+        state = State.load(reader)
+        view = View(reader, state, self._counts, self._recent)
+        if user is not None and state.policy_changes and (policy := self._policies.of(reader, state)).enabled:
+            check(Rights(policy, user, view))
+        return view
+
+    def _view_of_range(self, reader: Reader, user: str | None, request: rpc_pb2.RangeRequest) -> View:
+        return self._view_for(
+            reader, user, lambda it: it.check_range(Access.READ, request.key, request.range_end)
+        )
+
+    # Reading functions check the rights of `user` in the snapshot that they read.
+
+    def range(
+        self,
+        reader: Reader,
+        request: rpc_pb2.RangeRequest,
+        likely_bytes_max: float = math.inf,
+        user: str | None = None,
+    ) -> list[bytes]:
+        """Serve a Range from the reader's snapshot. Return the serialized response in parts; `header` has the
+        revision only. Raises Status, REPLY_TOO_LARGE also if more than `likely_bytes_max` are to be
+        expected."""
+        check_range(request)
+        view = self._view_of_range(reader, user, request)
+        return execute_range(view, request, self.limits.max_reply_bytes, likely_bytes_max)
+
+    def borders(
+        self, reader: BlockReader, request: rpc_pb2.RangeRequest, parts: int, user: str | None = None
+    ) -> bytes | None:
+        """Return the serialized response of `find_borders`."""
+        view = self._view_of_range(reader, user, request)
+        found = find_borders(view, reader, request, parts)
+        return None if found is None else found.SerializeToString()
+
+    def view(self, reader: Reader) -> View:
+        return View(reader, State.load(reader))
+
+    def get_all(self, reader: Reader, keys: Sequence[bytes], user: str | None = None) -> list[bytes]:
+        """Return the serialized reply to a Range for each of these keys alone; empty if the user may not read
+        that key."""
+        forbidden: set[bytes] = set()
+        view = self._view_for(reader, user, lambda it: forbidden.update(it.forbidden(Access.READ, keys)))
+        replies = execute_gets(view, keys)
+        if not forbidden:
+            return replies
+        return [b"" if key in forbidden else reply for key, reply in zip(keys, replies, strict=True)]
+
+    def read_txn(
+        self,
+        reader: Reader,
+        request: rpc_pb2.TxnRequest,
+        likely_bytes_max: float = math.inf,
+        user: str | None = None,
+    ) -> list[bytes]:
+        """The same for a Txn that changes nothing."""
+        assert is_read_only(request)
+        check_txn(request, self.limits)
+        view = self._view_for(reader, user, lambda it: it.check_txn(request))
+        return execute_read_txn(view, request, self.limits.max_reply_bytes, likely_bytes_max)
+
+    def small_range(
+        self, reader: Reader, request: rpc_pb2.RangeRequest, user: str | None = None
+    ) -> list[bytes] | None:
+        """Return what `range` returns, or None if that would take long. Raises Status."""
+        if request.revision > 0:
+            return None
+        view = self._view_of_range(reader, user, request)
+        return execute_small_range(view, request)
+
+    def small_read_txn(
+        self, reader: Reader, request: rpc_pb2.TxnRequest, user: str | None = None
+    ) -> list[bytes] | None:
+        """Return what `read_txn` returns, or None if that may take long. Raises Status."""
+        view = self._view_for(reader, user, lambda it: it.check_txn(request))
+        return execute_small_txn(view, request)
+
+    def lease_time_to_live(
+        self, reader: Reader, request: rpc_pb2.LeaseTimeToLiveRequest, user: str | None = None
+    ) -> rpc_pb2.LeaseTimeToLiveResponse:
+        """Return everything about a lease but `TTL`, the time left, which only the leader knows; -1 there
+        means that the lease does not exist. `header` has the revision only."""
+        view = self._view_for(reader, user, lambda it: it.check_time_to_live(request))
+        return execute_time_to_live(view, request)
+
+    def check_keep_alives(self, reader: Reader, leases: Sequence[int], user: str) -> int:
+        """Return how many of these leases, from the first on, a user may renew. Raises Status if none."""
+        permitted: list[int] = []
+
+        def check(rights: Rights) -> None:
+            for lease in leases:
+                rights.check_keep_alive(lease)
+                permitted.append(lease)
+
+        try:
+            self._view_for(reader, user, check)
+        except Status:
+            if not permitted:
+                raise
+            return len(permitted)
+        return len(leases)
+
+    def lease_leases(self, reader: Reader, user: str | None = None) -> rpc_pb2.LeaseLeasesResponse:
+        """Return the ids of all leases; `header` has the revision only."""
+        view = self._view_for(reader, user, lambda it: it.check_leases())
+        return execute_leases(view)
+
+    def leases(self, reader: Reader) -> Iterator[Lease]:
+        """Yield the leases that a new leader counts down. Later changes are in `Applied.lease_changes`."""
+        return all_leases(reader)
+
+    def hash_kv(self, reader: Reader, request: rpc_pb2.HashKVRequest) -> rpc_pb2.HashKVResponse:
+        """Return etcd's HashKV, with `header.revision`. It reads the whole history. Raises Status."""
+        found = hash_kv(reader, request.revision)
+        response = rpc_pb2.HashKVResponse(
+            hash=found.hash, compact_revision=found.compacted_revision, hash_revision=found.hash_revision
+        )
+        response.header.revision = found.revision
+        return response
+
+    def hash(self, reader: Reader) -> rpc_pb2.HashResponse:
+        """Return a sum over every row of every table, with `header.revision`. It is equal on all nodes at one
+        log index, and never equal to etcd's, which sums its file."""
+        response = rpc_pb2.HashResponse(hash=hash_tables(reader, TABLES))
+        response.header.revision = State.load(reader).revision
+        return response
+
+    def members(self, reader: Reader) -> tuple[int, int, bytes] | None:
+        """Return index, term and payload of the last MEMBERSHIP entry; None if the members have never
+        changed."""
+        row: tuple[int, int, bytes] | None = reader.get(STATE, MEMBERS_KEY)
+        return row
+
+    def compacted_revision(self, reader: Reader) -> int:
+        """Return -1 if there was no compaction yet."""
+        return State.load(reader).compacted_revision
+
+    def compaction_pending(self, reader: Reader) -> bool:
+        """True if old versions are left to remove: the leader proposes COMPACT_STEP until this is False."""
+        return compaction_pending(State.load(reader))
+
+    def current_revision(self, reader: Reader) -> int:
+        return State.load(reader).revision
+
+    def cluster_time_ms(self, reader: Reader) -> int:
+        """Return the cluster time that the log has reached; a new leader continues from it."""
+        return State.load(reader).cluster_time_ms

@@ -1,0 +1,82 @@
+"""Goes on with one member whose cluster has lost its majority for good (`raftd --force-new-cluster`)."""
+
+import socket
+from dataclasses import replace
+
+from raftd import config
+from raftd.core.messages import Entry, EntryKind, HardState
+from raftd.core.quorum import majority
+from raftd.kv import StateMachine
+from raftd.node.membership import Roster
+from raftd.peers.bootstrap import address_of
+from raftd.shared.log import get_logger
+from raftd.store import ClusterIdentity, Member, Part, Store, StoreRefused
+from raftd.store.files.directory import ALONE_FILE, sync_directory
+from raftd.store.meta.membership import encode_membership
+
+log = get_logger()
+
+
+def go_on_alone(store: Store) -> None:
+    """Make this member the only one, by an entry at the end of its log. All that the log has counts as
+    committed then, because some of it may have been acknowledged. The other members are strangers from now
+    on. To be called before the node runs.
+
+    Does nothing if there are no others, or if it has been done before and the flag was left where it was.
+    Raises StoreRefused if a majority can be reached."""
+    mark = store.directory / ALONE_FILE
+    if mark.exists():
+        log.warning(
+            "--force-new-cluster has no effect any more: remove it; a start without it allows the next use"
+        )
+        return
+    recovered = store.recover()
+    state_machine, member_id = StateMachine(), store.identity.member_id
+    with store.read() as reader:
+        cluster = Roster(recovered.cluster, state_machine, reader).cluster
+        revision = state_machine.current_revision(reader)
+    me = cluster.member(member_id)
+    if me is None or len(cluster.members) == 1:
+        return
+    _check_that_majority_is_lost(cluster, me)
+    lost = [member for member in cluster.members if member.id != member_id]
+    for member in lost:
+        cluster = cluster.without(member.id)
+    cluster = cluster.with_member(replace(me, part=Part.VOTER))
+    term = recovered.hard_state.term + 1
+    entry = Entry(store.position.last_index + 1, term, EntryKind.MEMBERSHIP, encode_membership(cluster))
+    store.write_log([(HardState(term, None), [entry])])
+    store.commit_log()
+    mark.touch(mode=0o600)
+    sync_directory(store.directory)
+    log.warning(
+        "this member goes on alone: what only the others had is lost",
+        others=[member.name or f"{member.id:x}" for member in lost],
+        revision_at_least=revision,
+        last_entry=entry.index - 1,
+    )
+
+
+def allow_next_use(store: Store) -> None:
+    """Note that the node was started without the flag."""
+    (store.directory / ALONE_FILE).unlink(missing_ok=True)
+
+
+def _check_that_majority_is_lost(cluster: ClusterIdentity, me: Member) -> None:
+    others = [member for member in cluster.members if member.id in cluster.voters and member.id != me.id]
+    there = [member.name for member in others if any(map(_answers, member.peer_urls))]
+    if len(there) + (me.part is Part.VOTER) >= majority(len(cluster.voters)):
+        raise StoreRefused(
+            f"--force-new-cluster would lose data: {', '.join(there)} can be reached, so the majority is not "
+            "lost; start this member without it"
+        )
+
+
+def _answers(url: str) -> bool:
+    """True if somebody listens there."""
+    host, _, port = address_of(url).rpartition(":")
+    try:
+        with socket.create_connection((host.strip("[]"), int(port)), timeout=config.IDENTIFY_TIMEOUT_S):
+            return True
+    except OSError:
+        return False

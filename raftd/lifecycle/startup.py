@@ -1,0 +1,220 @@
+"""One raftd process from start to stop: opens the data directory, forms or rejoins the cluster, serves, and
+stops in order.
+
+Start: directory → peer port → cluster formed → Raft running → client port → ready. Stop: leadership handed
+over, and clients moved to the successor → no new calls → running calls drained → writer ended → directory
+closed. Called by `raftd.main`.
+"""
+
+import time
+from functools import partial
+
+import trio
+
+from raftd import config
+from raftd.backup.restore import restore, restored_from
+from raftd.kv import TABLES
+from raftd.kv.schema.migration import link_step, upgrade_step
+from raftd.lifecycle.first_start import check_first_start, enter_cluster, unless_stopped
+from raftd.lifecycle.force_new_cluster import allow_next_use, go_on_alone
+from raftd.lifecycle.member_replacement import has_others, replaced
+from raftd.lifecycle.repair import Damage, loss_in, without_others
+from raftd.lifecycle.server import REMOVED_TEXT, Server
+from raftd.monitoring.endpoints import NodeMonitoring
+from raftd.monitoring.liveness import why_not_alive
+from raftd.node.node import Node
+from raftd.options import NodeConfiguration
+from raftd.peers.bootstrap import Introductions, address_of
+from raftd.security import Security
+from raftd.services.peer import PeerService
+from raftd.shared.limits import LARGE_MESSAGE_BYTES_MAX
+from raftd.shared.log import get_logger
+from raftd.shared.process.daemon import EXIT_FAILURE, EXIT_OK, Shell
+from raftd.shared.transport.server.grpc_server import serve
+from raftd.shared.transport.server.listener import check_free
+from raftd.store import Damaged, Member, Store, StoreRefused, verify
+from raftd.store.bulk_load import rewrite
+from raftd.store.snapshot import is_ready
+
+log = get_logger()
+
+
+async def run(configuration: NodeConfiguration, shell: Shell) -> int:
+    """Run the node and return the exit status after an orderly stop.
+
+    Raises StoreRefused, Fenced, NewerFormat, FormationRefused, CertificateRefused or AddressInUse. The
+    directory is closed only if nothing can be using it any more; otherwise the end of the process does that.
+    """
+    security = await trio.to_thread.run_sync(Security, configuration)
+    security.clients.tell_risk()
+    for flag, given, taken in configuration.lowered():
+        log.warning("an option is above what a member can take", option=flag, given=given, taken=taken)
+    shell.on_reload.append(security.reload)
+    status, damage = None, Damage()
+    while status is None:
+        status = await _run_once(configuration, security, shell, damage)
+        if status is None and damage.lost:
+            shell.status("joining the cluster anew: the data are damaged")
+            shell.ready()
+            replacing = partial(replaced, configuration, security.dial, damage.lost)
+            new_configuration = await unless_stopped(shell, replacing)
+            if new_configuration is None:
+                return EXIT_OK
+            configuration, damage = new_configuration, Damage()
+    return status
+
+
+async def _run_once(
+    configuration: NodeConfiguration, security: Security, shell: Shell, damage: Damage
+) -> int | None:
+    """Run the node until it stops. Return its exit status, or None if it is to start anew: from a snapshot,
+    or to get one."""
+    try:
+        store = await trio.to_thread.run_sync(_open_store, configuration)
+    except Damaged as damaged:
+        if not has_others(configuration):
+            raise without_others(damaged) from damaged
+        damage.lost = damaged.text
+        return None
+    shell.why_not_alive = lambda: why_not_alive(store, None)
+    configuration = configuration.under_name(store.identity.name or configuration.name)
+    try:
+        # Client addresses are served only once the cluster has formed, and then it is too late to refuse
+        # them: the members remember each other's addresses. So they are checked here.
+        for url in configuration.listen_client_urls:
+            await check_free(address_of(url))
+    except OSError:
+        await trio.to_thread.run_sync(store.close)
+        raise
+    node = await _serve_peers(configuration, security, store, shell, damage)
+    has_snapshot = await trio.to_thread.run_sync(is_ready, store.directory)
+    if has_snapshot:
+        damage.reason = ""
+    starts_anew = has_snapshot or bool(damage.reason or damage.lost)
+    starts_anew = starts_anew and not shell.shutdown_requested.is_set()
+    if starts_anew and node is not None:
+        for _ in range(config.READS_LEFT_POLLS):
+            if node.has_left_store:
+                break
+            await trio.sleep(config.READS_LEFT_POLL_S)
+    if node is None or node.has_left_store:
+        await trio.to_thread.run_sync(store.close)
+        if node is not None and node.is_removed:
+            raise StoreRefused(REMOVED_TEXT)
+        return None if starts_anew else EXIT_OK
+    if node.writer_hangs:
+        log.error("the disk hangs: stopping without closing the data directory")
+        return EXIT_FAILURE
+    log.warning("a read is not done yet: stopping without closing the data directory")
+    return EXIT_FAILURE if starts_anew else EXIT_OK
+
+
+def _open_store(configuration: NodeConfiguration) -> Store:
+    store = Store.open(configuration.directory, tables=TABLES)
+    store.trimming.kept_entries = configuration.snapshot_count
+    try:
+        store.claim(_its_name(configuration, store), configuration.initial_cluster_token)
+        if configuration.verify_data and (problems := verify(store).problems):
+            raise StoreRefused("; ".join(problem.text for problem in problems[: config.MAX_NAMED_PROBLEMS]))
+        _upgrade(store)
+        if configuration.restore is not None:
+            restore(store, configuration.restore, configuration.bump_revision)
+        if not configuration.force_new_cluster:
+            allow_next_use(store)
+        elif store.has_log:
+            go_on_alone(store)
+    except BaseException:
+        store.give_up()
+        raise
+    return store
+
+
+def _its_name(configuration: NodeConfiguration, store: Store) -> str:
+    """Return the name of the member. One that belongs to a cluster keeps its own: that given is often the
+    host's, which changes. Where --initial-cluster lists both names, they are two members, and the directory
+    is the other's."""
+    name, known = configuration.name, store.identity.name
+    is_free = store.identity.cluster_id is None
+    if is_free or known in (name, None) or {name, known} <= configuration.members.keys():
+        return name
+    log.warning("the data are of a member with another name, which it keeps", given=name, name=known)
+    return known
+
+
+def _upgrade(store: Store) -> None:
+    started_s = time.monotonic()
+    versions = rewrite(store, upgrade_step)
+    rewrite(store, link_step)
+    if versions:
+        seconds = round(time.monotonic() - started_s, 1)
+        log.info("data of an earlier release carried over", versions=versions, seconds=seconds)
+
+
+async def _serve_peers(
+    configuration: NodeConfiguration, security: Security, store: Store, shell: Shell, damage: Damage
+) -> Node | None:
+    """Serve as a member. Return the node once it has ended, or None if there was none: the cluster has not
+    formed, or data had to be fetched. Damage ends the node, and is noted."""
+    check_first_start(configuration, store)
+    servers: list[Server] = []
+    try:
+        await _serve_as_member(configuration, security, store, shell, damage, servers)
+    except Exception as error:
+        others = has_others(configuration)
+        if not await trio.to_thread.run_sync(partial(damage.take, error, store, has_others=others)):
+            loss = loss_in(error)
+            if loss is None:
+                raise
+            raise without_others(loss) from error
+        if damage.reason and not damage.lost:
+            log.error("a table is damaged: getting all data from the other members", reason=damage.reason)
+    return servers[0].node if servers else None
+
+
+async def _serve_as_member(
+    configuration: NodeConfiguration,
+    security: Security,
+    store: Store,
+    shell: Shell,
+    damage: Damage,
+    servers: list[Server],
+) -> None:
+    """Serve until asked to stop; the server is in `servers` as soon as there is one."""
+    me = Member(
+        store.identity.member_id,
+        configuration.name,
+        configuration.peer_urls,
+        configuration.client_urls,
+    )
+    introductions = Introductions(
+        configuration.initial_cluster_token,
+        me,
+        configuration.members,
+        security.dial,
+        restored_from=await trio.to_thread.run_sync(restored_from, store),
+    )
+    peer_service = PeerService(introductions)
+    monitoring = NodeMonitoring(store, configuration.host_whitelist)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(security.run)
+        nursery.start_soon(monitoring.pages.watch_lag)
+        if configuration.listen_metrics_urls:
+            urls = [address_of(url) for url in configuration.listen_metrics_urls]
+            log.info("serving metrics", on=await nursery.start(monitoring.pages.serve, urls))
+        addresses = [address_of(url) for url in configuration.listen_peer_urls]
+        # No grace: when this is cancelled, there is no node left that could answer.
+        serve_members = partial(
+            serve, guard=security.peers, grace_s=0.0, receive_bytes=LARGE_MESSAGE_BYTES_MAX
+        )
+        await nursery.start(serve_members, addresses, [peer_service.service()])
+        if damage.reason or not store.has_log:
+            await enter_cluster(configuration, store, me, introductions, security.dial, shell)
+        if store.has_log and not damage.reason:
+            recovered = await trio.to_thread.run_sync(store.recover)
+            server = Server(configuration, security, store, recovered, peer_service)
+            servers.append(server)
+            shell.program = server
+            introductions.joined(server.roster)
+            monitoring.show(server.node, server.metrics)
+            await server.run(shell, monitoring.pages)
+        nursery.cancel_scope.cancel()

@@ -1,0 +1,158 @@
+"""etcd's Cluster service: lists the members, and has the leader change them."""
+
+from collections.abc import Sequence
+
+import trio
+
+from raftd import config
+from raftd.duties.member_changes import MemberChanges
+from raftd.node.membership import Roster
+from raftd.node.node import Node
+from raftd.node.reads import Read, answered
+from raftd.peers.links import PeerLinks
+from raftd.services.response_header import Headers
+from raftd.services.writes import Writes
+from raftd.shared import errors, limits
+from raftd.shared.errors import NOT_DONE_OUTCOME, Status
+from raftd.shared.pb import peer_pb2, rpc_pb2
+from raftd.shared.tasks.events import any_of
+from raftd.shared.transport.call import Call
+from raftd.shared.transport.service import Service
+from raftd.store import Member, Part
+
+_Change = peer_pb2.MemberChange
+
+
+class Cluster:
+    def __init__(
+        self,
+        node: Node,
+        roster: Roster,
+        links: PeerLinks,
+        changes: MemberChanges,
+        writes: Writes,
+        headers: Headers,
+    ) -> None:
+        self._node = node
+        self._roster = roster
+        self._links = links
+        self._changes = changes
+        self._writes = writes
+        self._headers = headers
+
+    def service(self) -> Service:
+        return Service(
+            rpc_pb2.DESCRIPTOR.services_by_name["Cluster"],
+            {
+                "MemberList": self.member_list,
+                "MemberAdd": self.member_add,
+                "MemberRemove": self.member_remove,
+                "MemberUpdate": self.member_update,
+                "MemberPromote": self.member_promote,
+            },
+        )
+
+    async def member_list(self, request: rpc_pb2.MemberListRequest, call: Call) -> rpc_pb2.MemberListResponse:
+        """List the members as this node knows them, or with `linearizable` as the cluster does, which takes a
+        majority."""
+        if request.linearizable:
+            deadline = self._writes.deadline(call.deadline)
+            await answered(self._node.read, Read(lambda _: b"", internal=True, deadline=deadline))
+        return rpc_pb2.MemberListResponse(header=self._headers.header(), members=self._members())
+
+    async def member_add(self, request: rpc_pb2.MemberAddRequest, call: Call) -> rpc_pb2.MemberAddResponse:
+        """Add a member. It becomes a voter by itself once it has joined and caught up, unless it is to stay a
+        learner."""
+        change = _Change(action=_Change.ADD, peer_urls=request.peerURLs, is_learner=request.isLearner)
+        member_id = await self._change(change, call)
+        members = self._members()
+        member = next((member for member in members if member_id == member.ID), None)
+        return rpc_pb2.MemberAddResponse(header=self._headers.header(), member=member, members=members)
+
+    async def member_remove(
+        self, request: rpc_pb2.MemberRemoveRequest, call: Call
+    ) -> rpc_pb2.MemberRemoveResponse:
+        await self._change(_Change(action=_Change.REMOVE, id=request.ID), call)
+        # Of its own removal this node learns by being refused, and not from the log.
+        members = [member for member in self._members() if member.ID != request.ID]
+        return rpc_pb2.MemberRemoveResponse(header=self._headers.header(), members=members)
+
+    async def member_update(
+        self, request: rpc_pb2.MemberUpdateRequest, call: Call
+    ) -> rpc_pb2.MemberUpdateResponse:
+        """Change the addresses for members."""
+        if not request.peerURLs:
+            raise Status(*errors.MEMBER_BAD_URLS, outcome=NOT_DONE_OUTCOME)
+        await self._change(_Change(action=_Change.UPDATE, id=request.ID, peer_urls=request.peerURLs), call)
+        return rpc_pb2.MemberUpdateResponse(header=self._headers.header(), members=self._members())
+
+    async def member_promote(
+        self, request: rpc_pb2.MemberPromoteRequest, call: Call
+    ) -> rpc_pb2.MemberPromoteResponse:
+        await self._change(_Change(action=_Change.PROMOTE, id=request.ID), call)
+        return rpc_pb2.MemberPromoteResponse(header=self._headers.header(), members=self._members())
+
+    async def _change(self, change: peer_pb2.MemberChange, call: Call) -> int:
+        """Have the change made, and return the member that it concerns. Raises Status."""
+        reply = await self.change(change, self._writes.deadline(call.deadline))
+        with trio.move_on_at(self._writes.deadline(call.deadline)):
+            # The reply shows this node's members. If it was removed, it learns of no more changes.
+            while self._roster.changed_at.entry < reply.members_index and not self._links.is_removed.is_set():
+                await any_of(self._roster.changed, self._links.is_removed)
+        return reply.id
+
+    async def change(self, change: peer_pb2.MemberChange, deadline: float) -> peer_pb2.MemberChangeReply:
+        """Have the leader, whoever it is, make a change. Raises Status."""
+        while trio.current_time() < deadline:
+            leader = self._node.soft_state.leader
+            if self._node.leads:
+                reply = await self._changes.execute(change, deadline)
+            elif leader is not None:
+                remaining_s = deadline - trio.current_time() - limits.DEADLINE_MARGIN_S
+                change.remaining_ms = max(1, int(remaining_s * 1000))
+                reply = await self._asked(leader, change, deadline)
+            else:
+                reply = _NOT_DONE
+            if not reply.not_leader:
+                return reply
+            with trio.move_on_after(config.READ_RETRY_S):
+                await self._node.soft_state_changed.wait()
+        raise Status(*errors.TIMEOUT, outcome=NOT_DONE_OUTCOME)
+
+    async def change_here(self, change: peer_pb2.MemberChange, deadline: float) -> peer_pb2.MemberChangeReply:
+        """Make a change that another member has passed on, if this node leads. Raises Status."""
+        return await self._changes.execute(change, deadline)
+
+    async def _asked(
+        self, leader: int, change: peer_pb2.MemberChange, deadline: float
+    ) -> peer_pb2.MemberChangeReply:
+        try:
+            return await self._links.change_members(leader, change, deadline)
+        except Status as failed:
+            # Other addresses of the leader end the connection to it, and the answer may be lost with it. An
+            # update may be asked for again.
+            may_repeat = failed.outcome == NOT_DONE_OUTCOME or change.action == _Change.UPDATE
+            if may_repeat and failed.code == errors.UNAVAILABLE:
+                return _NOT_DONE
+            if change.action == _Change.REMOVE and change.id == self._node.raft.node_id:
+                # The others end their connections with a removed member, and the answer is lost with them.
+                with trio.move_on_at(deadline):
+                    await self._links.is_removed.wait()
+                    return peer_pb2.MemberChangeReply(id=change.id, leader=leader)
+            raise
+
+    def _members(self) -> Sequence[rpc_pb2.Member]:
+        return [_shown(member) for member in self._roster.members]
+
+
+_NOT_DONE = peer_pb2.MemberChangeReply(not_leader=True)
+
+
+def _shown(member: Member) -> rpc_pb2.Member:
+    return rpc_pb2.Member(
+        ID=member.id,
+        name=member.name,
+        peerURLs=member.peer_urls,
+        clientURLs=member.client_urls,
+        isLearner=member.part is not Part.VOTER,
+    )

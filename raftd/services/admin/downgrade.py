@@ -1,0 +1,36 @@
+"""The method Downgrade of etcd's Maintenance service, which prepares a cluster for an earlier release of
+etcd.
+
+There is none that opens raftd's data (docs/formats.md). So what etcd would allow is refused with the way that
+does work, and everything else as etcd refuses it.
+"""
+
+import re
+from typing import Final
+
+from raftd.shared import errors
+from raftd.shared.errors import NOT_DONE_OUTCOME, Status
+from raftd.shared.etcd.version import API_VERSION
+from raftd.shared.pb import rpc_pb2
+
+Request = rpc_pb2.DowngradeRequest
+_VERSION: Final = re.compile(r"(\d+)\.(\d+)(\.\d+([-+][\w.+-]+)?)?", re.ASCII)
+
+
+def refusal(request: Request) -> Status:
+    """Return the answer to a request."""
+    if request.action == Request.CANCEL:
+        return Status(*errors.NO_DOWNGRADE, outcome=NOT_DONE_OUTCOME)
+    if request.action not in (Request.VALIDATE, Request.ENABLE):
+        return Status(*errors.UNKNOWN_METHOD, outcome=NOT_DONE_OUTCOME)
+    wanted = _VERSION.fullmatch(request.version)
+    if wanted is None:
+        return Status(*errors.DOWNGRADE_FORMAT, outcome=NOT_DONE_OUTCOME)
+    major, minor = map(int, API_VERSION.split("."))
+    if (int(wanted[1]), int(wanted[2])) != (major, minor - 1):
+        return Status(*errors.DOWNGRADE_TARGET, outcome=NOT_DONE_OUTCOME)
+    text = (
+        f"raftd: etcd {major}.{minor - 1} cannot open these data: run `clientctl snapshot save FILE`, and "
+        "`etcdctl snapshot restore FILE` there"
+    )
+    return Status(errors.FAILED_PRECONDITION, text, NOT_DONE_OUTCOME)

@@ -1,0 +1,147 @@
+"""etcd's Maintenance service."""
+
+from collections.abc import Awaitable, Callable
+
+import trio
+
+from raftd import config
+from raftd.kv import StateMachine
+from raftd.node.node import Node
+from raftd.node.reads import Read
+from raftd.services.admin.alarm import AlarmCalls
+from raftd.services.admin.downgrade import refusal
+from raftd.services.admin.snapshots import Snapshots
+from raftd.services.response_header import Headers
+from raftd.services.unary import Unary
+from raftd.services.writes import Writes
+from raftd.shared import errors
+from raftd.shared.errors import Status
+from raftd.shared.etcd.version import ETCD_VERSION
+from raftd.shared.frontend.parsing import parse
+from raftd.shared.pb import rpc_pb2
+from raftd.shared.transport.call import Call
+from raftd.shared.transport.service import Service
+from raftd.store import Store
+
+
+class Maintenance:
+    """`warnings` returns problems that Status reports beside a missing leader."""
+
+    def __init__(
+        self,
+        node: Node,
+        writes: Writes,
+        unary: Unary,
+        state_machine: StateMachine,
+        headers: Headers,
+        store: Store,
+        alarms: AlarmCalls,
+        defragment: Callable[[], Awaitable[None]],
+        warnings: Callable[[], list[str]] = list,
+    ) -> None:
+        self._node = node
+        self._writes = writes
+        self._unary = unary
+        self._state_machine = state_machine
+        self._headers = headers
+        self._store = store
+        self._alarms = alarms
+        self._defragment = defragment
+        self._warnings = warnings
+        self._snapshots = Snapshots(unary, headers, store, lambda: node.revision)
+        self._hashing = trio.Lock()
+        """One sum at a time, because each reads the whole store: several would take all threads from range
+        reads."""
+
+    def service(self) -> Service:
+        return Service(
+            rpc_pb2.DESCRIPTOR.services_by_name["Maintenance"],
+            {
+                "Status": self.status,
+                "Alarm": self.alarm,
+                "Defragment": self.defragment,
+                "Hash": self.hash,
+                "HashKV": self.hash_kv,
+                "MoveLeader": self.move_leader,
+                "Snapshot": self._snapshots.snapshot,
+                "Downgrade": self.downgrade,
+            },
+            raw={"Hash", "HashKV"},
+        )
+
+    async def status(self, request: rpc_pb2.StatusRequest, call: Call) -> rpc_pb2.StatusResponse:
+        leader = self._node.soft_state.leader
+        space = await trio.to_thread.run_sync(self._store.space)
+        return rpc_pb2.StatusResponse(
+            header=self._headers.header(self._node.revision),
+            version=ETCD_VERSION,
+            dbSize=space.size_bytes,
+            dbSizeInUse=space.used_bytes,
+            dbSizeQuota=self._alarms.quota_bytes,
+            leader=leader or 0,
+            raftIndex=self._node.raft.commit_index,
+            raftTerm=self._node.raft.term,
+            raftAppliedIndex=self._node.tables.applied_index,
+            isLearner=self._node.raft.node_id not in self._node.raft.voters,
+            errors=[
+                *([] if leader else [errors.NO_LEADER.text]),
+                *map(_as_text, self._alarms.raised()),
+                *self._warnings(),
+            ],
+        )
+
+    async def alarm(self, request: rpc_pb2.AlarmRequest, call: Call) -> rpc_pb2.AlarmResponse:
+        if request.action != rpc_pb2.AlarmRequest.GET and not call.is_root:
+            raise Status(*errors.PERMISSION_DENIED_ERROR, outcome=errors.NOT_DONE_OUTCOME)
+        alarms = await self._alarms.answer(request, call)
+        return rpc_pb2.AlarmResponse(header=self._headers.header(self._node.revision), alarms=alarms)
+
+    async def defragment(self, request: rpc_pb2.DefragmentRequest, call: Call) -> rpc_pb2.DefragmentResponse:
+        """Give unused disk space back. The node uses it again by itself; so that is worth it only if others
+        want it."""
+        await self._defragment()
+        return rpc_pb2.DefragmentResponse()
+
+    async def hash(self, request: bytes, call: Call) -> bytes:
+        return await self._sum(
+            Read(lambda reader: self._state_machine.hash(reader).SerializeToString()), call
+        )
+
+    async def hash_kv(self, request: bytes, call: Call) -> bytes:
+        parsed = parse(rpc_pb2.HashKVRequest, request)
+        read = Read(lambda reader: self._state_machine.hash_kv(reader, parsed).SerializeToString())
+        return await self._sum(read, call)
+
+    async def _sum(self, read: Read[bytes], call: Call) -> bytes:
+        """Compute a sum over this node's own state, so that it can be compared with the other nodes', as in
+        etcd."""
+        read.linearizable, read.scan = False, True
+        read.internal = True  # answered by a member with wrong data too: that is what it is for
+        read.min_applied_index = self._node.answered_index
+        async with self._hashing:
+            return await self._unary.read(read, call.deadline)
+
+    async def downgrade(self, request: rpc_pb2.DowngradeRequest, call: Call) -> rpc_pb2.DowngradeResponse:
+        raise refusal(request)
+
+    async def move_leader(self, request: rpc_pb2.MoveLeaderRequest, call: Call) -> rpc_pb2.MoveLeaderResponse:
+        if not self._node.leads:
+            raise Status(*errors.NOT_LEADER)
+        if request.targetID not in self._node.raft.voters:
+            raise Status(*errors.BAD_LEADER_TRANSFEREE)
+        if request.targetID == self._node.soft_state.leader:
+            return rpc_pb2.MoveLeaderResponse()
+        with trio.move_on_at(self._writes.deadline(call.deadline)):
+            while self._node.soft_state.leader != request.targetID:
+                # Repeated, because Raft declines while it has not heard of a node that has just come back.
+                self._node.transfer_leadership(request.targetID)
+                with trio.move_on_after(config.TRANSFER_RETRY_S):
+                    await self._node.soft_state_changed.wait()
+            return rpc_pb2.MoveLeaderResponse()
+        raise Status(*errors.TIMEOUT)
+
+
+def _as_text(alarm: rpc_pb2.AlarmMember) -> str:
+    """Return etcd's text, up to the last space. An alarm of no member has none."""
+    member = f"memberID:{alarm.memberID} " if alarm.memberID else ""
+    return f"{member}alarm:{rpc_pb2.AlarmType.Name(alarm.alarm)} "

@@ -1,0 +1,56 @@
+"""Sends clients a backup: a snapshot in etcd's format, which `etcdctl snapshot restore` takes."""
+
+import tempfile
+from collections.abc import Callable
+from contextlib import ExitStack
+from typing import BinaryIO, cast
+
+import trio
+
+from raftd import config
+from raftd.backup.snapshot_writer import write_snapshot
+from raftd.node.reads import Read
+from raftd.services.response_header import Headers
+from raftd.services.unary import Unary
+from raftd.shared.pb import rpc_pb2
+from raftd.shared.transport.call import Call
+from raftd.snapshots.compact_copy import check_room
+from raftd.snapshots.sender import send_part
+from raftd.store import Store
+
+
+class Snapshots:
+    """One snapshot is made at a time: each takes a core and disk space for a while."""
+
+    def __init__(self, unary: Unary, headers: Headers, store: Store, revision: Callable[[], int]) -> None:
+        self._unary = unary
+        self._headers = headers
+        self._store = store
+        self._revision = revision
+        self._making = trio.Lock()
+
+    async def snapshot(self, request: rpc_pb2.SnapshotRequest, call: Call) -> None:
+        """Send the keys with everything that has been answered before; without a quorum, all that this
+        node has applied."""
+        # This read ends when the tables of this node have all of that.
+        await self._unary.read_latest(Read(lambda _: b"", internal=True), call.deadline)
+        async with self._making:
+            file, left_bytes = await trio.to_thread.run_sync(self._make)
+        with file:
+            while data := await trio.to_thread.run_sync(file.read, config.SNAPSHOT_MESSAGE_BYTES):
+                left_bytes -= len(data)
+                header = self._headers.header(self._revision())
+                part = rpc_pb2.SnapshotResponse(header=header, remaining_bytes=left_bytes, blob=data)
+                await send_part(call, part)
+
+    def _make(self) -> tuple[BinaryIO, int]:
+        """Return the file, which has no name and so goes with this process, and its length. Raises Status if
+        the disk has no room, or trio.Cancelled if the client has left."""
+        check_room(self._store)
+        with ExitStack() as stack:
+            file = cast(BinaryIO, stack.enter_context(tempfile.TemporaryFile(dir=self._store.directory)))
+            with self._store.read() as reader:
+                size_bytes = write_snapshot(reader, file, trio.from_thread.check_cancelled)
+            file.seek(0)
+            stack.pop_all()
+        return file, size_bytes

@@ -1,0 +1,213 @@
+"""etcd's Auth service on a node, leader or not.
+
+Changes of users, roles and permissions are commands in the log; passwords are hashed before they get there.
+Questions are linearizable reads.
+"""
+
+from contextlib import suppress
+from typing import Any, Final
+
+from google.protobuf.message import Message
+
+from raftd.kv.auth.commands import CHANGING_METHODS, encode_change
+from raftd.kv.auth.policy import ROOT, Permission, Policy
+from raftd.kv.schema.log_entry import Kind
+from raftd.node.node import Node
+from raftd.services.auth.authentication import Callers
+from raftd.services.auth.passwords import UNUSABLE_HASH, Caller, Passwords, check_hash
+from raftd.services.auth.token_renewals import TokenRenewals
+from raftd.services.auth.tokens import token_of
+from raftd.services.response_header import Headers
+from raftd.services.unary import Unary
+from raftd.shared import errors
+from raftd.shared.errors import Status
+from raftd.shared.etcd.token_format import CALLER_METADATA
+from raftd.shared.pb import auth_pb2
+from raftd.shared.transport.call import Call
+from raftd.shared.transport.service import Handler, Service
+from raftd.shared.transport.tls.identity import Role
+
+_ALL_KEYS: Final = Permission(auth_pb2.Permission.READWRITE, b"", b"\0")
+_UNVERIFIED: Final = errors.Error(
+    errors.UNAVAILABLE,
+    "raftd: invalid user ID or password, as far as this node knows: it has no leader, and may be out of date",
+)
+
+
+class Auth:
+    """Handlers of etcdserverpb.Auth. `raftd.services.auth.authentication` has checked who may call them."""
+
+    def __init__(
+        self, node: Node, callers: Callers, unary: Unary, renewals: TokenRenewals, headers: Headers
+    ) -> None:
+        self._node = node
+        self._callers = callers
+        self._unary = unary
+        self._renewals = renewals
+        self._headers = headers
+        self._passwords = Passwords()
+
+    def service(self) -> Service:
+        return Service(
+            auth_pb2.DESCRIPTOR.services_by_name["Auth"],
+            {
+                **{method: self._changing(method) for method in CHANGING_METHODS},
+                "Authenticate": self.authenticate,
+                "AuthStatus": self.status,
+                "UserGet": self.user_get,
+                "UserList": self.user_list,
+                "RoleGet": self.role_get,
+                "RoleList": self.role_list,
+            },
+        )
+
+    def _changing(self, method: str) -> Handler:
+        reply_type = _REPLIES[method]
+
+        async def change(request: Any, call: Call) -> Message:
+            self._check_members()
+            if isinstance(request, auth_pb2.AuthUserAddRequest | auth_pb2.AuthUserChangePasswordRequest):
+                await self._hash_password(request)
+            command = encode_change(method, request.SerializeToString())
+            reply = await self._unary.write_checked(Kind.AUTH, command, call.deadline, call.user)
+            if method in ("UserAdd", "AuthEnable"):
+                with suppress(Status):  # the change is done, and the leader completes the rest by itself
+                    await self._renewals.prepare(await self._policy(call), call.deadline)
+            return reply_type.FromString(reply)
+
+        return change
+
+    def _check_members(self) -> None:
+        if not self._node.knows_users:
+            text = (
+                "raftd: a member of an older release does not know users and roles: upgrade all members first"
+            )
+            raise Status(errors.UNAVAILABLE, text, errors.NOT_DONE_OUTCOME)
+
+    async def _hash_password(
+        self, request: auth_pb2.AuthUserAddRequest | auth_pb2.AuthUserChangePasswordRequest
+    ) -> None:
+        password, request.password = request.password, ""
+        is_new = isinstance(request, auth_pb2.AuthUserAddRequest)
+        if isinstance(request, auth_pb2.AuthUserAddRequest) and request.options.no_password:
+            request.hashedPassword = ""
+        elif request.hashedPassword:
+            check_hash(request.hashedPassword)
+        elif password or is_new:  # etcd, too, lets a new user have the empty password
+            request.hashedPassword = await self._passwords.hashed(password)
+        else:
+            request.hashedPassword = UNUSABLE_HASH
+
+    async def authenticate(
+        self, request: auth_pb2.AuthenticateRequest, call: Call
+    ) -> auth_pb2.AuthenticateResponse:
+        hashed = _hash_of(await self._policy(call), request.name)
+        is_right = await self._passwords.check(_caller(call), request.name, request.password, hashed)
+        # The check may have waited for long, and a token is valid for the password in its policy.
+        policy = await self._policy(call)
+        if is_right and not policy.token_key:
+            await self._renewals.prepare(policy, call.deadline)
+            policy = await self._policy(call)
+        if _hash_of(policy, request.name) != hashed or (is_right and not policy.token_key):
+            raise Status(*errors.USERS_CHANGED)
+        if not is_right:
+            raise Status(*(_UNVERIFIED if self._node.quorum.is_lost else errors.AUTH_FAILED))
+        return auth_pb2.AuthenticateResponse(
+            header=self._headers.header(self._node.revision),
+            token=token_of(policy, request.name, self._node.tables.cluster_time_ms),
+        )
+
+    async def status(self, request: auth_pb2.AuthStatusRequest, call: Call) -> auth_pb2.AuthStatusResponse:
+        policy = await self._policy(call)
+        header = self._headers.header(self._node.revision)
+        return auth_pb2.AuthStatusResponse(
+            header=header, enabled=policy.enabled, authRevision=policy.revision
+        )
+
+    async def user_get(
+        self, request: auth_pb2.AuthUserGetRequest, call: Call
+    ) -> auth_pb2.AuthUserGetResponse:
+        policy = await self._policy_of_user(call)
+        if policy.enabled and policy.name_of(call.user) != request.name and not policy.is_root(call.user):
+            raise Status(*errors.PERMISSION_DENIED_ERROR)
+        if request.name not in policy.users:
+            raise Status(*errors.USER_NOT_FOUND)
+        header = self._headers.header(self._node.revision)
+        return auth_pb2.AuthUserGetResponse(header=header, roles=policy.users[request.name].roles)
+
+    async def user_list(
+        self, request: auth_pb2.AuthUserListRequest, call: Call
+    ) -> auth_pb2.AuthUserListResponse:
+        policy = await self._policy(call)
+        header = self._headers.header(self._node.revision)
+        return auth_pb2.AuthUserListResponse(header=header, users=sorted(policy.users))
+
+    async def role_get(
+        self, request: auth_pb2.AuthRoleGetRequest, call: Call
+    ) -> auth_pb2.AuthRoleGetResponse:
+        policy = await self._policy_of_user(call)
+        if policy.enabled and not policy.is_root(call.user):
+            user = policy.users.get(policy.name_of(call.user) or "")
+            if user is None or request.role not in user.roles:
+                raise Status(*errors.PERMISSION_DENIED_ERROR)
+        if request.role not in policy.roles:
+            raise Status(*errors.ROLE_NOT_FOUND)
+        permissions = [_ALL_KEYS] if request.role == ROOT else policy.roles[request.role]
+        return auth_pb2.AuthRoleGetResponse(
+            header=self._headers.header(self._node.revision),
+            perm=[
+                auth_pb2.Permission(
+                    permType=auth_pb2.Permission.Type.ValueType(it.access),
+                    key=it.key,
+                    range_end=it.range_end,
+                )
+                for it in permissions
+            ],
+        )
+
+    async def role_list(
+        self, request: auth_pb2.AuthRoleListRequest, call: Call
+    ) -> auth_pb2.AuthRoleListResponse:
+        policy = await self._policy(call)
+        header = self._headers.header(self._node.revision)
+        return auth_pb2.AuthRoleListResponse(header=header, roles=sorted(policy.roles))
+
+    async def _policy_of_user(self, call: Call) -> Policy:
+        """Raises Status if authentication has been enabled since the call was admitted without a user."""
+        policy = await self._policy(call)
+        if policy.enabled and not call.user:
+            raise Status(*errors.USERS_CHANGED, outcome=errors.NOT_DONE_OUTCOME)
+        return policy
+
+    async def _policy(self, call: Call) -> Policy:
+        return await self._callers.present_policy(call.deadline)
+
+
+def _hash_of(policy: Policy, name: str) -> bytes:
+    """Return the hash of a user's password; nothing if there is no such user. Raises Status."""
+    if not policy.enabled:
+        raise Status(*errors.AUTH_NOT_ENABLED)
+    return policy.users[name].password if name in policy.users else b""
+
+
+def _caller(call: Call) -> Caller:
+    """Return who signs in. The address that a proxy names counts unless a certificate shows a client."""
+    identity = call.identity
+    may_be_proxy = identity is None or identity.role is Role.PROXY or not identity.name
+    address = (may_be_proxy and call.metadata.get(CALLER_METADATA)) or call.peer
+    return Caller(host=address.rpartition(":")[0], connection=f"{call.peer} {address}")
+
+
+_REPLIES: Final[dict[str, type[Message]]] = {
+    "AuthEnable": auth_pb2.AuthEnableResponse,
+    "AuthDisable": auth_pb2.AuthDisableResponse,
+    "UserAdd": auth_pb2.AuthUserAddResponse,
+    "UserDelete": auth_pb2.AuthUserDeleteResponse,
+    "UserChangePassword": auth_pb2.AuthUserChangePasswordResponse,
+    "UserGrantRole": auth_pb2.AuthUserGrantRoleResponse,
+    "UserRevokeRole": auth_pb2.AuthUserRevokeRoleResponse,
+    "RoleAdd": auth_pb2.AuthRoleAddResponse,
+    "RoleDelete": auth_pb2.AuthRoleDeleteResponse,
+    "RoleGrantPermission": auth_pb2.AuthRoleGrantPermissionResponse,
+    "RoleRevokePermission": auth_pb2.AuthRoleRevokePermissionResponse,
+}

@@ -1,0 +1,87 @@
+"""Replicates what tokens need: their signing key, their renewals, and a current cluster time."""
+
+import math
+import secrets
+from contextlib import suppress
+from itertools import islice
+
+import trio
+
+from raftd import config
+from raftd.kv.auth.commands import SET_TOKEN_KEY, encode_change
+from raftd.kv.auth.policy import POLICY_VERSION, ROOT, Policy
+from raftd.kv.auth.token_renewals import encode_renewals, expiry_s
+from raftd.kv.schema.log_entry import Kind
+from raftd.node.node import Node
+from raftd.services.auth.tokens import KEY_BYTES
+from raftd.services.writes import Writes
+from raftd.shared.errors import Status
+
+
+class TokenRenewals:
+    """`run` is a task of every node."""
+
+    def __init__(self, node: Node, writes: Writes) -> None:
+        self._node = node
+        self._writes = writes
+        self._due: dict[str, None] = {}
+        self._added = trio.Event()
+
+    def add(self, token: str) -> None:
+        """Renew a valid token in the background, as soon as there is a leader and all members can."""
+        if len(self._due) < config.TOKENS_CACHED:
+            self._due[token] = None
+            self._added.set()
+
+    async def prepare(self, policy: Policy, deadline: float) -> None:
+        """Upgrade a policy that has users, and give it a signing key if it is enabled. Raises Status."""
+        if policy.users and policy.version < POLICY_VERSION and self._node.knows_renewals:
+            await self._write(Kind.RENEW_TOKENS, b"", deadline)
+        if policy.enabled and not policy.token_key:
+            await self._write(
+                Kind.AUTH, encode_change(SET_TOKEN_KEY, secrets.token_bytes(KEY_BYTES)), deadline
+            )
+
+    async def run(self) -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._renew)
+            nursery.start_soon(self._lead)
+
+    async def _renew(self) -> None:
+        while True:
+            await self._added.wait()
+            self._added = trio.Event()
+            while self._due:
+                if not (self._node.knows_renewals and await self._renew_next()):
+                    await trio.sleep(config.RENEWAL_RETRY_S)
+
+    async def _renew_next(self) -> bool:
+        tokens = list(islice(self._due, config.TOKENS_PER_RENEWAL))
+        period = expiry_s(self._node.tables.cluster_time_ms)
+        try:
+            await self._write(Kind.RENEW_TOKENS, encode_renewals(tokens), math.inf)
+        except Status:
+            return False
+        if period == expiry_s(self._node.tables.cluster_time_ms):  # or else some may be due again already
+            for token in tokens:
+                del self._due[token]
+        return True
+
+    async def _lead(self) -> None:
+        """Members judge tokens by the cluster time of their last entry. So even an idle leader writes one in
+        each period: otherwise the next write would expire tokens that were issued or used a moment ago."""
+        node = self._node
+        while True:
+            changed = node.soft_state_changed
+            if node.is_settled and node.policy.users:
+                with suppress(Status):  # retried below
+                    await self.prepare(node.policy, math.inf)
+                    is_stale = expiry_s(node.cluster_time_ms()) > expiry_s(node.tables.cluster_time_ms)
+                    if is_stale and node.policy.enabled and node.knows_renewals:
+                        await self._write(Kind.RENEW_TOKENS, b"", math.inf)
+            is_settling = node.leads and not node.is_settled
+            with trio.move_on_after(config.RENEWAL_RETRY_S if is_settling else config.RENEWAL_CHECK_S):
+                await changed.wait()
+
+    async def _write(self, kind: Kind, request: bytes, deadline: float) -> None:
+        await self._writes.execute(kind, request, self._writes.deadline(deadline), ROOT)

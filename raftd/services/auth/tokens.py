@@ -1,0 +1,38 @@
+"""The tokens of users who have signed in: a name and an expiry, signed by a key that all members have.
+
+So every member accepts a token that another one has issued, also after a restart. The signature covers the
+hash of the password: changing it revokes all earlier tokens. Use extends a token beyond its signed expiry
+(`raftd.kv.auth.token_renewals`). A user's sign-ins within one period get the same token, so a proxy batches
+their calls.
+"""
+
+import hmac
+from typing import Final
+
+from raftd.kv.auth.policy import Policy
+from raftd.kv.auth.token_renewals import TOKEN_S as TOKEN_S
+from raftd.kv.auth.token_renewals import expiry_s
+from raftd.shared.etcd.token_format import encoded_name, named_in
+
+KEY_BYTES: Final = 32
+EXPIRY_DIGITS_MAX: Final = 16
+
+
+def token_of(policy: Policy, name: str, now_ms: int) -> str:
+    """Return a token for a user whose password was right. `now_ms` is the cluster time."""
+    return _token(policy, name, expiry_s(now_ms))
+
+
+def verified(policy: Policy, token: str) -> tuple[str, int] | None:
+    """Return a token's user and its signed expiry in seconds; None if it is forged or revoked."""
+    name = named_in(token)
+    expires = token.partition(".")[2].partition(".")[0][:EXPIRY_DIGITS_MAX]
+    if name is None or name not in policy.users or not policy.token_key or not expires.isdecimal():
+        return None
+    is_right = hmac.compare_digest(token.encode(), _token(policy, name, int(expires)).encode())
+    return (name, int(expires)) if is_right else None
+
+
+def _token(policy: Policy, name: str, expires_s: int) -> str:
+    signed = b"\0".join((name.encode(), str(expires_s).encode(), policy.users[name].password))
+    return f"{encoded_name(name)}.{expires_s}.{hmac.new(policy.token_key, signed, 'sha256').hexdigest()}"

@@ -1,0 +1,118 @@
+"""Sends keepalives, and questions for the time that leases have left, from all streams of this node to the
+leader.
+
+While one batch is under way the next one gathers, so that any number of clients costs a few calls between
+nodes. A batch is sent to the leader and never forwarded again. If there is no leader it is repeated until its
+callers' deadlines; renewing a lease twice does no harm.
+"""
+
+from collections import deque
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+
+import trio
+
+from raftd import config
+from raftd.duties.leases import Leases
+from raftd.node.node import Node
+from raftd.peers.links import PeerLinks
+from raftd.shared import errors
+from raftd.shared.errors import Status
+from raftd.shared.pb import peer_pb2
+from raftd.shared.tasks.future import Answer
+
+
+@dataclass(slots=True, eq=False)
+class _Question:
+    ids: Sequence[int]
+    deadline: float
+    answer: Answer[list[int] | Exception] = field(default_factory=Answer)
+
+
+class LeaseTimes:
+    """`run` is a task of the node; any task may call `ask`."""
+
+    def __init__(self, node: Node, links: PeerLinks, leases: Leases, *, renew: bool) -> None:
+        self._node = node
+        self._links = links
+        self._leases = leases
+        self._renew = renew
+        self._waiting: deque[_Question] = deque()
+        self._pending = 0
+        self._arrival = trio.lowlevel.ParkingLot()
+
+    async def ask(self, ids: Sequence[int], deadline: float) -> list[int]:
+        """Return one number for each id, as `Leases.times` does. Raises what `Leases.times` does, and Status
+        at the deadline."""
+        assert len(ids) <= config.MAX_LEASE_BATCH, len(ids)
+        if self._pending + len(ids) > config.MAX_PENDING_LEASE_CALLS:
+            raise Status(*errors.TOO_MANY_REQUESTS)
+        question = _Question(ids, deadline)
+        self._pending += len(ids)
+        self._waiting.append(question)
+        self._arrival.unpark()
+        try:
+            times = await question.answer.wait(deadline)
+        finally:
+            self._pending -= len(ids)
+            if question.answer.value is None and question in self._waiting:
+                self._waiting.remove(question)
+        if times is None:
+            raise Status(*(errors.NO_LEADER if self._node.soft_state.leader is None else errors.TIMEOUT))
+        if isinstance(times, Exception):
+            raise times
+        return times
+
+    async def run(self) -> None:
+        while True:
+            while not self._waiting:
+                await self._arrival.park()
+            batch = self._next_batch()
+            try:
+                answers = await self._exchange(batch)
+            except Exception as error:  # it concerns those who asked, and nobody else
+                for question in batch:
+                    question.answer.set(error)
+                continue
+            if answers is None:
+                self._waiting.extendleft(reversed(batch))
+                with trio.move_on_after(config.LEASE_RETRY_S):
+                    await self._node.soft_state_changed.wait()
+                self._drop_late()
+                continue
+            start = 0
+            for question in batch:
+                question.answer.set(answers[start : start + len(question.ids)])
+                start += len(question.ids)
+
+    def _next_batch(self) -> list[_Question]:
+        batch = [self._waiting.popleft()]
+        size = len(batch[0].ids)
+        while self._waiting and size + len(self._waiting[0].ids) <= config.MAX_LEASE_BATCH:
+            size += len(self._waiting[0].ids)
+            batch.append(self._waiting.popleft())
+        return batch
+
+    def _drop_late(self) -> None:
+        """Drop questions whose callers have left already."""
+        now = trio.current_time()
+        self._waiting = deque([question for question in self._waiting if question.deadline > now])
+
+    async def _exchange(self, batch: Sequence[_Question]) -> list[int] | None:
+        """Return the leader's answers, or None if there was no leader to ask or it could not answer."""
+        node = self._node
+        ids = [lease_id for question in batch for lease_id in question.ids]
+        deadline = trio.current_time() + config.LEASE_EXCHANGE_S
+        try:
+            if node.leads:
+                return await self._leases.times(ids, renew=self._renew, deadline=deadline)
+            leader = node.soft_state.leader
+            if leader is None or leader == node.raft.node_id:
+                return None
+            request = peer_pb2.LeasesRequest(
+                ids=ids, renew=self._renew, remaining_ms=int(config.LEASE_EXCHANGE_S * 1000)
+            )
+            reply = await self._links.leases(leader, request, deadline)
+        except Status:
+            return None
+        return None if reply.not_leader or len(reply.ttls) != len(ids) else list(reply.ttls)

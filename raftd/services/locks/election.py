@@ -1,0 +1,114 @@
+"""etcd's Election service: candidates stand in a queue of keys, and the first one leads."""
+
+from raftd.services.locks.wait_queue import KeyQueues, Place
+from raftd.shared import errors
+from raftd.shared.errors import Status
+from raftd.shared.etcd.lock_recipe import keys_of
+from raftd.shared.pb import election_pb2, kv_pb2, rpc_pb2
+from raftd.shared.transport.call import Call
+from raftd.shared.transport.service import Service
+
+NOT_LEADER_TEXT = "election: not leader"
+EXPIRED_TEXT = "election: session is expired"
+NO_LEADER_TEXT = "election: no leader"
+MISSING_LEADER_TEXT = '"leader" field must be provided'
+
+
+class Election:
+    """Handlers of v3electionpb.Election."""
+
+    def __init__(self, queues: KeyQueues) -> None:
+        self._queues = queues
+
+    def service(self) -> Service:
+        return Service(
+            election_pb2.DESCRIPTOR.services_by_name["Election"],
+            {
+                "Campaign": self.campaign,
+                "Proclaim": self.proclaim,
+                "Leader": self.leader,
+                "Observe": self.observe,
+                "Resign": self.resign,
+            },
+        )
+
+    async def campaign(
+        self, request: election_pb2.CampaignRequest, call: Call
+    ) -> election_pb2.CampaignResponse:
+        queues = self._queues
+        lease = await queues.lease(request.lease, call)
+        place = await queues.enter(request.name, lease, request.value, call)
+        if place.value != request.value:
+            await self._proclaim(place, request.value, call)
+        if await queues.wait_for_turn(request.name, place, call) is None:
+            raise Status(errors.UNKNOWN, EXPIRED_TEXT)
+        return election_pb2.CampaignResponse(
+            header=place.header,
+            leader=election_pb2.LeaderKey(
+                name=request.name, key=place.key, rev=place.revision, lease=place.lease
+            ),
+        )
+
+    async def _proclaim(self, place: Place, value: bytes, call: Call) -> None:
+        if not await self._queues.change(place.key, place.revision, place.lease, value, call):
+            raise Status(errors.UNKNOWN, NOT_LEADER_TEXT)
+
+    async def proclaim(
+        self, request: election_pb2.ProclaimRequest, call: Call
+    ) -> election_pb2.ProclaimResponse:
+        leader = _leader_of(request)
+        place = Place(leader.key, leader.rev, rpc_pb2.ResponseHeader(), b"", leader.lease)
+        await self._proclaim(place, request.value, call)
+        header, _ = await self._queues.first(leader.name, call)
+        return election_pb2.ProclaimResponse(header=header)
+
+    async def leader(self, request: election_pb2.LeaderRequest, call: Call) -> election_pb2.LeaderResponse:
+        header, found = await self._queues.first(request.name, call)
+        if found is None:
+            raise Status(errors.UNKNOWN, NO_LEADER_TEXT)
+        return election_pb2.LeaderResponse(header=header, kv=found)
+
+    async def resign(self, request: election_pb2.ResignRequest, call: Call) -> election_pb2.ResignResponse:
+        leader = _leader_of(request)
+        header = await self._queues.leave(leader.key, leader.rev, call.deadline, call.user)
+        return election_pb2.ResignResponse(header=header)
+
+    async def observe(self, request: election_pb2.LeaderRequest, call: Call) -> None:
+        def end_if_forbidden() -> None:
+            if not self._queues.unary.may_read(call.user, *keys_of(request.name)):
+                call.fail(Status(*errors.PERMISSION_DENIED_ERROR))
+
+        call.rights_changed = end_if_forbidden
+        while True:
+            header, found = await self._queues.first(request.name, call)
+            if found is None:
+                await self._first_candidate(request.name, header.revision + 1)
+            else:
+                await call.send(election_pb2.LeaderResponse(header=header, kv=found))
+                await self._follow(found, header, call)
+
+    async def _first_candidate(self, name: bytes, start_revision: int) -> None:
+        async with self._queues.watching([keys_of(name)], start_revision) as events:
+            while True:
+                reply = await events.receive()
+                if reply.events or reply.canceled:
+                    return
+
+    async def _follow(self, leader: kv_pb2.KeyValue, header: rpc_pb2.ResponseHeader, call: Call) -> None:
+        """Send each value of this leader until it no longer leads."""
+        async with self._queues.watching([(leader.key, b"")], header.revision + 1) as events:
+            while True:
+                reply = await events.receive()
+                for event in reply.events:
+                    if event.type == event.DELETE:
+                        return
+                    header.revision = event.kv.mod_revision
+                    await call.send(election_pb2.LeaderResponse(header=header, kv=event.kv))
+                if reply.canceled:
+                    return
+
+
+def _leader_of(request: election_pb2.ProclaimRequest | election_pb2.ResignRequest) -> election_pb2.LeaderKey:
+    if not request.HasField("leader"):
+        raise Status(errors.UNKNOWN, MISSING_LEADER_TEXT)
+    return request.leader

@@ -1,0 +1,155 @@
+"""Queues of keys under one name: the caller who came first holds the name, the others wait for those before
+them.
+
+Locks and elections are such queues. A node follows `raftd.shared.etcd.lock_recipe` for its callers.
+"""
+
+import math
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+import trio
+
+from raftd import config
+from raftd.kv import StateMachine
+from raftd.services.request_decoding import range_read
+from raftd.services.unary import Unary
+from raftd.shared import errors
+from raftd.shared.errors import Status
+from raftd.shared.etcd import lock_recipe
+from raftd.shared.pb import kv_pb2, rpc_pb2
+from raftd.shared.session_stream.messages import Kind
+from raftd.shared.transport.call import Call
+from raftd.watch.hub import Watcher, WatchersOutbox
+from raftd.watch.publisher import Publisher
+from raftd.watch.range_index import key_range
+
+DEFAULT_TTL_S: Final = 60
+"""Time to live of the lease that a caller without a lease gets; as in etcd."""
+
+
+@dataclass(frozen=True, slots=True)
+class Place:
+    """A caller's place in a queue. It is lost when the key is deleted, for instance at the end of the
+    lease."""
+
+    key: bytes
+    revision: int
+    """The key's create revision; the lowest one is first."""
+    header: rpc_pb2.ResponseHeader
+    value: bytes
+    lease: int
+
+
+class KeyQueues:
+    """The queues of a node. All calls raise Status."""
+
+    def __init__(self, unary: Unary, state_machine: StateMachine, publisher: Publisher) -> None:
+        self.unary = unary
+        self._state_machine = state_machine
+        self._publisher = publisher
+
+    async def lease(self, lease: int, call: Call) -> int:
+        """Return the caller's lease, or a new one that nobody renews."""
+        if lease:
+            return lease
+        grant = rpc_pb2.LeaseGrantRequest(TTL=DEFAULT_TTL_S).SerializeToString()
+        reply = await self.unary.write(Kind.LEASE_GRANT, grant, call.deadline, call.user)
+        return rpc_pb2.LeaseGrantResponse.FromString(reply).ID
+
+    async def enter(self, name: bytes, lease: int, value: bytes, call: Call) -> Place:
+        """Stand at the end of the queue. A caller that stands in it already keeps its place and value."""
+        key = lock_recipe.key_of(name, lease)
+        reply = await self.execute(lock_recipe.entry(key, lease, value), call.deadline, call.user)
+        if reply.succeeded:
+            return Place(key, reply.header.revision, reply.header, value, lease)
+        found = reply.responses[0].response_range.kvs[0]
+        return Place(key, found.create_revision, reply.header, found.value, lease)
+
+    async def wait_for_turn(self, name: bytes, place: Place, call: Call) -> rpc_pb2.ResponseHeader | None:
+        """Wait until nobody stands before the place, and return the header of the reply that shows it.
+
+        Return None as soon as the place is lost: its lease may end while the caller waits. A caller that is
+        cancelled meanwhile leaves the queue, unless its turn has come.
+        """
+        read = partial(self.range, deadline=call.deadline, user=call.user)
+        try:
+            return await lock_recipe.wait_for_turn(
+                name, place.key, place.revision, read, partial(self._until_deleted, place.key)
+            )
+        except trio.Cancelled:
+            with trio.move_on_after(config.LEAVE_QUEUE_S, shield=True):
+                await self.execute(
+                    lock_recipe.withdrawal(name, place.key, place.revision), math.inf, call.user
+                )
+            raise
+
+    async def _until_deleted(self, own: bytes, other: bytes, start_revision: int) -> None:
+        """Wait until one of the keys is deleted, or may have been."""
+        async with self.watching([(other, b""), (own, b"")], start_revision) as events:
+            while True:
+                reply = await events.receive()
+                if reply.canceled or any(event.type == event.DELETE for event in reply.events):
+                    return
+
+    async def leave(self, key: bytes, revision: int, deadline: float, user: str) -> rpc_pb2.ResponseHeader:
+        """Give the place up; does nothing if it is lost already."""
+        reply = await self.execute(lock_recipe.release(key, revision), deadline, user)
+        return reply.header
+
+    async def change(self, key: bytes, revision: int, lease: int, value: bytes, call: Call) -> bool:
+        """Set a new value at the same place. Return False if the place is lost."""
+        reply = await self.execute(lock_recipe.change(key, revision, lease, value), call.deadline, call.user)
+        return reply.succeeded
+
+    async def first(self, name: bytes, call: Call) -> tuple[rpc_pb2.ResponseHeader, kv_pb2.KeyValue | None]:
+        """Return the key of the caller who is first."""
+        found = await self.range(lock_recipe.first(name), call.deadline, call.user)
+        return found.header, found.kvs[0] if found.kvs else None
+
+    async def execute(self, request: rpc_pb2.TxnRequest, deadline: float, user: str) -> rpc_pb2.TxnResponse:
+        reply = await self.unary.write(Kind.TXN, request.SerializeToString(), deadline, user)
+        return rpc_pb2.TxnResponse.FromString(reply)
+
+    async def range(self, request: rpc_pb2.RangeRequest, deadline: float, user: str) -> rpc_pb2.RangeResponse:
+        read = range_read(self._state_machine, request, user)
+        return rpc_pb2.RangeResponse.FromString(bytes(await self.unary.read_any(read, deadline)))
+
+    @asynccontextmanager
+    async def watching(
+        self, ranges: Sequence[tuple[bytes, bytes]], start_revision: int
+    ) -> "AsyncIterator[Events]":
+        """Watch ranges within this process: keys, each with the end of its range."""
+        events = Events(self._publisher)
+        try:
+            for number, (key, range_end) in enumerate(ranges):
+                self._publisher.hub.add(
+                    Watcher(events.outbox, number, key_range(key, range_end), start_revision)
+                )
+            yield events
+        finally:
+            self._publisher.hub.leave(events.outbox)
+
+
+class Events:
+    """The events of one watch, for one task."""
+
+    def __init__(self, publisher: Publisher) -> None:
+        self._publisher = publisher
+        self._filled = trio.Event()
+        self.outbox = WatchersOutbox(lambda: self._filled.set())
+
+    async def receive(self) -> rpc_pb2.WatchResponse:
+        """Return the next response of any kind. After one with `canceled`, as when revisions are compacted,
+        there are no more. Raises Status if the watch has failed."""
+        while not len(self.outbox):
+            self._publisher.room_made()
+            self._filled = trio.Event()
+            await self._filled.wait()
+        reply = rpc_pb2.WatchResponse.FromString(bytes(self.outbox.take()))
+        if reply.cancel_reason:
+            raise Status(errors.INTERNAL, reply.cancel_reason)
+        return reply

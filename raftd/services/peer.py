@@ -1,0 +1,143 @@
+"""The services of a node's peer port: Raft's streams, forwarded commands, and the node's identity.
+
+The port is open before the node knows its cluster, because forming the cluster needs it; until then only
+`Identify` has an answer.
+"""
+
+from typing import NamedTuple
+
+import trio
+
+from raftd.duties.alarms import Alarms
+from raftd.duties.corruption_check import Comparison
+from raftd.duties.leases import Leases
+from raftd.kv.schema.log_entry import Kind, single
+from raftd.node.proposals import Refusal
+from raftd.peers.bootstrap import Introductions
+from raftd.peers.links import PeerLinks, Plane
+from raftd.services.admin.cluster import Cluster
+from raftd.services.request_decoding import check_command
+from raftd.services.writes import Writes
+from raftd.shared import errors
+from raftd.shared.errors import NOT_DONE_OUTCOME, Status
+from raftd.shared.frontend.parsing import off_trio_if_large
+from raftd.shared.pb import peer_pb2
+from raftd.shared.transport.call import Call
+from raftd.shared.transport.service import Service
+from raftd.snapshots.sender import CopySender
+
+_FROM_OUTSIDE = (peer_pb2.MemberChange.JOIN, peer_pb2.MemberChange.REPLACE)
+
+
+class MemberParts(NamedTuple):
+    """The parts of a member that answer its peers."""
+
+    links: PeerLinks
+    writes: Writes
+    leases: Leases
+    copies: CopySender
+    cluster: Cluster
+    alarms: Alarms
+    comparison: Comparison
+
+
+class PeerService:
+    """Handlers of raftd.peer.Peer. The node takes part in the cluster once `parts` are set."""
+
+    def __init__(self, introductions: Introductions) -> None:
+        self._introductions = introductions
+        self.parts: MemberParts | None = None
+
+    def service(self) -> Service:
+        return Service(
+            peer_pb2.DESCRIPTOR.services_by_name["Peer"],
+            {
+                "Control": self.control,
+                "Data": self.data,
+                "Forward": self.forward,
+                "Leases": self.leases,
+                "Snapshot": self.snapshot,
+                "ChangeMembers": self.change_members,
+                "Alarm": self.alarm,
+                "Hash": self.hash,
+                "Identify": self._introductions.identify,
+            },
+            raw={"Control", "Data"},
+        )
+
+    async def control(self, call: Call) -> None:
+        await self._joined().links.accept(Plane.CONTROL, call)
+
+    async def data(self, call: Call) -> None:
+        await self._joined().links.accept(Plane.DATA, call)
+
+    async def forward(self, request: peer_pb2.ForwardRequest, call: Call) -> peer_pb2.ForwardReply:
+        """Execute a command here, or answer that this is not the leader: a command travels one hop, never
+        two."""
+        parts = self._for_member(call)
+        Reply = peer_pb2.ForwardReply
+        deadline = trio.current_time() + request.remaining_ms / 1000
+        try:
+            if request.kind not in (Kind.AUTH, Kind.RENEW_TOKENS):  # which clients cannot send as they are
+                await off_trio_if_large(
+                    (request.request,), check_command, request.kind, request.request, parts.writes.limits
+                )
+            command = single(request.kind, request.request)
+            answer = await parts.writes.execute_here(command, deadline, request.user)
+        except Status as failed:
+            outcome = {None: Reply.DECIDED, NOT_DONE_OUTCOME: Reply.NOT_DONE}.get(
+                failed.outcome, Reply.UNKNOWN
+            )
+            return Reply(outcome=outcome, code=failed.code, text=failed.text)
+        if answer is Refusal.OVERLOADED:
+            code, text = errors.TOO_MANY_REQUESTS
+            return Reply(outcome=Reply.NOT_DONE, code=code, text=text)
+        if isinstance(answer, Refusal):
+            return Reply(outcome=Reply.NOT_LEADER)
+        return Reply(outcome=Reply.DECIDED, code=answer.code, text=answer.text, body=answer.body)
+
+    async def leases(self, request: peer_pb2.LeasesRequest, call: Call) -> peer_pb2.LeasesReply:
+        """Renew leases, or tell the time they have left, as the leader; or answer that this is not the
+        leader. Raises Status."""
+        parts = self._for_member(call)
+        deadline = trio.current_time() + request.remaining_ms / 1000
+        ttls = await parts.leases.times(request.ids, renew=request.renew, deadline=deadline)
+        return peer_pb2.LeasesReply(not_leader=ttls is None, ttls=ttls or ())
+
+    async def snapshot(self, request: peer_pb2.SnapshotRequest, call: Call) -> None:
+        """Send a copy of this node's tables. Raises Status."""
+        await self._for_member(call).copies.send(request, call)
+
+    async def alarm(self, request: peer_pb2.AlarmRequest, call: Call) -> peer_pb2.AlarmReply:
+        """Take up a member's alarm as the leader, or raise or clear this member's own. Raises Status."""
+        return await self._for_member(call).alarms.take(request)
+
+    async def hash(self, request: peer_pb2.HashRequest, call: Call) -> peer_pb2.HashReply:
+        """Compute a sum over this member's data, for the leader. Raises Status."""
+        found = await self._for_member(call).comparison.hash(request.revision, call.deadline)
+        return peer_pb2.HashReply(hash=found.hash, compacted_revision=found.compacted_revision)
+
+    async def change_members(self, request: peer_pb2.MemberChange, call: Call) -> peer_pb2.MemberChangeReply:
+        """Change the members as the leader, or answer that this is not the leader. A node that wants a place
+        in the cluster may ask any member. Raises Status."""
+        parts = self._joined()
+        deadline = trio.current_time() + request.remaining_ms / 1000
+        if request.action in _FROM_OUTSIDE and request.cluster_token:
+            if call.identity is not None and call.identity.name != request.name:
+                text = f"the certificate is of {call.identity.name}, not of {request.name}"
+                raise Status(errors.PERMISSION_DENIED, text)
+            request.cluster_token = ""  # the leader is asked by a member
+            return await parts.cluster.change(request, deadline)
+        parts.links.check_member(call)
+        return await parts.cluster.change_here(request, deadline)
+
+    def _for_member(self, call: Call) -> MemberParts:
+        """Return the parts. Raises Status unless the call comes from a member."""
+        parts = self._joined()
+        parts.links.check_member(call)
+        return parts
+
+    def _joined(self) -> MemberParts:
+        if self.parts is None:
+            raise Status(errors.UNAVAILABLE, "this node has not formed its cluster yet", NOT_DONE_OUTCOME)
+        return self.parts

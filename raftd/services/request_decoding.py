@@ -1,0 +1,249 @@
+"""Serialized etcd requests, checked and turned into the commands and reads that the node takes. Unary calls
+and the session stream use the same functions.
+"""
+
+import math
+import random
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final
+
+from raftd import config
+from raftd.kv import StateMachine
+from raftd.kv.evaluate.parser import key_write
+from raftd.kv.limits import ADMITTED, Limits
+from raftd.kv.requests.ranges import is_by_key
+from raftd.kv.requests.validation import (
+    check_delete_range,
+    check_lease_grant,
+    check_put,
+    check_range,
+    check_size,
+    check_txn,
+)
+from raftd.kv.schema.log_entry import Command, Group
+from raftd.kv.schema.tables import Reader
+from raftd.node.reads import Read
+from raftd.shared import errors
+from raftd.shared.errors import Status
+from raftd.shared.etcd.transactions import has_put, is_read_only, is_serializable
+from raftd.shared.frontend.parsing import parse
+from raftd.shared.http2.chunks import Parts, Serialized, joined
+from raftd.shared.pb import rpc_pb2
+from raftd.shared.session_stream.fast_codec import plain_get, plain_put
+from raftd.shared.session_stream.messages import Batch, Kind, Outcome, Result
+from raftd.shared.session_stream.messages import Read as ReadRequest
+
+_PUT: Final = int(Kind.PUT)
+_REGISTER: Final = int(Kind.REGISTER)
+_LEASE_GRANT: Final = int(Kind.LEASE_GRANT)
+
+
+def check_command(kind: int, serialized: bytes, limits: Limits = ADMITTED) -> None:
+    """Check everything about a command that needs no state, in etcd's order. Raises Status."""
+    write = key_write(kind, serialized)
+    if write is None or write.operations > limits.max_txn_operations:
+        _check_fields(kind, serialized, limits)
+    # Checked last and for every kind: repeated and unknown fields go into the log as well, and no entry may
+    # get larger than a link carries (hazard 90).
+    check_size(len(serialized), limits)
+
+
+def _check_fields(kind: int, serialized: bytes, limits: Limits) -> None:
+    match kind:
+        case Kind.PUT:
+            check_put(parse(rpc_pb2.PutRequest, serialized), limits)
+        case Kind.DELETE_RANGE:
+            check_delete_range(parse(rpc_pb2.DeleteRangeRequest, serialized), limits)
+        case Kind.TXN:
+            check_txn(parse(rpc_pb2.TxnRequest, serialized), limits)
+        case Kind.COMPACT:
+            parse(rpc_pb2.CompactionRequest, serialized)
+        case Kind.LEASE_GRANT:
+            check_lease_grant(parse(rpc_pb2.LeaseGrantRequest, serialized), limits)
+        case Kind.LEASE_REVOKE:
+            parse(rpc_pb2.LeaseRevokeRequest, serialized)
+        case Kind.REGISTER | Kind.CLOSE:
+            pass
+        case _:
+            raise Status(errors.INVALID_ARGUMENT, f"a command of kind {kind} is not for clients to send")
+
+
+Get = tuple[int, bytes, int]
+"""The id of a get, its key, and `remaining_ms`."""
+ReadGroup = tuple[bool, int, int]
+"""What gets must share to be read together: `serializable`, `min_revision` and their client."""
+
+
+def plain_gets(
+    requests: Sequence[ReadRequest],
+) -> tuple[Mapping[ReadGroup, Sequence[Get]], Sequence[ReadRequest]]:
+    """Separate reads of the latest version of one key, which most are, from all other reads."""
+    gets: dict[ReadGroup, list[Get]] = {}
+    others = []
+    for request in requests:
+        read_id, serialized, txn, min_revision, remaining_ms, client = request
+        if txn or (get := plain_get(serialized)) is None:
+            others.append(request)
+        else:
+            key, is_serializable = get
+            gets.setdefault((is_serializable, min_revision, client), []).append((read_id, key, remaining_ms))
+    return gets, others
+
+
+def check_batch(batch: Batch, limits: Limits = ADMITTED) -> tuple[Group, Sequence[Result]]:
+    """Return the valid commands of a batch, and the refusals of the others."""
+    session, refused = batch.session, []
+    sequences, kinds, keys, requests = [], [], [], []
+    for sequence, kind, request in zip(batch.sequences, batch.kinds, batch.requests, strict=True):
+        put = plain_put(request) if kind == _PUT and session else None
+        try:
+            key, logged = (b"", _checked(session, kind, request, limits)) if put is None else put
+        except Status as status:
+            refused.append(Result(session, sequence, status.code, status.text))
+            continue
+        sequences.append(sequence)
+        kinds.append(kind)
+        keys.append(key)
+        requests.append(logged)
+    columns = tuple(sequences), bytes(kinds), tuple(keys), tuple(requests)
+    return Group(session, batch.first_outstanding, *columns), refused
+
+
+def _checked(session: int, kind: int, serialized: bytes, limits: Limits) -> bytes:
+    """Return a request of a session stream as it goes into the log. Raises Status."""
+    if (kind == _REGISTER) != (session == 0):
+        raise Status(errors.INVALID_ARGUMENT, "session 0 is for commands that register a session, only")
+    check_command(kind, serialized, limits)
+    return completed(kind, serialized)
+
+
+def adds_data(kind: int, serialized: bytes) -> bool:
+    """True if a command makes the data grow, so that it is refused while a member lacks space. A delete frees
+    more than it takes, once it is compacted."""
+    if kind == Kind.TXN:
+        return has_put(rpc_pb2.TxnRequest.FromString(serialized))
+    return kind in (Kind.PUT, Kind.LEASE_GRANT)
+
+
+def changes_data(kind: int, serialized: bytes) -> bool:
+    """True if a command is refused while nobody knows which members' data are right."""
+    return kind not in (Kind.REGISTER, Kind.CLOSE)
+
+
+def without_new_data(group: Group) -> tuple[Group, Sequence[Result]]:
+    """Return the commands of a group that add no data, and the refusals of the others."""
+    return _without(group, adds_data, errors.NO_SPACE)
+
+
+def without_changes(group: Group) -> tuple[Group, Sequence[Result]]:
+    """Return the commands of a group that change no data, and the refusals of the others."""
+    return _without(group, changes_data, errors.CORRUPT)
+
+
+def _without(
+    group: Group, is_refused: Callable[[int, bytes], bool], error: errors.Error
+) -> tuple[Group, Sequence[Result]]:
+    accepted, refused = [], []
+    for sequence, kind, key, request in zip(
+        group.sequences, group.kinds, group.keys, group.requests, strict=True
+    ):
+        if is_refused(kind, request):
+            refused.append(Result(group.session, sequence, *error, outcome=Outcome.NOT_DONE))
+        else:
+            accepted.append(Command(kind, sequence, request, key))
+    return Group.of(group.session, group.first_outstanding, accepted), refused
+
+
+def completed(kind: int, serialized: bytes) -> bytes:
+    """Return the request as it goes into the log. A lease that the client has not named gets its id here,
+    from the first node that sees the request, because applying an entry must not depend on chance. The
+    request has passed `check_command`."""
+    if kind == _LEASE_GRANT:
+        request = rpc_pb2.LeaseGrantRequest.FromString(serialized)
+        if request.ID == 0:
+            request.ID = random.randrange(1, 1 << 63)
+            return request.SerializeToString()
+    return serialized
+
+
+def read_of(state_machine: StateMachine, serialized: bytes, is_txn: bool, user: str) -> Read[Serialized]:
+    """Return the read that answers a request on a session stream. Raises Status."""
+    if is_txn:
+        return txn_read(state_machine, parse(rpc_pb2.TxnRequest, serialized), user)
+    return range_read(state_machine, parse(rpc_pb2.RangeRequest, serialized), user)
+
+
+def range_read(
+    state_machine: StateMachine,
+    request: rpc_pb2.RangeRequest,
+    user: str,
+    parts: int = 1,
+    large_bytes: int = config.LARGE_REPLY_BYTES,
+) -> Read[Serialized]:
+    """Return the read that answers a user's RangeRequest; the caller sets `done` and `deadline`. Instead of a
+    reply of more than `large_bytes` it gives the borders of so many `parts`, if the range can be divided.
+    Raises Status."""
+    check_range(request)
+    linearizable = not request.serializable
+    if not request.range_end:
+
+        def get(reader: Reader) -> bytes:
+            return b"".join(state_machine.range(reader, request, user=user))
+
+        return Read(get, linearizable=linearizable, run_early=get if request.revision <= 0 else None)
+    read = _scan(
+        lambda reader, likely: state_machine.range(reader, request, likely, user),
+        lambda reader: state_machine.small_range(reader, request, user),
+        linearizable,
+        large_bytes,
+    )
+    read.is_page = 0 < request.limit <= config.PAGE_KEYS and request.revision <= 0 and is_by_key(request)
+    if read.is_page:
+        read.cost_keys = max(request.limit, config.PAGE_COST_KEYS)
+    if parts > 1 and (run_whole := read.run_large) is not None:
+        read.run_large = lambda reader: (
+            state_machine.borders(reader, request, parts, user) or run_whole(reader)
+        )
+    return read
+
+
+def txn_read(
+    state_machine: StateMachine, request: rpc_pb2.TxnRequest, user: str, limits: Limits = ADMITTED
+) -> Read[Serialized]:
+    """Return the read that answers a user's TxnRequest that changes nothing. Raises Status."""
+    if not is_read_only(request):
+        raise Status(errors.INVALID_ARGUMENT, "a transaction that writes is not a read")
+    check_txn(request, limits)
+    linearizable = not is_serializable(request)
+    return _scan(
+        lambda reader, likely: state_machine.read_txn(reader, request, likely, user),
+        lambda reader: state_machine.small_read_txn(reader, request, user),
+        linearizable,
+        config.LARGE_REPLY_BYTES,
+    )
+
+
+def _scan(
+    answer: Callable[[Reader, float], list[bytes]],
+    small_answer: Callable[[Reader], list[bytes] | None],
+    linearizable: bool,
+    large_bytes: int,
+) -> Read[Serialized]:
+    """Return a read whose reply may have more than `large_bytes`. `answer` gets the bytes above which it is
+    to refuse one that it expects; `small_answer` is for `Read.run_early`."""
+
+    def run_early(reader: Reader) -> Serialized | None:
+        parts = small_answer(reader)
+        return None if parts is None else b"".join(parts)
+
+    def run(reader: Reader) -> Serialized:
+        return joined(answer(reader, large_bytes))
+
+    return Read(
+        run,
+        linearizable=linearizable,
+        scan=True,
+        run_early=run_early,
+        run_applied=run,
+        run_large=lambda reader: Parts(answer(reader, math.inf)),
+    )

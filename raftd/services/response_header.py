@@ -1,0 +1,45 @@
+"""The header of every reply. A stored result carries only its revision; the answering node adds cluster,
+member and term.
+
+Protobuf merges a message field that occurs twice, so the node's part is put in front of the serialized reply
+without parsing it (protobuf encoding guide, "Last One Wins": embedded messages are merged).
+"""
+
+from raftd.node.node import Node
+from raftd.shared.http2.chunks import Parts, Serialized
+from raftd.shared.pb import rpc_pb2
+from raftd.shared.session_stream.fast_codec import header_prefix
+
+
+class Headers:
+    """Completes serialized replies with this node's part of the header."""
+
+    def __init__(self, node: Node, cluster_id: int, node_id: int) -> None:
+        self._node = node
+        self._cluster_id = cluster_id
+        self._node_id = node_id
+        self._term = -1
+        self._prefix = b""
+
+    @property
+    def prefix(self) -> bytes:
+        """Bytes that complete any serialized etcd response whose header has at most the revision."""
+        if self._term != self._node.raft.term:
+            self._term = self._node.raft.term
+            self._prefix = header_prefix(self._cluster_id, self._node_id, self._term)
+        return self._prefix
+
+    def complete(self, body: bytes) -> bytes:
+        return self.prefix + body
+
+    def complete_any(self, body: Serialized) -> Serialized:
+        """The same for a body that may be large."""
+        return self.complete(body) if isinstance(body, bytes) else Parts([self.prefix, *body.pieces])
+
+    def header(self, revision: int = 0) -> rpc_pb2.ResponseHeader:
+        return rpc_pb2.ResponseHeader(
+            cluster_id=self._cluster_id,
+            member_id=self._node_id,
+            revision=revision,
+            raft_term=self._node.raft.term,
+        )

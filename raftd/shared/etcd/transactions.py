@@ -1,0 +1,35 @@
+"""Questions about transactions that clients, proxies and nodes ask alike."""
+
+from raftd.shared.pb.rpc_pb2 import RangeRequest, TxnRequest
+
+
+def is_read_only(request: TxnRequest) -> bool:
+    """True if no branch of the transaction writes: then it is a read and needs no log entry."""
+    for operations in (request.success, request.failure):
+        for operation in operations:
+            which = operation.WhichOneof("request")
+            if which == "request_txn":
+                if not is_read_only(operation.request_txn):
+                    return False
+            elif which != "request_range":
+                return False
+    return True
+
+
+def has_put(request: TxnRequest) -> bool:
+    """True if a branch of the transaction puts a key, whether or not it comes to that."""
+    for operations in (request.success, request.failure):
+        for operation in operations:
+            which = operation.WhichOneof("request")
+            if which == "request_put" or (which == "request_txn" and has_put(operation.request_txn)):
+                return True
+    return False
+
+
+def is_serializable(request: RangeRequest | TxnRequest) -> bool:
+    """True if one node may answer a read from its own state. Each operation of a transaction must be a range
+    that says so, as in etcd. A transaction that only compares cannot say so, and is linearizable."""
+    if isinstance(request, RangeRequest):
+        return request.serializable
+    operations = [*request.success, *request.failure]
+    return bool(operations) and all(operation.request_range.serializable for operation in operations)

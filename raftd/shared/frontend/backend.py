@@ -1,0 +1,53 @@
+"""What the front asks of the node or the proxy behind it."""
+
+from collections.abc import Mapping, Sequence
+from typing import Protocol
+
+from raftd.shared import errors
+from raftd.shared.http2.chunks import Serialized
+from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveResponse, RangeRequest, TxnRequest
+from raftd.shared.session_stream.messages import Kind
+from raftd.shared.transport.call import Call
+
+
+class Leadership(Protocol):
+    """What a server knows of the cluster's leader."""
+
+    @property
+    def has_leader(self) -> bool:
+        """True if a leader is known."""
+
+    async def wait_change(self) -> None:
+        """Wait until that may have changed."""
+
+
+class Backend(Protocol):
+    """Executes calls. Requests and replies are serialized unless a type says otherwise. All methods raise
+    Status, `write` with an outcome."""
+
+    async def write(self, kind: Kind, request: bytes, call: Call) -> bytes:
+        """Execute a command of the log."""
+
+    async def read(self, request: bytes, parsed: RangeRequest | TxnRequest, call: Call) -> Serialized:
+        """Execute a range, or a transaction that changes nothing."""
+
+    async def renew(self, leases: list[int], call: Call) -> Sequence[LeaseKeepAliveResponse]:
+        """Renew leases, up to the first one that is refused; raise the refusal if that is the first of all.
+        One that does not exist is answered with a TTL of 0."""
+
+    async def time_to_live(self, request: bytes, call: Call) -> bytes:
+        """Answer a LeaseTimeToLiveRequest."""
+
+    async def leases(self, request: bytes, call: Call) -> bytes:
+        """Answer a LeaseLeasesRequest."""
+
+
+def wants_leader(metadata: Mapping[str, str]) -> bool:
+    """True if a client would rather be refused than wait for a leader."""
+    return metadata.get("hasleader") == "true"
+
+
+def check_leader_wanted(leadership: Leadership, metadata: Mapping[str, str]) -> None:
+    """Raise Status if no leader is known and the client does not want to wait for one."""
+    if not leadership.has_leader and wants_leader(metadata):
+        raise errors.Status(*errors.NO_LEADER, outcome=errors.NOT_DONE_OUTCOME)

@@ -1,0 +1,56 @@
+"""grpc.health.v1: SERVING while a leader is known, so that a balancer chooses servers that can work."""
+
+from collections.abc import Callable, Sequence
+
+from raftd.shared import errors, limits
+from raftd.shared.errors import Status
+from raftd.shared.frontend.backend import Leadership
+from raftd.shared.pb import health_pb2
+from raftd.shared.pb.health_pb2 import HealthCheckRequest, HealthCheckResponse
+from raftd.shared.transport.call import Call
+from raftd.shared.transport.service import Service
+
+
+class Health:
+    """Handlers of grpc.health.v1.Health. Clients may ask for one of `services`, or by the empty name for the
+    whole server. `leadership` tells of changes of `is_leaving`, too."""
+
+    def __init__(
+        self, leadership: Leadership, services: Sequence[Service], is_leaving: Callable[[], bool] = bool
+    ) -> None:
+        self._leadership = leadership
+        self._names = {"", *[service.name for service in services]}
+        self._is_leaving = is_leaving
+        self._watchers = 0
+
+    def service(self) -> Service:
+        return Service(
+            health_pb2.DESCRIPTOR.services_by_name["Health"], {"Check": self.check, "Watch": self.watch}
+        )
+
+    async def check(self, request: HealthCheckRequest, call: Call) -> HealthCheckResponse:
+        if request.service not in self._names:
+            raise Status(errors.NOT_FOUND, f"unknown service {request.service!r}")
+        return self._response(request.service)
+
+    async def watch(self, request: HealthCheckRequest, call: Call) -> None:
+        """Send the status at once and whenever it changes; an unknown service stays SERVICE_UNKNOWN, as the
+        protocol demands."""
+        if self._watchers >= limits.MAX_HEALTH_WATCHERS:
+            raise Status(*errors.TOO_MANY_REQUESTS)
+        self._watchers += 1
+        try:
+            while True:
+                sent = self._response(request.service)
+                await call.send(sent)
+                while self._response(request.service) == sent:  # it may have changed during the sending
+                    await self._leadership.wait_change()
+        finally:
+            self._watchers -= 1
+
+    def _response(self, service: str) -> HealthCheckResponse:
+        if service not in self._names:
+            return HealthCheckResponse(status=HealthCheckResponse.SERVICE_UNKNOWN)
+        if self._leadership.has_leader and not self._is_leaving():
+            return HealthCheckResponse(status=HealthCheckResponse.SERVING)
+        return HealthCheckResponse(status=HealthCheckResponse.NOT_SERVING)

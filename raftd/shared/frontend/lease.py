@@ -1,0 +1,42 @@
+"""etcd's Lease service. Grant and revoke are commands in the log; the leader alone counts the time."""
+
+from collections.abc import Mapping
+from contextlib import suppress
+from functools import partial
+
+from raftd.shared import limits
+from raftd.shared.frontend.backend import Backend
+from raftd.shared.pb import rpc_pb2
+from raftd.shared.session_stream.messages import Kind
+from raftd.shared.transport.call import Call
+from raftd.shared.transport.service import Handler, Service, Start
+from raftd.shared.transport.stream import StreamEnded
+
+
+class Lease:
+    """Handlers of etcdserverpb.Lease; `starts` are tried before them."""
+
+    def __init__(self, backend: Backend, starts: Mapping[str, Start] | None = None) -> None:
+        self._backend = backend
+        self._starts = starts
+
+    def service(self) -> Service:
+        unary: dict[str, Handler] = {
+            "LeaseGrant": partial(self._backend.write, Kind.LEASE_GRANT),
+            "LeaseRevoke": partial(self._backend.write, Kind.LEASE_REVOKE),
+            "LeaseTimeToLive": self._backend.time_to_live,
+            "LeaseLeases": self._backend.leases,
+        }
+        handlers = {**unary, "LeaseKeepAlive": self.keep_alive}
+        return Service(rpc_pb2.DESCRIPTOR.services_by_name["Lease"], handlers, raw=unary, starts=self._starts)
+
+    async def keep_alive(self, call: Call) -> None:
+        """Answer in the order of the requests, until the client ends its side. A lease that the caller may
+        not renew ends the stream, after all answers before it."""
+        with suppress(StreamEnded):
+            while True:
+                leases = [request.ID for request in await call.receive_all()]
+                while leases:
+                    replies = await self._backend.renew(leases[: limits.KEEP_ALIVES_TOGETHER], call)
+                    await call.send_all(replies)
+                    del leases[: len(replies)]

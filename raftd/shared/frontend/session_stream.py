@@ -1,0 +1,100 @@
+"""The server's end of a session stream: takes batches of numbered commands, and reads, as there is room.
+
+While too much of a client is pending its stream is not read, so that flow control pushes back on this client
+alone.
+"""
+
+from abc import ABC, abstractmethod
+from collections.abc import Sequence
+from contextlib import suppress
+
+import trio
+
+from raftd.shared import limits
+from raftd.shared.pb.session_pb2 import Request
+from raftd.shared.session_stream.messages import Batch, Read, batches_of, reads_of
+from raftd.shared.session_stream.replies import MemoryBudget, Replies
+from raftd.shared.transport.stream import ServedStream, StreamEnded
+
+
+class SessionFront(ABC):
+    """A subclass has commands and reads executed, and adds their results to `_replies`. It gets at most
+    `commands_max` commands at a time."""
+
+    def __init__(self, stream: ServedStream, memory_budget: MemoryBudget, commands_max: int) -> None:
+        self._stream = stream
+        self._replies = Replies(stream, memory_budget, self._make_room)
+        self._commands_max = commands_max
+        self._room = trio.Event()
+
+    async def _receive(self) -> None:
+        """Take requests until the client ends its side."""
+        with suppress(StreamEnded):
+            while True:
+                requests = await self._stream.pass_all(self._take_at_once)
+                for request in requests:
+                    await self._take(request)
+                    if request is not requests[-1]:
+                        await trio.lowlevel.checkpoint()
+
+    def _take_at_once(self, requests: Sequence[Request]) -> Sequence[Request] | None:
+        """Take a message of reads or of one batch, as most are, without waking a task. Return the requests
+        that are left to `_take`."""
+        request = requests[0]
+        if len(requests) > 1 or (request.reads and request.batches) or self._is_full():
+            return requests
+        if reads := reads_of(request):
+            return None if len(reads) <= self._room_for_reads() and self._start_reads(reads) else requests
+        batches = batches_of(request)
+        is_small = len(batches) == 1 and len(batches[0].kinds) <= self._commands_max
+        return None if is_small and self._start_commands(batches[0]) else requests
+
+    async def _take(self, request: Request) -> None:
+        """Take a message part by part, so that one of very many commands does not hold up other work."""
+        reads = reads_of(request)
+        while reads:
+            await self._wait_for_room()
+            room = self._room_for_reads()
+            await self._take_reads(reads[:room])
+            reads = reads[room:]
+        for number, batch in enumerate(batches_of(request), start=1):
+            for place, part in enumerate(batch.in_parts(self._commands_max)):
+                if place or number % limits.BATCHES_AT_ONCE == 0:
+                    await trio.lowlevel.checkpoint()
+                await self._wait_for_room()
+                await self._take_commands(part)
+
+    async def _wait_for_room(self) -> None:
+        while self._is_full():
+            self._room = trio.Event()
+            await self._room.wait()
+
+    # What a node and a proxy do in their own ways.
+
+    def _is_full(self) -> bool:
+        """True if no more requests are taken until the client has taken answers."""
+        return self._room_for_reads() <= 0 or self._replies.room_bytes < 0
+
+    def _make_room(self) -> None:
+        """Go on, because a message has left."""
+        self._room.set()
+
+    @abstractmethod
+    def _room_for_reads(self) -> int:
+        """Return how many more reads may be pending."""
+
+    @abstractmethod
+    def _start_reads(self, reads: Sequence[Read]) -> bool:
+        """Take reads. Return False, and take none, if that needs a task."""
+
+    @abstractmethod
+    def _start_commands(self, batch: Batch) -> bool:
+        """Take commands. Return False, and take none, if that needs a task."""
+
+    async def _take_reads(self, reads: Sequence[Read]) -> None:
+        """Take reads on the stream's task. Whoever may decline to start them overrides this."""
+        self._start_reads(reads)
+
+    async def _take_commands(self, batch: Batch) -> None:
+        """The same for commands."""
+        self._start_commands(batch)

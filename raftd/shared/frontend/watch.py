@@ -1,0 +1,166 @@
+"""One stream of etcd's Watch service.
+
+One task takes requests, another writes the messages in the outbox; `SendPacing` sets the pace of all writers
+together. Messages are handled as bytes, because one event may go to very many streams.
+"""
+
+from abc import ABC, abstractmethod
+from collections.abc import Container, Sequence
+from contextlib import suppress
+
+import trio
+
+from raftd.shared import errors, limits
+from raftd.shared.errors import Status
+from raftd.shared.frontend.backend import Leadership, wants_leader
+from raftd.shared.frontend.outbox import Outbox
+from raftd.shared.frontend.parsing import parse
+from raftd.shared.frontend.send_pacing import SendPacing, send_at_once
+from raftd.shared.frontend.watch_rules import INVALID_WATCH_ID, WatchIds, control_response, reason_to_refuse
+from raftd.shared.http2.chunks import Serialized
+from raftd.shared.pb.rpc_pb2 import ResponseHeader, WatchCreateRequest, WatchRequest
+from raftd.shared.transport.stream import ServedStream, StreamEnded, ends_its_call
+
+
+class WatchFront(ABC):
+    """A subclass keeps the watches, and puts their responses into an outbox that it has made with `_ring` and
+    `_send_at_once`."""
+
+    def __init__(
+        self, stream: ServedStream, leadership: Leadership, election_timeout_s: float, pacing: SendPacing
+    ) -> None:
+        self._stream = stream
+        self._leadership = leadership
+        self._leaderless_s = limits.WATCH_LEADERLESS_TIMEOUTS * election_timeout_s
+        self._pacing = pacing
+        self._ids = WatchIds()
+        self._filled = trio.Event()
+        self._room = trio.Event()
+        self._nursery: trio.Nursery
+
+    async def _serve(self, outbox: Outbox, ids: Container[int]) -> None:
+        """Serve until the client leaves. `ids` are always those of the present watches. Raises Status."""
+        async with trio.open_nursery() as self._nursery:
+            self._nursery.start_soon(self._write, outbox)
+            if wants_leader(self._stream.metadata):
+                self._nursery.start_soon(self._end_without_leader)
+            # A client that ends its side goes on seeing events, as in etcd; it leaves by ending the call.
+            with suppress(StreamEnded):
+                while True:
+                    messages = await self._stream.receive_all()
+                    self._requests_arrived()
+                    for message in messages:
+                        await self._wait_for_room()
+                        await self._take(parse(WatchRequest, message), outbox, ids)
+
+    async def _wait_for_room(self) -> None:
+        await trio.lowlevel.checkpoint()
+        while not self.has_room:  # the client sends requests faster than it takes the answers
+            self._room = trio.Event()
+            await self._room.wait()
+
+    async def _take(self, request: WatchRequest, outbox: Outbox, ids: Container[int]) -> None:
+        match request.WhichOneof("request_union"):
+            case "create_request":
+                create = request.create_request
+                await self._look_at_store(create)
+                if reason := reason_to_refuse(create, ids) or self._reason_to_refuse(create):
+                    header = self._present_header()
+                    outbox.put(
+                        control_response(
+                            header, INVALID_WATCH_ID, created=True, canceled=True, cancel_reason=reason
+                        )
+                    )
+                else:
+                    self._create(self._ids.choose(create.watch_id, ids), create)
+            case "cancel_request":
+                if request.cancel_request.watch_id in ids:  # etcd passes over others, and clients rely on it
+                    self._cancel_watch(request.cancel_request.watch_id)
+            case "progress_request":
+                await self._ask_progress()
+
+    async def _end_without_leader(self) -> None:
+        leadership = self._leadership
+        while True:
+            while leadership.has_leader:
+                await leadership.wait_change()
+            with trio.move_on_after(self._leaderless_s):
+                while not leadership.has_leader:
+                    await leadership.wait_change()
+            if not leadership.has_leader:
+                raise Status(*errors.NO_LEADER)
+
+    def _ring(self) -> None:
+        self._filled.set()
+
+    @ends_its_call
+    def _send_at_once(self, message: Serialized) -> bool:
+        return send_at_once(self._stream, self._pacing, self._completed(message))
+
+    async def _write(self, outbox: Outbox) -> None:
+        with suppress(StreamEnded):
+            while True:
+                await self._filled.wait()
+                self._filled = trio.Event()
+                while len(outbox):
+                    await self._pacing.next()
+                    messages = [self._completed(message) for message in outbox.next_together()]
+                    await self._send(messages)
+                    for _ in messages:  # not earlier, or `_send_at_once` would overtake them
+                        outbox.take()
+                    self._room.set()
+                    self._sent()
+        self._nursery.cancel_scope.cancel()  # the client has left
+
+    async def _is_sent_within(self, messages: Sequence[Serialized], timeout_s: float) -> bool:
+        """Send all of the messages and return True, or none if the client takes nothing."""
+        with trio.move_on_after(timeout_s) as sending:
+            await self._stream.send_all(messages)
+        return not sending.cancelled_caught
+
+    # What a node and a proxy do in their own ways.
+
+    def _completed(self, message: Serialized) -> Serialized:
+        """Return a message of the outbox with its whole header."""
+        return message
+
+    @property
+    @abstractmethod
+    def has_room(self) -> bool:
+        """True if the outbox takes more."""
+
+    @abstractmethod
+    def _requests_arrived(self) -> None:
+        """Forget what was asked of the store: only requests that arrive together may share an answer."""
+
+    @abstractmethod
+    async def _look_at_store(self, request: WatchCreateRequest) -> None:
+        """Learn as much of the present as is needed to create this watch."""
+
+    @abstractmethod
+    def _reason_to_refuse(self, request: WatchCreateRequest) -> str:
+        """Return why this server does not take a watch that etcd's rules allow, or nothing."""
+
+    @abstractmethod
+    def _present_header(self) -> ResponseHeader:
+        """Return the header for a response that is about no watch."""
+
+    @abstractmethod
+    def _create(self, watch_id: int, request: WatchCreateRequest) -> None:
+        """Begin a watch, and tell the client."""
+
+    @abstractmethod
+    def _cancel_watch(self, watch_id: int) -> None:
+        """End a watch, and tell the client."""
+
+    @abstractmethod
+    async def _ask_progress(self) -> None:
+        """Have the client told once all its watches have reached the present."""
+
+    @abstractmethod
+    async def _send(self, messages: Sequence[Serialized]) -> None:
+        """Send messages. Raises Status if the client takes nothing for too long (hazard 93)."""
+
+    @abstractmethod
+    def _sent(self) -> None:
+        """Go on with the watches that had no room, if there is enough."""

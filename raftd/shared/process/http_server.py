@@ -1,0 +1,51 @@
+"""HTTP/1.1 on a port of its own, for the JSON gateway and for monitoring."""
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+
+import trio
+
+from raftd.shared.transport.options import DEAD_CLIENT_S
+from raftd.shared.transport.server.asgi import Application
+from raftd.shared.transport.server.http1 import Http1Connection
+from raftd.shared.transport.server.listener import listen
+from raftd.shared.transport.sockets import Socket, taken_over
+
+
+async def serve_http(
+    application: Application,
+    address: str,
+    shutdown_requested: Callable[[], Awaitable[None]],
+    grace_s: float,
+    *,
+    task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED,
+) -> None:
+    """Serve until `shutdown_requested` returns; then requests under way have `grace_s`. `address` is
+    "host:port"; `task_status` is given the port. Raises AddressInUse or CannotListen."""
+    connections: set[Http1Connection] = set()
+
+    async def serve(accepted: trio.SocketStream) -> None:
+        try:
+            host, port = accepted.socket.getpeername()[:2]
+            connected = taken_over(accepted, DEAD_CLIENT_S)
+        except OSError:
+            return  # reset before it was served
+        written = Socket(connected, lambda: connection.has_room())
+        connection = Http1Connection(written, application, {"client": (host, port)})
+        connections.add(connection)
+        try:
+            await connection.run()
+        finally:
+            connections.discard(connection)
+            written.close()
+
+    listeners = await listen(address)
+    async with trio.open_nursery() as answering:
+        async with trio.open_nursery() as accepting:
+            accepting.start_soon(partial(trio.serve_listeners, serve, listeners, handler_nursery=answering))
+            task_status.started(listeners[0].socket.getsockname()[1])
+            await shutdown_requested()
+            accepting.cancel_scope.cancel()
+        for connection in connections:
+            connection.stop()
+        answering.cancel_scope.deadline = trio.current_time() + grace_s

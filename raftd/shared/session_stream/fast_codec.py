@@ -1,0 +1,147 @@
+"""Reads and composes the most frequent messages by hand, because an object of protobuf would cost more than
+the command itself.
+
+A response's first field is its header, and protobuf merges two occurrences of one message field. So the
+replicated body has `header.revision` only, and each answering node puts the rest in front of it, unparsed.
+"""
+
+from functools import lru_cache
+from typing import Final
+
+from google.protobuf.message import DecodeError
+
+from raftd.shared.encoding.protobuf_wire import read_varint
+from raftd.shared.encoding.protobuf_wire import varint as varint  # its old import path too
+from raftd.shared.pb import rpc_pb2
+
+_HEADER_TAG: Final = b"\x0a"  # field 1, length-delimited: `header` of every etcd response
+_REVISION_TAG: Final = b"\x18"  # field 3, varint: `ResponseHeader.revision`
+
+
+_KEY_TAG: Final = 0x0A  # field 1, length-delimited: `PutRequest.key`, `RangeRequest.key`
+_VALUE_TAG: Final = b"\x12"  # field 2, length-delimited: `PutRequest.value`
+_IS_SERIALIZABLE: Final = b"\x38\x01"  # field 7, true: `RangeRequest.serializable`
+_KEY_VALUE_TAG: Final = b"\x12"  # field 2, length-delimited: `RangeResponse.kvs`
+_COUNT_OF_ONE: Final = b"\x20\x01"  # field 4, one: `RangeResponse.count`
+_COMPARE_TAG: Final = 0x0A  # field 1, length-delimited: `TxnRequest.compare`
+_SUCCESS_TAG: Final = 0x12  # field 2, length-delimited: `TxnRequest.success`
+_WRITE_TAGS: Final = b"\x12\x1a"  # fields 2 and 3, length-delimited: put and delete in `RequestOp`
+_COMPARES_SKIPPED_MAX: Final = 16
+
+
+def plain_put(request: bytes) -> tuple[bytes, bytes] | None:
+    """Return key and value of a serialized PutRequest that has nothing else, as most. Return None for any
+    other request, for a long key or value, and for malformed bytes: protobuf decides on those."""
+    key_end = 2 + request[1] if len(request) > 2 else 0
+    before_value = _before_value(len(request) - key_end)
+    if (
+        before_value is not None
+        and 2 < key_end < 2 + 0x80
+        and request[0] == _KEY_TAG
+        and request.startswith(before_value, key_end)
+    ):
+        return request[2:key_end], request[key_end + len(before_value) :]
+    return None
+
+
+def plain_get(request: bytes) -> tuple[bytes, bool] | None:
+    """Return the key of a serialized RangeRequest for the latest version of that key alone, and True if it is
+    to be serializable. Return None for any other request, for a long key, and for malformed bytes."""
+    key_end = 2 + request[1] if len(request) > 2 else 0
+    if 2 < key_end < 2 + 0x80 and request[0] == _KEY_TAG:
+        if key_end == len(request):
+            return request[2:], False
+        if request[key_end:] == _IS_SERIALIZABLE:
+            return request[2:key_end], True
+    return None
+
+
+def begins_with_write(txn: bytes) -> bool:
+    """True if the first operation of a serialized TxnRequest is a put or a delete. False says nothing, and
+    protobuf decides if the bytes are malformed."""
+    at = 0
+    try:
+        for _ in range(_COMPARES_SKIPPED_MAX):
+            tag = txn[at]
+            size, at = read_varint(txn, at + 1)
+            if tag != _COMPARE_TAG:
+                return tag == _SUCCESS_TAG and size > 0 and txn[at] in _WRITE_TAGS
+            at += size
+    except (IndexError, ValueError):
+        pass  # the bytes are cut short: the caller parses them, and protobuf refuses them
+    return False
+
+
+def revision_of(reply: bytes) -> int:
+    """Return the revision in the header of a serialized etcd reply; 0 if it has none."""
+    start = end = 0
+    # The header is field 1 of all replies. Nodes put it first, in one or two short parts.
+    while end + 1 < len(reply) and reply[end] == _HEADER_TAG[0]:
+        start, end = end + 2, end + 2 + reply[end + 1]
+    try:
+        if start < end and reply[start] == _REVISION_TAG[0]:
+            return read_varint(reply, start + 1)[0]
+        return rpc_pb2.CompactionResponse.FromString(reply[:end]).header.revision
+    except (DecodeError, IndexError, ValueError):
+        return 0
+
+
+def found(header: bytes, key_value: bytes) -> bytes:
+    """Return a serialized RangeResponse with one KeyValue, after its serialized header."""
+    return header + _before_key_value(len(key_value)) + key_value + _COUNT_OF_ONE
+
+
+@lru_cache(maxsize=1024)
+def _before_key_value(size_bytes: int) -> bytes:
+    return _KEY_VALUE_TAG + varint(size_bytes)
+
+
+@lru_cache(maxsize=1024)
+def _before_value(field_bytes: int) -> bytes | None:
+    """Return tag and length of a value that takes so many bytes together with them. None if there is no such
+    value, or it is long."""
+    if field_bytes == 0:
+        return b""  # an empty value is left out
+    for length_bytes in (1, 2):
+        value_bytes = field_bytes - len(_VALUE_TAG) - length_bytes
+        if value_bytes > 0 and len(varint(value_bytes)) == length_bytes:
+            return _VALUE_TAG + varint(value_bytes)
+    return None
+
+
+def header_only(revision: int) -> bytes:
+    """Return a serialized response (PutResponse, …) that has nothing but `header.revision`."""
+    if revision < len(_LOW_SEVEN_BITS):
+        return _HEADER_TAG + b"\x02" + _REVISION_TAG + varint(revision)
+    before, after = _around_low_bits(revision >> 7)
+    return before + _LOW_SEVEN_BITS[revision & 0x7F] + after
+
+
+def headers_only(first: int, count: int) -> list[bytes]:
+    """Return `header_only` of `count` successive revisions."""
+    revisions = range(first, first + count)
+    if first < len(_LOW_SEVEN_BITS):
+        return [header_only(revision) for revision in revisions]
+    return [
+        before + _LOW_SEVEN_BITS[revision & 0x7F] + after
+        for revision in revisions
+        for before, after in (_around_low_bits(revision >> 7),)
+    ]
+
+
+_LOW_SEVEN_BITS: Final = tuple(bytes((bits | 0x80,)) for bits in range(1 << 7))
+"""The first byte of a varint that has more than one."""
+
+
+@lru_cache(maxsize=16)
+def _around_low_bits(high_bits: int) -> tuple[bytes, bytes]:
+    """Return the bytes that 128 successive revisions share."""
+    after = varint(high_bits)
+    return _HEADER_TAG + bytes((2 + len(after),)) + _REVISION_TAG, after
+
+
+def header_prefix(cluster_id: int, member_id: int, raft_term: int) -> bytes:
+    """Return the header fields that differ from node to node, to be put in front of a body."""
+    header = rpc_pb2.ResponseHeader(cluster_id=cluster_id, member_id=member_id, raft_term=raft_term)
+    field = header.SerializeToString()
+    return _HEADER_TAG + varint(len(field)) + field

@@ -1,0 +1,474 @@
+"""Reads a program's options from flags, environment, TOML file and defaults into one frozen dataclass.
+
+The dataclass is the declaration: each field is an `option`. Precedence: flag, environment
+variable, file, default. A mistake becomes a `ConfigurationError`, one line that names the place and says what
+to do. `raftd.shared.process.daemon` calls this module for both daemons.
+"""
+
+import dataclasses
+import difflib
+import ipaddress
+import re
+import textwrap
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, ClassVar, Final, TypeVar, cast
+
+from raftd.shared.settings.configuration_files import YAML_ENDINGS, Unquoted, as_written, read_options
+from raftd.shared.settings.configuration_files import ConfigurationError as ConfigurationError
+from raftd.shared.settings.configuration_files import read_toml as read_toml
+
+_T = TypeVar("_T")
+_C = TypeVar("_C", bound="Configuration")
+_Fields = Mapping[str, "dataclasses.Field[Any]"]
+
+LOG_LEVELS: Final = ("debug", "info", "warning", "error")
+_ETCD_LEVELS: Final = {"warn": "warning", "panic": "error", "fatal": "error"}
+HELP_WIDTH: Final = 100
+SHOWN_VALUE_CHARACTERS: Final = 60
+
+_UNITS_S: Final = {"h": 3600.0, "m": 60.0, "s": 1.0, "ms": 0.001}
+_DURATION: Final = re.compile(r"(?:\d+(?:\.\d+)?(?:h|ms|m|s))+")
+_PART_OF_DURATION: Final = re.compile(r"(\d+(?:\.\d+)?)(h|ms|m|s)")
+
+
+class Answered(Exception):
+    """`--help` or `--version` was given: the text is to be printed, and nothing to be run."""
+
+
+def option(
+    flag: str,
+    parse: Callable[[str], _T],
+    help: str,
+    metavar: str = "",
+    *,
+    default: Any = dataclasses.MISSING,
+    retired: str = "",
+) -> _T:
+    """Return the field for an option: `name: str = option("name", text, "...", default="default")`.
+
+    `flag` without dashes ("data-dir") is also the key in the file; the environment variable comes from it
+    (RAFTD_DATA_DIR). `parse` turns text into the value or raises ValueError saying what is wanted ("a whole
+    number from 1"). With `boolean` for `parse`, a bare flag means true. A field without default must be
+    given.
+    """
+    metadata = {"flag": flag, "parse": parse, "help": help, "metavar": metavar or flag.split("-")[-1].upper()}
+    return cast(_T, field(default=default, metadata={**metadata, "retired": retired}))
+
+
+def retired(flag: str, parse: Callable[[str], _T], why: str, metavar: str) -> _T:
+    """Return the field for an option that is still accepted; programs say that it has no effect."""
+    return option(flag, parse, f"Has no effect any more: {why}", metavar, default=0, retired=why)
+
+
+# Parsers for options.
+
+
+def text(value: str) -> str:
+    if not value:
+        raise ValueError("something")
+    return value
+
+
+def path(value: str) -> Path:
+    return Path(text(value))
+
+
+def boolean(value: str) -> bool:
+    if value.lower() not in ("true", "false"):
+        raise ValueError("true or false")
+    return value.lower() == "true"
+
+
+def integer(low: int, high: int) -> Callable[[str], int]:
+    """Whole numbers from `low` to `high`."""
+
+    def parse(value: str) -> int:
+        digits = value.removeprefix("-")
+        if not (digits.isascii() and digits.isdecimal() and len(digits) < 20 and low <= int(value) <= high):
+            raise ValueError(f"a whole number from {low} to {high}")
+        return int(value)
+
+    return parse
+
+
+def seconds_of(value: str) -> float:
+    """The seconds of a duration such as 1h30m, as Go writes it; 0 needs no unit."""
+    if value != "0" and not _DURATION.fullmatch(value):
+        raise ValueError("a duration such as 12h or 90m, or 0")
+    return sum(float(number) * _UNITS_S[unit] for number, unit in _PART_OF_DURATION.findall(value))
+
+
+def port_if_any(value: str) -> int | None:
+    """A port, 0 for any that is free, or "none"."""
+    try:
+        return None if value == "none" else integer(0, 65535)(value)
+    except ValueError:
+        raise ValueError("a port, 0 for any that is free, or none") from None
+
+
+def choice(*allowed: str) -> Callable[[str], str]:
+    def parse(value: str) -> str:
+        if value.lower() not in allowed:
+            raise ValueError(f"one of {', '.join(allowed)}")
+        return value.lower()
+
+    return parse
+
+
+def log_level(value: str) -> str:
+    """One of LOG_LEVELS, also by etcd's names."""
+    return choice(*LOG_LEVELS)(_ETCD_LEVELS.get(value.lower(), value))
+
+
+def listing(parse: Callable[[str], _T]) -> Callable[[str], tuple[_T, ...]]:
+    """Values separated by commas; in the file an array will do as well."""
+    return lambda value: tuple(parse(part.strip()) for part in text(value).split(","))
+
+
+def host_names(value: str) -> tuple[str, ...]:
+    """Host names separated by commas, in lower case. As in etcd there may be none."""
+    names = tuple(name for part in value.lower().split(",") if (name := part.strip()))
+    for name in names:
+        is_ipv6 = name.count(":") > 1
+        if name != "*" and not is_ipv6 and any(character in name for character in ":/* "):
+            raise ValueError("host names without scheme, port or wildcard, or * alone")
+    return names
+
+
+def host_port(value: str) -> str:
+    """An address such as 127.0.0.1:2379, example.org:2379 or [::1]:2379."""
+    host, _, port = value.rpartition(":")
+    bracketed = host.startswith("[") and host.endswith("]")
+    number = port.isascii() and port.isdecimal() and len(port) <= 5 and int(port) <= 65535
+    if not host or not number or (":" in host and not bracketed) or any(c in host for c in "/@ "):
+        raise ValueError("HOST:PORT")
+    return value
+
+
+def url(value: str) -> str:
+    """A URL http://HOST:PORT or https://HOST:PORT, returned without a trailing slash."""
+    scheme, _, rest = value.removesuffix("/").partition("://")
+    try:
+        return f"{choice('http', 'https')(scheme)}://{host_port(rest)}"
+    except ValueError:
+        raise ValueError("http://HOST:PORT") from None
+
+
+def local_url(value: str) -> str:
+    """A URL http://HOST:PORT of this machine alone: nothing is served in plaintext to others."""
+    parsed = url(value)
+    host = parsed.partition("://")[2].rpartition(":")[0].strip("[]")
+    try:
+        is_local = host == "localhost" or ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        is_local = False
+    if not is_local or not parsed.startswith("http://"):
+        raise ValueError("http://127.0.0.1:PORT, because it is served in plaintext, for this machine alone")
+    return parsed
+
+
+@dataclass(frozen=True, slots=True)
+class Foreign:
+    """Options of another program, whose configuration is taken as well.
+
+    Its environment variables begin with `prefix`. `renamed` has its flags that have another name here. Keys
+    in one of the `sections` of its file get that section's prefix. What is `without_effect` is named in the
+    log, with the reason; what is `refused` ends the program, and says what to do. Both are passed over if
+    they are switched off.
+    """
+
+    prefix: str
+    renamed: Mapping[str, str]
+    sections: Mapping[str, str]
+    without_effect: Mapping[str, str]
+    refused: Mapping[str, str]
+    verbs: Mapping[str, str] = field(default_factory=dict)
+    """Its other programs, which begin with a word, and what to do instead."""
+    lacks: frozenset[str] = frozenset()
+    """Our flags that it does not have. They count also beside its own file, where its program ignores all
+    others."""
+
+    def __contains__(self, flag: str) -> bool:
+        return flag in self.renamed or flag in self.without_effect or flag in self.refused
+
+
+OVERRULED: Final = "--config-file counts alone, as in etcd"
+NOTHING_FOREIGN: Final = Foreign("", {}, {}, {}, {})
+SWITCHED_OFF: Final = frozenset({"", "false", "off", "0", "0s"})
+
+
+@dataclass(frozen=True, kw_only=True)
+class Configuration:
+    """The options of every daemon. A program derives its own class and adds fields."""
+
+    foreign: ClassVar[Foreign] = NOTHING_FOREIGN
+
+    ignored: Mapping[str, str] = field(default_factory=dict)
+    """Options of another program that were given and have no effect here, and why."""
+    config_file: Path | None = option("config-file", path, "TOML file to read options from.", default=None)
+    log_level: str = option("log-level", log_level, f"{'|'.join(LOG_LEVELS)}.", default="info")
+    listen_metrics_urls: tuple[str, ...] = option(
+        "listen-metrics-urls",
+        listing(local_url),
+        "Addresses of this machine to serve /metrics, /livez, /readyz and /health on, by HTTP, and by "
+        "proxyd a page for the browser; port 0 takes a free one.",
+        default=(),
+    )
+    host_whitelist: tuple[str, ...] = option(
+        "host-whitelist",
+        host_names,
+        "Host names that plain HTTP requests may use besides localhost and IP addresses, such as that of a "
+        "reverse proxy; * allows all.",
+        "NAME,…",
+        default=(),
+    )
+
+    def check(self) -> None:
+        """Raise `ConfigurationError` when options contradict each other."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Given:
+    """One option's text and where it stood, for example "--name" or "RAFTD_NAME"."""
+
+    value: str
+    where: str
+
+
+def load(
+    kind: type[_C],
+    program: str,
+    version: str,
+    about: str,
+    arguments: Sequence[str],
+    environ: Mapping[str, str],
+) -> _C:
+    """The configuration, checked. Raises `ConfigurationError`, or `Answered` for --help and --version."""
+    fields = {it.metadata["flag"]: it for it in _options_of(kind)}
+    foreign = kind.foreign
+    given = _from_arguments(program, fields, foreign, arguments)
+    if "help" in given:
+        raise Answered(_help(program, about, fields))
+    if "version" in given:
+        raise Answered(f"{program} {version}")
+    its_file = {"config-file": fields["config-file"]}
+    _take_variables(given, program, fields, foreign, environ)
+    _take_variables(given, foreign.prefix, its_file, foreign, environ)
+    overruled: dict[str, str] = {}
+    if "config-file" in given:
+        file: Path = _parsed(fields["config-file"], given["config-file"])
+        if foreign.prefix:
+            overruled = _without_overruled(given, file, fields, foreign, environ)
+        given = _from_file(file, fields, foreign) | given
+    else:
+        others = [*foreign.renamed, *foreign.without_effect, *foreign.refused]
+        _take_variables(given, foreign.prefix, (*fields, *others), foreign, environ)
+    for flag, it in fields.items():
+        if flag not in given and _is_required(it):
+            ways = f"set {_variable(program, flag)}, or {flag} in the --config-file"
+            raise ConfigurationError(f"--{flag} is missing; give it, or {ways}")
+    ignored = _ignored(foreign, {flag: it for flag, it in given.items() if flag not in fields})
+    values = {fields[flag].name: _parsed(it, given[flag]) for flag, it in fields.items() if flag in given}
+    configuration = kind(ignored=ignored | overruled, **values)
+    configuration.check()
+    return configuration
+
+
+def _take_variables(
+    given: dict[str, _Given],
+    prefix: str,
+    flags: Iterable[str],
+    foreign: Foreign,
+    environ: Mapping[str, str],
+) -> None:
+    """Add what the environment says of these flags, where nothing has been given."""
+    for flag in flags if prefix else ():
+        variable, known = _variable(prefix, flag), foreign.renamed.get(flag, flag)
+        # As in etcd, a variable that is set to nothing is not set.
+        if known not in given and environ.get(variable):
+            given[known] = _Given(environ[variable], variable)
+
+
+def _without_overruled(
+    given: dict[str, _Given], file: Path, fields: _Fields, foreign: Foreign, environ: Mapping[str, str]
+) -> dict[str, str]:
+    """Remove what the other program would ignore because of its file: its flags, where the file is of its
+    kind, and its variables in any case, which may be left over. Return these by where they stood."""
+    is_its_own = file.suffix.lower() in YAML_ENDINGS
+    overruled = {}
+    for flag, it in list(given.items()):
+        if is_its_own and it.where.startswith("--") and flag != "config-file" and flag not in foreign.lacks:
+            overruled[it.where.removeprefix("--")] = OVERRULED
+            del given[flag]
+    for flag in fields:
+        variable = _variable(foreign.prefix, flag)
+        if environ.get(variable) and flag != "config-file":
+            overruled[variable] = OVERRULED
+    return overruled
+
+
+def changed(configuration: Configuration) -> dict[str, str]:
+    """Return the options that differ from their defaults, by flag; for the log line at the start."""
+    values = {it: getattr(configuration, it.name) for it in _options_of(configuration)}
+    return {it.metadata["flag"]: _shown(value) for it, value in values.items() if value != it.default}
+
+
+def without_effect(configuration: Configuration) -> dict[str, str]:
+    """Return the options that were given and have no effect, or none any more, and why."""
+    given = changed(configuration)
+    metadata = {it.metadata["flag"]: it.metadata for it in _options_of(configuration)}
+    retired = {flag: metadata[flag]["retired"] for flag in given if metadata[flag]["retired"]}
+    return {**retired, **configuration.ignored}
+
+
+def _options_of(configuration: Configuration | type[Configuration]) -> "list[dataclasses.Field[Any]]":
+    return [it for it in dataclasses.fields(configuration) if "flag" in it.metadata]
+
+
+def _ignored(foreign: Foreign, given: Mapping[str, _Given]) -> dict[str, str]:
+    """Return the foreign options that have no effect, by where they stood. Raises ConfigurationError for one
+    that is refused."""
+    ignored = {}
+    for flag, it in given.items():
+        if it.value.lower() in SWITCHED_OFF:
+            continue
+        if flag in foreign.refused:
+            raise ConfigurationError(f"{it.where} is not available: {foreign.refused[flag]}")
+        ignored[it.where.removeprefix("--")] = foreign.without_effect[flag]
+    return ignored
+
+
+def _variable(program: str, flag: str) -> str:
+    return f"{program}_{flag}".upper().replace("-", "_")
+
+
+def _is_required(it: "dataclasses.Field[Any]") -> bool:
+    return it.default is dataclasses.MISSING
+
+
+def _from_arguments(
+    program: str, fields: _Fields, foreign: Foreign, arguments: Sequence[str]
+) -> dict[str, _Given]:
+    given: dict[str, _Given] = {}
+    rest = list(arguments)
+    while rest:
+        argument = rest.pop(0)
+        # One dash will do for who is used to a program in Go.
+        is_flag = argument.startswith("--") or (foreign.prefix and len(argument) > 2 and argument[0] == "-")
+        if not is_flag and argument != "-h":
+            instead = foreign.verbs.get(argument, f"see {program} --help")
+            raise ConfigurationError(f"unexpected argument {_short(argument)}; {instead}")
+        flag, equals, value = ("help" if argument == "-h" else argument.lstrip("-")).partition("=")
+        if flag in ("help", "version"):
+            return {flag: _Given("", argument)}
+        flag = foreign.renamed.get(flag, flag)
+        if flag not in fields and flag not in foreign:
+            raise ConfigurationError(
+                f"unknown flag --{flag}{_meant(flag, fields, '--')}; see {program} --help"
+            )
+        if flag in given:
+            raise ConfigurationError(f"--{flag} is given twice; give it once")
+        if not equals and flag in foreign:
+            value = rest.pop(0) if rest and not rest[0].startswith("-") else "true"
+        elif not equals:
+            value = _next_value(flag, fields[flag].metadata["parse"] is boolean, rest)
+        given[flag] = _Given(value, f"--{flag}")
+    return given
+
+
+def _next_value(flag: str, is_boolean: bool, rest: list[str]) -> str:
+    if is_boolean:
+        return rest.pop(0) if rest and rest[0].lower() in ("true", "false") else "true"
+    if not rest or rest[0].startswith("--"):
+        raise ConfigurationError(f"--{flag} needs a value")
+    return rest.pop(0)
+
+
+def _from_file(file: Path, fields: _Fields, foreign: Foreign) -> dict[str, _Given]:
+    given = {}
+    for key, value in _flat(read_options(file), foreign.sections):
+        where = f"{key} in {file}"
+        flag = foreign.renamed.get(key, key)
+        if (flag not in fields and flag not in foreign) or flag == "config-file":
+            raise ConfigurationError(f"unknown key {where}{_meant(key, fields, '')}; remove or correct it")
+        if isinstance(value, Unquoted):
+            value = value.text if flag in fields and _accepts(fields[flag], value.text) else value.value
+        given[flag] = _Given(_as_text(value, where), where)
+    return given
+
+
+def _accepts(it: "dataclasses.Field[Any]", value: str) -> bool:
+    try:
+        it.metadata["parse"](value)
+    except ValueError:
+        return False
+    return True
+
+
+def _flat(keys: Mapping[str, Any], sections: Mapping[str, str]) -> Iterator[tuple[str, Any]]:
+    """Yield keys and values, and those within sections under their flags."""
+    for key, value in keys.items():
+        if key in sections and isinstance(value, dict):
+            yield from (
+                (f"{sections[key]}{as_written(inner)}", it) for inner, it in value.items() if it is not None
+            )
+        else:
+            yield key, value
+
+
+def _as_text(value: Any, where: str) -> str:
+    match value:
+        case bool():
+            return "true" if value else "false"
+        case str() | int():
+            return str(value)
+        case list() if value and all(isinstance(part, str | Unquoted) for part in value):
+            return ",".join(map(as_written, value))
+    raise ConfigurationError(f"{where} must be a string, a whole number, true, false or an array of strings")
+
+
+def _parsed(it: "dataclasses.Field[Any]", given: _Given) -> Any:
+    try:
+        return it.metadata["parse"](given.value)
+    except ValueError as error:
+        raise ConfigurationError(f"{given.where} must be {error}, not {_short(given.value)}") from None
+
+
+def _meant(name: str, known: Iterable[str], dashes: str) -> str:
+    close = difflib.get_close_matches(name, known, n=1)
+    return f" (did you mean {dashes}{close[0]}?)" if close else ""
+
+
+def _short(value: str) -> str:
+    too_long = len(value) > SHOWN_VALUE_CHARACTERS
+    return repr(value[:SHOWN_VALUE_CHARACTERS] + "..." if too_long else value)
+
+
+def _shown(value: Any) -> str:
+    if isinstance(value, bool):
+        return "true" if value else "false"
+    if not isinstance(value, tuple):
+        return str(value)
+    return ",".join("=".join(part) if isinstance(part, tuple) else str(part) for part in value)
+
+
+def _help(program: str, about: str, fields: _Fields) -> str:
+    lines = [f"Usage: {program} [--FLAG VALUE]...", "", *textwrap.wrap(about, HELP_WIDTH), ""]
+    for flag, it in fields.items():
+        is_boolean = it.metadata["parse"] is boolean
+        lines.append(f"  --{flag}" if is_boolean else f"  --{flag} {it.metadata['metavar']}")
+        ending = f"default: {_shown(it.default)}"
+        if _is_required(it):
+            ending = "required"
+        elif it.default in (None, (), ""):
+            ending = "no default"
+        description = f"{it.metadata['help']} [{ending}; {_variable(program, flag)}]"
+        lines += textwrap.wrap(description, HELP_WIDTH, initial_indent=" " * 6, subsequent_indent=" " * 6)
+    lines += ["  -h, --help", "      Show this.", "  --version", "      Show the version.", ""]
+    ways = "Each flag may also be an environment variable, or a key (without dashes) in the TOML file."
+    precedence = (
+        "A flag takes precedence over a variable, a variable over the file, the file over the default."
+    )
+    return "\n".join([*lines, *textwrap.wrap(f"{ways} {precedence}", HELP_WIDTH)])

@@ -1,0 +1,99 @@
+"""Trio where gevent or eventlet have replaced the threads of a process by greenlets, which take turns in one.
+
+Trio's own thread is a greenlet there, too. It would wait for its sockets by epoll, and everybody with it. So
+it gets an epoll that waits by the replaced `select`, which lets others run. Everything else in Trio is as
+without those packages, threads for blocking calls included.
+
+`clientctl` imports this module, where it is needed, before anything imports Trio.
+"""
+
+import _thread
+import select
+import signal
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from importlib.util import find_spec, module_from_spec
+from types import BuiltinFunctionType, ModuleType
+from typing import Any, Final
+
+
+def are_threads_replaced() -> bool:
+    """Return True if somebody has replaced the threads of this process."""
+    return not isinstance(_thread.start_new_thread, BuiltinFunctionType)
+
+
+class _Epoll:
+    """An epoll whose `poll` lets other greenlets run."""
+
+    def __init__(self) -> None:
+        self._epoll = _real_epoll()
+        self.register, self.modify = self._epoll.register, self._epoll.modify
+        self.unregister, self.close = self._epoll.unregister, self._epoll.close
+
+    def poll(self, timeout: float, maxevents: int) -> list[tuple[int, int]]:
+        """Wait until there are events, for `timeout` seconds at most."""
+        if timeout <= 0:
+            time.sleep(0)  # the replaced one, which gives the others a turn
+        else:
+            select.select([self._epoll.fileno()], [], [], timeout)
+        found: list[tuple[int, int]] = self._epoll.poll(0, maxevents)
+        return found
+
+
+@contextmanager
+def _originals(*names: str) -> Iterator[dict[str, ModuleType]]:
+    """While the block runs, imports find these modules as they were before anybody changed them."""
+    replaced = {name: sys.modules[name] for name in names}
+    try:
+        for name in names:
+            spec = find_spec(name)
+            assert spec is not None
+            assert spec.loader is not None
+            sys.modules[name] = module_from_spec(spec)
+            spec.loader.exec_module(sys.modules[name])
+        yield {name: sys.modules[name] for name in names}
+    finally:
+        sys.modules.update(replaced)
+
+
+_real_epoll: Any = None
+_IS_TRIO_READY: Final = are_threads_replaced() and "raftd.shared.tasks.trio_thread" not in sys.modules
+if _IS_TRIO_READY:
+    # Somebody may have imported it before: eventlet does.
+    for imported in [name for name in sys.modules if name.partition(".")[0] == "trio"]:
+        del sys.modules[imported]
+    with _originals("_thread", "threading", "select", "socket") as modules:
+        _real_epoll = getattr(modules["select"], "epoll", None)
+        vars(modules["select"])["epoll"] = _Epoll
+        # Trio keeps the modules that it finds now.
+        import trio  # noqa: F401
+
+
+def check_trio() -> None:
+    """Raise RuntimeError if Trio cannot run in a greenlet."""
+    if not _IS_TRIO_READY:
+        raise RuntimeError(
+            "gevent or eventlet have replaced the threads of this process after the import of clientctl: "
+            "call their monkey patching first of all"
+        )
+    if _real_epoll is None:
+        raise RuntimeError("with gevent or eventlet clientctl needs a system with epoll, such as Linux")
+
+
+@contextmanager
+def signals_kept() -> Iterator[None]:
+    """Leave signals to the others while Trio starts: it would take Ctrl-C for itself, because it runs in the
+    main thread."""
+    try:
+        wakeup = signal.set_wakeup_fd(-1)
+    except ValueError:  # they go to another thread
+        yield
+        return
+    at_interrupt = signal.signal(signal.SIGINT, signal.SIG_IGN)
+    try:
+        yield
+    finally:
+        signal.set_wakeup_fd(wakeup)
+        signal.signal(signal.SIGINT, at_interrupt)

@@ -1,0 +1,220 @@
+"""Runs Trio in a thread of its own, for programs that use asyncio or nothing of the kind.
+
+`clientctl.sync` and `clientctl.aio` are built on it: the client itself stays one.
+"""
+
+import os
+import sys
+import threading
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Future
+from contextlib import AbstractAsyncContextManager, ExitStack, suppress
+from contextvars import Context
+from functools import partial
+from typing import Generic, TypeVar
+
+import trio
+
+from raftd.shared.tasks import greenlets
+
+_T = TypeVar("_T")
+
+FORKED_TEXT = "this was opened before the process was forked, and stays the parent's: open another one"
+
+
+class ThreadEnded(RuntimeError):
+    """The thread has been stopped."""
+
+
+def _start_thread(function: Callable[[], object], context: Context) -> None:
+    threading.Thread(target=context.run, args=(function,), name="clientctl", daemon=True).start()
+
+
+class _SharedRun:
+    """Trio in a greenlet, for all clients: it can run only once in a thread."""
+
+    _present: "_SharedRun | None" = None
+
+    def __init__(self) -> None:
+        greenlets.check_trio()
+        self.pid = os.getpid()
+        self._begun: Future[trio.lowlevel.TrioToken] = Future()
+        _start_thread(self._run, Context())
+        self.token = self._begun.result()
+
+    @classmethod
+    def get(cls) -> "_SharedRun":
+        if cls._present is None or cls._present.pid != os.getpid():
+            cls._present = cls()
+        return cls._present
+
+    def _run(self) -> None:
+        with ExitStack() as start:
+            start.enter_context(greenlets.signals_kept())
+            trio.run(self._stay, start)
+
+    async def _stay(self, start: ExitStack) -> None:
+        start.close()
+        self._begun.set_result(trio.lowlevel.current_trio_token())
+        await trio.sleep_forever()
+
+
+class TrioThread:
+    """A thread that runs Trio until `stop`, or until the process ends. Using it after that raises what
+    `ended` returns."""
+
+    def __init__(self, context: Context | None = None, ended: Callable[[], Exception] = ThreadEnded) -> None:
+        self._ended = ended
+        self._pid = os.getpid()
+        self._stopping: trio.Event
+        self._nursery: trio.Nursery
+        self._token: trio.lowlevel.TrioToken
+        self._over = threading.Event()
+        has_begun = threading.Event()
+        if greenlets.are_threads_replaced():
+            run = partial(trio.lowlevel.spawn_system_task, self._run, has_begun, context=context)
+            _SharedRun.get().token.run_sync_soon(run)
+        else:
+            _start_thread(partial(trio.run, self._run, has_begun), context or Context())
+        has_begun.wait()
+
+    async def _run(self, has_begun: threading.Event) -> None:
+        self._token = trio.lowlevel.current_trio_token()
+        self._stopping = trio.Event()
+        try:
+            async with trio.open_nursery() as self._nursery:
+                has_begun.set()
+                await self._stopping.wait()
+                self._nursery.cancel_scope.cancel()
+        finally:
+            self._over.set()
+
+    @property
+    def is_inherited(self) -> bool:
+        """True in a forked child. The thread does not exist there, and its sockets are still the parent's."""
+        return os.getpid() != self._pid
+
+    @property
+    def is_gone(self) -> bool:
+        """True in a forked child, and while the interpreter exits: waiting for the thread would never end."""
+        return self.is_inherited or sys.is_finalizing()
+
+    def start(self, function: Callable[[], Awaitable[_T]]) -> Future[_T]:
+        """Run an async function as a task. If the result is cancelled, so is the task."""
+        if self.is_inherited:
+            raise RuntimeError(FORKED_TEXT)
+        if self._over.is_set() or sys.is_finalizing():
+            raise self._ended()
+        result: Future[_T] = Future()
+        scope = trio.CancelScope()
+
+        async def run() -> None:
+            try:
+                with scope:
+                    _finish(result, await function())
+            except Exception as error:
+                _fail(result, error)
+            finally:
+                if not result.done():
+                    _fail(result, self._ended())
+
+        def begin() -> None:
+            try:
+                self._nursery.start_soon(run)
+            except RuntimeError:  # the thread is about to end
+                _fail(result, self._ended())
+
+        try:
+            self._token.run_sync_soon(begin)
+        except trio.RunFinishedError:
+            raise self._ended() from None
+
+        def ended(_: Future[_T]) -> None:
+            if result.cancelled():
+                self.call_soon(scope.cancel)
+
+        result.add_done_callback(ended)
+        return result
+
+    def call_soon(self, function: Callable[[], object]) -> None:
+        """Call a function on the thread. Nothing happens once the thread has ended, or in a forked child."""
+        if not self.is_gone:
+            with suppress(trio.RunFinishedError):
+                self._token.run_sync_soon(function)
+
+    def wait(self, function: Callable[[], Awaitable[_T]]) -> _T:
+        """Run an async function, and return what it returns. Ctrl-C cancels it."""
+        return self.wait_for(self.start(function))
+
+    def wait_for(self, result: Future[_T]) -> _T:
+        """Wait for what `start` has begun. Ctrl-C cancels it."""
+        try:
+            return result.result()
+        finally:
+            result.cancel()
+
+    def stop_soon(self) -> None:
+        """Have the thread and all its tasks end. Any thread may call this, including this one."""
+        self.call_soon(lambda: self._stopping.set())
+
+    def stop(self) -> None:
+        """End the thread and all its tasks. Idempotent."""
+        if not self.is_gone:
+            self.stop_soon()
+            self._over.wait()
+
+
+class Entered(Generic[_T]):
+    """An async context manager that a task of the thread has entered, and leaves when it is told to."""
+
+    def __init__(self, thread: TrioThread, manager: Callable[[], AbstractAsyncContextManager[_T]]) -> None:
+        self._thread = thread
+        self._manager = manager
+        self._leaving: trio.Event
+        self.value: Future[_T] = Future()
+        """What the context manager has returned when it was entered."""
+        self.over = thread.start(self._hold)
+        """Done when it has been left: early if its block was cancelled, as that of a lost lease is."""
+        self.over.add_done_callback(self._end_waiting)
+
+    def _end_waiting(self, over: Future[None]) -> None:
+        if over.cancelled():
+            self.value.cancel()  # unless it is there
+        elif not self.value.done() and isinstance(error := over.exception(), Exception):
+            _fail(self.value, error)
+
+    @property
+    def is_over(self) -> bool:
+        """True once it has been left, and always in a forked child: nothing keeps it up for that process."""
+        return self._thread.is_inherited or self.over.done()
+
+    async def _hold(self) -> None:
+        self._leaving = trio.Event()
+        try:
+            async with self._manager() as value:
+                _finish(self.value, value)
+                await self._leaving.wait()
+        except Exception as error:
+            if self.value.done():
+                raise
+            _fail(self.value, error)
+
+    def leave(self) -> Future[None]:
+        """Leave it. The result is there when that is done. A forked child leaves it to its parent."""
+        if self._thread.is_gone:
+            nothing: Future[None] = Future()
+            nothing.set_result(None)
+            return nothing
+        self._thread.call_soon(lambda: self._leaving.set())
+        return self.over
+
+
+def _finish(result: Future[_T], value: _T) -> None:
+    """Set a result, unless nobody wants it any more."""
+    if result.set_running_or_notify_cancel():
+        result.set_result(value)
+
+
+def _fail(result: Future[_T], error: Exception) -> None:
+    if result.set_running_or_notify_cancel():
+        result.set_exception(error)

@@ -1,0 +1,322 @@
+"""Calling gRPC on Trio's own sockets: a channel to an address, unary calls and streams."""
+
+import math
+import os
+import socket
+import ssl
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from typing import Any, Final, TypeVar
+
+import trio
+from google.protobuf.descriptor import MethodDescriptor
+
+from raftd.shared.errors import DEADLINE_EXCEEDED, NOT_DONE_OUTCOME, UNAVAILABLE, Status
+from raftd.shared.transport.call import NOT_CONNECTED_TEXT, NOT_RESOLVED_TEXT
+from raftd.shared.transport.client.connection import DialedConnection, DialedStream, NotTaken
+from raftd.shared.transport.http2_stream import decoded
+from raftd.shared.transport.options import (
+    CALL_ATTEMPTS,
+    CLIENT_OPTIONS,
+    CONNECT_S,
+    CONNECT_S_MAX,
+    RECONNECT_PAUSE_S,
+    ClientOptions,
+)
+from raftd.shared.transport.service import Method
+from raftd.shared.transport.sockets import Socket, handshake, taken_over
+from raftd.shared.transport.tls.contexts import client_context
+from raftd.shared.transport.tls.credentials import TlsCredentials
+from raftd.shared.transport.tls.handshake_errors import FAILED, explained
+
+_Result = TypeVar("_Result")
+CredentialsSource = TlsCredentials | Callable[[], Awaitable[TlsCredentials]] | None
+"""A function is called for each new connection, which thus gets renewed certificates."""
+_CLOSED: Final = "the channel was closed"
+
+
+class Server:
+    """An address, and the connection to it while there is one."""
+
+    def __init__(self, address: str, credentials: CredentialsSource, options: ClientOptions) -> None:
+        self.address = address
+        self.channels = 0
+        self._credentials = credentials
+        self._options = options
+        self._connection: DialedConnection | None = None
+        self._connecting = trio.Lock()
+        self._failures = 0
+        """Attempts to connect that have failed."""
+        self._last_failure = Status(UNAVAILABLE, _CLOSED)
+        self._is_closed = False
+
+    async def connection(self, *, wait_for_ready: bool) -> DialedConnection:
+        """Return a connection that takes calls, made now if need be. Raises Status, unless it is to wait
+        until there is one."""
+        while True:
+            present = self._connection
+            if present is not None and present.takes_calls:
+                return present
+            failures = self._failures
+            try:
+                async with self._connecting:
+                    if self._connection is None or not self._connection.takes_calls:
+                        if self._is_closed:
+                            raise Status(UNAVAILABLE, _CLOSED, NOT_DONE_OUTCOME)
+                        if self._failures > failures:  # while this call waited
+                            raise _copy(self._last_failure)
+                        self._connection = await self._attempt()
+            except Status:
+                if not wait_for_ready or self._is_closed:
+                    raise
+                await trio.sleep(RECONNECT_PAUSE_S)
+
+    def close(self) -> None:
+        """End the connection and the calls on it."""
+        self._is_closed = True
+        if self._connection is not None:
+            self._connection.close(Status(UNAVAILABLE, _CLOSED))
+
+    async def _attempt(self) -> DialedConnection:
+        """Connect, or note the failure. Raises Status."""
+        try:
+            return await self._connect()
+        except Status as failure:
+            self._failures += 1
+            self._last_failure = failure
+            raise
+
+    async def _connect(self) -> DialedConnection:
+        """Raises Status."""
+        reason = "no answer"
+        latest = trio.current_time() + CONNECT_S_MAX
+        with trio.move_on_after(CONNECT_S) as waiting:
+
+            def heard() -> None:
+                waiting.deadline = min(trio.current_time() + CONNECT_S, latest)
+
+            try:
+                return await self._greeted(heard)
+            except ssl.SSLError as error:
+                raise _not_sent(f": {FAILED}{explained(error)}") from None
+            except socket.gaierror as error:
+                text = f"{NOT_RESOLVED_TEXT}{self.address}: {error.strerror}"
+                raise Status(UNAVAILABLE, text, NOT_DONE_OUTCOME) from None
+            except OSError as error:
+                reason = _reason(error)
+        raise _not_sent(f"; last error: {self.address}: {reason}")
+
+    async def _greeted(self, heard: Callable[[], None]) -> DialedConnection:
+        """Connect, and wait for the server's first words: the kernel answers even for one that stands
+        still. Each sign of it is told by `heard`."""
+        host, _, port = self.address.rpartition(":")
+        host = host.strip("[]")
+        credentials = await self._credentials() if callable(self._credentials) else self._credentials
+        connected = taken_over(await trio.open_tcp_stream(host, int(port)), self._options.dead_after_s)
+        heard()
+        connection = None
+        try:
+            if credentials is not None:
+                context = client_context(credentials)
+                connected = context.wrap_socket(
+                    connected, server_hostname=host, do_handshake_on_connect=False
+                )
+                await handshake(connected, heard)
+            connection = DialedConnection(
+                Socket(connected, lambda: None if connection is None else connection.has_room()),
+                self.address,
+                "http" if credentials is None else "https",
+                self._options.receive_bytes,
+                self._options.liveness,
+            )
+            connection.start()
+            trio.lowlevel.spawn_system_task(connection.run)
+            await connection.greeted.wait()
+            if connection.takes_calls:
+                return connection
+            raise connection.failure or ConnectionResetError("the other side has hung up")
+        except BaseException:
+            if connection is not None:
+                connection.close()
+            connected.close()
+            raise
+
+
+class Channel:
+    """A connection to one address, which connects by itself and again after a loss. `connect` yields it.
+
+    A `method` is its descriptor, or the path of a unary method whose messages then are serialized bytes, as
+    with `raw`. `timeout` is in seconds; metadata keys are lower case. Calls raise `Status`. A CANCELLED that
+    this side did not cause (so refuses a server that stops) is reported as UNAVAILABLE. `outcome` is the
+    trailer of that name, and "not-done" for a call that was surely not looked at.
+    """
+
+    def __init__(self, server: Server) -> None:
+        self.address = server.address
+        self._server = server
+        self._methods: dict[tuple[MethodDescriptor, bool], Method] = {}
+
+    async def unary(
+        self,
+        method: MethodDescriptor | str,
+        request: Any,
+        *,
+        timeout: float | None = None,
+        metadata: Mapping[str, str] | None = None,
+        raw: bool = False,
+        wait_for_ready: bool = False,
+        keeps_parts: bool = False,
+    ) -> Any:
+        """Call a unary method and return its reply.
+
+        `wait_for_ready`: wait for a connection, instead of failing when there is none. With `keeps_parts` a
+        large reply to a raw call comes as `Parts`.
+        """
+        known = self._method(method, raw)
+        encoded = known.encode_request(request)
+        deadline = _deadline(timeout)
+        reply = await self._attempt(
+            lambda connection: connection.unary(known.path, encoded, deadline, metadata, keeps_parts),
+            deadline,
+            wait_for_ready,
+        )
+        return decoded(known.decode_reply, [reply])[0]
+
+    @asynccontextmanager
+    async def stream(
+        self,
+        method: MethodDescriptor | str,
+        request: Any = None,
+        *,
+        timeout: float | None = None,
+        metadata: Mapping[str, str] | None = None,
+        raw: bool = False,
+        wait_for_ready: bool = False,
+    ) -> AsyncIterator[DialedStream]:
+        """Call a streaming method; `request` is for those whose client does not stream.
+
+        Leaving ends the call, and what had not been sent by then is not sent.
+        A method that only the client streams gives its reply as the one message received.
+        """
+        known = self._method(method, raw)
+        deadline = _deadline(timeout)
+        stream = await self._attempt(
+            lambda connection: connection.stream(known, deadline, metadata), deadline, wait_for_ready
+        )
+        timer = None
+        if timeout is not None:
+            timer = trio.CancelScope()
+            trio.lowlevel.spawn_system_task(_expire, stream, deadline, timer)
+        try:
+            if request is not None:
+                await stream.send(request)
+                stream.close_sending()
+            yield stream
+        finally:
+            if timer is not None:
+                timer.cancel()
+            stream.close()
+
+    async def ready(self) -> None:
+        """Connect, and wait until there is a connection."""
+        await self._server.connection(wait_for_ready=True)
+
+    async def _attempt(
+        self, call: Callable[[DialedConnection], Awaitable[_Result]], deadline: float, wait_for_ready: bool
+    ) -> _Result:
+        """Make a call, and again on a new connection if the server has surely not looked at it."""
+        outcome: str | None = NOT_DONE_OUTCOME
+        with trio.CancelScope(deadline=deadline):
+            for attempt in range(CALL_ATTEMPTS):
+                connection = await self._server.connection(wait_for_ready=wait_for_ready)
+                outcome = None
+                try:
+                    return await call(connection)
+                except NotTaken:
+                    outcome = NOT_DONE_OUTCOME
+                    if attempt + 1 == CALL_ATTEMPTS:
+                        raise
+        raise Status(DEADLINE_EXCEEDED, "Deadline Exceeded", outcome)
+
+    def _method(self, method: MethodDescriptor | str, raw: bool) -> Method:
+        if isinstance(method, str):
+            return Method.unknown(method)
+        known = self._methods.get((method, raw))
+        if known is None:
+            known = self._methods[method, raw] = Method.of(method, raw=raw)
+        return known
+
+
+_shared: Final[trio.lowlevel.RunVar[dict[Any, Server]]] = trio.lowlevel.RunVar("shared connections")
+
+
+@asynccontextmanager
+async def connect(
+    address: str,
+    *,
+    credentials: CredentialsSource = None,
+    options: ClientOptions = CLIENT_OPTIONS,
+    isolated: bool = False,
+) -> AsyncIterator[Channel]:
+    """A channel to `address` ("host:port"), which connects on first use.
+
+    Leaving closes it and ends the calls that are still running. `credentials`: by TLS, else in
+    plaintext. `isolated`: with a connection of its own; else the channels of one program to one address share
+    one.
+    """
+    shared: dict[Any, Server] = {} if isolated else _shared.get({})
+    if not isolated:
+        _shared.set(shared)
+    key = address, credentials, options
+    server = shared.get(key)
+    if server is None:
+        server = shared[key] = Server(address, credentials, options)
+    server.channels += 1
+    try:
+        yield Channel(server)
+    finally:
+        server.channels -= 1
+        if not server.channels:
+            del shared[key]
+            server.close()
+
+
+@asynccontextmanager
+async def stream_alone(
+    dialled: AbstractAsyncContextManager[Channel],
+    method: MethodDescriptor,
+    request: Any,
+    metadata: Mapping[str, str],
+) -> AsyncIterator[DialedStream]:
+    """Call a streaming method on a connection that ends with the call."""
+    async with dialled as channel, channel.stream(method, request, metadata=metadata) as stream:
+        yield stream
+
+
+async def _expire(stream: DialedStream, deadline: float, timer: trio.CancelScope) -> None:
+    with timer:
+        await trio.sleep_until(deadline)
+        stream.finish(Status(DEADLINE_EXCEEDED, "Deadline Exceeded"), {})
+
+
+def _deadline(timeout: float | None) -> float:
+    return math.inf if timeout is None else trio.current_time() + timeout
+
+
+def _copy(failure: Status) -> Status:
+    """A failure for another caller: an exception keeps the traceback of one."""
+    return Status(failure.code, failure.text, failure.outcome)
+
+
+def _not_sent(reason: str) -> Status:
+    return Status(UNAVAILABLE, NOT_CONNECTED_TEXT + reason, NOT_DONE_OUTCOME)
+
+
+def _reason(error: OSError) -> str:
+    """`trio.open_tcp_stream` tells the reasons of its attempts in a cause, or a group of them."""
+    cause = error.__cause__
+    while isinstance(cause, BaseExceptionGroup):
+        cause = cause.exceptions[-1]
+    if isinstance(cause, OSError):
+        error = cause
+    return os.strerror(error.errno) if error.errno else str(error)

@@ -1,0 +1,347 @@
+"""One connection to a server, and the calls on it."""
+
+import math
+import time
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+import trio
+
+from raftd.shared.errors import CANCELLED, INTERNAL, NOT_DONE_OUTCOME, UNAVAILABLE, UNKNOWN_OUTCOME, Status
+from raftd.shared.http2.chunks import Serialized
+from raftd.shared.http2.client import ClientConnection, Ended, meaning_of_reset
+from raftd.shared.http2.events import Broken, GoingAway, HasRoom, Received, Refused, Reset
+from raftd.shared.http2.flow_control import Stream
+from raftd.shared.http2.frames import ErrorCode
+from raftd.shared.http2.grpc import Metadata, request_block, timeout_header
+from raftd.shared.http2.header_blocks import encoded
+from raftd.shared.transport.call import OUTCOME_TRAILER, text_metadata
+from raftd.shared.transport.client.ping_backoff import COMPLAINT, complained, ping_pause_s
+from raftd.shared.transport.http2_stream import StreamMessages
+from raftd.shared.transport.interrupts import uninterrupted
+from raftd.shared.transport.options import CALL_BLOCKS_REMEMBERED, Liveness
+from raftd.shared.transport.service import Method
+from raftd.shared.transport.sockets import REPLIES_READ_BYTES, Socket
+from raftd.shared.transport.stream import StreamEnded
+from raftd.shared.transport.write_coalescing import Output
+
+_LOST: Final = Status(UNAVAILABLE, "the connection was lost")
+
+
+class NotTaken(Status):
+    """The server has surely not looked at a call: it may be made again on another connection."""
+
+
+class _Unary:
+    """A unary call that waits for its end."""
+
+    __slots__ = ("done", "failure", "reply")
+
+    def __init__(self) -> None:
+        self.done = trio.Event()
+        self.reply: Serialized | None = None
+        self.failure: Status | None = None
+
+
+class DialedStream(StreamMessages):
+    """The client's end of a streaming call; `Channel.stream` yields it."""
+
+    def __init__(self, method: Method, connection: "DialedConnection", stream: Stream) -> None:
+        super().__init__(method.encode_request, method.decode_reply)
+        self.carry(connection, stream)
+        self.metadata: Mapping[str, str] = {}
+        self.trailing_metadata: Mapping[str, str] = {}
+        self._connection = connection
+        self._is_finished = False
+        self._error: Status | None = None
+
+    def close_sending(self) -> None:
+        """Nothing more will be sent; what waits still goes out, and the server may go on answering."""
+        self._connection.end_stream(self._stream)
+
+    def finish(self, error: Status | None, trailing_metadata: Mapping[str, str]) -> None:
+        """End the call with an error, or without one."""
+        self._is_finished, self._error, self.trailing_metadata = True, error, trailing_metadata
+        self.close()
+
+    @uninterrupted
+    def close(self) -> None:
+        """Cancel the call unless it has ended. What has arrived may still be taken."""
+        if not self._is_closed:
+            self.over()
+            self._connection.leave_stream(self._stream)
+
+    def _end(self) -> Exception:
+        assert self._is_finished, "the stream is used after its block"
+        error = self._error
+        return StreamEnded() if error is None else Status(error.code, error.text, error.outcome)
+
+
+class DialedConnection:
+    """`authority` is the server's address as requests name it."""
+
+    def __init__(
+        self,
+        connected: Socket,
+        authority: str,
+        scheme: str,
+        message_bytes_max: int,
+        liveness: Liveness,
+    ) -> None:
+        self._socket = connected
+        self._authority, self._scheme = authority, scheme
+        self._http2 = ClientConnection(message_bytes_max)
+        self._liveness = liveness
+        self._output = Output(self._http2, connected)
+        self._blocks: dict[tuple[str, tuple[tuple[str, str], ...]], bytes] = {}
+        self._received_at = time.monotonic()
+        self._watching = trio.CancelScope()
+        self.greeted = trio.Event()
+        """Set when the server has sent its settings, or the connection has ended before."""
+        self.takes_calls = True
+        self._slots = trio.lowlevel.ParkingLot()
+        self._broken: ConnectionAbortedError | None = None
+
+    @property
+    def unsent_bytes(self) -> int:
+        return self._output.unsent_bytes
+
+    @property
+    def failure(self) -> OSError | None:
+        """Why the connection has ended, if the server did not just hang up."""
+        return self._broken or self._socket.failure
+
+    async def run(self) -> None:
+        """Watch over the connection until it ends. Never raises an Exception."""
+        with self._watching:
+            await self._stay_alive()
+
+    def start(self) -> None:
+        """Send the first words, and receive."""
+        self._output.send()
+        self._socket.read_by(self._arrived, REPLIES_READ_BYTES)
+
+    def _arrived(self, data: bytes) -> None:
+        self._received_at = time.monotonic()
+        try:
+            if data:
+                self._take(data)
+            if not data or self._http2.is_over or not (self.takes_calls or self._http2.streams):
+                self.close()
+        except Exception as error:
+            self.close(Status(INTERNAL, f"unexpected {type(error).__name__} in the connection: {error}"))
+
+    # Calls.
+
+    async def unary(
+        self,
+        path: str,
+        request: bytes,
+        deadline: float,
+        metadata: Mapping[str, str] | None,
+        keeps_parts: bool = False,
+    ) -> Serialized:
+        """Call a unary method. Raises Status, NotTaken. When it is cancelled, so is the call."""
+        waiting = _Unary()
+        stream = await self._open(path, deadline, metadata)
+        stream.call = waiting
+        if keeps_parts:
+            self._http2.expect_large_reply(stream)
+        self._http2.send(stream, request)
+        self.end_stream(stream)
+        try:
+            await waiting.done.wait()
+        finally:
+            self.leave_stream(stream)
+        if waiting.failure is not None:
+            raise waiting.failure
+        if waiting.reply is None:
+            raise Status(UNAVAILABLE, "the server has sent no reply")
+        return waiting.reply
+
+    async def stream(
+        self, method: Method, deadline: float, metadata: Mapping[str, str] | None
+    ) -> DialedStream:
+        """Begin a streaming call. Raises NotTaken."""
+        opened = await self._open(method.path, deadline, metadata)
+        opened.call = stream = DialedStream(method, self, opened)
+        self._send_soon()
+        return stream
+
+    async def _open(self, path: str, deadline: float, metadata: Mapping[str, str] | None) -> Stream:
+        while self.takes_calls and not self._http2.has_room:
+            await self._slots.park()
+        if not self.takes_calls:
+            raise NotTaken(UNAVAILABLE, "the connection takes no more calls", NOT_DONE_OUTCOME)
+        block = self._block(path, tuple(metadata.items()) if metadata else ())
+        if deadline != float("inf"):
+            block += encoded([timeout_header(max(0.0, deadline - trio.current_time()))])
+        return self._http2.open(block)
+
+    def _block(self, path: str, metadata: tuple[tuple[str, str], ...]) -> bytes:
+        block = self._blocks.get((path, metadata))
+        if block is None:
+            if len(self._blocks) >= CALL_BLOCKS_REMEMBERED:
+                self._blocks.clear()
+            block = request_block(path, self._authority, self._scheme, metadata)
+            self._blocks[path, metadata] = block
+        return block
+
+    # What arrives.
+
+    def _take(self, data: bytes) -> None:
+        """Called by the poller, which no Ctrl-C interrupts."""
+        self._output.wait()
+        for event in self._http2.receive(data):
+            kind = type(event)
+            if isinstance(event, Received):
+                owner = event.stream.call
+                if type(owner) is _Unary:
+                    event.stream.untaken_bytes = 0
+                    if event.messages:
+                        owner.reply = event.messages[0]
+                elif owner is not None:  # or the caller has left
+                    owner.arrived(event.messages, False)
+            elif kind is Ended:
+                failure = None if event.code == 0 else _status(event.code, event.text, event.metadata)
+                self._finish(event.stream, failure, event.metadata)
+            elif kind is HasRoom:
+                _tell_of_room(event.stream)
+            elif kind is Reset:
+                self._finish(event.stream, _status_of_reset(event.code))
+            elif kind is Refused:
+                self._finish(event.stream, event.status)
+                self._http2.reset(event.stream, ErrorCode.CANCEL)
+            elif kind is GoingAway:
+                self._go_away(event)
+            elif kind is Broken:
+                said = _said_in_http1(data) or event.text
+                self._broken = ConnectionAbortedError(f"the server does not speak HTTP/2: {said}")
+                self.close(Status(UNAVAILABLE, str(self._broken)))
+        if self._http2.is_greeted and not self.greeted.is_set():
+            self.greeted.set()
+        self._output.send()
+
+    def _go_away(self, event: GoingAway) -> None:
+        if event.text == COMPLAINT:
+            complained(self._authority)
+        self._take_no_more()
+        for stream in list(self._http2.streams.values()):
+            if stream.id > event.last_stream:
+                self._http2.reset(stream, ErrorCode.CANCEL)
+                self._finish(stream, NotTaken(UNAVAILABLE, "the server is stopping", NOT_DONE_OUTCOME))
+
+    def _finish(self, stream: Stream, failure: Status | None, metadata: Metadata = ()) -> None:
+        owner = stream.call
+        if type(owner) is _Unary:
+            owner.failure = failure
+            owner.done.set()
+        elif owner is not None:
+            owner.finish(failure, text_metadata(metadata))
+        stream.call = None
+        if self._slots:
+            self._slots.unpark()
+
+    def _take_no_more(self) -> None:
+        if self.takes_calls:
+            self.takes_calls = False
+            self._slots.unpark_all()
+
+    async def _stay_alive(self) -> None:
+        """End the connection of a server that does not answer: its machine may be well, and it itself stand
+        still."""
+        after_s, timeout_s, without_calls, pause_s = self._liveness
+        pause_s = ping_pause_s(self._authority, pause_s)
+        asked_at = -math.inf
+        while True:
+            wait_s = max(self._received_at + after_s, asked_at + pause_s) - time.monotonic()
+            if wait_s > 0:
+                await trio.sleep(wait_s)
+                continue
+            if self._http2.streams or without_calls:
+                asked_at = time.monotonic()
+                self._http2.ping()
+                self._output.send()
+                await trio.sleep(timeout_s)
+                if self._received_at < asked_at:
+                    self.close(Status(UNAVAILABLE, "the server does not answer"))
+            else:
+                await trio.sleep(max(after_s, pause_s))
+
+    def _send_soon(self) -> None:
+        self._output.send_soon(alone=len(self._http2.streams) <= 1)
+
+    # For `DialedStream`.
+
+    def send_messages(self, stream: Stream, messages: Sequence[Serialized]) -> None:
+        assert not stream.has_ended_here, "message sent after close_sending()"
+        self._http2.send_all(stream, messages)
+        self._send_soon()
+
+    def taken(self, stream: Stream, size: int) -> None:
+        self._http2.taken(stream, size)
+        if self._http2.outgoing.frames:
+            self._send_soon()
+
+    @uninterrupted
+    def end_stream(self, stream: Stream) -> None:
+        self._http2.end(stream)
+        self._send_soon()
+
+    @uninterrupted
+    def leave_stream(self, stream: Stream) -> None:
+        """Cancel a call whose answer is not wanted any more. Nothing happens if it has ended."""
+        stream.call = None
+        if stream.id in self._http2.streams:
+            self._http2.reset(stream, ErrorCode.CANCEL)
+            self._send_soon()
+            if self._slots:
+                self._slots.unpark()
+
+    def has_room(self) -> None:
+        """The socket takes more."""
+        self._output.go_on()
+        for stream in self._http2.streams.values():
+            _tell_of_room(stream)
+
+    # The end.
+
+    @uninterrupted
+    def close(self, reason: Status = _LOST) -> None:
+        """End the calls that are under way, and the connection. Idempotent."""
+        self._take_no_more()
+        streams = list(self._http2.streams.values())
+        self._http2.streams.clear()
+        for stream in streams:
+            self._finish(stream, Status(reason.code, reason.text, reason.outcome))
+        self._output.send()
+        self._socket.close()
+        self._watching.cancel()
+        self.greeted.set()
+
+
+def _status(code: int, text: str, metadata: Metadata) -> Status:
+    outcome = text_metadata(metadata).get(OUTCOME_TRAILER)
+    if outcome not in (NOT_DONE_OUTCOME, UNKNOWN_OUTCOME):
+        outcome = None
+    if code == CANCELLED:
+        code, text = UNAVAILABLE, f"the server ended the call ({text})"
+    return Status(code, text, outcome)
+
+
+def _status_of_reset(code: int) -> Status:
+    if code == ErrorCode.REFUSED_STREAM:
+        return NotTaken(UNAVAILABLE, "the server takes no more calls", NOT_DONE_OUTCOME)
+    return _status(*meaning_of_reset(code), ())
+
+
+def _said_in_http1(data: bytes) -> str:
+    """The first line of what a server of another protocol answers; our own says what is wrong."""
+    if not data.startswith(b"HTTP/1."):
+        return ""
+    return data.partition(b"\r\n\r\n")[2][:200].partition(b"\n")[0].decode("ascii", "replace").strip()
+
+
+def _tell_of_room(stream: Stream) -> None:
+    if stream.call is not None and type(stream.call) is not _Unary:
+        stream.call.has_room()

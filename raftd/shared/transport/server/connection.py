@@ -1,0 +1,437 @@
+"""A client's connection at a server: its requests become calls, and their ends replies."""
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from raftd.shared.errors import (
+    CANCELLED,
+    INTERNAL,
+    OK,
+    RESOURCE_EXHAUSTED,
+    UNAVAILABLE,
+    UNIMPLEMENTED,
+    UNKNOWN_OUTCOME,
+    Status,
+)
+from raftd.shared.http2 import grpc
+from raftd.shared.http2.chunks import Serialized
+from raftd.shared.http2.events import Broken, HasRoom, Ponged, Received, Refused, Reset
+from raftd.shared.http2.flow_control import Stream
+from raftd.shared.http2.frames import STREAM_MAX, ErrorCode
+from raftd.shared.http2.grpc import Request
+from raftd.shared.http2.server import Requested, ServerConnection
+from raftd.shared.transport import options
+from raftd.shared.transport.call import NOT_SENT_TEXTS, OUTCOME_TRAILER, Call, Metadata
+from raftd.shared.transport.server import asgi
+from raftd.shared.transport.server.active_calls import stopping
+from raftd.shared.transport.server.http2_asgi import Page
+from raftd.shared.transport.sockets import Socket
+from raftd.shared.transport.write_coalescing import Output
+
+if TYPE_CHECKING:
+    from raftd.shared.transport.server.grpc_server import Route, Server
+
+_PINGS_MAX: Final = 3
+_INTERVAL_S: Final = 1.0
+"""The interval of the bounds in `raftd.shared.http2.connection`."""
+
+
+class _ServedCall(Call):
+    """A call with its method and its stream. `request` is the message of a client that does not stream."""
+
+    request: bytes | None = None
+    has_begun = False
+    is_page = False
+    """True if the request is not gRPC."""
+
+    def __init__(
+        self,
+        connection: "ServedConnection",
+        route: "Route",
+        stream: Stream,
+        metadata: Metadata,
+        remaining_s: float | None,
+    ) -> None:
+        super().__init__(route.method, metadata, remaining_s, connection.peer)
+        self.certificate = connection.certificate
+        self.connection = connection
+        self.route = route
+        self.stream = stream
+
+    def _conclude(self) -> None:
+        self.connection.conclude(self)
+
+    def _start_task(self) -> None:
+        self.connection.start_task(self)
+
+
+class ServedConnection:
+    """`peer` is the client's address, `certificate` its own, in PEM. `has_ended` is set when the connection
+    is over."""
+
+    def __init__(self, server: "Server", connected: Socket, peer: str, certificate: bytes) -> None:
+        self.has_ended = trio.Event()
+        self._server = server
+        self.peer = peer
+        self.certificate = certificate
+        self._http2 = ServerConnection(
+            server.receive_bytes, options.PENDING_CALLS, has_pages=server.application is not None
+        )
+        self._socket = connected
+        self._output = Output(self._http2, connected)
+        self.received_bytes = 0
+        self._unary_calls = 0
+        self._is_leaving = False
+        self._is_paused = False
+        """True while nothing is read because the client reads nothing."""
+        self._interval_began = trio.current_time()
+        self._silent_rounds = 0
+        """Pings since the client has sent anything."""
+        self._waiting_replies: dict[Stream, int] = {}
+        """Large replies that waited at the last look, with the bytes that the client had not taken."""
+
+    @property
+    def is_greeted(self) -> bool:
+        """True once the client has said that it speaks HTTP/2."""
+        return self._http2.is_greeted
+
+    @property
+    def held_bytes(self) -> int:
+        """Bytes of replies that the client has no window for, or the kernel no room."""
+        return self._http2.outgoing.unsent_bytes + self._output.unsent_bytes
+
+    @property
+    def sent_bytes(self) -> int:
+        """All that the client was sent."""
+        return self._output.sent_bytes
+
+    @property
+    def unsent_bytes(self) -> int:
+        return self._output.unsent_bytes
+
+    def arrived(self, data: bytes) -> None:
+        """Take what the client has sent; nothing if it has left."""
+        self._silent_rounds = 0
+        self.received_bytes += len(data)
+        try:
+            if data:
+                self._take(data)
+            if not data or self._http2.is_over:
+                self.close()
+            elif self._http2.is_overdrawn:
+                self._slow_down()
+            elif self._output.unsent_bytes > options.STREAM_BYTES:
+                self._is_paused = True
+                self._socket.pause()
+        except Exception as error:
+            self._server.log_failure(f"the connection of {self.peer}", error)
+            self.close()
+
+    def _slow_down(self) -> None:
+        """Let a client that sends too much of what brings nothing wait until its second is over."""
+        now = trio.current_time()
+        if now - self._interval_began >= _INTERVAL_S:
+            self._interval_began = now
+            self._http2.new_interval()
+            return
+        self._server.refused("slowed down: too many frames that bring nothing", self.peer)
+        self._socket.pause()
+        self._server.tasks.start_soon(self._go_on_later, self._interval_began + _INTERVAL_S)
+
+    async def _go_on_later(self, when: float) -> None:
+        await trio.sleep_until(when)
+        if not self._socket.is_closed:
+            self._http2.new_interval()
+            self._interval_began = when
+            self._socket.read_by(self.arrived)
+
+    def drop_stuck_replies(self) -> None:
+        """End unary calls of whose large replies the client has taken nothing since the last time: they hold
+        memory that others wait for."""
+        waiting = {
+            stream: stream.unsent_bytes
+            for stream in self._http2.streams.values()
+            if stream.unsent_bytes > options.STREAM_BYTES and stream.call is None
+        }
+        for stream, unsent_bytes in waiting.items():
+            if self._waiting_replies.get(stream) == unsent_bytes:
+                self._http2.reset(stream, ErrorCode.ENHANCE_YOUR_CALM)
+                self._output.send()
+        self._waiting_replies = waiting
+
+    def ask_for_life(self) -> None:
+        """Ping a client that has been silent since the last time, or give it up."""
+        if self._silent_rounds > _PINGS_MAX:
+            self.close()
+            return
+        self._http2.answer_ping()
+        if self._silent_rounds:
+            self._http2.ping()
+        self._output.send()
+        self._silent_rounds += 1
+
+    def close(self) -> None:
+        """End the connection, and the calls that are under way. Idempotent."""
+        streams = list(self._http2.streams.values())
+        self._http2.streams.clear()
+        for stream in streams:
+            self._lose(stream)
+        self._socket.close()
+        self._server.connections.discard(self)
+        self._server.traffic.closed(self)
+        self.has_ended.set()
+
+    # What arrives.
+
+    def _take(self, data: bytes) -> None:
+        self._output.wait()
+        for event in self._http2.receive(data):
+            kind = type(event)
+            if isinstance(event, Requested):
+                self._begin(event)
+            elif isinstance(event, Received):
+                self._take_messages(event.stream, event.messages, event.ended)
+            elif kind is HasRoom:
+                _tell_of_room(event.stream)
+            elif kind is Reset:
+                self._lose(event.stream)
+            elif kind is Refused:
+                self._refuse(event.stream, event.status)
+            elif kind is Ponged and self._is_leaving:
+                self._http2.take_no_more()
+                self._finish_if_idle()
+            elif kind is Broken:
+                self._server.refused(f"not HTTP/2: {event.text}", self.peer)
+        self._output.send()
+
+    def _begin(self, event: Requested) -> None:
+        stream, request, timeout = event.stream, event.request, event.timeout
+        if request.http_status:
+            self._begin_page(stream, request)
+            return
+        server = self._server
+        timeout_s = None if timeout is None else grpc.parse_timeout(timeout)
+        route = server.routes.get(request.path)
+        certificate = self.certificate
+        try:
+            if route is None:
+                raise Status(UNIMPLEMENTED, f"Method not found: {request.path}")
+            identity = None
+            if server.guard is not None:
+                identity = server.guard.admit(request.path, certificate, request.metadata)
+            if route.handler is None:
+                raise Status(UNIMPLEMENTED, f"{request.path} is not implemented")
+            if not grpc.is_compression(request.compression):
+                raise Status(UNIMPLEMENTED, f"no compression {request.compression!r} here")
+            if self._http2.outgoing.unsent_bytes > options.CONNECTION_UNSENT_BYTES:
+                raise Status(RESOURCE_EXHAUSTED, "too many replies wait for this client")
+            method = route.method
+            if server.refuses_all or (server.refuses_streams and method.is_stream):
+                raise stopping()
+        except Status as refused:
+            if route is not None:
+                route.calls.started += 1
+                route.calls.ended[refused.code] += 1
+            self._end(stream, refused)
+            return
+        route.calls.started += 1
+        stream.call = call = _ServedCall(self, route, stream, request.metadata, timeout_s)
+        call.identity = identity
+        if method.is_stream:
+            call.carry(self, stream)
+            if method.client_streaming:
+                self._open(call)
+        else:
+            self._unary_calls += 1
+
+    def _begin_page(self, stream: Stream, request: Request) -> None:
+        application = self._server.application
+        assert application is not None, "without one it was refused"
+        if self._server.refuses_all:
+            self._http2.reset(stream, ErrorCode.REFUSED_STREAM)
+            return
+        scope = asgi.scope_of("2", request.http_method, request.path, request.headers)
+        scope |= self._server.scope_of(self.peer, self.certificate)
+
+        async def answer(call: Call) -> None:
+            await asgi.answer(application, scope, Page(self._http2, self._output, stream, call))
+
+        stream.call = call = _ServedCall(
+            self, self._server.page_route(request.path, answer), stream, (), None
+        )
+        call.is_page = True
+        call.carry(self, stream)
+        self._unary_calls += 1
+        self._open(call)
+
+    def _take_messages(self, stream: Stream, messages: list[bytes], ended: bool) -> None:
+        call: _ServedCall | None = stream.call
+        if call is None:
+            return  # refused already
+        if call.is_page or call.method.client_streaming:
+            call.arrived(messages, ended)
+            if call.has_no_task and call.route.start is not None and (messages or ended):
+                if call.withdraw is None and len(messages) == 1 and not ended:
+                    call.start(call.route.start, messages[0])
+                    return
+                if call.withdraw is not None:
+                    call.withdraw()
+                call.run_handler()
+            return
+        stream.untaken_bytes = 0
+        if call.request is None and len(messages) == 1:
+            call.request = messages[0]
+        elif messages or (ended and call.request is None):
+            self._refuse(stream, Status(INTERNAL, "this method takes one message"))
+            return
+        if ended and call.request is not None and not call.has_begun:
+            self._open(call)
+            if call.route.start is not None:
+                call.start(call.route.start, call.request)
+
+    def _open(self, call: _ServedCall) -> None:
+        """Begin to answer a call: without a task, if its method has a `Start`."""
+        call.has_begun = True
+        call.log_failure = self._server.log_failure
+        call.start_clock()
+        self._server.calls.under_way.add(call)
+        if call.route.start is None:
+            self.start_task(call)
+        else:
+            call.has_no_task = True
+
+    def start_task(self, call: _ServedCall) -> None:
+        self._server.tasks.start_soon(self._handle, call, name=call.route.method.path)
+
+    async def _handle(self, call: _ServedCall) -> None:
+        handler = call.route.handler
+        assert handler is not None, "a call without one was refused"
+        try:
+            await call.answer(handler, call.request)
+        finally:
+            self.conclude(call)
+
+    # What leaves.
+
+    def conclude(self, call: _ServedCall) -> None:
+        """A call has ended: tell its client, if that is still there."""
+        stream = call.stream
+        self._server.calls.under_way.discard(call)
+        call.route.calls.ended[OK if call.status is None else call.status.code] += 1
+        if call.at_end is not None:
+            call.at_end()
+        is_stream = call.route.method.is_stream
+        if not is_stream:
+            self._unary_calls -= 1
+        if call.is_page:
+            self._http2.reset(stream, ErrorCode.CANCEL)  # unless it has ended as it should
+            self._output.send_soon(alone=not self._unary_calls)
+        elif stream.id in self._http2.streams:
+            if call.status is not None:
+                self._end(stream, call.status)
+            elif call.reply is None:
+                self._end(stream, Status(OK, ""))
+            else:
+                self._http2.reply(stream, call.reply)
+            self._output.send_soon(alone=not self._unary_calls)
+        if call.is_carried:
+            call.over()
+        else:
+            # Call and stream name one another: a large reply would stay until a full garbage collection.
+            stream.call = call.reply = None
+        if self._is_leaving:
+            self._finish_if_idle()
+
+    def _end(self, stream: Stream, status: Status) -> None:
+        outcome = status.outcome
+        if outcome is None and status.text.startswith(NOT_SENT_TEXTS):
+            # Another call's failure, passed on: to our client it would look like its own, and as surely not
+            # done.
+            outcome = UNKNOWN_OUTCOME
+        trailers = {} if outcome is None else {OUTCOME_TRAILER: outcome}
+        block = grpc.trailers if stream.is_answered else grpc.refusal
+        text = status.text.encode()[: options.STATUS_TEXT_BYTES].decode("utf-8", "ignore")
+        self._http2.end(stream, block(status.code, text, trailers))
+
+    # For `StreamMessages`.
+
+    def send_messages(self, stream: Stream, messages: Sequence[Serialized]) -> None:
+        if stream.id in self._http2.streams:
+            self._http2.start(stream)
+            self._http2.send_all(stream, messages)
+            # Answers without a task tend to come together, and so do events for many streams.
+            self._output.send_soon(alone=len(self._http2.streams) <= 1 and not stream.call.has_no_task)
+
+    def taken(self, stream: Stream, size: int) -> None:
+        self._http2.taken(stream, size)
+        self._output.send_soon(alone=not self._unary_calls)
+
+    def has_room(self) -> None:
+        """The socket takes more."""
+        self._output.go_on()
+        if self._is_paused and not self._socket.is_closed and not self._output.unsent_bytes:
+            self._is_paused = False
+            self._socket.read_by(self.arrived)
+        for stream in self._http2.streams.values():
+            _tell_of_room(stream)
+
+    # The end.
+
+    def say_goodbye(self) -> None:
+        """Tell the client that this server stops. What it sends before it knows is still served."""
+        self._is_leaving = True
+        if not self._http2.is_greeted:
+            self.close()
+            return
+        self._http2.go_away(STREAM_MAX)
+        self._http2.ping()
+        self._output.send()
+
+    def ask_to_reconnect(self) -> None:
+        """Move the client to a new connection. Streams end now, with a status that clients retry. Unary calls
+        may finish until this is called again."""
+        ends_all = self._is_leaving
+        if not ends_all:
+            self.say_goodbye()
+        for stream in list(self._http2.streams.values()):
+            call: _ServedCall | None = stream.call
+            if call is not None and call.has_begun and (ends_all or call.method.is_stream):
+                call.end(Status(UNAVAILABLE, "the client's certificate is about to expire: reconnect"))
+
+    def _finish_if_idle(self) -> None:
+        if not self._http2.streams:
+            self._output.end()  # the last replies may wait for the end of this turn
+
+    def _refuse(self, stream: Stream, status: Status) -> None:
+        call: _ServedCall | None = stream.call
+        if call is not None and call.has_begun:
+            call.end(status)
+        else:
+            self._end(stream, status)
+            if call is not None:
+                self._drop(call, status.code)
+
+    def _lose(self, stream: Stream) -> None:
+        """The client does not want this call's answer any more."""
+        call: _ServedCall | None = stream.call
+        if call is None:
+            return
+        if call.has_begun:
+            if call.is_carried:
+                call.over()
+            call.end(Status(CANCELLED, "the client has left"))
+        else:
+            self._drop(call, CANCELLED)
+
+    def _drop(self, call: _ServedCall, code: int) -> None:
+        """Count a call that ends before it has begun."""
+        call.route.calls.ended[code] += 1
+        if not call.route.method.is_stream:
+            self._unary_calls -= 1
+
+
+def _tell_of_room(stream: Stream) -> None:
+    if stream.call is not None and stream.call.is_carried:
+        stream.call.has_room()

@@ -1,0 +1,301 @@
+"""Serves gRPC on Trio's own sockets, and HTTP/1.1 beside it.
+
+A task lets each connection in and finds out its protocol; then `raftd.shared.transport.polling` calls the
+connection whenever it has something to read. `raftd.shared.transport.call` has the handler's view of a call.
+"""
+
+import socket
+import ssl
+from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+import trio
+
+from raftd.shared.http2.frames import PREFACE
+from raftd.shared.transport import options
+from raftd.shared.transport.call import LogFailure
+from raftd.shared.transport.server.active_calls import Calls
+from raftd.shared.transport.server.asgi import Application
+from raftd.shared.transport.server.call_counters import MethodCalls, Traffic
+from raftd.shared.transport.server.connection import ServedConnection
+from raftd.shared.transport.server.http1 import Http1Connection, answer_in_text, is_http1, may_become_http1
+from raftd.shared.transport.server.http2_asgi import page_method
+from raftd.shared.transport.server.listener import Listener, listen
+from raftd.shared.transport.server.send_buffers import Unsent
+from raftd.shared.transport.service import Handler, Method, Service, Start
+from raftd.shared.transport.sockets import Socket, handshake, taken_over
+from raftd.shared.transport.tls.contexts import server_context
+from raftd.shared.transport.tls.handshake_errors import explained
+from raftd.shared.transport.tls.identity import Identity
+
+if TYPE_CHECKING:  # it takes the library for certificates along, which a client in plaintext can do without
+    from raftd.shared.transport.tls.access_control import Guard
+
+TLS_RECORD: Final = b"\x16\x03"
+"""The first bytes of a client that speaks TLS."""
+
+
+async def serve(
+    addresses: Sequence[str],
+    services: Sequence[Service],
+    *,
+    application: Application | None = None,
+    guard: "Guard | None" = None,
+    grace_s: float = 1.0,
+    log_failure: LogFailure | None = None,
+    unsent: Unsent | None = None,
+    receive_bytes: int = options.RECEIVE_BYTES,
+    traffic: Traffic | None = None,
+    task_status: trio.TaskStatus[list[int]] = trio.TASK_STATUS_IGNORED,
+) -> None:
+    """Serve until cancelled, then drain: streams end with UNAVAILABLE, unary calls have `grace_s` to finish.
+
+    `addresses` are "host:port" or "[ipv6]:port", port 0 for any; `task_status` is given the ports. A handler
+    that raises `Status` ends its call with it; any other exception is INTERNAL to the client and goes to
+    `log_failure`, by default to the log. `application` answers HTTP/1.1 on the same ports. `guard` brings
+    TLS, if it has certificates, and says whose calls are served; without one all are. `unsent` then counts
+    what waits for clients of gRPC. No message may have more than `receive_bytes`. `traffic`
+    counts calls and bytes. Raises `AddressInUse` or `CannotListen`.
+    """
+    listeners: list[Listener] = []
+    ports = []
+    try:
+        for address in addresses:
+            opened = await listen(address)
+            listeners += opened
+            ports.append(opened[0].socket.getsockname()[1])
+        server = Server(
+            services, application, guard, log_failure or log_unexpected, receive_bytes, traffic or Traffic()
+        )
+        if unsent is not None:
+            unsent.add(server.connections)
+        async with trio.open_nursery() as server.tasks:
+            try:
+                async with trio.open_nursery() as accepting:
+                    accept = partial(trio.serve_listeners, handler_nursery=server.tasks)
+                    accepting.start_soon(accept, server.welcome, listeners)
+                    accepting.start_soon(server.ping_silent_clients)
+                    accepting.start_soon(server.close_before_expiry)
+                    task_status.started(ports)
+                    await server.calls.expel()
+            finally:
+                with trio.CancelScope(shield=True):
+                    await server.stop(grace_s)
+    finally:
+        for listener in listeners:
+            listener.socket.close()
+
+
+class Route(NamedTuple):
+    """A method with its handler; without one it is unimplemented."""
+
+    method: Method
+    handler: Handler | None
+    start: Start | None
+    calls: MethodCalls
+
+
+class Server:
+    """One listening server, its connections and its calls."""
+
+    def __init__(
+        self,
+        services: Iterable[Service],
+        application: Application | None,
+        guard: "Guard | None",
+        log_failure: LogFailure,
+        receive_bytes: int,
+        traffic: Traffic,
+    ) -> None:
+        self.traffic = traffic
+        self.receive_bytes = receive_bytes
+        self.routes = {
+            method.path: Route(method, handler, service.starts.get(name), traffic.calls_of(method))
+            for service in services
+            for name, (method, handler) in service.methods.items()
+        }
+        self.guard = guard
+        self.log_failure = log_failure
+        self.calls = Calls(guard)
+        self.tasks: trio.Nursery
+        self.refuses_streams = self.refuses_all = False
+        self.application = application
+        self.connections: set[ServedConnection] = set()
+        self._web_connections: dict[Http1Connection, bytes] = {}
+        """Each with its client's certificate."""
+        self._silent: set[trio.CancelScope] = set()
+        """One for each connection on which nothing has been said yet. Browsers open some in advance."""
+
+    @staticmethod
+    def page_route(path: str, answer: Handler) -> Route:
+        """Return the route of a request that is not gRPC."""
+        return Route(page_method(path), answer, None, MethodCalls())
+
+    async def welcome(self, accepted: trio.SocketStream) -> None:
+        """Serve a new connection until its end. Never raises an Exception."""
+        try:
+            host, port = accepted.socket.getpeername()[:2]
+            connected = taken_over(accepted, options.DEAD_CLIENT_S)
+        except OSError:
+            return  # reset before it was served
+        peer = f"ipv6:[{host}]:{port}" if ":" in host else f"ipv4:{host}:{port}"
+        # Shielded: requests that are under way when the server stops are answered.
+        with trio.CancelScope(shield=True):
+            try:
+                with trio.fail_after(options.STREAM_OPENING_S) as opening:
+                    self._silent.add(opening)
+                    certificate = b""
+                    if self.guard is not None and self.guard.certificates is not None:
+                        context = server_context(self.guard.certificates.material.credentials)
+                        secured = context.wrap_socket(
+                            connected, server_side=True, do_handshake_on_connect=False
+                        )
+                        connected = secured  # to be closed, whatever comes
+                        certificate = await self._let_in(secured, peer)
+                    await self._speak(connected, peer, certificate, opening)
+            except ssl.SSLError as error:
+                self.handshake_failed(explained(error), peer)
+                connected.close()
+            except (OSError, trio.TooSlowError):
+                connected.close()  # the other side has left, or says nothing
+            finally:
+                self._silent.discard(opening)
+
+    async def _let_in(self, connected: ssl.SSLSocket, peer: str) -> bytes:
+        """Do the handshake, and return the client's certificate, in PEM. Raises OSError."""
+        await trio.lowlevel.wait_readable(connected)
+        first = socket.socket.recv(connected, 1, socket.MSG_PEEK)
+        if not first:
+            raise ConnectionResetError
+        if first != TLS_RECORD[:1]:
+            socket.socket.send(connected, answer_in_text("this port speaks TLS: use https://"))
+            self.handshake_failed("the other side does not speak TLS", peer)
+            raise ConnectionResetError
+        await handshake(connected)
+        der = connected.getpeercert(binary_form=True)
+        return ssl.DER_cert_to_PEM_cert(der).encode() if der else b""
+
+    async def _speak(
+        self,
+        connected: socket.socket,
+        peer: str,
+        certificate: bytes,
+        opening: trio.CancelScope,
+    ) -> None:
+        """Serve the protocol that the client's first bytes tell."""
+        connection: ServedConnection | Http1Connection | None = None
+        written = Socket(connected, lambda: None if connection is None else connection.has_room())
+        try:
+            data = await written.receive()
+            while may_become_http1(data) and (more := await written.receive()):
+                data += more
+            self._silent.discard(opening)
+            if data[:1] == PREFACE[:1] and not is_http1(data):
+                if reason := self._why_not(certificate):
+                    self.handshake_failed(reason, peer)  # its calls are told the same
+                connection = served = ServedConnection(self, written, peer, certificate)
+                self.connections.add(served)
+                self.traffic.opened(served)
+                while not served.is_greeted and not written.is_closed:
+                    served.arrived(data)
+                    data = b"" if served.is_greeted else await written.receive()
+                if not written.is_closed:
+                    written.read_by(served.arrived)
+                return  # the connection goes on without this task
+            if is_http1(data) and self.application is not None:
+                opening.deadline = float("inf")
+                connection = Http1Connection(written, self.application, self.scope_of(peer, certificate))
+                self._web_connections[connection] = certificate
+                await connection.run(data)
+                del self._web_connections[connection]
+            elif data.startswith(TLS_RECORD):
+                written.send(answer_in_text("this port is plaintext: use http://"))
+                self.refused("speaks TLS, and this port is plaintext", peer)
+            elif data:
+                written.send(answer_in_text("this port speaks gRPC, which is HTTP/2"))
+                self.refused("speaks neither HTTP/2 nor HTTP/1.1", peer)
+        except BaseException:
+            written.close()
+            raise
+        written.close()
+
+    def _why_not(self, certificate: bytes) -> str:
+        """Return why nobody may call with this certificate any more, although TLS accepts it, or nothing."""
+        return self.guard.why_not(certificate) if self.guard is not None and certificate else ""
+
+    def scope_of(self, peer: str, certificate: bytes) -> Mapping[str, Any]:
+        """Return an application's scope for a connection: `admit` is the guard's, for that client."""
+        host, _, port = peer.partition(":")[2].rpartition(":")
+
+        def admit(path: str) -> Identity | None:
+            return None if self.guard is None else self.guard.admit(path, certificate, ())
+
+        is_tls = self.guard is not None and self.guard.certificates is not None
+        scheme = "https" if is_tls else "http"
+        return {"client": (host.strip("[]"), int(port)), "admit": admit, "scheme": scheme}
+
+    async def ping_silent_clients(self) -> None:
+        """Until cancelled."""
+        while True:
+            await trio.sleep(options.CLIENT_PING_S)
+            for connection in list(self.connections):
+                connection.ask_for_life()
+                if self._why_not(connection.certificate):
+                    connection.say_goodbye()
+                connection.drop_stuck_replies()
+
+    async def close_before_expiry(self) -> None:
+        """Until cancelled: close connections gracefully before their clients' certificates expire."""
+        guard = self.guard
+        while guard is not None and guard.certificates is not None:
+            with trio.move_on_after(options.CERTIFICATES_POLL_S):
+                await guard.certificates.changed.wait()
+            for served in list(self.connections):
+                if guard.expires_soon(served.certificate):
+                    served.ask_to_reconnect()
+            for web_connection, certificate in list(self._web_connections.items()):
+                if guard.expires_soon(certificate):
+                    web_connection.ask_to_reconnect()
+
+    def refused(self, reason: str, peer: str) -> None:
+        """Note a connection on which nothing can be called."""
+        if self.guard is not None:
+            self.guard.refused_connection(reason, peer)
+
+    def handshake_failed(self, reason: str, peer: str) -> None:
+        """Note a client that could not be let in."""
+        if self.guard is not None:
+            self.guard.handshake_failed(reason, peer)
+
+    async def stop(self, grace_s: float) -> None:
+        """End everything in order. Unary calls still arrive until clients know, and are served: not every
+        client asks another server when one refuses."""
+        self.refuses_streams = True
+        self.calls.stop(streams_only=True)
+        for served in list(self.connections):
+            served.say_goodbye()
+        for web_connection in self._web_connections:
+            web_connection.stop()
+        connections: list[ServedConnection | Http1Connection]
+        connections = [*self.connections, *self._web_connections]
+        with trio.move_on_after(grace_s):
+            for connection in connections:
+                await connection.has_ended.wait()
+        self.refuses_all = True
+        for opening in self._silent:
+            opening.cancel()
+        self.calls.stop()
+        with trio.move_on_after(options.STREAM_LINGER_S):
+            for connection in connections:
+                await connection.has_ended.wait()
+        for connection in connections:
+            connection.close()
+
+
+def log_unexpected(path: str, error: BaseException) -> None:
+    """Log the unexpected exception of a method's handler."""
+    # Not at the top: importing structlog costs a command-line client 60 ms.
+    from raftd.shared.log import get_logger
+
+    get_logger().error("unexpected error in a handler", method=path, exc_info=error)

@@ -1,0 +1,179 @@
+"""HTTP/1.1 on a connected socket, for an ASGI application: JSON, health and metrics.
+
+One request is answered after the other; a client that sends the next one too early waits.
+"""
+
+import math
+from collections.abc import Mapping
+from typing import Any, Final
+
+import h11
+import trio
+
+from raftd.shared.http2.header_blocks import Headers
+from raftd.shared.transport.options import HTTP_HEADERS_BYTES, HTTP_IDLE_S, STREAM_BYTES
+from raftd.shared.transport.server import asgi
+from raftd.shared.transport.sockets import Socket
+
+_METHODS: Final = (
+    b"GET ",
+    b"HEAD ",
+    b"POST ",
+    b"PUT ",
+    b"DELETE ",
+    b"OPTIONS ",
+    b"PATCH ",
+    b"CONNECT ",
+    b"TRACE ",
+)
+
+
+def is_http1(data: bytes) -> bool:
+    """True if the first bytes of a connection are a request's."""
+    return data.startswith(_METHODS)
+
+
+def may_become_http1(data: bytes) -> bool:
+    """True if the first bytes of a connection end within the name of a method."""
+    return bool(data) and any(method.startswith(data) for method in _METHODS) and not is_http1(data)
+
+
+def answer_in_text(reason: str) -> bytes:
+    """A response for people and programs that have come to the wrong port."""
+    text = f"{reason}\n".encode()
+    head = f"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\ncontent-length: {len(text)}\r\n"
+    return head.encode() + b"connection: close\r\n\r\n" + text
+
+
+class Http1Connection:
+    """`scope` is what the application learns of the connection, besides the request."""
+
+    def __init__(self, connected: Socket, application: asgi.Application, scope: asgi.Scope) -> None:
+        self._idle: trio.CancelScope | None = None
+        """While the next request is waited for."""
+        self._is_stopping = False
+        self._has_served = False
+        self._serving = trio.CancelScope()
+        self._malformed: h11.RemoteProtocolError | None = None
+        """Why the rest of the request cannot be read."""
+        self.has_ended = trio.Event()
+        self._socket = connected
+        self._application = application
+        self._scope = scope
+        self._http = h11.Connection(h11.SERVER, HTTP_HEADERS_BYTES)
+        self._room = trio.Event()
+
+    async def run(self, data: bytes = b"") -> None:
+        """Serve until the client leaves, or says nothing for too long. `data` have arrived already."""
+        if data:
+            self._http.receive_data(data)
+        try:
+            with self._serving:
+                while await self._answer_next():
+                    self._http.start_next_cycle()
+        finally:
+            self.has_ended.set()
+
+    def close(self) -> None:
+        """End now, whatever is under way."""
+        self._serving.cancel()
+
+    def stop(self) -> None:
+        """Take no further request."""
+        self._is_stopping = True
+        if self._idle is not None:
+            self._idle.cancel()
+
+    def ask_to_reconnect(self) -> None:
+        """Close when idle. A request in flight may finish until this is called again."""
+        if self._is_stopping:
+            self.close()
+        self.stop()
+
+    def has_room(self) -> None:
+        """The socket takes more."""
+        self._room.set()
+
+    async def _answer_next(self) -> bool:
+        """Return True if another request may follow."""
+        try:
+            event: Any = None
+            with trio.CancelScope() as self._idle:
+                while not self._is_stopping and (event := self._http.next_event()) is h11.NEED_DATA:
+                    if math.isinf(self._idle.deadline) and self._has_request_begun():
+                        self._idle.deadline = trio.current_time() + HTTP_IDLE_S
+                    self._http.receive_data(await self._socket.receive())
+                self._has_served = True
+            self._idle = None
+            if not isinstance(event, h11.Request):
+                return False
+            await self._answer(event)
+            if self._malformed is not None:
+                await self._refuse(self._malformed)
+            await self._drained(0)
+            while self._http.their_state is h11.SEND_BODY and self._http.next_event() is not h11.NEED_DATA:
+                pass  # the application has not read all of the body; if more is to come, the connection ends
+        except h11.RemoteProtocolError as error:
+            await self._refuse(error)
+        return not self._is_stopping and self._http.our_state is self._http.their_state is h11.DONE
+
+    def _has_request_begun(self) -> bool:
+        """True unless a client that has been served may be keeping the connection for later."""
+        return not self._has_served or bool(self._http.trailing_data[0])
+
+    async def _answer(self, request: h11.Request) -> None:
+        scope = asgi.scope_of(
+            "1.1", request.method.decode(), request.target.decode("latin-1"), request.headers
+        )
+        await asgi.answer(self._application, {**scope, **self._scope}, self)
+
+    # For `asgi.answer`.
+
+    async def receive(self) -> Mapping[str, Any]:
+        if self._http.they_are_waiting_for_100_continue:
+            self._write(h11.InformationalResponse(status_code=100, headers=[]))
+        while True:
+            try:
+                event = self._http.next_event()
+            except h11.RemoteProtocolError as error:
+                self._malformed = error
+                return {"type": "http.disconnect"}
+            if isinstance(event, h11.Data):
+                return {"type": "http.request", "body": bytes(event.data), "more_body": True}
+            if isinstance(event, h11.EndOfMessage):
+                return {"type": "http.request", "body": b"", "more_body": False}
+            if event is h11.PAUSED and len(self._http.trailing_data[0]) >= HTTP_HEADERS_BYTES:
+                await trio.sleep_forever()
+            data = await self._socket.receive()
+            if not data:
+                return {"type": "http.disconnect"}
+            self._http.receive_data(data)
+
+    def begin(self, status: int, headers: Headers) -> None:
+        self._write(h11.Response(status_code=status, headers=list(headers)))
+
+    async def write(self, body: bytes, *, is_last: bool) -> None:
+        if body:
+            self._write(h11.Data(data=body))
+        if is_last:
+            self._write(h11.EndOfMessage())
+        await self._drained(STREAM_BYTES)
+
+    def _write(self, event: Any) -> None:
+        if data := self._http.send(event):
+            self._socket.send(data)
+
+    async def _drained(self, most: int) -> None:
+        while self._socket.unsent_bytes > most:
+            self._room = trio.Event()
+            await self._room.wait()
+
+    async def _refuse(self, error: h11.RemoteProtocolError) -> None:
+        if self._http.our_state in (h11.IDLE, h11.SEND_RESPONSE):
+            text = f"{error}\n".encode()
+            length = b"content-length", b"%d" % len(text)
+            self.begin(
+                error.error_status_hint, [(b"content-type", b"text/plain"), length, (b"connection", b"close")]
+            )
+            await self.write(text, is_last=True)
+            await self._drained(0)

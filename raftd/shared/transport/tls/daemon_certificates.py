@@ -1,0 +1,34 @@
+"""All certificates of one daemon."""
+
+import trio
+
+from raftd.shared.transport.tls.refusal_log import Refusals
+from raftd.shared.transport.tls.reloader import Certificates
+
+
+class OwnCertificates:
+    """Follows the files of the certificates that are given. Each has the name of the counter that tells when
+    it expires. `refusals` is for the guards of the daemon's ports."""
+
+    def __init__(self, **by_counter: Certificates | None) -> None:
+        self._in_use = {counter: it for counter, it in by_counter.items() if it is not None}
+        self.refusals = Refusals()
+
+    async def run(self) -> None:
+        """Follow the files, until cancelled."""
+        async with trio.open_nursery() as nursery:
+            for certificates in self._in_use.values():
+                nursery.start_soon(certificates.run)
+
+    async def reload(self) -> None:
+        """Read the files now."""
+        for certificates in self._in_use.values():
+            await certificates.reload()
+
+    def counters(self) -> dict[str, int]:
+        expiries = {counter: certificates.expires_s for counter, certificates in self._in_use.items()}
+        return {"calls_refused": self.refusals.count, **expiries}
+
+    def warnings(self) -> list[str]:
+        """Return problems that an operator should see to, for Maintenance.Status."""
+        return [warning for certificates in self._in_use.values() if (warning := certificates.warning)]

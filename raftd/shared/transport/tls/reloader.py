@@ -1,0 +1,159 @@
+"""The certificate that a program uses now: loaded at the start, again when its files change, and warned of
+before it expires.
+
+If new files are wrong, that is logged and the old certificate stays in use. raftd, proxyd and clientctl use
+this module.
+"""
+
+from collections.abc import Callable, Iterable
+from datetime import UTC, datetime
+from pathlib import Path
+
+import trio
+
+from raftd.shared.log import get_logger
+from raftd.shared.transport.options import CERTIFICATES_POLL_S, EXPIRY_REPEAT_S, RENEWAL_DUE
+from raftd.shared.transport.tls.credentials import TlsCredentials
+from raftd.shared.transport.tls.identity import Identity
+from raftd.shared.transport.tls.loader import CertificateRefused, Material, Usage, as_text, load
+from raftd.shared.transport.tls.options import CertificateFiles
+from raftd.shared.transport.tls.steady_clock import SteadyTime
+
+log = get_logger()
+
+_Stamps = tuple[tuple[int, int, int] | None, ...]
+
+
+class Certificates:
+    """`material` is in use now; `changed` is set, and replaced, when it was exchanged. `objection` returns
+    why an identity cannot be this program's own, or nothing; without `needs_identity` the certificate may
+    have none. The constructor raises CertificateRefused, and reads files, so it must not be called on the
+    Trio thread of a program that serves already."""
+
+    def __init__(
+        self,
+        files: CertificateFiles,
+        usages: Iterable[Usage],
+        objection: Callable[[Identity], str],
+        *,
+        needs_identity: bool = True,
+    ) -> None:
+        self._files = files
+        self._usages = tuple(usages)
+        self._objection = objection
+        self._needs_identity = needs_identity
+        self._stamps = stamps_of(files.all)
+        self._warned_at_s = float("-inf")
+        self.steady_time = SteadyTime()
+        self.material = self._load()
+        self.changed = trio.Event()
+
+    @classmethod
+    def given(
+        cls,
+        files: CertificateFiles | None,
+        usages: Iterable[Usage],
+        objection: Callable[[Identity], str],
+        *,
+        needs_identity: bool = True,
+    ) -> "Certificates | None":
+        """Return None if no files are given: then everything is plaintext."""
+        return None if files is None else cls(files, usages, objection, needs_identity=needs_identity)
+
+    async def credentials(self) -> TlsCredentials:
+        """Return the current credentials, for a new connection."""
+        return self.material.credentials
+
+    async def run(self) -> None:
+        """Follow the files and the time, until cancelled."""
+        while True:
+            self._warn()
+            await trio.sleep(CERTIFICATES_POLL_S)
+            self.steady_time.follow()
+            stamps = await trio.to_thread.run_sync(stamps_of, self._files.all)
+            if stamps != self._stamps:
+                await self.reload()
+
+    async def reload(self) -> None:
+        """Read the files now. Mistakes are logged; nothing is raised."""
+        self._stamps = await trio.to_thread.run_sync(stamps_of, self._files.all)
+        try:
+            material = await trio.to_thread.run_sync(self._load_again)
+        except CertificateRefused as refused:
+            log.error("certificates not reloaded: the old ones stay in use", reason=str(refused))
+            return
+        if material == self.material:
+            return
+        self.material = material
+        log.info(
+            "certificates reloaded",
+            certificate=str(self._files.certificate),
+            identity=str(material.identity or ""),
+            expires=as_text(material.not_after),
+            revoked=len(material.revocations.serials),
+        )
+        self._warned_at_s = float("-inf")
+        self._warn()
+        changed, self.changed = self.changed, trio.Event()
+        changed.set()
+
+    @property
+    def expires_s(self) -> int:
+        """Return the end of validity, in seconds since 1970."""
+        return int(self.material.not_after.timestamp())
+
+    @property
+    def warning(self) -> str:
+        """Return a problem that an operator should see to before long, or nothing."""
+        material, now = self.material, datetime.now(UTC)
+        left = material.not_after - now
+        if left <= RENEWAL_DUE * (material.not_after - material.not_before):
+            verb = "expires" if left.total_seconds() > 0 else "expired"
+            return f"certificate {self._files.certificate} {verb} at {as_text(material.not_after)}"
+        update = material.revocations.next_update
+        if update is not None and update < now:
+            return f"the list {self._files.revoked} should have been renewed at {as_text(update)}"
+        return ""
+
+    def _warn(self) -> None:
+        if (warning := self.warning) and trio.current_time() - self._warned_at_s >= EXPIRY_REPEAT_S:
+            self._warned_at_s = trio.current_time()
+            log.warning("certificates need renewal", reason=warning)
+
+    def _load(self) -> Material:
+        files = self._files
+        material = load(files, self._usages, datetime.now(UTC), needs_identity=self._needs_identity)
+        if material.identity is None:
+            return material
+        if objection := self._objection(material.identity):
+            raise CertificateRefused(f"{files.certificate} is for {material.identity}, {objection}")
+        if files.authorities is None:
+            given, _, missing = files.flags
+            raise CertificateRefused(
+                f"--{given} is given without --{missing}; TLS needs all three, because "
+                f"{files.certificate} is for {material.identity}, whose clients have such names, too"
+            )
+        return material
+
+    def _load_again(self) -> Material:
+        material = self._load()
+        if (material.identity is None) is not (self.material.identity is None):
+            change = "no identity any more" if material.identity is None else "an identity now"
+            raise CertificateRefused(
+                f"{self._files.certificate} has {change}, which changes who may call; restart if that is "
+                "intended"
+            )
+        return material
+
+
+def stamps_of(files: Iterable[Path]) -> _Stamps:
+    """Return a value that changes when a file is written or replaced. A missing file has none."""
+    stamps: list[tuple[int, int, int] | None] = []
+    for file in files:
+        try:
+            status = file.stat()
+        except OSError:
+            stamps.append(None)
+        else:
+            stamps.append((status.st_ino, status.st_size, status.st_mtime_ns))
+    return tuple(stamps)

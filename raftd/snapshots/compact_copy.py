@@ -1,0 +1,87 @@
+"""Copies the tables to a file, without the pages that they do not use."""
+
+import os
+import tempfile
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from dataclasses import dataclass
+from typing import BinaryIO, cast
+
+import google_crc32c
+
+from raftd import config
+from raftd.shared import errors
+from raftd.shared.errors import Status
+from raftd.store import Store
+from raftd.store.files.directory import sync_data
+from raftd.store.snapshot import copy_tables
+
+_PIPE_READ_BYTES = 1 << 20
+
+
+@dataclass(frozen=True, slots=True)
+class Copy:
+    """A copy of all that the tables had when they had applied the log up to `last_index`."""
+
+    file: BinaryIO
+    size_bytes: int
+    crc: int
+    """The CRC-32C of the file."""
+    last_index: int
+
+
+def missing_bytes(store: Store, size_bytes: int) -> int:
+    """Return how much free disk space is missing for a file of this size, and for what must stay free."""
+    space = store.space()
+    spare_bytes = min(config.SNAPSHOT_SPARE_BYTES, space.disk_bytes // config.SPARE_ROOM_PART)
+    return max(0, size_bytes + spare_bytes - space.free_bytes)
+
+
+def check_room(store: Store) -> None:
+    """Raise Status if the disk has no room for another copy of the data."""
+    if missing := missing_bytes(store, store.data.size_bytes()):
+        text = f"raftd: a snapshot needs {(missing >> 20) + 1} MiB more of free disk space on the node"
+        raise Status(errors.RESOURCE_EXHAUSTED, text)
+
+
+def make_copy(store: Store) -> Copy:
+    """Copy the tables to a file without a name, which goes with the process. Raises what `copy_into`
+    raises."""
+    with ExitStack() as stack:
+        file = cast(BinaryIO, stack.enter_context(tempfile.TemporaryFile(dir=store.directory, buffering=0)))
+        copy = copy_into(store, file)
+        stack.pop_all()
+    return copy
+
+
+def copy_into(store: Store, file: BinaryIO) -> Copy:
+    """Copy the tables to an empty file. Blocks for seconds per GiB. Raises Status if the disk has no room,
+    and lmdb.Error or OSError."""
+    check_room(store)
+    read_end, write_end = os.pipe()
+    # The pipe is closed before the other thread is waited for, which could hang on it otherwise.
+    with ThreadPoolExecutor(1) as copier, open(read_end, "rb", buffering=0) as pipe:
+        copying = copier.submit(_copy_and_close, store, write_end)
+        size_bytes, crc = _write_in_steps(pipe, file)
+    return Copy(file, size_bytes, crc, copying.result())
+
+
+def _copy_and_close(store: Store, descriptor: int) -> int:
+    try:
+        return copy_tables(store.data, descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def _write_in_steps(source: BinaryIO, file: BinaryIO) -> tuple[int, int]:
+    """Write everything to the disk, little by little. Return its length and its CRC."""
+    size_bytes = crc = unsynced_bytes = 0
+    while data := source.read(_PIPE_READ_BYTES):
+        file.write(data)
+        crc = google_crc32c.extend(crc, data)
+        size_bytes += len(data)
+        unsynced_bytes += len(data)
+        if unsynced_bytes >= config.COPY_SYNCED_BYTES:
+            sync_data(file.fileno())
+            unsynced_bytes = 0
+    return size_bytes, crc

@@ -1,0 +1,148 @@
+"""Fetches the leader's tables when its log no longer has what this node lacks."""
+
+from functools import partial
+
+import trio
+
+from raftd import config
+from raftd.kv import TABLES
+from raftd.peers.links import PeerLinks
+from raftd.shared import errors
+from raftd.shared.errors import Status
+from raftd.shared.log import get_logger
+from raftd.shared.pb import peer_pb2
+from raftd.shared.transport.client.connection import DialedStream
+from raftd.shared.transport.stream import StreamEnded
+from raftd.snapshots.compact_copy import missing_bytes
+from raftd.store import Store, StoreRefused
+from raftd.store.files.directory import CORRUPT_FILE, SNAPSHOT_PART_FILE, sync_data
+from raftd.store.snapshot import make_ready
+
+log = get_logger()
+
+
+class SnapshotFetcher:
+    """Invariant: the file has the first `received_bytes` of the copy that `_head` describes."""
+
+    def __init__(self, store: Store, links: PeerLinks) -> None:
+        self.is_ready = trio.Event()
+        """Set when a snapshot lies ready: the next start of the node takes it up."""
+        self.received_bytes = 0
+        self.writing = trio.Lock()
+        """Held while `snapshot.part` is written, here or by a defragmentation."""
+        self._store = store
+        self._links = links
+        self._part = store.directory / SNAPSHOT_PART_FILE
+        self._head = peer_pb2.SnapshotPart()
+        self._leader = 0
+        self._min_index = 0
+        self._needed = trio.Event()
+        self._last_trouble = ""
+
+    @property
+    def size_bytes(self) -> int:
+        """The size of the snapshot that is being fetched; 0 if there is none."""
+        return self._head.size_bytes
+
+    def need(self, leader: int, min_index: int = 0) -> None:
+        """Say that this node lacks what only the leader's tables have; they must go up to `min_index` at
+        least."""
+        self._leader = leader
+        self._min_index = min_index
+        self._needed.set()
+
+    async def run(self) -> None:
+        """Fetch a snapshot when one is needed, until it lies ready or this is cancelled."""
+        while not self.is_ready.is_set():
+            await self._needed.wait()
+            try:
+                async with self.writing:
+                    await self._fetch(self._leader)
+                    await self._make_ready()
+            except (Status, StreamEnded, StoreRefused, OSError) as error:
+                self._report(error)
+                await trio.sleep(config.SNAPSHOT_RETRY_S)
+                self._needed = trio.Event()  # the leader tells again, if it still is so
+
+    def _report(self, error: Exception) -> None:
+        """Log what went wrong, once for each kind: it is tried again and again."""
+        trouble = getattr(error, "text", None) or str(error) or "the connection has ended"
+        if trouble != self._last_trouble:
+            self._last_trouble = trouble
+            log.warning(
+                "fetching a snapshot: trying again", reason=trouble, received_bytes=self.received_bytes
+            )
+
+    async def _fetch(self, leader: int) -> None:
+        """Receive the rest of the file. Raises Status, StreamEnded or OSError."""
+        request = peer_pb2.SnapshotRequest(
+            copy_id=self._head.copy_id, offset=self.received_bytes, min_index=self._min_index
+        )
+        async with self._links.snapshot(leader, request) as stream:
+            head, *parts = await _received_parts(stream)
+            if head.copy_id != self._head.copy_id:
+                self._head, self.received_bytes = head, 0
+                log.info("fetching a snapshot", leader=f"{leader:x}", size_bytes=self.size_bytes)
+            await self._check_space()
+            async with await trio.open_file(self._part, "ab", buffering=0) as file:
+                await file.truncate(self.received_bytes)
+                logged_at = trio.current_time()
+                while self.received_bytes < self.size_bytes:
+                    data = b"".join(part.data for part in parts or await _received_parts(stream))
+                    parts = []
+                    await file.write(data)
+                    await self._received(len(data), file.fileno())
+                    if trio.current_time() >= logged_at + config.SNAPSHOT_PROGRESS_S:
+                        logged_at = trio.current_time()
+                        percent = 100 * self.received_bytes // self.size_bytes
+                        log.info("fetching a snapshot", percent=percent)
+
+    async def _received(self, count: int, descriptor: int) -> None:
+        """Count bytes, and bring them to the disk now and then. Raises Status when too little of the disk
+        would be left."""
+        synced = self.received_bytes // config.COPY_SYNCED_BYTES
+        self.received_bytes += count
+        if self.received_bytes // config.COPY_SYNCED_BYTES == synced:
+            return
+        await trio.to_thread.run_sync(sync_data, descriptor)
+        await self._check_space()
+
+    async def _check_space(self) -> None:
+        """Raises Status."""
+        left_bytes = self.size_bytes - self.received_bytes
+        if missing := await trio.to_thread.run_sync(missing_bytes, self._store, left_bytes):
+            text = f"raftd: the snapshot needs {(missing >> 20) + 1} MiB more of free disk space"
+            raise Status(errors.RESOURCE_EXHAUSTED, text)
+
+    async def _make_ready(self) -> None:
+        """Check the file and let the next start take it up. Raises StoreRefused or OSError."""
+        head, store, trimming = self._head, self._store, self._store.trimming
+        self._head, self.received_bytes = peer_pb2.SnapshotPart(), 0
+        check = partial(
+            make_ready,
+            store.directory,
+            TABLES,
+            store.identity.member_id,
+            head.last_included_index,
+            head.last_included_term,
+            head.crc,
+            lambda: store.position.base_index <= head.last_included_index,
+            trio.from_thread.check_cancelled,
+        )
+
+        def take_up() -> None:
+            check()
+            (store.directory / CORRUPT_FILE).unlink(missing_ok=True)
+
+        # From now on the log keeps what follows the snapshot, however much this node still applies.
+        with trimming.pinned_unless_failed(self, head.last_included_index):
+            await trio.to_thread.run_sync(take_up)
+        log.info("a snapshot is complete", index=head.last_included_index)
+        self.is_ready.set()
+
+
+async def _received_parts(stream: DialedStream) -> list[peer_pb2.SnapshotPart]:
+    """Return what has arrived, at least one part. Raises Status after a long silence, and StreamEnded."""
+    with trio.move_on_after(config.SNAPSHOT_SILENCE_S):
+        return await stream.receive_all()
+    raise Status(errors.DEADLINE_EXCEEDED, f"the leader has sent nothing for {config.SNAPSHOT_SILENCE_S:g} s")

@@ -1,0 +1,145 @@
+"""Sends followers a copy of this node's tables. One copy serves all of them, and each may go on where its
+connection broke."""
+
+import os
+import secrets
+from dataclasses import dataclass
+from functools import partial
+
+import trio
+from google.protobuf.message import Message
+
+from raftd import config
+from raftd.core.progress import ProgressState
+from raftd.node.node import Node
+from raftd.node.reads import Read, answered
+from raftd.shared import errors
+from raftd.shared.errors import Status
+from raftd.shared.log import get_logger
+from raftd.shared.pb import peer_pb2
+from raftd.shared.transport.call import Call
+from raftd.snapshots.compact_copy import Copy, make_copy
+from raftd.store import ReadTransaction, Store
+
+log = get_logger()
+
+STALLED_TEXT = f"raftd: the client took nothing of the snapshot for {config.SNAPSHOT_STALLED_S:.0f} s"
+
+
+@dataclass(slots=True)
+class _Offered:
+    """A copy that followers may fetch. While it is there, the log keeps all that follows it."""
+
+    id: int
+    copy: Copy
+    last_term: int
+    read_at: float
+    readers: int = 0
+
+
+class CopySender:
+    """Invariant: the log is trimmed no further than up to the copy that is offered or being made."""
+
+    def __init__(self, node: Node, store: Store) -> None:
+        self._node = node
+        self._store = store
+        self._making = trio.Lock()
+        self._offered: _Offered | None = None
+
+    async def run(self) -> None:
+        """Delete the copy when it is no longer needed, until cancelled."""
+        try:
+            while True:
+                await trio.sleep(config.COPY_SWEEP_S)
+                if self._offered is not None and self._is_left(self._offered):
+                    await self._withdraw(self._offered)
+        finally:
+            if self._offered is not None:
+                await self._withdraw(self._offered)
+
+    def _is_left(self, offered: _Offered) -> bool:
+        """True if all followers get entries again, or nobody comes for the copy."""
+        if offered.readers:
+            return False
+        followers = self._node.raft.status().followers
+        is_over = all(follower.state is ProgressState.REPLICATE for follower in followers)
+        return is_over or trio.current_time() - offered.read_at > config.COPY_KEPT_S
+
+    async def _withdraw(self, offered: _Offered) -> None:
+        self._offered = None
+        self._store.trimming.release(self)
+        if not offered.readers:
+            await _delete(offered.copy)
+
+    async def send(self, request: peer_pb2.SnapshotRequest, call: Call) -> None:
+        """Send the copy that is offered, or a new one. Raises Status."""
+        async with self._making:
+            offered = self._offered
+            if offered is None or offered.copy.last_index < request.min_index:
+                if offered is not None:
+                    await self._withdraw(offered)
+                offered = await self._offer()
+        if self._node.has_wrong_data:
+            raise Status(*errors.WRONG_DATA)
+        offered.readers += 1
+        try:
+            await self._send(offered, request.offset if request.copy_id == offered.id else 0, call)
+        finally:
+            offered.readers -= 1
+            offered.read_at = trio.current_time()
+            if offered is not self._offered and not offered.readers:
+                await _delete(offered.copy)
+
+    async def _send(self, offered: _Offered, offset: int, call: Call) -> None:
+        copy = offered.copy
+        head = peer_pb2.SnapshotPart(
+            copy_id=offered.id,
+            size_bytes=copy.size_bytes,
+            crc=copy.crc,
+            last_included_index=copy.last_index,
+            last_included_term=offered.last_term,
+        )
+        log.info("sending a snapshot", size_bytes=copy.size_bytes, offset=offset, index=copy.last_index)
+        await send_part(call, head)
+        due_at = trio.current_time()
+        read = partial(os.pread, copy.file.fileno(), config.SNAPSHOT_MESSAGE_BYTES)
+        while data := await trio.to_thread.run_sync(read, offset):
+            await send_part(call, peer_pb2.SnapshotPart(data=data))
+            offset += len(data)
+            due_at += len(data) / config.SNAPSHOT_BYTES_PER_S
+            await trio.sleep_until(due_at)
+
+    async def _offer(self) -> _Offered:
+        # This read ends when the tables on disk have everything that is applied by now.
+        read = Read(_nothing, linearizable=False, min_applied_index=self._node.tables.applied_index)
+        await answered(self._node.read, read)
+        trimming = self._store.trimming
+        with trimming.pinned_unless_failed(self, trimming.committed_index):
+            copy = await trio.to_thread.run_sync(make_copy, self._store)
+            last_term = self._node.tables.term_at(copy.last_index)
+            if last_term is None:
+                await _delete(copy)
+                raise Status(errors.UNAVAILABLE, "raftd: the copy is too old: ask again")
+        trimming.pin(self, copy.last_index)
+        copy_id = secrets.randbits(63) + 1
+        self._offered = _Offered(copy_id, copy, last_term, trio.current_time())
+        return self._offered
+
+
+async def send_part(call: Call, part: Message) -> None:
+    """Send a part of a large file. Raises Status if the other side has taken nothing for too long: the file
+    takes disk space."""
+    with trio.move_on_after(config.SNAPSHOT_STALLED_S) as sending:
+        await call.send(part)
+    if sending.cancelled_caught:
+        raise Status(errors.RESOURCE_EXHAUSTED, STALLED_TEXT)
+
+
+async def _delete(copy: Copy) -> None:
+    """Give its disk space back, which blocks for a while if it is large."""
+    with trio.CancelScope(shield=True):
+        await trio.to_thread.run_sync(copy.file.close)
+
+
+def _nothing(reader: ReadTransaction) -> bytes:
+    return b""

@@ -1,0 +1,45 @@
+"""Changes of the tables before there is a `Writer`: to fill them, and to carry them over from an earlier
+release. Each raises `StoreRefused` or `Fenced`."""
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any
+
+from raftd.store.store import Store
+from raftd.store.tables.immutable_memtable import Frozen
+from raftd.store.tables.transaction import WriteTransaction
+
+
+def fill(store: Store, rows: Iterable[Mapping[str, dict[bytes, Any]]]) -> None:
+    """Insert rows, by table, into the empty tables of a fresh directory: all of them, or none if the iterable
+    raises. After that the store cannot be used."""
+    try:
+        with store.storage_errors:
+            for tables in rows:
+                store.write({table: Frozen(new, {}, {}) for table, new in tables.items()})
+            store.commit(store.state.applied_index)
+    except BaseException:
+        store.abort()
+        raise
+
+
+def rewrite(store: Store, step: Callable[[WriteTransaction], int]) -> int:
+    """Call `step` and commit what it has done, until it returns 0. Return the sum of what it has returned."""
+    total = 0
+    transaction = store.begin_write()
+    try:
+        with store.storage_errors:
+            while rewritten := step(transaction):
+                total += rewritten
+                _commit(store, transaction)
+            if transaction.changes:
+                _commit(store, transaction)
+    finally:
+        transaction.close()
+    return total
+
+
+def _commit(store: Store, transaction: WriteTransaction) -> None:
+    changes = transaction.freeze()
+    store.write(changes)
+    store.commit(store.state.applied_index)
+    transaction.take_up([changes])

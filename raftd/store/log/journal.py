@@ -1,0 +1,129 @@
+"""The journal of `log.mdb`: changes are durable after one write and one sync.
+
+A commit of LMDB takes two syncs, one after the other, and writes each page on the way to a record. So changes
+that must be durable before they are acknowledged go into this file, and into an open transaction on the
+database, which is committed once for thousands of them (`raftd.store.log.journaled_database`). Then the
+journal begins anew at its first byte, under the next *generation*. After a crash the database takes up the
+records of the generation that it names.
+
+Each record begins at a block of its own, so that no write touches what was acknowledged before. The journal
+ends where no record of its generation follows: a record that a power loss has torn was never acknowledged. If
+another record stands further on, then there was one here, and it is damaged (hazards 74, 75).
+"""
+
+import errno
+import os
+from collections.abc import Iterator
+from pathlib import Path
+from struct import Struct
+
+import google_crc32c
+
+from raftd.store.errors import CorruptRecord
+from raftd.store.files.directory import JOURNAL_FILE, refused_on_error, sync_data
+from raftd.store.files.file_size import Extent
+
+BLOCK_BYTES = 4096
+_HEAD = Struct(">QQI")
+"""Generation, number within it from 0 on, length of the body. A CRC-32C over this and the body follows."""
+_CRC = Struct(">I")
+_BODY_AT = _HEAD.size + _CRC.size
+
+
+class Journal:
+    """Used by one thread at a time."""
+
+    def __init__(self, directory: Path) -> None:
+        """Open or create. Raises `StoreRefused` for a file that was cut short."""
+        self._path = directory / JOURNAL_FILE
+        self._extent = Extent(directory, JOURNAL_FILE)
+        with refused_on_error(directory):
+            flags = os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC
+            self._descriptor = os.open(self._path, flags, 0o600)
+        self.begin(0)
+
+    def begin(self, generation: int) -> None:
+        """Begin a generation: the database has everything before it, and the next record is the first."""
+        self._generation = generation
+        self._number = 0
+        self.used_bytes = 0
+
+    def append(self, body: bytes) -> None:
+        """Append a record; return when it is on disk. Raises OSError."""
+        head = _HEAD.pack(self._generation, self._number, len(body))
+        crc = _CRC.pack(google_crc32c.extend(google_crc32c.value(head), body))
+        size = _BODY_AT + len(body)
+        record = b"".join((head, crc, body, bytes(-size % BLOCK_BYTES)))
+        if os.pwrite(self._descriptor, record, self.used_bytes) != len(record):
+            raise OSError(errno.ENOSPC, "a record was written in part", str(self._path))
+        sync_data(self._descriptor)
+        self.used_bytes += len(record)
+        self._number += 1
+
+    def sync(self) -> None:
+        """Make durable what another process has written. Raises OSError."""
+        sync_data(self._descriptor)
+
+    def lacks_room(self) -> bool:
+        """True if the next records might make the file longer."""
+        return self._extent.lacks_room(self.used_bytes)
+
+    def make_room(self) -> None:
+        """Extend the file, so that the next records need not make it longer. Raises OSError."""
+        self._extent.make_room(self.used_bytes)
+
+    def read(self, generation: int) -> list[bytes]:
+        """Return the bodies of all records of this generation, in order. Raises `CorruptRecord`, also for a
+        journal that does not begin with a record of this generation or of the one before, which has been
+        taken up."""
+        content = memoryview(self._path.read_bytes())
+        bodies: list[bytes] = []
+        offset = 0
+        while (body := _body_at(content, offset, generation, len(bodies))) is not None:
+            bodies.append(body)
+            offset += _BODY_AT + len(body)
+            offset += -offset % BLOCK_BYTES
+        for number in _numbers_from(content, offset, generation):
+            if number > len(bodies):
+                raise CorruptRecord(JOURNAL_FILE, len(bodies), "it is damaged, for others follow it")
+        if offset == 0 and _generation_of(content) not in (generation, generation - 1):
+            what = "it is not of the same time as log.mdb: put the whole directory back as it was"
+            raise CorruptRecord(JOURNAL_FILE, "", what)
+        return bodies
+
+    def first_size_bytes(self) -> int:
+        """Return the size of the first body in the file, of any generation, whole or not; 0 if there is
+        none."""
+        head = os.pread(self._descriptor, _HEAD.size, 0)
+        _, _, size = _HEAD.unpack(head) if len(head) == _HEAD.size else (0, 0, 0)
+        return int(size)
+
+    def close(self) -> None:
+        os.close(self._descriptor)
+        self._extent.close()
+
+
+def _generation_of(content: memoryview) -> int | None:
+    """Return the generation of the first record, whole or not."""
+    return _HEAD.unpack_from(content)[0] if len(content) >= _HEAD.size else None
+
+
+def _body_at(content: memoryview, offset: int, generation: int, number: int) -> bytes | None:
+    """Return the body of the record with this number, if it begins there and is whole."""
+    if offset + _BODY_AT > len(content):
+        return None
+    head = content[offset : offset + _HEAD.size]
+    found_generation, found_number, size = _HEAD.unpack(head)
+    if (found_generation, found_number) != (generation, number):
+        return None
+    body = bytes(content[offset + _BODY_AT : offset + _BODY_AT + size])
+    (crc,) = _CRC.unpack_from(content, offset + _HEAD.size)
+    return body if google_crc32c.extend(google_crc32c.value(bytes(head)), body) == crc else None
+
+
+def _numbers_from(content: memoryview, offset: int, generation: int) -> Iterator[int]:
+    """Return the numbers of all whole records of this generation from there on."""
+    for block in range(offset, len(content) - _HEAD.size, BLOCK_BYTES):
+        found, number, _ = _HEAD.unpack_from(content, block)
+        if found == generation and _body_at(content, block, generation, number) is not None:
+            yield number

@@ -1,0 +1,109 @@
+"""The records of the tables `meta` beside the log's position: identity, cluster and hard state in `log.mdb`,
+applied state in `data.mdb`.
+
+Term and vote are one record (hazard 1). Each reading function raises `CorruptRecord` for what is missing or
+damaged.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from raftd.core.messages import HardState
+from raftd.store.errors import StoreRefused
+from raftd.store.files.environment import META
+from raftd.store.meta.membership import ClusterIdentity, decode_membership, encode_membership
+from raftd.store.meta.records import seal, unseal
+from raftd.store.tables.checksum import HASH_MODULUS, Tally
+
+IDENTITY_KEY = b"identity"
+CLUSTER_KEY = b"cluster"
+HARD_STATE_KEY = b"hard_state"
+STATE_KEY = b"state"
+SNAPSHOT_KEY = b"snapshot"
+"""In `data.mdb`, if a snapshot has filled its tables: index and term of the entry up to which it went."""
+
+
+@dataclass(frozen=True, slots=True)
+class Identity:
+    """The identity of a directory. `member_id` is random, made with the directory, never 0 and never changed;
+    `name` and `token` are None until `Store.claim`, `cluster_id` until `Store.bootstrap`."""
+
+    member_id: int
+    name: str | None = None
+    token: str | None = None
+    cluster_id: int | None = None
+
+
+def sealed_identity(identity: Identity) -> bytes:
+    return seal(IDENTITY_KEY, [identity.member_id, identity.name, identity.token])
+
+
+def read_identity(sealed: bytes | None) -> Identity:
+    """Return the identity without the cluster id, which is in the cluster's record."""
+    return Identity(*unseal(IDENTITY_KEY, sealed, 3))
+
+
+def sealed_cluster(cluster: ClusterIdentity) -> bytes:
+    return seal(CLUSTER_KEY, [encode_membership(cluster)])
+
+
+def read_cluster(sealed: bytes | None) -> ClusterIdentity:
+    (payload,) = unseal(CLUSTER_KEY, sealed, 1)
+    return decode_membership(payload, META, CLUSTER_KEY.decode())
+
+
+def sealed_hard_state(hard_state: HardState) -> bytes:
+    return seal(HARD_STATE_KEY, [hard_state.term, hard_state.voted_for])
+
+
+def read_hard_state(sealed: bytes | None) -> HardState:
+    return HardState(*unseal(HARD_STATE_KEY, sealed, 2))
+
+
+def sealed_snapshot(index: int, term: int) -> bytes:
+    return seal(SNAPSHOT_KEY, [index, term])
+
+
+def read_snapshot(sealed: bytes | None) -> tuple[int, int] | None:
+    """Return None if these tables have always followed the log."""
+    if sealed is None:
+        return None
+    index, term = unseal(SNAPSHOT_KEY, sealed, 2)
+    return index, term
+
+
+@dataclass(slots=True)
+class AppliedState:
+    """The member whose tables these are, the index up to which they have applied the log, and each table's
+    tally."""
+
+    member_id: int
+    applied_index: int
+    tallies: dict[str, Tally]
+
+    def sealed(self) -> bytes:
+        tallies = [[table, tally.keys, tally.hash % HASH_MODULUS] for table, tally in self.tallies.items()]
+        return seal(STATE_KEY, [self.member_id, self.applied_index, tallies])
+
+
+def empty_state(member_id: int, tables: Sequence[str]) -> AppliedState:
+    return AppliedState(member_id, 0, {table: Tally() for table in tables})
+
+
+def read_state(sealed: bytes | None, tables: Sequence[str]) -> AppliedState:
+    """Read the record. A table that this program has and the record has not is new and empty; the reverse is
+    refused."""
+    member_id, applied_index, stored = unseal(STATE_KEY, sealed, 3)
+    state = empty_state(member_id, tables)
+    state.applied_index = applied_index
+    for table, keys, total in stored:
+        if table not in state.tallies:
+            raise StoreRefused(f"the data has a table {table!r}, which this program does not know")
+        state.tallies[table] = Tally(keys, total)
+    return state
+
+
+def applied_index_of(sealed: bytes | None) -> int:
+    """Return only the index, for readers, who need it at each read."""
+    _, index, _ = unseal(STATE_KEY, sealed, 3)
+    return int(index)

@@ -1,0 +1,89 @@
+"""The records of the state machine's tables in LMDB: the row's value by msgpack, and a CRC-32C over value and
+key.
+
+The CRC is checked whenever a row is read, so a flipped bit is named and not served (hazards 60, 75).
+"""
+
+import struct
+from collections.abc import Sequence
+from operator import add, itemgetter
+from typing import Any, Final, TypeVar
+
+import google_crc32c
+
+from raftd.shared.encoding.msgpack_packer import packer, unpack
+from raftd.store.errors import CorruptRecord
+
+_T = TypeVar("_T")
+BYTES_UNPACKED_TOGETHER: Final = 1 << 20
+"""More in one call would hold up other threads."""
+_CRC: Final = struct.Struct(">I")
+_ARRAY: Final = struct.Struct(">BI")
+_without_crc = itemgetter(slice(0, -_CRC.size))
+_crc_bytes = itemgetter(slice(-_CRC.size, None))
+
+
+def sealed(keys: Sequence[bytes], values: Sequence[Any]) -> tuple[list[bytes], list[int]]:
+    """Return the records of many rows, and their CRCs. Computed column by column, which leaves little of it
+    to Python."""
+    packed = list(map(packer(), values))
+    crcs = list(map(google_crc32c.value, map(add, packed, keys)))
+    return list(map(add, packed, map(_CRC.pack, crcs))), crcs
+
+
+def opened(table: str, key: bytes, record: bytes) -> Any:
+    """Return the value in a record. Raises CorruptRecord."""
+    packed = record[: -_CRC.size]
+    if len(record) <= _CRC.size or google_crc32c.value(packed + key) != crc_of(record):
+        raise CorruptRecord(table, key.hex(), "its checksum does not match")
+    return unpack(packed)
+
+
+def all_opened(table: str, keys: Sequence[bytes], records: Sequence[bytes]) -> list[Any]:
+    """Return the values in many records, column by column. Raises CorruptRecord."""
+    return opened_and_crcs(table, keys, records)[0]
+
+
+def opened_and_crcs(
+    table: str, keys: Sequence[bytes], records: Sequence[bytes]
+) -> tuple[list[Any], Sequence[int]]:
+    """Return the values in many records, and `crc_of` each record. Raises CorruptRecord."""
+    packed = list(map(_without_crc, records))
+    crcs = _checked_crcs(table, keys, packed, records)
+    if sum(map(len, packed)) > BYTES_UNPACKED_TOGETHER:
+        return list(map(unpack, packed)), crcs
+    # One array of msgpack has all of them: its elements simply follow one another.
+    return list(unpack(_ARRAY.pack(0xDD, len(packed)) + b"".join(packed))), crcs
+
+
+def checked_crcs(table: str, keys: Sequence[bytes], records: Sequence[bytes]) -> Sequence[int]:
+    """Return `crc_of` each record, all of which fit to their contents. Raises CorruptRecord."""
+    return _checked_crcs(table, keys, list(map(_without_crc, records)), records)
+
+
+def _checked_crcs(
+    table: str, keys: Sequence[bytes], packed: Sequence[bytes], records: Sequence[bytes]
+) -> Sequence[int]:
+    crcs = list(map(google_crc32c.value, map(add, packed, keys)))
+    if struct.pack(f">{len(keys)}I", *crcs) != b"".join(map(_crc_bytes, records)):
+        for key, record in zip(keys, records, strict=True):
+            opened(table, key, record)
+    return crcs
+
+
+def columns(rows: Sequence[tuple[bytes, _T]]) -> tuple[Sequence[bytes], Sequence[_T]]:
+    """Return the keys of rows, and their records or values."""
+    if not rows:
+        return (), ()
+    keys, records = zip(*rows, strict=True)
+    return keys, records
+
+
+def crcs_of(records: Sequence[bytes]) -> tuple[int, ...]:
+    """Return `crc_of` each record."""
+    return struct.unpack(f">{len(records)}I", b"".join(map(_crc_bytes, records)))
+
+
+def crc_of(record: bytes) -> int:
+    """Return the CRC at the end of a record, which the table's tally includes."""
+    return int.from_bytes(record[-_CRC.size :], "big")

@@ -1,0 +1,118 @@
+"""The uncommitted rows of one table in the order of their keys, for ranges that wait for no commit.
+
+Seconds of writes lie between two commits, and many ranges. So an overlay is kept, and extended by the rows
+that were frozen since.
+"""
+
+import threading
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Sequence
+from copy import copy
+from itertools import filterfalse
+from typing import Any
+
+from raftd.store.tables.immutable_memtable import in_order
+
+FrozenRows = tuple[dict[bytes, Any], dict[bytes, Any]]
+"""`inserted` and `changed` of a `Frozen`."""
+LackedByCommit = Callable[[list[bytes]], list[bytes]]
+"""Chooses among keys, which are in order."""
+
+
+class Overlay:
+    """The first `parts` of a memtable's frozen rows, over the commit with the id `commit`. It does not change
+    while it has `readers`, so threads may share it."""
+
+    def __init__(self, commit: int) -> None:
+        self.commit = commit
+        self.parts = self.readers = 0
+        self.rows: dict[bytes, Any] = {}
+        """None stands for a row that is deleted."""
+        self._keys: list[bytes] = []
+        """Those of `rows`, in order, as are the next two."""
+        self._lacked_by_commit: list[bytes] = []
+        self._deleted: list[bytes] = []
+
+    def copied(self) -> "Overlay":
+        """Return an overlay of the same rows, without readers."""
+        overlay = copy(self)
+        overlay.readers, overlay.rows = 0, self.rows.copy()
+        overlay._keys, overlay._lacked_by_commit = self._keys[:], self._lacked_by_commit[:]
+        return overlay
+
+    def extend(self, frozen: Sequence[FrozenRows], lacked_by_commit: LackedByCommit) -> None:
+        """Take up the next frozen rows."""
+        changes: dict[bytes, Any] = {}
+        for inserted, changed in frozen:
+            changes.update(inserted)
+            changes.update(changed)
+        changes = dict(in_order(changes.items()))
+        new = list(filterfalse(self.rows.__contains__, changes))
+        self.parts += len(frozen)
+        self.rows.update(changes)
+        self._keys = _merged(self._keys, new)
+        self._lacked_by_commit = _merged(self._lacked_by_commit, lacked_by_commit(new))
+        self._deleted = _merged(
+            list(filterfalse(changes.__contains__, self._deleted)),
+            [key for key, value in changes.items() if value is None],
+        )
+
+    def keys_between(self, start: bytes, end: bytes | None) -> list[bytes]:
+        """Return the keys of `rows` with start ≤ key < end, in order."""
+        return _between(self._keys, start, end)
+
+    def growth_between(self, start: bytes, end: bytes | None) -> int:
+        """Return how many more rows there are than in the commit; negative if there are fewer."""
+        return len(_between(self._lacked_by_commit, start, end)) - len(_between(self._deleted, start, end))
+
+    def has_keys_of_commit(self, first: bytes, last: bytes) -> bool:
+        """True if no row with first ≤ key ≤ last has come or gone since the commit."""
+        return all(
+            bisect_left(keys, first) == bisect_right(keys, last)
+            for keys in (self._lacked_by_commit, self._deleted)
+        )
+
+
+class Overlays:
+    """Keeps the latest overlay of a memtable, until some of its rows are committed."""
+
+    def __init__(self) -> None:
+        self._latest: Overlay | None = None
+        self._lock = threading.Lock()
+
+    def take(self, frozen: Sequence[FrozenRows], commit: int, lacked_by_commit: LackedByCommit) -> Overlay:
+        """Return the overlay of these rows, which has to be given back."""
+        with self._lock:
+            # One that fails while it is extended is not kept.
+            overlay, self._latest = self._latest, None
+            if overlay is None or overlay.commit != commit or overlay.parts > len(frozen):
+                overlay = Overlay(commit)
+            if overlay.parts < len(frozen):
+                overlay = overlay.copied() if overlay.readers else overlay
+                overlay.extend(frozen[overlay.parts :], lacked_by_commit)
+            overlay.readers += 1
+            self._latest = overlay
+        return overlay
+
+    def give_back(self, overlay: Overlay) -> None:
+        with self._lock:
+            overlay.readers -= 1
+
+
+def _between(keys: list[bytes], start: bytes, end: bytes | None) -> list[bytes]:
+    return keys[bisect_left(keys, start) : len(keys) if end is None else bisect_left(keys, end)]
+
+
+def _merged(many: list[bytes], few: list[bytes]) -> list[bytes]:
+    """Merge keys that are in order; `many` may be changed. To sort them would compare each of the many."""
+    if not many or not few or many[-1] < few[0]:
+        many += few
+        return many
+    merged: list[bytes] = []
+    taken = 0
+    for key in few:
+        place = bisect_left(many, key, taken)
+        merged += many[taken:place]
+        merged.append(key)
+        taken = place
+    return merged + many[taken:]

@@ -1,0 +1,577 @@
+"""Transactions over the tables of the state machine: many short readers, one that writes.
+
+Both satisfy the protocols of `raftd.kv.schema.tables`. The store's own tables have seals of their own and are
+read as they are, by `get_record` and `scan_records`.
+"""
+
+import sys
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
+from heapq import merge
+from itertools import compress, filterfalse, islice, repeat, takewhile
+from operator import is_, itemgetter
+from typing import Any, Self
+
+import lmdb
+
+from raftd.kv.schema.tables import COUNTED, MAX_KEY_BYTES, in_columns, next_rows
+from raftd.store.files.environment import META, Environment
+from raftd.store.limits import (
+    BYTES_OPENED_TOGETHER,
+    MAX_CACHED_RECORD_BYTES,
+    MAX_ROWS_PER_BLOCK,
+    ROWS_OPENED_FIRST,
+    ROWS_OPENED_TOGETHER,
+    ROWS_PER_PART,
+)
+from raftd.store.meta.persistent_state import STATE_KEY, applied_index_of
+from raftd.store.tables.block_cache import Block
+from raftd.store.tables.immutable_memtable import TableChanges
+from raftd.store.tables.memtable import NOT_KNOWN, Memtable
+from raftd.store.tables.row_counts import bounds_around, count_between, count_by_one, starts_between
+from raftd.store.tables.row_encoding import all_opened, columns, crc_of, opened, opened_and_crcs
+from raftd.store.tables.sorted_overlay import Overlay
+
+
+class _Tables:
+    """Reads of the last commit, which all kinds of transaction share."""
+
+    __slots__ = ("_environment", "_get", "_handles", "lmdb")
+
+    def __init__(self, environment: Environment) -> None:
+        self.lmdb: lmdb.Transaction[bytes] = environment.lmdb.begin()
+        self._environment = environment
+        self._handles = environment.handles
+        self._get = self.lmdb.get
+
+    def close(self) -> None:
+        self.lmdb.abort()
+
+    def get(self, table: str, key: bytes) -> Any:
+        """Raises CorruptRecord."""
+        record = self.get_record(table, key)
+        return None if record is None else opened(table, key, record)
+
+    def get_all(self, table: str, keys: Sequence[bytes]) -> list[Any]:
+        """Raises CorruptRecord."""
+        with self.lmdb.cursor(self._handles[table]) as cursor:
+            found = cursor.getmulti(keys)
+        values = all_opened(table, *columns(found))
+        if len(found) == len(keys):
+            return values
+        there = dict(zip(columns(found)[0], values, strict=True))
+        return list(map(there.get, keys))
+
+    def scan(
+        self, table: str, start: bytes, end: bytes | None = None, reverse: bool = False
+    ) -> Iterator[tuple[bytes, Any]]:
+        """Raises CorruptRecord."""
+        for keys, values in self._columns(table, start, end, reverse):
+            yield from zip(keys, values, strict=True)
+
+    def _columns(
+        self, table: str, start: bytes, end: bytes | None, reverse: bool = False
+    ) -> Iterator[tuple[Sequence[bytes], Sequence[Any]]]:
+        """Yield keys and values of many rows at a time. Raises CorruptRecord."""
+        with self.lmdb.cursor(self._handles[table]) as cursor:
+            if not _at_first(cursor, start, end, reverse):
+                return
+            if not reverse and end is not None:
+                # Of a node of the trie (`raftd.kv.schema.key_encoding`) there often is one row.
+                key, record = cursor.item()
+                if key >= end:
+                    return
+                if not cursor.next() or cursor.key() >= end:
+                    yield (key,), (opened(table, key, record),)
+                    return
+                cursor.prev()
+            records = cursor.iterprev() if reverse else cursor.iternext()
+            most = ROWS_OPENED_FIRST if table in COUNTED else 1
+            while rows := list(islice(records, most)):
+                keys, found = columns(rows)
+                if reverse and keys[-1] < start:
+                    keys = keys[: len(keys) - bisect_left(keys[::-1], start)]
+                elif not reverse and end is not None and keys[-1] >= end:
+                    keys = keys[: bisect_left(keys, end)]
+                if keys:
+                    yield keys, all_opened(table, keys, found[: len(keys)])
+                if len(keys) < len(found):
+                    return
+                row_bytes = sum(map(len, found)) // len(found) + 1
+                most = min(4 * most, ROWS_OPENED_TOGETHER, BYTES_OPENED_TOGETHER // row_bytes + 1)
+
+    def count(self, table: str) -> int:
+        """Return the number of records in the table."""
+        entries: int = self.lmdb.stat(self._handles[table])["entries"]
+        return entries
+
+    def _count_committed(self, table: str, start: bytes, end: bytes | None) -> int:
+        """Count the rows of the last commit, by blocks if the table has them."""
+        its_blocks = self._environment.blocks.get(table)
+        with self.lmdb.cursor(self._handles[table]) as rows:
+            if its_blocks is None:
+                return count_by_one(rows, start, end)
+            with self.lmdb.cursor(its_blocks) as blocks:
+                return count_between(rows, blocks, start, end)
+
+    def get_record(self, table: str, key: bytes) -> bytes | None:
+        try:
+            return self._get(key, None, self._handles[table])
+        except lmdb.BadValsizeError:
+            raise AssertionError(_bad_key(table, key)) from None
+
+    def scan_records(
+        self, table: str, start: bytes, end: bytes | None = None, reverse: bool = False
+    ) -> Iterator[tuple[bytes, bytes]]:
+        with self.lmdb.cursor(self._handles[table]) as cursor:
+            if _at_first(cursor, start, end, reverse):
+                rows = cursor.iterprev() if reverse else cursor.iternext()
+                yield from takewhile(lambda row: start <= row[0] and (end is None or row[0] < end), rows)
+
+
+class _Snapshot(_Tables):
+    """Reads of the last commit, through the cache of its blocks and rows. All methods raise CorruptRecord."""
+
+    __slots__ = ()
+
+    def get_all(self, table: str, keys: Sequence[bytes]) -> list[Any]:
+        if table not in COUNTED:
+            return super().get_all(table, keys)
+        cache = self._environment.block_cache(table, self.lmdb.id())
+        values = list(map(cache.rows.get, keys))
+        if unknown := [key for key, value in zip(keys, values, strict=True) if value is None]:
+            rows = dict(zip(unknown, super().get_all(table, unknown), strict=True))
+            cache.rows.update(rows)
+            cache.make_room()
+            values = list(map(rows.get, keys, values))
+        return values
+
+    def scan_columns(
+        self, table: str, start: bytes, end: bytes | None
+    ) -> Iterator[tuple[Sequence[bytes], Sequence[Any]]]:
+        at: bytes | None = start
+        while at is not None:
+            block = self._block_of(table, at)
+            if block is None:
+                yield from self._columns(table, at, end)
+                return
+            first, past = block.rows_before(at), block.rows_before(end)
+            if first < past:
+                yield block.keys[first:past], block.values[first:past]
+            at = block.next_start(end)
+
+    def count_between(self, table: str, start: bytes, end: bytes | None) -> int:
+        block = self._block_of(table, start)
+        if block is None:
+            return self._count_committed(table, start, end)
+        count = max(0, block.rows_before(end) - block.rows_before(start))
+        next_start = block.next_start(end)
+        if next_start is None:
+            return count
+        cache = self._environment.block_cache(table, self.lmdb.id())
+        behind = cache.counts.get((next_start, end))
+        if behind is None:
+            behind = cache.counts[next_start, end] = self._count_committed(table, next_start, end)
+            cache.make_room()
+        return count + behind
+
+    def block_starts(self, table: str, start: bytes, end: bytes | None) -> Sequence[bytes]:
+        with self.lmdb.cursor(self._environment.blocks[table]) as blocks:
+            return starts_between(blocks, start, end)
+
+    def _block_of(self, table: str, key: bytes) -> Block | None:
+        """Return the block in which a key belongs; None if the table has no blocks."""
+        its_blocks = self._environment.blocks.get(table)
+        if its_blocks is None:
+            return None
+        cache = self._environment.block_cache(table, self.lmdb.id())
+        # A range goes on where a block begins. Each call of LMDB would let another thread take the GIL.
+        if (known := cache.blocks.get(key)) is not None:
+            return known
+        with self.lmdb.cursor(its_blocks) as blocks:
+            bounds = bounds_around(blocks, key)
+        if bounds is None:
+            return None
+        start, end = bounds
+        block = cache.blocks.get(start)
+        if block is None:
+            keys, values = next_rows(self._columns(table, start, end), sys.maxsize)
+            block = cache.blocks[start] = Block(keys, values, end)
+            cache.make_room()
+        return block
+
+
+class ReadTransaction(_Snapshot):
+    """A snapshot of the last commit, unchanged however long it is held; so hold it briefly (hazard 66).
+
+    A context manager, made by `Store.read()`, for the thread that entered it.
+    """
+
+    __slots__ = ()
+
+    def count_in_blocks(self, table: str) -> int:
+        """Return the number of rows that the blocks of a counted table claim. Raises CorruptRecord."""
+        return self._count_committed(table, b"", None)
+
+    @property
+    def applied_index(self) -> int:
+        """The index up to which this view of the tables has applied the log."""
+        return applied_index_of(self.get_record(META, STATE_KEY))
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.lmdb.abort()
+
+
+class AppliedView(_Snapshot):
+    """The tables with all entries that were applied when it was made. One thread at a time may read it, and
+    has to close it. All methods raise CorruptRecord."""
+
+    __slots__ = ("_frozen", "_made", "_overlays")
+
+    def __init__(self, environment: Environment, memtables: Mapping[str, Memtable]) -> None:
+        """All changes in the memtables are frozen."""
+        super().__init__(environment)
+        self._frozen = {table: memtable.frozen_rows[:] for table, memtable in memtables.items()}
+        self._overlays = {table: memtable.overlays for table, memtable in memtables.items()}
+        self._made: dict[str, Overlay] = {}
+
+    def close(self) -> None:
+        while self._made:
+            table, overlay = self._made.popitem()
+            self._overlays[table].give_back(overlay)
+        super().close()
+
+    def _overlay(self, table: str) -> Overlay:
+        if table not in self._made:
+            lacked = partial(self._lacked_by_commit, table)
+            self._made[table] = self._overlays[table].take(self._frozen[table], self.lmdb.id(), lacked)
+        return self._made[table]
+
+    def _lacked_by_commit(self, table: str, keys: list[bytes]) -> list[bytes]:
+        """Return those of the keys, which are in order, that the last commit does not have."""
+        with self.lmdb.cursor(self._handles[table]) as cursor:
+            if not keys or not cursor.set_range(keys[0]):
+                return keys  # the table grows at its end
+            return list(filterfalse(cursor.set_key, keys))
+
+    def get(self, table: str, key: bytes) -> Any:
+        rows = self._overlay(table).rows
+        return rows[key] if key in rows else super().get(table, key)
+
+    def get_all(self, table: str, keys: Sequence[bytes]) -> list[Any]:
+        rows = self._overlay(table).rows
+        others = list(filterfalse(rows.__contains__, keys))
+        committed = dict(zip(others, super().get_all(table, others), strict=True))
+        return list(map(rows.get, keys, map(committed.get, keys)))
+
+    def count_between(self, table: str, start: bytes, end: bytes | None) -> int:
+        return super().count_between(table, start, end) + self._overlay(table).growth_between(start, end)
+
+    def scan(
+        self, table: str, start: bytes, end: bytes | None = None, reverse: bool = False
+    ) -> Iterator[tuple[bytes, Any]]:
+        overlay, committed = self._overlay(table), super().scan(table, start, end, reverse)
+        return _with_uncommitted(committed, overlay.keys_between(start, end), overlay.rows.get, reverse)
+
+    def scan_columns(
+        self, table: str, start: bytes, end: bytes | None
+    ) -> Iterator[tuple[Sequence[bytes], Sequence[Any]]]:
+        overlay, committed = self._overlay(table), super().scan_columns(table, start, end)
+        return _overlaid(committed, overlay.keys_between(start, end), overlay)
+
+
+class WriteTransaction(_Tables):
+    """The tables with all applied entries, for the one thread that applies.
+
+    Changes are frozen, then written and committed by `Store` on any thread, and taken up; other changes are
+    made meanwhile.
+    """
+
+    __slots__ = ("_handed_over", "changes", "hand_over", "memtables")
+
+    def __init__(self, environment: Environment) -> None:
+        super().__init__(environment)
+        self.memtables = {table: Memtable() for table in environment.tables}
+        self.changes = 0
+        """At least as many as there are changed rows that are not frozen."""
+        self._handed_over = 0
+        """The value of `changes` when the entry began, or when its last part was handed over."""
+        self.hand_over: Callable[[TableChanges], None] | None = None
+        """Takes frozen changes before the next commit."""
+
+    def get(self, table: str, key: bytes) -> Any:
+        """Raises CorruptRecord."""
+        memtable = self.memtables[table]
+        value = memtable.value(key)
+        if value is NOT_KNOWN:
+            assert 0 < len(key) <= MAX_KEY_BYTES, _bad_key(table, key)
+            record = self.get_record(table, key)
+            value = None if record is None else opened(table, key, record)
+            if record is None or len(record) <= MAX_CACHED_RECORD_BYTES:
+                memtable.known[key] = value
+                memtable.crcs[key] = None if record is None else crc_of(record)
+        return value
+
+    def scan(
+        self, table: str, start: bytes, end: bytes | None = None, reverse: bool = False
+    ) -> Iterator[tuple[bytes, Any]]:
+        """Raises CorruptRecord."""
+        memtable = self.memtables[table]
+        committed = super().scan(table, start, end, reverse)
+        return _merged(committed, memtable, memtable.keys_between(start, end), reverse)
+
+    def scan_columns(
+        self, table: str, start: bytes, end: bytes | None
+    ) -> Iterator[tuple[Sequence[bytes], Sequence[Any]]]:
+        """Raises CorruptRecord."""
+        memtable = self.memtables[table]
+        # What changes from here on are rows that the caller has got.
+        uncommitted, changes, merged = memtable.keys_between(start, end), memtable.changes(), 0
+        for keys, values in self._columns(table, start, end):
+            up_to = bisect_right(uncommitted, keys[-1], merged)
+            if up_to == merged and all(rows.keys().isdisjoint(keys) for rows in changes):
+                yield keys, values
+            else:
+                rows = _merged(zip(keys, values, strict=True), memtable, uncommitted[merged:up_to])
+                yield from in_columns(rows)
+            merged = up_to
+        yield from in_columns(_merged(iter(()), memtable, uncommitted[merged:]))
+
+    def count_between(self, table: str, start: bytes, end: bytes | None) -> int:
+        """Raises CorruptRecord."""
+        few = sum(1 for _ in islice(self.scan(table, start, end), MAX_ROWS_PER_BLOCK))
+        return few if few < MAX_ROWS_PER_BLOCK else self._count_many(table, start, end)
+
+    def _count_many(self, table: str, start: bytes, end: bytes | None) -> int:
+        """Count the rows of the last commit, and then those that have come and gone since."""
+        memtable = self.memtables[table]
+        committed = self._count_committed(table, start, end)
+        with self.lmdb.cursor(self._handles[table]) as rows:
+            changed = sorted(memtable.uncommitted_keys(start, end))
+            before = sum(1 for _ in rows.getmulti(changed))
+        return committed - before + sum(memtable.value(key) is not None for key in changed)
+
+    def get_all(self, table: str, keys: Sequence[bytes]) -> list[Any]:
+        memtable = self.memtables[table]
+        values = memtable.values(keys)
+        if NOT_KNOWN not in values:
+            return values
+        not_known = list(dict.fromkeys(compress(keys, map(is_, values, repeat(NOT_KNOWN)))))
+        found, records = self._committed(table, not_known)
+        read, crcs = opened_and_crcs(table, found, records)
+        rows = dict(zip(found, read, strict=True))
+        # Missing rows are not remembered: mostly they are inserted next.
+        if max(map(len, records), default=0) <= MAX_CACHED_RECORD_BYTES:
+            memtable.known.update(rows)
+            memtable.crcs.update(zip(found, crcs, strict=True))
+        return [None if it is NOT_KNOWN else it for it in map(rows.get, keys, values)]
+
+    def _committed(self, table: str, keys: Sequence[bytes]) -> tuple[Sequence[bytes], Sequence[bytes]]:
+        """Return those of the keys that the last commit has, and their records."""
+        handle = self._handles[table]
+        with self.lmdb.cursor(handle) as cursor:
+            # New keys often come in order, and behind the last row there is nothing to look for.
+            if not cursor.last() or bytes(cursor.key()) < min(keys):
+                return (), ()
+        records = list(map(self._get, keys, repeat(None), repeat(handle)))
+        return list(compress(keys, records)), list(filter(None, records))
+
+    def view(self) -> AppliedView:
+        """Return the tables as they are now, for another thread."""
+        assert self.hand_over is not None
+        if self.changes:
+            self.hand_over(self.freeze())
+            self._handed_over = self.changes
+        return AppliedView(self._environment, self.memtables)
+
+    def freeze(self, min_rows: int = 1, forget: bool = False) -> TableChanges:
+        """Return all changes since the last call, of tables that have at least `min_rows`."""
+        frozen = {
+            table: memtable.freeze(forget)
+            for table, memtable in self.memtables.items()
+            if memtable.changed_rows >= min_rows
+        }
+        self.changes = sum(memtable.changed_rows for memtable in self.memtables.values())
+        return frozen
+
+    def begin_entry(self) -> None:
+        self._handed_over = self.changes
+
+    def _changed(self, rows: int) -> None:
+        """Count changed rows. An entry that changes very many hands them over part by part: in one dictionary
+        they would cost twice the time, and hold up all other threads when it grows and when it is freed."""
+        self.changes += rows
+        if self.changes - self._handed_over >= ROWS_PER_PART and self.hand_over is not None:
+            self.hand_over(self.freeze(forget=True))
+            self._handed_over = self.changes
+
+    def take_up(self, committed: Iterable[TableChanges]) -> None:
+        """Note that the oldest frozen changes are committed, and read from that commit from now on."""
+        self.close()
+        self.lmdb = self._environment.lmdb.begin()
+        self._get = self.lmdb.get
+        for changes in committed:
+            for table, frozen in changes.items():
+                self.memtables[table].take_up(frozen)
+        self.forget_reads()
+
+    def forget_reads(self) -> None:
+        """Forget rows that were only read, if there are many."""
+        for memtable in self.memtables.values():
+            memtable.trim()
+
+    def insert(self, table: str, key: bytes, value: Any) -> None:
+        """Insert a row that does not exist, without looking for it. If it does exist, the commit fails."""
+        assert 0 < len(key) <= MAX_KEY_BYTES, _bad_key(table, key)
+        memtable = self.memtables[table]
+        self.changes += 1
+        if key in memtable.known:
+            assert memtable.known[key] is None, f"table {table} has a row {key.hex()}"
+            memtable.change(key, value)
+        else:
+            assert key not in memtable.inserted, f"table {table} has a row {key.hex()}"
+            memtable.inserted[key] = value
+
+    def insert_all(self, table: str, rows: dict[bytes, Any]) -> None:
+        memtable = self.memtables[table]
+        if not memtable.known.keys().isdisjoint(rows):
+            for key, value in rows.items():
+                self.insert(table, key, value)
+            return
+        expected = len(memtable.inserted) + len(rows)
+        memtable.inserted.update(rows)
+        assert len(memtable.inserted) == expected, f"table {table} has one of {len(rows)} new rows"
+        self._changed(len(rows))
+
+    def put(self, table: str, key: bytes, value: Any) -> None:
+        assert 0 < len(key) <= MAX_KEY_BYTES, _bad_key(table, key)
+        memtable = self.memtables[table]
+        self.changes += 1
+        if key in memtable.inserted and key not in memtable.known:
+            memtable.inserted[key] = value
+        else:
+            memtable.change(key, value)
+
+    def put_all(self, table: str, rows: dict[bytes, Any]) -> None:
+        memtable = self.memtables[table]
+        self.changes += len(rows)
+        if memtable.inserted and not memtable.inserted.keys().isdisjoint(rows):
+            new = {
+                key: it for key, it in rows.items() if key in memtable.inserted and key not in memtable.known
+            }
+            memtable.inserted.update(new)
+            rows = {key: value for key, value in rows.items() if key not in new}
+        memtable.change_all(rows)
+
+    def delete(self, table: str, key: bytes) -> bool:
+        memtable = self.memtables[table]
+        if key in memtable.inserted and key not in memtable.known:
+            memtable.drop_inserted(key)
+            return True
+        if self.get(table, key) is None:
+            return False
+        self.changes += 1
+        memtable.change(key, None)
+        return True
+
+    def delete_all(self, table: str, keys: Sequence[bytes], values: Sequence[Any]) -> None:
+        memtable = self.memtables[table]
+        rows = dict.fromkeys(keys)
+        for key in memtable.inserted.keys() & rows.keys():
+            if key not in memtable.known:
+                memtable.drop_inserted(key)
+                del rows[key]
+        memtable.change_all(rows)
+        self._changed(len(rows))
+
+
+def _overlaid(
+    committed: Iterator[tuple[Sequence[bytes], Sequence[Any]]],
+    uncommitted: Sequence[bytes],
+    overlay: Overlay,
+) -> Iterator[tuple[Sequence[bytes], Sequence[Any]]]:
+    """Yield columns of the last commit with those rows of the overlay whose keys are `uncommitted`."""
+    changes, merged = overlay.rows, 0
+    for keys, values in committed:
+        up_to = bisect_right(uncommitted, keys[-1], merged)
+        if up_to == merged:
+            yield keys, values
+        elif overlay.has_keys_of_commit(uncommitted[merged], keys[-1]):
+            yield keys, list(map(changes.get, keys, values))
+        else:
+            rows, changed = dict(zip(keys, values, strict=True)), uncommitted[merged:up_to]
+            rows.update(zip(changed, map(changes.get, changed), strict=True))
+            yield from _living(rows, sorted(rows))
+        merged = up_to
+    while rest := uncommitted[merged : merged + ROWS_OPENED_TOGETHER]:
+        yield from _living(changes, rest)
+        merged += len(rest)
+
+
+def _living(
+    rows: Mapping[bytes, Any], keys: Sequence[bytes]
+) -> Iterator[tuple[Sequence[bytes], Sequence[Any]]]:
+    """Yield these rows without the deleted ones, unless there are no others."""
+    values = [rows[key] for key in keys]
+    if None in values:
+        keys = [key for key, value in zip(keys, values, strict=True) if value is not None]
+        values = [value for value in values if value is not None]
+    if keys:
+        yield keys, values
+
+
+def _at_first(cursor: "lmdb.Cursor", start: bytes, end: bytes | None, reverse: bool) -> bool:
+    """Move to where a scan begins. Return False if there is nothing."""
+    if reverse:
+        return cursor.prev() if end is not None and cursor.set_range(end) else cursor.last()
+    return cursor.set_range(start) if start else cursor.first()
+
+
+def _merged(
+    committed: Iterator[tuple[bytes, Any]],
+    memtable: Memtable,
+    uncommitted: Sequence[bytes],
+    reverse: bool = False,
+) -> Iterator[tuple[bytes, Any]]:
+    """Yield rows of the last commit as they are now, and between them those with the keys `uncommitted`."""
+    if memtable.has_changed_rows:
+        committed = _with_changes(committed, memtable)
+    return _with_uncommitted(committed, uncommitted, memtable.value, reverse)
+
+
+def _with_uncommitted(
+    committed: Iterator[tuple[bytes, Any]],
+    uncommitted: Sequence[bytes],
+    value_of: Callable[[bytes], Any],
+    reverse: bool,
+) -> Iterator[tuple[bytes, Any]]:
+    if not uncommitted:
+        return committed
+    keys = uncommitted[::-1] if reverse else uncommitted
+    changed = zip(keys, map(value_of, keys), strict=True)
+    return _latest(merge(changed, committed, key=itemgetter(0), reverse=reverse))
+
+
+def _with_changes(committed: Iterator[tuple[bytes, Any]], memtable: Memtable) -> Iterator[tuple[bytes, Any]]:
+    """Yield the rows of the last commit that are still there, as they are now."""
+    for key, value in committed:
+        present = memtable.value(key)
+        if present is not None:
+            yield key, value if present is NOT_KNOWN else present
+
+
+def _latest(rows: Iterator[tuple[bytes, Any]]) -> Iterator[tuple[bytes, Any]]:
+    """Yield the first row of each key, unless it is deleted."""
+    previous = b""
+    for key, value in rows:
+        if key != previous and value is not None and value is not NOT_KNOWN:
+            yield key, value
+        previous = key
+
+
+def _bad_key(table: str, key: bytes) -> str:
+    return f"a key of {len(key)} bytes in table {table}"

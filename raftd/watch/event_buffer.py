@@ -1,0 +1,224 @@
+"""Events on their way from the thread that applies entries to the hub.
+
+So a watcher hears of a write without waiting for a commit of the tables. An entry is applied once a majority
+has it on disk, so no crash takes an event back that a watcher has seen.
+"""
+
+from collections import deque
+from dataclasses import replace
+from typing import NamedTuple
+
+from raftd import config
+from raftd.core.messages import Entry
+from raftd.kv.mvcc.events import Change, Compacted, Wanted, changes_of, read_changes
+from raftd.kv.schema.log_entry import Applied, Kind, compacts, decode_payload
+from raftd.kv.schema.metadata import State
+from raftd.kv.schema.tables import Reader
+from raftd.shared.frontend.watch_rules import METHOD
+from raftd.shared.log import get_logger
+from raftd.shared.pb import rpc_pb2
+from raftd.store import CONCERNS_ALL_DATA
+from raftd.watch.hub import Batch, Hub
+
+log = get_logger()
+
+
+class LeftOut(NamedTuple):
+    """Revisions whose events are to be read from the tables, because they are large, or because nobody was
+    watching when they were applied."""
+
+    first: int
+    last: int
+    keys: tuple[bytes, bytes | None] | None = None
+    """If all events are of keys between these two."""
+
+
+class _Queued(NamedTuple):
+    batch: Batch
+    size_bytes: int
+
+
+class AppliedEvents:
+    """The thread that applies adds events, Trio's takes them.
+
+    Invariant: the queue has all revisions from the hub's next one on that were applied while it was
+    watched.
+    """
+
+    def __init__(self, hub: Hub) -> None:
+        self._hub = hub
+        self._queue: deque[_Queued | LeftOut] = deque()
+        """Batches, and what is missing between them."""
+        self._kept: deque[Batch] = deque()
+        """Events that were left out, and that a compaction was about to remove before they had been read."""
+        # Used by the thread that applies:
+        self._through = 0
+        """The last revision in the queue."""
+        self._left_out: deque[LeftOut] = deque()
+        self._kept_through = 0
+        self._added_bytes = 0
+        # Used by Trio's thread:
+        self._taken_bytes = 0
+
+    # The thread that applies.
+
+    def add(self, transaction: Reader, applied: Applied) -> None:
+        """Add the events of an entry that has just been applied in this transaction."""
+        if not self._hub.is_watched or applied.first_revision > applied.revision:
+            return
+        try:
+            self._add(transaction, applied)
+        except CONCERNS_ALL_DATA:
+            raise
+        except Exception as error:  # the entry is applied, whoever watches
+            log_failure(f"the events of revision {applied.revision} are read from the tables", error)
+            self._leave_out(applied.revision)
+
+    def _add(self, transaction: Reader, applied: Applied) -> None:
+        self._leave_out(applied.first_revision - 1)
+        has_room = self._added_bytes - self._taken_bytes < config.WATCH_QUEUED_BYTES
+        found = changes_of(transaction, applied, wants_prev=self._hub.prev_kv_count > 0)
+        if not has_room or found is None:
+            self._leave_out(applied.revision, applied.deleted)
+            return
+        changes: list[Change] = []
+        batch_bytes = 0
+        for change in found:
+            changes.append(change)
+            batch_bytes += size_bytes(change)
+            if batch_bytes > config.WATCH_ENTRY_BYTES:
+                self._leave_out(applied.revision)
+                return
+        self._queue.append(_Queued(Batch(applied.first_revision, applied.revision, changes), batch_bytes))
+        self._added_bytes += batch_bytes
+        self._through = applied.revision
+
+    def keep_before(self, transaction: Reader, entry: Entry) -> None:
+        """Read the events that a compaction is about to remove and that were left out. To be called before an
+        entry is applied."""
+        if not self._hub.is_watched or not compacts(entry.payload):
+            return
+        try:
+            self._keep_before(transaction, entry)
+        except CONCERNS_ALL_DATA:
+            raise
+        except Exception as error:
+            log_failure("who lacks the events that are being compacted is told", error)
+
+    def _keep_before(self, transaction: Reader, entry: Entry) -> None:
+        self._leave_out(State.load(transaction).revision)
+        while self._left_out and self._left_out[0].last <= self._hub.revision:
+            self._left_out.popleft()
+        if not self._left_out:
+            return
+        first = max(self._hub.revision + 1, self._kept_through + 1, self._left_out[0].first)
+        # At the compacted revision the events stay, but not what was there before them.
+        compacted = _compacted_by(entry) - (self._hub.prev_kv_count == 0)
+        last = min(self._left_out[-1].last, compacted)
+        while first <= last and len(self._kept) < config.MAX_KEPT_BATCHES:
+            batch = read_batch(transaction, first, last, wants_prev=True)
+            if batch.compacted_revision > first:
+                return
+            self._kept.append(batch)
+            self._kept_through = batch.last
+            first = batch.last + 1
+
+    def _leave_out(self, last: int, keys: tuple[bytes, bytes | None] | None = None) -> None:
+        """Note that the queue lacks the events up to `last`, as far as they are not in it."""
+        first = max(self._through, self._hub.revision) + 1
+        if first <= last:
+            left_out = LeftOut(first, last, keys)
+            self._left_out.append(left_out)
+            self._queue.append(left_out)
+            self._through = last
+
+    # Trio's thread.
+
+    def take(self, first: int, last: int) -> Batch | None:
+        """Return the events from revision `first` on, as far as they are here; None if they are to be read
+        from the tables. `last` is the last revision that the node knows to be applied."""
+        self._drop_before(first)
+        if self._queue and isinstance(head := self._queue[0], LeftOut) and head.keys is not None:
+            return Batch(first, head.last, (), left_out=head.keys)
+        taken: list[Batch] = []
+        taken_bytes = 0
+        while self._queue and taken_bytes < config.WATCH_READ_BYTES:
+            head = self._queue[0]
+            if isinstance(head, LeftOut) or head.batch.first > last:
+                break
+            taken.append(head.batch)
+            taken_bytes += head.size_bytes
+            self._queue.popleft()
+        self._taken_bytes += taken_bytes
+        return from_revision(first, taken) if taken else None
+
+    def left_out_through(self, first: int, last: int) -> int:
+        """Return up to which revision the events are to be read from the tables."""
+        self._drop_before(first)
+        head = self._queue[0] if self._queue else None
+        return min(head.last, last) if isinstance(head, LeftOut) else last
+
+    def kept(self, first: int) -> Batch | None:
+        """Return the events from `first` on that were kept before a compaction, if there are any."""
+        while self._kept and self._kept[0].last < first:
+            self._kept.popleft()
+        if not self._kept or self._kept[0].first > first:
+            return None
+        return from_revision(first, [self._kept.popleft()])
+
+    def _drop_before(self, first: int) -> None:
+        while self._queue:
+            head = self._queue[0]
+            if isinstance(head, LeftOut):
+                if head.last >= first:
+                    return
+            elif head.batch.last >= first:
+                return
+            else:
+                self._taken_bytes += head.size_bytes
+            self._queue.popleft()
+
+
+def log_failure(consequence: str, error: Exception) -> None:
+    """Log an error in serving watches, which ends one of them at most."""
+    log.error("unexpected error in a watch", method=METHOD, consequence=consequence, exc_info=error)
+
+
+def _compacted_by(entry: Entry) -> int:
+    """Return the highest revision at which an entry compacts."""
+    return max(
+        rpc_pb2.CompactionRequest.FromString(request).revision
+        for group in decode_payload(entry.payload).groups
+        for kind, request in zip(group.kinds, group.requests, strict=True)
+        if kind == Kind.COMPACT
+    )
+
+
+def from_revision(first: int, batches: list[Batch]) -> Batch:
+    """Return batches that follow each other as one that begins with `first`."""
+    changes = batches[0].changes if len(batches) == 1 else [it for batch in batches for it in batch.changes]
+    if batches[0].first < first:
+        changes = [change for change in changes if change.revision >= first]
+    return Batch(first, batches[-1].last, changes)
+
+
+def size_bytes(change: Change) -> int:
+    """Return about how much memory a change takes."""
+    return len(change.event) + len(change.with_prev or b"") + config.WATCH_CHANGE_OVERHEAD_BYTES
+
+
+def read_batch(reader: Reader, first: int, last: int, wants_prev: bool, only: Wanted | None = None) -> Batch:
+    """Return the events from `first` on, in whole revisions, up to `last` or to the bound on bytes. Of
+    compacted revisions there are none. Changes that are not wanted may be left out."""
+    changes: list[Change] = []
+    batch_bytes = 0
+    try:
+        for change in read_changes(reader, first, last, wants_prev=wants_prev, wanted=only):
+            if batch_bytes >= config.WATCH_READ_BYTES and change.revision > changes[-1].revision:
+                return Batch(first, changes[-1].revision, changes)
+            changes.append(change)
+            batch_bytes += size_bytes(change)
+    except Compacted as compacted:
+        kept = read_batch(reader, compacted.revision, last, wants_prev, only)
+        return replace(kept, first=first, compacted_revision=compacted.revision)
+    return Batch(first, last, changes)

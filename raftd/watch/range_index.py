@@ -1,0 +1,129 @@
+"""An index of watched ranges: finds those that hold a key, among ten thousand, without looking at each.
+
+A range is (start, end) with start ≤ key < end; `end` None is no end. Members of one range share a `Group`.
+Groups of a single key are found in a dictionary, all others in an interval tree that lies flat in a sorted
+list and is built anew now and then; ranges that were added since are looked through one by one.
+"""
+
+from collections.abc import Iterator
+from typing import Final, Generic, TypeVar
+
+from raftd.shared.etcd.key_ranges import area_of
+
+T = TypeVar("T")
+
+KeyRange = tuple[bytes, bytes | None]
+
+REBUILD_AFTER: Final = 64
+"""Ranges that are looked through one by one before the tree is built anew, or an eighth of its size."""
+
+
+def key_range(key: bytes, range_end: bytes) -> KeyRange:
+    """Return the range for etcd's (key, range_end): no `range_end` means the one key, b"\0" no end; an empty
+    key is the least one."""
+    return area_of(key or b"\x00", range_end)
+
+
+class Group(Generic[T]):
+    """The members of one range, in the order in which they came."""
+
+    __slots__ = ("end", "members", "start")
+
+    def __init__(self, start: bytes, end: bytes | None) -> None:
+        self.start = start
+        self.end = end
+        self.members: dict[T, None] = {}
+
+    def holds(self, key: bytes) -> bool:
+        return self.start <= key and (self.end is None or key < self.end)
+
+
+class RangeIndex(Generic[T]):
+    """Invariant: every group with members is in `_groups`, and there either a single key's (`_keys`), or in
+    `_tree`, or in `_recent`. Emptied groups stay in the tree until it is built anew.
+    """
+
+    def __init__(self) -> None:
+        self._groups: dict[KeyRange, Group[T]] = {}
+        self._keys: dict[bytes, Group[T]] = {}
+        self._recent: list[Group[T]] = []
+        self._tree: list[Group[T]] = []
+        self._max_ends: list[bytes | None] = []
+        self._emptied = 0
+
+    def add(self, range_: KeyRange, member: T) -> Group[T]:
+        group = self._groups.get(range_)
+        if group is None:
+            start, end = range_
+            group = self._groups[range_] = Group(start, end)
+            if end == start + b"\x00":
+                self._keys[start] = group
+            else:
+                self._recent.append(group)
+        group.members[member] = None
+        return group
+
+    def remove(self, group: Group[T], member: T) -> None:
+        del group.members[member]
+        if group.members:
+            return
+        del self._groups[group.start, group.end]
+        if group.end == group.start + b"\x00":
+            del self._keys[group.start]
+        else:
+            self._emptied += 1
+
+    def groups(self) -> list[Group[T]]:
+        return list(self._groups.values())
+
+    def only(self) -> Group[T] | None:
+        """Return the group if there is but one."""
+        return next(iter(self._groups.values())) if len(self._groups) == 1 else None
+
+    def matching(self, key: bytes) -> Iterator[Group[T]]:
+        """Return every group whose range holds `key`."""
+        single = self._keys.get(key)
+        if single is not None:
+            yield single
+        if max(len(self._recent), self._emptied) > max(REBUILD_AFTER, len(self._tree) // 8):
+            self._rebuild()
+        for group in self._recent:
+            if group.members and group.holds(key):
+                yield group
+        yield from self._search(key)
+
+    def _rebuild(self) -> None:
+        found = [group for group in (*self._tree, *self._recent) if group.members]
+        found.sort(key=lambda group: group.start)
+        self._tree, self._recent, self._emptied = found, [], 0
+        self._max_ends = [group.end for group in found]
+        self._fill(0, len(found))
+
+    def _fill(self, low: int, high: int) -> None:
+        """Set `_max_ends[middle]` to the greatest end of the subtree [low, high)."""
+        if high - low <= 1:
+            return
+        middle = (low + high) // 2
+        self._fill(low, middle)
+        self._fill(middle + 1, high)
+        for begin, end in ((low, middle), (middle + 1, high)):
+            if begin < end:
+                mine, theirs = self._max_ends[middle], self._max_ends[(begin + end) // 2]
+                self._max_ends[middle] = None if mine is None or theirs is None else max(mine, theirs)
+
+    def _search(self, key: bytes) -> Iterator[Group[T]]:
+        pending = [(0, len(self._tree))]
+        while pending:
+            low, high = pending.pop()
+            if low >= high:
+                continue
+            middle = (low + high) // 2
+            max_end = self._max_ends[middle]
+            if max_end is not None and max_end <= key:
+                continue
+            pending.append((low, middle))
+            group = self._tree[middle]
+            if group.start <= key:
+                if group.members and (group.end is None or key < group.end):
+                    yield group
+                pending.append((middle + 1, high))

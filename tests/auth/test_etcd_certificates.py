@@ -1,0 +1,176 @@
+"""A node, and a proxy before one, with certificates as an etcd has them: made without a name of ours."""
+
+import base64
+import json
+import ssl
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+from cryptography.hazmat.primitives.serialization import Encoding
+
+from clientctl.client import Client
+from clientctl.tls import Tls
+from raftd.shared.process.daemon import Shell
+from tests.processes.cluster import run, run_python
+from tests.shared.certificates import SERVING
+from tests.shared.etcd_certificates import TOOLS, EtcdAuthority
+from tests.shared.http import Answer, get
+from tests.support.client_port import serving_by_tls
+
+PORT_FLAGS = ("--cert-file", "--key-file", "--trusted-ca-file")
+KEY = base64.b64encode(b"k").decode()
+MASTERS = {"O": "system:masters", "CN": "kube-apiserver-etcd-client"}
+
+programs = pytest.mark.parametrize("program", ["raftd", "proxyd"])
+
+
+@dataclass(frozen=True)
+class Port:
+    """A client port. `made` has the certificates of its clients."""
+
+    address: str
+    process: Shell
+    made: EtcdAuthority
+
+    def tls(self, name: str) -> Tls:
+        """Return the files that a client with this certificate gives; without a name it has none."""
+        cert, key = (str(self.made.directory / f"{name}.{ending}") for ending in ("crt", "key"))
+        return Tls(str(self.made.path), cert, key) if name else Tls(str(self.made.path))
+
+    def context(self, name: str) -> ssl.SSLContext:
+        """Return the same for HTTP/1.1."""
+        files = self.tls(name)
+        context = ssl.create_default_context(cafile=files.cacert)
+        if name:
+            context.load_cert_chain(files.cert, files.key)
+        return context
+
+    async def ask(self, name: str, path: str, request: Any = None) -> Answer:
+        context = self.context(name)
+        if request is None:
+            return await get(self.address, path, tls=context)
+        return await get(self.address, path, method="POST", body=json.dumps(request).encode(), tls=context)
+
+
+@asynccontextmanager
+async def serving(
+    program: str, made: EtcdAuthority, more: Sequence[str] = (), flags: Sequence[str] = PORT_FLAGS
+) -> AsyncIterator[Port]:
+    """Start the node with a certificate of `made`, and the proxy, which the node knows by its name."""
+    made.issue_server()
+    node = made.flags("server", *flags)
+    proxy = None
+    if program == "proxyd":
+        made.issue("proxy", {"CN": "root"}, uris=["raftd://t/proxy/p1"])
+        node, proxy = made.flags("server", *PORT_FLAGS), [*node, *more]
+        proxy += made.flags("proxy", "--cert", "--key", "--cacert")
+    else:
+        node += more
+    async with serving_by_tls(made.directory, "t", node, proxy) as (address, process):
+        yield Port(address, process, made)
+
+
+async def may_do_everything(port: Port, name: str) -> None:
+    """By gRPC, and by JSON what only administrators may."""
+    async with Client([port.address], tls=port.tls(name)) as client:
+        await client.put(b"k", b"v")
+        assert (await client.get(b"k")).kvs[0].value == b"v"
+    assert json.loads((await port.ask(name, "/v3/kv/range", {"key": KEY})).text)["count"] == "1"
+    assert "hash" in json.loads((await port.ask(name, "/v3/maintenance/hash", {})).text)
+    raised = await port.ask(name, "/v3/maintenance/alarm", {"action": "DEACTIVATE", "alarm": "NOSPACE"})
+    assert raised.status == 200
+    assert json.loads((await port.ask(name, "/health")).text)["health"] == "true"
+
+
+@programs
+@pytest.mark.parametrize("tool", TOOLS)
+async def test_a_client_by_the_same_authority_may_do_everything(
+    tmp_path: Path, program: str, tool: str
+) -> None:
+    made = EtcdAuthority(tmp_path, TOOLS[tool])
+    made.issue("client", MASTERS)
+    async with serving(program, made, ["--client-cert-auth"]) as port:
+        await may_do_everything(port, "client")
+
+
+@programs
+async def test_who_is_not_let_in(tmp_path: Path, program: str) -> None:
+    made = EtcdAuthority(tmp_path, TOOLS["openssl"])
+    other = EtcdAuthority(tmp_path / "other", TOOLS["openssl"])
+    other.issue("stranger", MASTERS)
+    for ending in ("crt", "key"):
+        (tmp_path / "other" / f"stranger.{ending}").rename(tmp_path / f"stranger.{ending}")
+    made.issue("expired", MASTERS, start_days=-2, end_days=-1)
+    made.issue("serving", {"CN": "n1"}, purposes=[SERVING])
+    made.issue("node", MASTERS, uris=["raftd://t/node/n1"])
+    made.issue("elsewhere", MASTERS, uris=["raftd://another/admin/root"])
+    made.issue("misspelt", MASTERS, uris=["RAFTD://t/client/alice"])
+    made.issue("limited", MASTERS, uris=["raftd://t/client/alice"])
+    revoked = tmp_path / "revoked.crl"
+    made.revoke(revoked, made.issue("revoked", MASTERS), encoding=Encoding.DER)
+    async with serving(program, made, ["--client-crl-file", str(revoked)]) as port:
+        for name in ("", "stranger", "expired", "serving"):
+            with pytest.raises((trio.BrokenResourceError, ssl.SSLError)):
+                await port.ask(name, "/health")
+        for name in ("revoked", "node", "elsewhere", "misspelt"):
+            assert (await port.ask(name, "/v3/kv/range", {"key": KEY})).status == 401, name
+        assert (await port.ask("limited", "/v3/kv/range", {"key": KEY})).status == 200
+        assert (await port.ask("limited", "/v3/maintenance/hash", {})).status == 403
+
+
+@programs
+async def test_without_certificates_of_clients(tmp_path: Path, program: str) -> None:
+    made = EtcdAuthority(tmp_path, TOOLS["openssl"])
+    async with serving(program, made, flags=PORT_FLAGS[:2]) as port:
+        await may_do_everything(port, "")
+
+
+async def test_a_proxy_before_a_node_that_asks_for_no_certificate(tmp_path: Path) -> None:
+    """The node does not know the proxy, and serves it as any other client."""
+    made = EtcdAuthority(tmp_path, TOOLS["openssl"])
+    made.issue_server()
+    made.issue("proxy", {"CN": "p1"}, uris=["raftd://t/proxy/p1"])
+    made.issue("client", MASTERS)
+    node = made.flags("server", *PORT_FLAGS[:2])
+    proxy = [*made.flags("server", *PORT_FLAGS), *made.flags("proxy", "--cert", "--key", "--cacert")]
+    async with serving_by_tls(tmp_path, "t", node, proxy) as (address, process):
+        await may_do_everything(Port(address, process, made), "client")
+
+
+@programs
+async def test_new_files_count_while_it_runs(tmp_path: Path, program: str) -> None:
+    made = EtcdAuthority(tmp_path, TOOLS["openssl"])
+    client = made.issue("client", MASTERS)
+    revoked = tmp_path / "revoked.crl"
+    made.revoke(revoked)
+    async with serving(program, made, ["--client-crl-file", str(revoked)]) as port:
+        assert (await port.ask("client", "/v3/kv/range", {"key": KEY})).status == 200
+        made.revoke(revoked, client)
+        for reload in port.process.on_reload:
+            await reload()
+        assert (await port.ask("client", "/v3/kv/range", {"key": KEY})).status == 401
+
+
+@pytest.mark.needs("etcdctl", "curl")
+@pytest.mark.processes
+@programs
+async def test_stock_programs(tmp_path: Path, program: str) -> None:
+    made = EtcdAuthority(tmp_path, TOOLS["kubeadm"])
+    made.issue("client", MASTERS)
+    async with serving(program, made, ["--client-cert-auth"]) as port:
+        url = f"https://{port.address}"
+        files = made.flags("client", "--cert", "--key", "--cacert")
+        for ctl in (run, run_python):
+            name = "etcdctl" if ctl is run else "clientctl"
+            assert (await ctl(name, "--endpoints", url, *files, "put", "k", "v")).stdout == "OK\n"
+            assert (await ctl(name, "--endpoints", url, *files, "get", "k")).stdout == "k\nv\n"
+        asked = await run("curl", "--silent", *files, f"{url}/health")
+        assert json.loads(asked.stdout)["health"] == "true"
+        body = json.dumps({"key": KEY})
+        asked = await run("curl", "--silent", *files, "--data", body, f"{url}/v3/kv/range")
+        assert json.loads(asked.stdout)["count"] == "1"

@@ -1,0 +1,19 @@
+"""A cluster that is not what a benchmark needs is described by what is wrong with it."""
+
+from pathlib import Path
+
+import pytest
+
+from bench.clusters.cluster_under_test import ClusterFailed, Subject
+from bench.clusters.layout import open_layout, plan
+from raftd.shared.process.ports import PortGuard
+
+
+async def test_nodes_that_do_not_answer_are_named(tmp_path: Path) -> None:
+    guard = PortGuard()
+    try:
+        subject = Subject(plan(tmp_path, open_layout(tmp_path, 2, 0, guard)), None, {}, {})
+        with pytest.raises(ClusterFailed, match=r"in agreement after .*: n1, n2 did not answer"):
+            await subject.until_steady(0.5, 0)
+    finally:
+        guard.close()

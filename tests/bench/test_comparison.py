@@ -1,0 +1,59 @@
+"""Which runs a comparison consists of, and at which rate an open loop goes."""
+
+from collections import Counter
+from pathlib import Path
+from typing import Any
+
+from bench.generator.peer_load import PeerLoad
+from bench.trials.comparison import EQUAL_RATE, WAYS, order, rate_for, tasks
+
+
+def test_every_way_does_every_task_in_each_round_but_stock_clients_the_equal_rate() -> None:
+    runs = Counter((number, task.name, way.name) for number, task, way in order(3, tasks(quick=False)))
+    assert set(runs.values()) == {1}
+    closed = [task for task in tasks(quick=False) if task is not EQUAL_RATE]
+    assert len(runs) == 3 * (len(closed) * len(WAYS) + len(WAYS) - 1)
+    assert (1, EQUAL_RATE.name, "stock") not in runs
+
+
+def test_who_comes_first_changes() -> None:
+    first = [
+        next(way.name for number, _, way in order(4, [tasks(quick=True)[0]]) if number == n)
+        for n in (1, 2, 3, 4)
+    ]
+    assert len(set(first)) == 4
+
+
+def test_even_a_quick_one_reads_at_64_and_256_clients() -> None:
+    assert {task.clients for task in tasks(quick=True) if task.operation == "get"} == {64, 256}
+
+
+def test_the_equal_rate_is_half_of_what_etcd_reached_in_the_same_round_by_either_generator() -> None:
+    def run(
+        number: int, way: str, ops_per_s: float, what: str = "put", rate: float | None = None
+    ) -> dict[str, Any]:
+        return {"round": number, "way": way, "what": what, "ops_per_s": ops_per_s, "rate": rate}
+
+    runs = [
+        run(1, "etcd", 9000),
+        run(2, "etcd", 3000),
+        run(2, "etcd", 5000),
+        run(2, "proxy", 7000),
+        run(2, "etcd", 8000, "linearizable get"),
+        run(2, "etcd", 6000, rate=6000),
+    ]
+    assert rate_for(EQUAL_RATE, 2, runs) == 2500
+    assert rate_for(EQUAL_RATE, 1, runs) == 4500
+    assert rate_for(tasks(quick=True)[0], 1, runs) is None
+
+
+def test_a_compiled_client_brings_what_programs_send_beside_puts_and_gets(tmp_path: Path) -> None:
+    """For stock clients and etcd alone: no other client has them."""
+    command = tmp_path / "load"
+    command.write_text("#!/bin/sh\n")
+    command.chmod(0o755)
+    others = [task for task in tasks(quick=False, peer_load=PeerLoad(str(command))) if task.stock_operation]
+    assert {task.clients for task in others} == {1, 64, 256}
+    ways = {way.name for _, task, way in order(1, others)}
+    assert ways == {"stock", "etcd"}
+    assert others[0].name == "update if unchanged, else get, 1 client"

@@ -1,0 +1,67 @@
+"""Makes `surface-etcdctl.json`: the verbs of etcdctl and their flags, from its help texts.
+
+    python -m tests.clientctl.etcdctl_surface /usr/bin/etcdctl OTHER_RELEASE_OF_ETCDCTL
+
+writes the verbs and flags that any of these releases has, and those of `NEWER`.
+"""
+
+import json
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+SURFACE = Path(__file__).with_name("surface-etcdctl.json")
+NEWER = {
+    "": {"--max-request-bytes": "value", "--max-recv-bytes": "value"},
+    "get": dict.fromkeys(("--min-create-rev", "--max-create-rev", "--min-mod-rev", "--max-mod-rev"), "value"),
+    "del": {"--range": "switch"},
+    "make-mirror": {"--rev": "value", "--max-txn-ops": "value"},
+}
+"""What etcdctl 3.6 has in addition, of which there is no package."""
+_FLAG = re.compile(r"^\s+(?:(-\w), )?(--[\w-]+)(\[=\w+\])?", re.MULTILINE)
+
+
+def help_of(program: str, *verb: str) -> str:
+    """Return the help text of a verb, or of the program itself."""
+    words = [program, *verb, "--help"]
+    return subprocess.run(
+        words, capture_output=True, text=True, check=True, env={**os.environ, "ETCDCTL_API": "3"}
+    ).stdout
+
+
+def flags(text: str) -> dict[str, str]:
+    """Return the flags in a help text, each with `switch` or `value`. A switch shows its default in
+    brackets."""
+    found = {}
+    for short, long, default in _FLAG.findall(text):
+        for spelling in (short, long):
+            if spelling:
+                found[spelling] = "switch" if default else "value"
+    return found
+
+
+def surface(program: str) -> dict[str, dict[str, str]]:
+    """Return the flags of each verb and each group of verbs. The empty name has the global flags."""
+    text = help_of(program)
+    names = re.findall(r"^\t(\S+(?: \S+)*)\t", text.partition("COMMANDS:")[2], re.MULTILINE)
+    groups = {name.partition(" ")[0] for name in names if " " in name}
+    verbs = {
+        name: flags(help_of(program, *name.split()).partition("GLOBAL OPTIONS:")[0])
+        for name in sorted({*names, *groups})
+    }
+    return {"": flags(text), **verbs}
+
+
+def main(programs: list[str]) -> None:
+    """Write what any of the programs has."""
+    together = {verb: dict(found) for verb, found in NEWER.items()}
+    for program in programs:
+        for verb, found in surface(program).items():
+            together.setdefault(verb, {}).update(found)
+    SURFACE.write_text(json.dumps(together, indent=1, sort_keys=True) + "\n")
+
+
+if __name__ == "__main__":
+    main(sys.argv[1:])

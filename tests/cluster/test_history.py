@@ -1,0 +1,151 @@
+"""The past of keys, and the way back, at a node, at a proxy and at an etcd."""
+
+import math
+from contextlib import asynccontextmanager
+
+import pytest
+import trio
+
+from clientctl import Client
+from clientctl.config import HISTORY_CHANGES
+from clientctl.errors import NotDone
+from clientctl.history import Change, differences, history, take_back
+from raftd.shared.pb.rpc_pb2 import StatusResponse
+from tests.auth.test_authentication import a_server, run
+from tests.clientctl.real_etcd import start_etcd, until_it_serves
+from tests.node.serving import BOUND_S
+
+ways = pytest.mark.parametrize(
+    "way", ["node", "proxy", pytest.param("etcd", marks=pytest.mark.needs("etcd"))]
+)
+
+
+@asynccontextmanager
+async def a_client(directory, way):
+    if way != "etcd":
+        async with a_server(directory, way) as (address, _), Client([address], timeout=BOUND_S) as client:
+            yield client
+        return
+    process, address = start_etcd(directory)
+    try:
+        await until_it_serves(address)
+        async with Client([address], timeout=BOUND_S) as client:
+            yield client
+    finally:
+        process.kill()
+        process.wait()
+
+
+async def values(client):
+    return {pair.key: pair.value for pair in (await client.get("", from_key=True)).kvs}
+
+
+@ways
+async def test_the_changes_of_keys(tmp_path, way):
+    async with a_client(tmp_path, way) as client:
+        lease = (await client.lease_grant(1000)).ID
+        await client.put("a/1", "one")
+        await client.put("a/2", "two", lease=lease)
+        await client.put("b", "other")
+        await client.delete("a/", prefix=True)
+        await client.put("a/1", "new")
+        one = [Change(2, b"a/1", b"one", 1), Change(5, b"a/1", None), Change(6, b"a/1", b"new", 1)]
+        found = await history(client, "a/1")
+        assert ([*found.changes], found.revision, found.oldest_revision) == (one, 6, 1)
+        found = await history(client, "a/", prefix=True)
+        two = [Change(3, b"a/2", b"two", 1, lease), Change(5, b"a/2", None)]
+        assert [*found.changes] == sorted([*one, *two], key=lambda it: (it.revision, it.key))
+        assert found.newest_deletion == 5
+        assert [*(await history(client, "a/", prefix=True, limit=1)).changes] == one[-1:]
+        assert not (await history(client, "c")).changes
+        await client.compact(4)
+        found = await history(client, "a/1")
+        assert ([*found.changes], found.oldest_revision) == (one, 4)  # the newest version stays
+        await client.compact(6)
+        assert [*(await history(client, "a/1")).changes] == one[-1:]
+        assert not (await history(client, "a/2")).changes
+
+
+@pytest.mark.parametrize(
+    ("version", "waits"),
+    [("3.4.23", True), ("3.4.25", False), ("3.5.7", True), ("3.5.8", False), ("3.6.8", False)],
+)
+async def test_only_some_etcds_are_waited_for(tmp_path, monkeypatch, version, waits):
+    """Those that may tell a watch too early that it has all."""
+    async with a_client(tmp_path, "node") as client:
+        await client.put("a", "v")
+
+        async def status(endpoint, *, timeout):
+            return StatusResponse(version=version)
+
+        monkeypatch.setattr(client, "status", status)
+        monkeypatch.setattr("clientctl.history.QUIET_S", 0.05 if waits else math.inf)
+        began = trio.current_time()
+        with trio.fail_after(BOUND_S):
+            assert len((await history(client, "a")).changes) == 1
+        assert trio.current_time() >= began + (0.05 if waits else 0)
+
+
+@ways
+async def test_the_way_back(tmp_path, way):
+    async with a_client(tmp_path, way) as client:
+        for number in range(300):  # more than one transaction's operations
+            await client.put(f"a/{number}", str(number))
+        before = await values(client)
+        await client.put("a/5", "changed")
+        await client.delete("a/1", "a/5")
+        await client.put("a/new", "n")
+        now = await values(client)
+        lost = (await differences(client, "a/", prefix=True, revision=301)).deleted()
+        assert {each.key for each in lost.keys} == before.keys() - now.keys()
+        assert await take_back(client, lost)
+        assert await values(client) == {**before, b"a/5": b"changed", b"a/new": b"n"}
+        everything = await differences(client, "a/", prefix=True, revision=301)
+        await client.put("a/5", "somebody else's")
+        assert not await take_back(client, everything)
+        assert (await values(client))[b"a/5"] == b"somebody else's"
+        assert await take_back(client, await differences(client, "a/", prefix=True, revision=301))
+        assert await values(client) == before
+        assert not (await differences(client, "a/", prefix=True, revision=301)).keys
+
+
+async def test_what_is_compacted_cannot_come_back(tmp_path):
+    async with a_client(tmp_path, "node") as client:
+        for value in ("1", "2", "3"):
+            await client.put("a", value)
+        await client.compact(3)
+        with pytest.raises(NotDone, match="compacted"):
+            await differences(client, "a", revision=2)
+
+
+async def test_the_command_line(tmp_path):
+    async with a_server(tmp_path, "node") as (address, _):
+
+        async def clientctl(*arguments):
+            with trio.fail_after(BOUND_S):
+                return await run("clientctl", address, *arguments)
+
+        await clientctl("put", "a/1", "one\ttab")
+        await clientctl("put", "a/2", "two")
+        await clientctl("del", "a/", "--prefix")
+        lines = ["4\tdelete\ta/2", "4\tdelete\ta/1", "3\tput\ta/2\ttwo", "2\tput\ta/1\tone\\ttab"]
+        assert await clientctl("history", "a/", "--prefix") == (0, lines)
+        assert await clientctl("history", "b") == (1, [])
+        status, (*shown, complaint) = await clientctl("undelete", "a/", "--prefix")
+        assert (status, shown) == (2, ["put a/1", "put a/2"])
+        assert "give --yes" in complaint
+        told = ["put a/1", "put a/2", "2 keys are as they were at revision 3"]
+        assert await clientctl("undelete", "a/", "--prefix", "--yes") == (0, told)
+        assert await clientctl("get", "a/2") == (0, ["a/2", "two"])
+        status, (complaint,) = await clientctl("undelete", "a/", "--prefix", "--yes")
+        assert (status, "nothing to bring back from revision 3" in complaint) == (1, True)
+        status, (complaint,) = await clientctl("undelete", "b")
+        assert (status, "nothing was deleted" in complaint) == (1, True)
+        await clientctl("del", "a/2")
+        async with Client([address], timeout=BOUND_S) as client, trio.open_nursery() as nursery:
+            for number in range(HISTORY_CHANGES + 1):  # more than `history` shows
+                nursery.start_soon(client.put, "a/1", str(number))
+        told = ["put a/2", "1 key is as it was at revision 5"]
+        assert await clientctl("undelete", "a/", "--prefix", "--yes") == (0, told)
+        told = ["delete a/2", "1 key is as it was at revision 2"]
+        assert await clientctl("undelete", "a/2", "--rev", "2", "--exactly", "--yes") == (0, told)

@@ -1,0 +1,40 @@
+"""What a client knows about its user. It is told each new password as soon as the change is requested."""
+
+import random
+
+from clientctl.errors import KeyValueError
+from raftd.shared import errors
+from tests.full_stack.cluster import Cluster
+from tests.histories.access import Need, permits
+from tests.histories.records import Credentials
+
+ROOT_PASSWORD = "secret"
+
+
+class Account:
+    def __init__(self, cluster: Cluster, user: str) -> None:
+        self.user = user if cluster.has_users else ""
+        self.story = cluster.story
+        self.was_rejected = False
+        """True if the last sign-in failed for its password."""
+        self._facts = cluster.history.facts
+
+    def password(self, which: str = "current") -> str:
+        """Return the "first", "empty" or "current" password. After a rejection the latter is a guess among
+        those that may be valid: a change can fail, or take effect late."""
+        begun = -float("inf") if which == "first" else self.story.now
+        known = list(filter(None, self._facts.possible(("password", self.user), begun, self.story.now)))
+        if which == "empty" or not known:
+            return ""
+        return known[0] if which == "first" else random.choice(known) if self.was_rejected else known[-1]
+
+    def explains(self, error: KeyValueError, needs: list[Need], since: float) -> bool:
+        """True if the user's permissions can be why a stream that began at `since` has ended."""
+        is_early = self.user and error.text == errors.USER_EMPTY.text  # a node has yet to apply AuthEnable
+        return is_early or not self.surely_may(needs, since)
+
+    def surely_may(self, needs: list[Need], since: float) -> bool:
+        """True if the user has had these permissions and one password since a time."""
+        now = self.story.now
+        credentials = Credentials(self.user, self.password())
+        return not self.user or permits(self._facts, all, credentials, needs, since, now)

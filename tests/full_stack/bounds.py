@@ -1,0 +1,66 @@
+"""Small values for the product's bounds, so that a history of seconds meets them."""
+
+from functools import partialmethod
+
+from raftd.core.config import RaftConfig
+from raftd.kv.limits import LIMITS
+from raftd.store import Store, Writer
+from tests.full_stack.system.seams import product_modules
+
+SHORT_LOG = {
+    "ENTRIES_TRIMMED_TOGETHER": (2, 8),
+    "log_cache_bytes": (0, 1000),
+    "apply_commit_delay_ms": (50, 500),
+}
+"""Together these make snapshots necessary."""
+OTHERS = {
+    "MAX_PENDING_COMMANDS": (16,),
+    "MAX_UNCOMMITTED_ROWS": (20,),
+    "ROWS_HANDED_OVER": (4,),
+    "SNAPSHOT_MESSAGE_BYTES": (4096,),
+    "WATCH_ENTRY_BYTES": (1, 500),
+    "WATCH_READ_BYTES": (1, 1000),
+    "WATCH_OUTBOX_BYTES": (200,),
+    "WATCH_KEPT_BATCHES": (1, 4),
+    "WATCH_RECENT_REVISIONS": (2,),
+    "SESSION_OPERATIONS": (2,),
+    "max_append_bytes": (100,),
+    "max_inflight_appends": (2,),
+    "compaction_step_rows": (2, 16),
+    "keys_deleted_at_once": (1,),
+    "deletion_step_rows": (1,),
+    "max_sessions": (3,),
+    "session_idle_ms": (2500,),
+}
+ALWAYS = {"ROOM_BYTES": 1 << 17, "JOURNAL_BYTES": 1 << 16, "DEFRAGMENT_GAIN_BYTES": 0, "OTHERS_WELL_S": 0.2}
+"""Small files are quicker, a short journal lets the log's database show its trimming soon, and every
+defragmentation rewrites the tables."""
+
+
+def set_bound(name: str, value: int) -> None:
+    """Set a constant of any module, a field of `Limits`, or an argument of `RaftConfig` or `Writer`."""
+    if name == "log_cache_bytes":
+        _commit_each_write()
+    if name.isupper():
+        modules = [module for module in product_modules() if name in vars(module)]
+        assert modules, f"no module has the bound {name}"
+        for module in modules:
+            setattr(module, name, value)
+    elif hasattr(LIMITS, name):
+        object.__setattr__(LIMITS, name, value)
+    else:
+        owner = RaftConfig if hasattr(RaftConfig, name) else Writer
+        owner.__init__ = partialmethod(owner.__init__, **{name: value})
+
+
+def _commit_each_write() -> None:
+    """Keep the journal empty, for it must hold less than the core's cache. The store trims its log only while
+    the journal has records, so it is told to."""
+    tidy = Store.tidy_log
+
+    def trim_and_tidy(store: Store) -> None:
+        store._trim_log()
+        tidy(store)
+
+    set_bound("MAX_JOURNAL_BYTES", 0)
+    Store.tidy_log = trim_and_tidy

@@ -1,0 +1,136 @@
+"""Bugs that are put back into the running product, to show that histories notice them."""
+
+import gc
+from collections.abc import Iterator
+from pathlib import Path
+from types import CodeType, FunctionType
+from typing import NamedTuple
+
+from tests.full_stack.system.seams import product_modules
+
+
+class Bug(NamedTuple):
+    package: str
+    before: str
+    """Stands once in the package, in a function."""
+    after: str
+    """Has as many lines."""
+
+    def file(self) -> Path:
+        files = [Path(it.__file__) for it in product_modules() if it.__name__.startswith(self.package)]
+        places = [file for file in files for _ in range(file.read_text().count(self.before))]
+        assert len(places) == 1, f"{self.package} has {self.before!r} {len(places)} times"
+        return places.pop()
+
+    def put_back(self) -> None:
+        """Give all functions of the file their changed code."""
+        file = self.file()
+        module = compile(file.read_text().replace(self.before, self.after), file, "exec")
+        changed = {_place(code): code for code in _within(module)}
+        for function in gc.get_objects():
+            if type(function) is FunctionType and _place(function.__code__) in changed:
+                function.__code__ = changed[_place(function.__code__)]
+
+
+def _place(code: CodeType) -> tuple[str, str, int]:
+    return code.co_filename, code.co_qualname, code.co_firstlineno
+
+
+def _within(code: CodeType) -> Iterator[CodeType]:
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield constant
+            yield from _within(constant)
+
+
+BUGS = {
+    "leader-decides-before-it-has-applied-its-log": Bug(
+        "raftd.node",
+        "self._cluster_clock.take_office()",
+        "self._cluster_clock.take_office(); self._decisions.revision = self.revision",
+    ),
+    "leader-decides-ahead-of-an-executed-command": Bug(
+        "raftd.kv", "self.revision is None and index >= self._executed_index", "self.revision is None"
+    ),
+    "leader-keeps-outcomes-after-losing-its-term": Bug(
+        "raftd.node", "self._decisions.leave_office()", "pass"
+    ),
+    "leader-keeps-versions-of-its-earlier-term": Bug(
+        "raftd.kv", "self._is_in_office = True", "self._is_in_office = True; return"
+    ),
+    "leader-answers-for-an-overwritten-entry": Bug(
+        "raftd.node", "pending.get(entry.term)", "pending[max(pending)]"
+    ),
+    "outcome-is-applied-twice": Bug("raftd.kv", "self._sessions.record_all(session, results)", "pass"),
+    "session-forgets-executed-commands": Bug("raftd.kv", "sessions.record(session, result)", "pass"),
+    "session-calls-an-unknown-outcome-not-done": Bug(
+        "clientctl", "Outcome.UNKNOWN if is_uncertain else Outcome.NOT_DONE", "Outcome.NOT_DONE"
+    ),
+    "proxy-calls-an-unknown-outcome-not-done": Bug(
+        "proxyd", "UNKNOWN_OUTCOME if result.outcome == Outcome.UNKNOWN else", "None or"
+    ),
+    "proxy-never-returns-to-a-node": Bug("proxyd", "self._kept.remove(address)", "pass"),
+    "proxy-resumes-a-watch-too-late": Bug(
+        "proxyd", "start_revision=feed.next_revision,", "start_revision=feed.next_revision + 1,"
+    ),
+    "proxy-hides-a-compaction-from-a-watch": Bug(
+        "proxyd", "max(watch.next_revision, self.next_revision) < compact_revision", "False"
+    ),
+    "proxy-counts-on-events-that-it-has-dropped": Bug("proxyd", "self.first_kept = dropped.last + 1", "pass"),
+    "follower-reads-without-asking": Bug(
+        "raftd.services", "linearizable=not is_serializable,", "linearizable=False,"
+    ),
+    "lease-gets-no-time-from-a-new-leader": Bug("raftd.duties", "now_ms + _ms(lease) + grace_ms", "now_ms"),
+    "lease-is-not-prolonged-by-a-renewal": Bug(
+        "raftd.duties", "max(countdown.deadline_ms, now_ms + _ms(countdown.lease))", "countdown.deadline_ms"
+    ),
+    "lease-is-forgotten-by-a-new-leader": Bug("raftd.duties", "heapq.heapify(self._heap)", "self._heap = []"),
+    "lease-leaves-its-keys": Bug("raftd.kv", "self._store.delete_attached(lease.id,", "(lease.id,"),
+    "watch-of-a-client-resumes-at-the-present": Bug(
+        "clientctl", "request.start_revision = self.next_revision", "pass"
+    ),
+    "watch-skips-a-revision-after-catching-up": Bug(
+        "raftd.watch",
+        "max(watcher.next_revision, batch.last + 1)",
+        "max(watcher.next_revision, batch.last + 2)",
+    ),
+    "policy-inherits-the-cache-of-valid-tokens": Bug(
+        "raftd.kv",
+        "return replace(policy, revision=policy.revision + 1, **changes)",
+        "new = replace(policy, revision=policy.revision + 1, **changes); new._names.update(policy._names); "
+        "return new",
+    ),
+    "policy-inherits-the-cache-of-permissions": Bug(
+        "raftd.kv",
+        "return replace(policy, revision=policy.revision + 1, **changes)",
+        "new = replace(policy, revision=policy.revision + 1, **changes); new._areas.update(policy._areas); "
+        "return new",
+    ),
+    "proxy-retries-a-refused-watch-in-silence": Bug(
+        "proxyd",
+        "if failure is not None and is_permanent(failure):",
+        "if failure is not None and is_permanent(failure) and await trio.sleep(0.1):",
+    ),
+    "proxy-retries-a-refused-call": Bug(
+        "proxyd", "if error is not None and is_permanent(error):", "if False:"
+    ),
+    "password-hash-is-ignored": Bug("raftd.services", "elif request.hashedPassword:", "elif False:"),
+    "lease-is-renewed-by-any-user": Bug(
+        "raftd.services", "if not self._unary.is_unrestricted(call.user):", "if False:"
+    ),
+    "tokens-survive-auth-disable": Bug("raftd.kv", "enabled=False, token_key=token_key", "enabled=False"),
+    "proxy-sees-no-alarms-with-users": Bug(
+        "proxyd", "if can_ask else self._reported()", "if can_ask else []"
+    ),
+    "proxy-shows-a-node-that-is-cut-off-as-healthy": Bug(
+        "proxyd", "view.leader == self.leader.member_id else LEADERLESS", "True else LEADERLESS"
+    ),
+    "node-reports-health-without-asking-the-leader": Bug(
+        "raftd.shared.process", 'checks = self._checks["readyz"]', 'checks = self._checks["livez"]'
+    ),
+    "abandoned-lock-call-releases-its-retry": Bug("raftd.shared", "compare=[is_first], failure=", "success="),
+    "lock-is-granted-to-the-second-in-line": Bug("raftd.shared", "if not before.kvs:", "if not before.more:"),
+    "journal-is-not-synced": Bug(
+        "raftd.store", "sync_data(self._descriptor)\n        self.used_bytes", "\n        self.used_bytes"
+    ),
+}

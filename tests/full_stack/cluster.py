@@ -1,0 +1,169 @@
+"""The machines on which raftd and proxyd run, and what a service manager does for them."""
+
+from pathlib import Path
+
+import outcome
+import trio
+
+from proxyd import server as proxyd
+from proxyd.options import ProxyConfiguration
+from raftd.lifecycle import startup as raftd
+from raftd.options import NodeConfiguration
+from raftd.peers.bootstrap import FormationRefused
+from raftd.shared.process.daemon import SHUTDOWN_S, Shell
+from raftd.store import StoreRefused
+from tests.full_stack.addresses import NODE_NAMES, endpoint_of, host_of, peer_url_of
+from tests.full_stack.story import Story
+from tests.full_stack.system.disks import Disks, hand_on
+from tests.full_stack.system.network import Network
+from tests.full_stack.system.process import Process
+from tests.full_stack.system.world import World
+from tests.full_stack.vocabulary import PROXIES, QUEUES, SCHEDULE
+from tests.histories.records import History
+
+SPARE_NODES = 2
+"""So many can be added in one history."""
+KEPT_ENTRIES = 4
+NOTIFY_S = 1.0
+SHAPE = {"nodes": 3, "proxies": 2, "users": 0, "busy_ms": 0}
+"""The settings that describe a cluster, and their defaults. With `users 1` authentication is enabled;
+`busy_ms` is `Process.round_s` of the nodes."""
+
+
+class Cluster:
+    def __init__(
+        self, world: World, story: Story, folder: Path, nodes: int, proxies: int, users: int, busy_ms: int
+    ) -> None:
+        self.busy_ms = busy_ms
+        self.has_users = bool(users)
+        self.proxies = PROXIES[:proxies]
+        self.history = History(queues=tuple(map(str.encode, (*QUEUES, SCHEDULE))))
+        self.restore_options: dict[str, object] = {}
+        """Further options of nodes, once the cluster is restored from a backup."""
+        self.world, self.story, self.folder = world, story, folder
+        self.network, self.disks = Network(world), Disks(world)
+        self.first_nodes = NODE_NAMES[:nodes]
+        self.possible_nodes = NODE_NAMES[: nodes + SPARE_NODES]
+        self.servers = {name: Server(self, name) for name in (*self.first_nodes, *self.proxies)}
+        self._random = world.random("roles")
+
+    @property
+    def nodes(self) -> list[str]:
+        return [name for name in self.servers if name in NODE_NAMES]
+
+    @property
+    def leader(self) -> str | None:
+        """The node that believes to lead in the highest term."""
+        leaders = {self.servers[name].term_led: name for name in self.nodes}
+        return leaders[max(leaders)] if any(leaders) else None
+
+    def server_in(self, role: str) -> str:
+        """Return the server that has a role or name; any node, if none has."""
+        name = self.leader if role == "leader" else role
+        followers = [node for node in self.nodes if node != self.leader]
+        return name if name in self.servers else self._random.choice(followers or self.nodes)
+
+
+class Server:
+    """A machine with raftd or proxyd."""
+
+    def __init__(self, cluster: Cluster, name: str) -> None:
+        self.name, self.host = name, host_of(name)
+        self.process: Process | None = None
+        self.may_be_removed = False
+        self._cluster = cluster
+        self._shell = Shell({})
+        self._lives = 0
+        self._is_wanted = False
+
+    @property
+    def runs(self) -> bool:
+        return self.process is not None and self.process.is_alive
+
+    @property
+    def term_led(self) -> int:
+        """0 if it does not lead."""
+        program = self._shell.program
+        return program.node.raft.term if self.runs and program and program.node.leads else 0
+
+    @property
+    def _directory(self) -> Path:
+        return self._cluster.folder / f"{self.name}.{self._lives}"
+
+    def start(self) -> None:
+        """Start the program, or do so as soon as it has stopped."""
+        self._is_wanted = True
+        if not self.runs:
+            before = self._directory
+            self._lives += 1
+            hand_on(before, self._directory)
+            self._shell = Shell({})
+            self.process = Process(self._cluster.world, self.host, self._lives, self._main, self._ended)
+            self.process.round_s = 0.0 if self.name in PROXIES else self._cluster.busy_ms / 1000
+
+    def stop(self) -> None:
+        """SIGTERM."""
+        self._is_wanted = False
+        if self.runs and not self._shell.shutdown_requested.is_set():
+            self.process.call(self._shell.shutdown_requested.set)
+
+    def advance_clock(self, seconds: float) -> None:
+        """Advance a node's cluster time right now, even if the node is frozen."""
+        if self.runs and (program := self._shell.program):
+            program.node._cluster_clock.advance(int(seconds * 1000))
+            self.process.call(program.node.announce)
+
+    def lose_data(self) -> None:
+        """Kill the program. It will start with an empty directory."""
+        self.kill()
+        self._lives += 1
+
+    def kill(self, *, loses_power: bool = False) -> None:
+        self.process.is_alive = False
+        self._cluster.network.close_all(self.host, silently=loses_power)
+        if loses_power:
+            self._cluster.disks.lose_power(self._directory)
+
+    async def _main(self) -> None:
+        async def cancel_when_overdue() -> None:
+            await self._shell.shutdown_requested.wait()
+            running.relative_deadline = SHUTDOWN_S
+
+        with trio.CancelScope() as running:
+            trio.lowlevel.spawn_system_task(cancel_when_overdue)
+            if self.name in PROXIES:
+                endpoints = tuple(map(endpoint_of, self._cluster.nodes))
+                options = ProxyConfiguration(
+                    endpoints=endpoints, listen_addr=endpoint_of(self.name), notify_s=NOTIFY_S
+                )
+                await proxyd.run(options, self._shell)
+            else:
+                await raftd.run(self._node_options(), self._shell)
+
+    def _node_options(self) -> NodeConfiguration:
+        is_first = self.name in self._cluster.first_nodes
+        members = self._cluster.first_nodes if is_first else self._cluster.nodes
+        return NodeConfiguration(
+            name=self.name,
+            data_dir=self._directory,
+            listen_client_urls=(f"http://{endpoint_of(self.name)}",),
+            listen_peer_urls=(peer_url_of(self.name),),
+            initial_cluster=tuple((name, peer_url_of(name)) for name in members),
+            initial_cluster_state="new" if is_first else "existing",
+            snapshot_count=KEPT_ENTRIES,
+            watch_progress_s=NOTIFY_S,
+            **self._cluster.restore_options,
+        )
+
+    def _ended(self, result: outcome.Outcome) -> None:
+        self.kill()
+        story = self._cluster.story
+        story.tell(f"{self.name} has ended")
+        if isinstance(result, outcome.Error):
+            _, others = BaseExceptionGroup("", [result.error]).split((StoreRefused, FormationRefused))
+            if others or not self.may_be_removed:
+                story.fail("a server has crashed", result.error)
+        elif not self._shell.shutdown_requested.is_set():
+            story.fail("a server has stopped by itself", self.name)
+        elif self._is_wanted:
+            self.start()

@@ -1,0 +1,110 @@
+"""The end of a history: a bare majority must serve; then all is healed, must come to rest, and is judged."""
+
+import math
+import re
+from functools import partial
+
+from tests.full_stack.addresses import ROOT_CLIENT
+from tests.full_stack.clients import Client
+from tests.full_stack.restoring import restore
+from tests.full_stack.stage import Stage
+from tests.histories.check import check
+from tests.histories.revisions import Revisions
+from tests.histories.watches import watch_problem
+
+LAST_STEP_S = 0.3
+"""The time that the last step has before the healing."""
+LEASES_WAITED_SHARE = 0.15
+"""This share of the histories waits for the last leases to expire. The others jump ahead in cluster time."""
+
+
+def end(stage: Stage) -> None:
+    """Raises Failed, or notes a problem."""
+    stage.wait(LAST_STEP_S)
+    stage.faults.heal()
+    if stage.operator.has_raised_alarm:
+        _check_health(stage)
+        stage.operator.begin(stage.operator.await_no_alarms)
+        stage.finish_steps("an alarm cannot be cleared")
+    late_clients = _serve_by_majority(stage)
+    stage.story.tell("all is healed")
+    stage.faults.heal()
+    if stage.known.observed:
+        stage.client(ROOT_CLIENT).begin(stage.client(ROOT_CLIENT).lead_until_observed)
+        stage.finish_steps("an observer is silent")
+    if stage.cluster.world.random("ending").random() > LEASES_WAITED_SHARE:
+        stage.time.jump(hours=0.01)
+    stage.administrator.begin(stage.administrator.await_no_leases)
+    stage.finish_steps("a lease does not expire")
+    if stage.wait_until(partial(_have_watches_ended, stage)):
+        for client in late_clients:
+            client.begin(client.insist_on_permitted_key)
+        stage.finish_steps("a permitted call fails forever")
+        stage.administrator.begin(stage.administrator.await_equal_tables)
+        stage.finish_steps("the replicas do not become equal")
+        if stage.story.report.counts["health reports"]:
+            _check_health(stage)
+        stage.wait_until(partial(_have_watches_ended, stage))
+    _judge(stage)
+    if stage.operator.backup and not stage.story.report.problem:
+        restore(stage, stage.operator.backup)
+
+
+def _check_health(stage: Stage) -> None:
+    stage.finish_steps("a healed cluster does not serve")
+    stage.operator.begin(partial(stage.operator.await_true_health, _voters(stage)))
+    stage.finish_steps("a reported health stays wrong")
+
+
+def _serve_by_majority(stage: Stage) -> list[Client]:
+    """Return the clients that are to call later: a new token must not be what revives their watches."""
+    cluster = stage.cluster
+    voters = _voters(stage)
+    lost = cluster.world.random("minority").sample(voters, max(0, len(voters) - 1) // 2)
+    stage.story.tell(f"a majority is healed; cut off: {', '.join(lost) or 'nobody'}")
+    is_probed = stage.story.report.counts["health reports"]
+    for name in lost:
+        stage.faults.isolate(cluster.servers[name], "nodes" if is_probed else "all", math.inf)
+    if lost and is_probed:
+        stage.operator.begin(partial(stage.operator.await_shown_unhealthy, lost[0]))
+        stage.expect("a node that is cut off is shown as healthy", lambda: not stage.operator.unfinished)
+    watching = {watch.client for watch in cluster.history.watches if watch.caught_up and cluster.has_users}
+    stage.client(ROOT_CLIENT)
+    for name, client in stage.clients.items():
+        if name not in watching:
+            client.begin(client.insist_on_permitted_key)
+    stage.finish_steps("a majority does not serve")
+    return [client for name, client in stage.clients.items() if name in watching]
+
+
+def _voters(stage: Stage) -> list[str]:
+    """Return who votes. If that may be changing, it has to be settled first."""
+    administrator = stage.administrator
+    if not administrator.has_changed_members:
+        return stage.cluster.nodes
+    stage.story.tell("all is healed until the members are known")
+    stage.expect("a healed cluster does not serve", lambda: not administrator.unfinished)
+    administrator.begin(administrator.list_members)
+    stage.expect("a healed cluster does not serve", lambda: not administrator.unfinished)
+    servers = stage.cluster.servers
+    members = administrator.members.items()
+    return [name for name, member in members if not member.isLearner and not servers[name].may_be_removed]
+
+
+def _have_watches_ended(stage: Stage) -> bool:
+    """True if no watch lacks its last events only."""
+    revisions = Revisions(stage.replicas.events())
+    problems = (watch_problem(watch, revisions) for watch in stage.known.history.watches)
+    return not any("never shows" in problem for problem in problems if problem)
+
+
+def _judge(stage: Stage) -> None:
+    events = stage.replicas.events()
+    verdict = check(stage.known.history, events)
+    stage.story.count("writes done without an answer", verdict.unanswered_writes)
+    for problem in verdict.problems:
+        wording = re.match(r"[^:,A-Z]*", problem)[0]
+        stage.story.fail(re.sub(r" \S*\d\S*", " …", wording).strip(), problem)
+    for key, lease in {event.kv.key: event.kv.lease for event in events}.items():
+        if lease:
+            stage.story.fail("a key outlives all leases", f"{key!r} of lease {lease}")

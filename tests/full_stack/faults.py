@@ -1,0 +1,131 @@
+"""What can befall a machine for some time."""
+
+from collections.abc import Callable, Iterable
+from functools import partial
+from itertools import product
+
+from tests.full_stack.addresses import CLIENTS, MACHINES, NODE_NAMES, host_of
+from tests.full_stack.cluster import Cluster, Server
+from tests.full_stack.system.network import Link
+from tests.full_stack.vocabulary import PROXIES, means
+from tests.histories.records import Jump
+
+GROUPS = {"all": MACHINES, "nodes": NODE_NAMES, "proxies": PROXIES, "clients": CLIENTS}
+
+
+class Time:
+    """Cluster time: the clock of leases, sessions and tokens."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+
+    @means("jumps {hours} h ahead", feature="jumps")
+    def jump(self, hours: float) -> None:
+        self._cluster.history.jumps.append(Jump(self._cluster.story.now, hours * 3600))
+        for name in self._cluster.nodes:
+            self._cluster.servers[name].advance_clock(hours * 3600)
+
+
+class Faults:
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._cures: list[Callable[[], object]] = []
+
+    def names(self, who: str) -> Iterable[str]:
+        """Return the machines of a group, or the one with a role or name."""
+        if who in GROUPS:
+            return GROUPS[who]
+        name = self._cluster.server_in(who)
+        if name != who:
+            self._cluster.story.tell(f"{who}: {name}")
+        return [name]
+
+    def heal(self) -> None:
+        """End all faults now."""
+        while self._cures:
+            self._cures.pop()()
+
+    @means("is killed for {seconds} s", 3)
+    def kill(self, server: Server, seconds: float) -> None:
+        server.kill()
+        self._cure_after(seconds, server.start)
+
+    @means("loses power for {seconds} s", 2)
+    def cut_power(self, server: Server, seconds: float) -> None:
+        server.kill(loses_power=True)
+        self.isolate(server, "all", seconds)
+        self._cure_after(seconds, server.start)
+
+    @means("is stopped for {seconds} s")
+    def stop(self, server: Server, seconds: float) -> None:
+        server.stop()
+        self._cure_after(seconds, server.start)
+
+    @means("freezes for {seconds} s", 2)
+    def freeze(self, server: Server, seconds: float) -> None:
+        server.process.is_frozen = True
+        self._cure_after(seconds, server.process.thaw)
+
+    @means("is cut off from {others} for {seconds} s", 4)
+    def isolate(self, server: Server, others: str, seconds: float) -> None:
+        self._cut(self._both_ways(server, others), seconds)
+
+    @means("is not heard by {others} for {seconds} s")
+    def mute(self, server: Server, others: str, seconds: float) -> None:
+        self._cut(self._links([server.name], self.names(others)), seconds)
+
+    @means("does not hear {others} for {seconds} s")
+    def deafen(self, server: Server, others: str, seconds: float) -> None:
+        self._cut(self._links(self.names(others), [server.name]), seconds)
+
+    @means("has up to {ms} ms to {others} for {seconds} s", 2)
+    def delay_links(self, server: Server, ms: int, others: str, seconds: float) -> None:
+        for link in self._both_ways(server, others):
+            link.delay_s = ms / 1000
+            self._cure_after(seconds, partial(setattr, link, "delay_s", 0.0))
+
+    @means("loses its connections", 2)
+    def reset(self, server: Server) -> None:
+        self._cluster.network.reset(server.host)
+
+    @means("takes {ms} ms for a sync for {seconds} s", 2)
+    def delay_disk(self, server: Server, ms: int, seconds: float) -> None:
+        self._delay(self._cluster.disks.delays_s, server.host, ms / 1000, seconds)
+
+    @means("has a disk that hangs for {seconds} s")
+    def hang_disk(self, server: Server, seconds: float) -> None:
+        self._delay(self._cluster.disks.delays_s, server.host, seconds, seconds)
+
+    @means("runs {thread} {ms} ms late for {seconds} s", 3)
+    def delay_thread(self, server: Server, thread: str, ms: int, seconds: float) -> None:
+        self._delay(server.process.thread_delays_s, thread, ms / 1000, seconds)
+
+    def _delay(self, delays_s: dict[str, float], what: str, delay_s: float, seconds: float) -> None:
+        delays_s[what] = delay_s
+        self._cure_after(seconds, partial(delays_s.pop, what, None))
+
+    def _links(self, sources: Iterable[str], targets: Iterable[str]) -> list[Link]:
+        pairs = product(map(host_of, sources), map(host_of, targets))
+        return [self._cluster.network.link(source, target) for source, target in pairs if source != target]
+
+    def _both_ways(self, server: Server, others: str) -> list[Link]:
+        names = self.names(others)
+        return self._links([server.name], names) + self._links(names, [server.name])
+
+    def _cut(self, links: list[Link], seconds: float) -> None:
+        def add(cuts: int) -> None:
+            for link in links:
+                link.cut_since = link.cut_since if link.cuts else self._cluster.world.now
+                link.cuts += cuts
+
+        add(1)
+        self._cure_after(seconds, partial(add, -1))
+
+    def _cure_after(self, seconds: float, cure: Callable[[], object]) -> None:
+        def cure_once() -> None:
+            if cure in self._cures:
+                self._cures.remove(cure)
+                cure()
+
+        self._cures.append(cure)
+        self._cluster.world.after(seconds, cure_once)

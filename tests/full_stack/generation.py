@@ -1,0 +1,137 @@
+"""The script of a seed. Each has its own features and mix of steps, and calls cluster around its faults."""
+
+import re
+from random import Random
+
+from tests.full_stack import bounds
+from tests.full_stack.addresses import ADMINISTRATOR, GRPC_CLIENTS, JSON_CLIENTS, OPERATOR, USER_ADMIN
+from tests.full_stack.faults import Faults
+from tests.full_stack.plots import PLOTS
+from tests.full_stack.script import Script, Setting, Step
+from tests.full_stack.stage import SUBJECTS, TIME
+from tests.full_stack.vocabulary import BLANKS, KEYS, NODES, PROXIES, sentences
+
+SIZES = (1, 1, 2, *(3,) * 11, 5)
+FEATURES = {
+    "users": 0.55,
+    "json": 0.5,
+    "locks": 0.35,
+    "jumps": 0.45,
+    "members": 0.25,
+    "alarms": 0.2,
+    "defragmentation": 0.2,
+    "backups": 0.2,
+    "health": 0.3,
+    "recipes": 0.25,
+}
+"""The share of the seeds that draws each, independently of the others."""
+EVENTS = {
+    ADMINISTRATOR: ({"members"}, (1, 4)),
+    USER_ADMIN: ({"users"}, (0, 5)),
+    OPERATOR: ({"alarms", "defragmentation", "backups", "health"}, (2, 4)),
+    TIME: ({"jumps"}, (1, 3)),
+}
+"""The features with which a subject takes steps, and how many it takes."""
+SCALES = (1,) * 9 + (3,)
+"""Factors for the length, the calls and the faults. Most histories are short, so that there can be many."""
+LONG_DURATION = re.compile(r"for [2-9]\.\d s")
+"""Only long histories have these."""
+LENGTH_S = (0.5, 1.8)
+CLIENTS_USED = (2, 4)
+CALLS = (8, 20)
+FAULTS_MAX = 4
+VICTIMS = (*NODES, *PROXIES, "leader", "leader", "nodes")
+EMPHASES = (0.02, 1, 1, 4)
+"""Factors for the weight of a sentence."""
+CALLS_AROUND_S = (-0.008, -0.004, -0.002, 0.005, 0.05, 0.6)
+CALLS_AROUND = 3
+"""How many of these delays are drawn for each fault or change. A call begins within each."""
+LOAD, LOAD_SHARE, LOAD_LEAD_S = "keeps putting {} for 60 ms", 0.5, 0.01
+"""That share of the changes of members, users and time happens under load, which begins so much earlier."""
+WATCHER_SHARE = 0.6
+"""That share of the histories has a watch from start to end, often by a client that does nothing else."""
+CHAINED_SHARE, CHAINED_S = 0.3, 0.1
+"""That share of the faults comes within this time after another."""
+PLOT_SHARE, PROLOGUE_SHARE = 0.3, 0.4
+"""Of the plots the latter share comes before all other steps, which could spoil it."""
+SHORT_LOG_SHARE, SMALL_BOUND_SHARE = 0.5, 0.15
+
+
+def features_of(seed: int) -> list[str]:
+    random = Random(f"{seed} features")
+    return [feature for feature, share in FEATURES.items() if random.random() < share]
+
+
+def script_of(seed: int) -> Script:
+    random, features = Random(seed), features_of(seed)
+    scale = random.choice(SCALES)
+    length_s = scale * random.uniform(*LENGTH_S)
+    times = {
+        subject: [random.uniform(0, length_s) for _ in range(random.randint(*counts))]
+        for subject, (wanted, counts) in EVENTS.items()
+        if not wanted.isdisjoint(features)
+    }
+    changes = [at for subject, its_times in times.items() if subject != OPERATOR for at in its_times]
+    faults: list[float] = []
+    for _ in range(random.randint(scale, scale * FAULTS_MAX)):
+        if faults + changes and random.random() < CHAINED_SHARE:
+            faults.append(random.choice(faults + changes) + random.uniform(0, CHAINED_S))
+        else:
+            faults.append(random.uniform(0, length_s))
+    calls = [random.triangular(0, length_s, 0) for _ in range(scale * random.randint(*CALLS))]
+    around = [
+        (at, most_s) for at in faults + changes for most_s in random.sample(CALLS_AROUND_S, CALLS_AROUND)
+    ]
+    calls += [abs(at + random.uniform(0, most_s)) for at, most_s in around]
+    possible_clients = GRPC_CLIENTS + JSON_CLIENTS * ("json" in features)
+    clients = random.sample(possible_clients, random.randint(*CLIENTS_USED))
+    steps = _steps(random, features, clients, calls) + _steps(random, features, list(VICTIMS), faults)
+    steps += [
+        Step(round(max(0, at - LOAD_LEAD_S), 3), random.choice(clients), LOAD.format(random.choice(KEYS)))
+        for at in changes
+        if random.random() < LOAD_SHARE
+    ]
+    if random.random() < WATCHER_SHARE:
+        steps.append(Step(0.0, random.choice(possible_clients), "watches a..z"))
+    for subject, its_times in times.items():
+        steps += _steps(random, features, [subject], its_times)
+    if random.random() < PLOT_SHARE:
+        plot = _plot(random)
+        if random.random() < PROLOGUE_SHARE:
+            steps = plot + _later(steps, plot[-1].at)
+        else:
+            steps += _later(plot, random.uniform(0, length_s / 2))
+    if scale == 1:
+        steps = [step._replace(words=LONG_DURATION.sub("for 0.7 s", step.words)) for step in steps]
+    users = (Setting("users", 1),) if "users" in features else ()
+    return Script(seed, _settings(random) + users, tuple(sorted(steps)))
+
+
+def _steps(random: Random, features: list[str], names: list[str], times: list[float]) -> list[Step]:
+    known = [it for it in sentences(SUBJECTS.get(names[0], Faults)) if it.feature in ("", *features)]
+    chosen = random.choices(known, [it.weight * random.choice(EMPHASES) for it in known], k=len(times))
+    return [
+        Step(round(at, 3), random.choice(names), sentence.draw(random))
+        for at, sentence in zip(times, chosen, strict=True)
+    ]
+
+
+def _plot(random: Random) -> list[Step]:
+    choices = BLANKS | {
+        "writer": GRPC_CLIENTS,
+        "proxied": [name for name in GRPC_CLIENTS if name.endswith("p1")],
+    }
+    text = random.choice(PLOTS).format_map({name: random.choice(values) for name, values in choices.items()})
+    return list(Script.parse(text).steps)
+
+
+def _later(steps: list[Step], seconds: float) -> list[Step]:
+    return [step._replace(at=round(step.at + seconds, 3)) for step in steps]
+
+
+def _settings(random: Random) -> tuple[Setting, ...]:
+    choices = {"nodes": SIZES, "proxies": (1, 1, 2), "busy_ms": (0, 0, 3, 8)} | (
+        bounds.SHORT_LOG if random.random() < SHORT_LOG_SHARE else {}
+    )
+    choices |= {name: values for name, values in bounds.OTHERS.items() if random.random() < SMALL_BOUND_SHARE}
+    return tuple(Setting(name, random.choice(values)) for name, values in choices.items())

@@ -1,0 +1,26 @@
+"""Leaves out of a script what its failure does not need."""
+
+from collections.abc import Callable
+from dataclasses import replace
+
+from tests.full_stack.script import Script
+
+ATTEMPTS_MAX = 400
+
+
+def shrink(script: Script, fails: Callable[[Script], bool]) -> Script:
+    """Return a script that `fails` too. Within `ATTEMPTS_MAX`, no single step or setting of it can go."""
+    attempts, before = 0, None
+    while script != before:
+        before = script
+        for part in ("steps", "settings"):
+            size = len(getattr(script, part))
+            while size:
+                for start in reversed(range(0, len(getattr(script, part)), size)):
+                    if (attempts := attempts + 1) > ATTEMPTS_MAX:
+                        return script
+                    lines = getattr(script, part)
+                    if fails(shorter := replace(script, **{part: lines[:start] + lines[start + size :]})):
+                        script = shorter
+                size //= 2
+    return script

@@ -1,0 +1,260 @@
+"""TCP between simulated machines. Bytes come in order, late and in any pieces. Over a link that is cut they
+wait, until it is mended or their sender gives up."""
+
+import errno
+import os
+import zlib
+from collections import deque
+from dataclasses import dataclass
+from enum import Enum, auto
+from random import Random
+from typing import NamedTuple, Self
+
+import trio
+
+from tests.full_stack.system.process import Process
+from tests.full_stack.system.readiness import File
+from tests.full_stack.system.world import World
+
+LATENCY_S = (0.000_1, 0.001)
+RETRANSMISSION_S = 0.2
+PARTIAL_SHARE = 0.02
+"""Of so many writes the kernel takes a part only."""
+PROBES = 3
+"""Keepalives within the time after which a silent peer counts as dead."""
+DEAD_AFTER_S = 60
+"""That time, unless a program sets it."""
+
+
+class Flag(Enum):
+    PROBE = auto()
+    END = auto()
+    RESET = auto()
+
+
+class Segment(NamedTuple):
+    content: bytes | Flag
+    arrives_at: float
+
+
+@dataclass
+class Link:
+    """The way from one machine to another."""
+
+    random: Random
+    cuts: int = 0
+    """The faults that cut it now."""
+    cut_since: float = 0.0
+    delay_s: float = 0.0
+    """Segments take up to so much longer."""
+
+    def latency_s(self) -> float:
+        return self.random.uniform(*LATENCY_S) + self.random.uniform(0, self.delay_s)
+
+
+class Network:
+    def __init__(self, world: World) -> None:
+        self.world = world
+        self.listeners: dict[str, Listener] = {}
+        self.sockets: list[Socket] = []
+        """The open ones."""
+        self.digest = 0
+        """A checksum of all bytes that have arrived, and of their times."""
+        self._links: dict[tuple[str, str], Link] = {}
+
+    def link(self, source: str, target: str) -> Link:
+        if (source, target) not in self._links:
+            self._links[source, target] = Link(self.world.random(f"link {source} {target}"))
+        return self._links[source, target]
+
+    async def listen(self, address: str) -> list["Listener"]:
+        assert address not in self.listeners, f"{address} is in use"
+        self.listeners[address] = Listener(self, address)
+        return [self.listeners[address]]
+
+    async def connect(self, host: str, port: int) -> "Socket":
+        """Raises ConnectionRefusedError."""
+        process = self.world.running
+        there, back = self.link(process.host, host), self.link(host, process.host)
+        await trio.sleep(there.latency_s() + back.latency_s())
+        while there.cuts or back.cuts:
+            await trio.sleep(RETRANSMISSION_S)
+        listener = self.listeners.get(f"{host}:{port}")
+        if listener is None:
+            raise _error(errno.ECONNREFUSED)
+        near, far = Socket(self, process, there), Socket(self, listener.process, back)
+        near.peer, far.peer = far, near
+        listener.offer(far)
+        return near
+
+    def close_all(self, host: str, *, silently: bool) -> None:
+        """Close the sockets of a process that has ended; `silently`, if its kernel has ended too."""
+        for socket in [it for it in self.sockets if it.process.host == host]:
+            if silently:
+                socket.fail(errno.ECONNRESET)
+            socket.close()
+        for listener in [it for it in self.listeners.values() if it.process.host == host]:
+            listener.close()
+
+    def reset(self, host: str) -> None:
+        """Break all connections of a machine. What is on its way is lost."""
+        for socket in self.sockets:
+            if host in (socket.process.host, socket.peer.process.host):
+                socket.fail(errno.ECONNRESET)
+
+
+class _Endpoint(File):
+    """A socket, and Trio's stream or listener around it."""
+
+    @property
+    def socket(self) -> Self:
+        return self
+
+    async def aclose(self) -> None:
+        self.close()
+
+
+class Listener(_Endpoint):
+    def __init__(self, network: Network, address: str) -> None:
+        self.process = network.world.running
+        self._network = network
+        self._address = address
+        self._waiting: deque[Socket] = deque()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self.close()
+
+    def getsockname(self) -> tuple[str, int]:
+        host, port = self._address.split(":")
+        return host, int(port)
+
+    def offer(self, socket: "Socket") -> None:
+        self._waiting.append(socket)
+        self.is_readable = True
+        self.process.wake()
+
+    async def accept(self) -> "Socket":
+        await trio.lowlevel.wait_readable(self)
+        self.is_readable = len(self._waiting) > 1
+        return self._waiting.popleft()
+
+    def close(self) -> None:
+        if self._network.listeners.get(self._address) is self:
+            del self._network.listeners[self._address]
+            for socket in self._waiting:
+                socket.close()
+
+
+class Socket(_Endpoint):
+    """One end of a connection."""
+
+    def __init__(self, network: Network, process: Process, link: Link) -> None:
+        self.process = process
+        self.peer: Socket
+        self._network = network
+        self._link = link
+        self._port = link.random.getrandbits(32)
+        self._outgoing: deque[Segment] = deque()
+        self._received = b""
+        self._errno = 0
+        self._dead_after_s = DEAD_AFTER_S
+        self._is_taken_over = self._is_closed = self._has_ended = self._is_sending = False
+        network.sockets.append(self)
+
+    def taken_over(self, dead_after_s: int) -> Self:
+        """Leave Trio's stream, and begin with keepalives."""
+        self._is_taken_over, self._dead_after_s = True, dead_after_s
+        self._probe()
+        return self
+
+    async def aclose(self) -> None:
+        if not self._is_taken_over:
+            self.close()
+
+    def getpeername(self) -> tuple[str, int]:
+        return self.peer.process.host, self._port
+
+    def recv(self, most: int) -> bytes:
+        if not self.is_readable:
+            raise BlockingIOError
+        if self._errno and not self._received:
+            raise _error(self._errno)
+        data, self._received = self._received[:most], self._received[most:]
+        self.is_readable = bool(self._received or self._has_ended or self._errno)
+        return data
+
+    def send(self, data: bytes | memoryview) -> int:
+        if self._errno or self._is_closed:
+            raise _error(errno.EPIPE)
+        if data and self._link.random.random() < PARTIAL_SHARE:
+            data = data[: self._link.random.randint(1, len(data))]
+        if data:
+            self._transmit(bytes(data))
+        return len(data)
+
+    def shutdown(self, _how: int) -> None:
+        if not self._errno:
+            self._transmit(Flag.END)
+
+    def close(self) -> None:
+        if not self._is_closed:
+            self._is_closed = True
+            self._network.sockets.remove(self)
+            if not self._errno:
+                self._transmit(Flag.RESET if self._received else Flag.END)
+
+    def fail(self, number: int) -> None:
+        """End the connection on this side, with this errno."""
+        self._errno = number
+        self._outgoing.clear()
+        self._announce()
+
+    def _announce(self) -> None:
+        self.is_readable = True
+        self.process.wake()
+
+    def _probe(self) -> None:
+        if not self._is_closed and not self._errno:
+            self._transmit(Flag.PROBE)
+            self._network.world.after(self._dead_after_s / PROBES, self._probe)
+
+    def _transmit(self, content: bytes | Flag) -> None:
+        world, latency_s = self._network.world, self._link.latency_s()
+        self._outgoing.append(Segment(content, world.now + latency_s))
+        if not self._is_sending:
+            self._is_sending = True
+            world.after(latency_s, self._deliver)
+
+    def _deliver(self) -> None:
+        world = self._network.world
+        while self._outgoing:
+            wait_s = self._outgoing[0].arrives_at - world.now
+            if -wait_s > self._dead_after_s:
+                self.fail(errno.ETIMEDOUT)
+            elif wait_s > 0 or self._link.cuts:
+                world.after(wait_s if wait_s > 0 else RETRANSMISSION_S, self._deliver)
+                return
+            else:
+                self.peer._arrive(self._outgoing.popleft().content)
+        self._is_sending = False
+
+    def _arrive(self, content: bytes | Flag) -> None:
+        network = self._network
+        if content is Flag.RESET:
+            self.fail(errno.ECONNRESET)
+        elif self._is_closed or self._errno:
+            self._transmit(Flag.RESET)
+        elif content is Flag.END:
+            self._has_ended = True
+            self._announce()
+        elif isinstance(content, bytes):
+            network.digest = zlib.crc32(network.world.now.hex().encode() + content, network.digest)
+            self._received += content
+            self._announce()
+
+
+def _error(number: int) -> OSError:
+    return OSError(number, os.strerror(number))

@@ -1,0 +1,128 @@
+"""All that is replaced under the product. Nothing is put back: a history has a real process of its own."""
+
+import base64
+import gc
+import importlib.readers  # noqa: F401 (else each history would import it again)
+import os
+import queue
+import random
+import select
+import socket
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from types import ModuleType
+
+import bcrypt
+import greenlet
+import hpack  # noqa: F401 (likewise)
+import lmdb
+import outcome
+import trio
+
+from raftd.shared.transport.server.listener import listen
+from raftd.shared.transport.sockets import taken_over
+from raftd.store.files.directory import sync_data
+from raftd.store.files.environment import Environment
+from raftd.store.log import journal
+from tests.full_stack.system import threads
+from tests.full_stack.system.disks import SPACE, Database, Disks, pipe
+from tests.full_stack.system.network import Network, Socket
+from tests.full_stack.system.readiness import Epoll
+from tests.full_stack.system.world import World
+
+PACKAGES = ("raftd.", "proxyd.", "clientctl.")
+WORKER = "worker"
+"""The name of the threads of `trio.to_thread`."""
+
+
+def product_modules() -> list[ModuleType]:
+    return [module for name, module in sys.modules.items() if name.startswith(PACKAGES)]
+
+
+def install(world: World, network: Network, disks: Disks) -> None:
+    """Let the product's modules that have been imported run in this world."""
+    gc.disable()  # it would end generators at times that the seed does not tell
+    time.monotonic = time.perf_counter = threading._time = lambda: world.running.current_time()
+    _install_chance(world)
+    _install_threads(world)
+    _install_disks(disks)
+    select.epoll, socket.socket, trio.open_tcp_stream = Epoll, Socket, network.connect
+    _replace(listen, network.listen)
+    _replace(taken_over, Socket.taken_over)
+
+
+def _replace(real: object, simulated: object) -> None:
+    for module in product_modules():
+        vars(module).update({name: simulated for name, value in vars(module).items() if value is real})
+
+
+class _OrderedSet(set):
+    """Yields what was added in that order, instead of by addresses and hashes."""
+
+    def __init__(self, *items: object) -> None:
+        super().__init__(*items)
+        self._places: dict[object, int] = {}
+
+    def add(self, item: object) -> None:
+        super().add(item)
+        self._places.setdefault(item, len(self._places))
+
+    def __iter__(self) -> Iterator[object]:
+        return iter(sorted(super().__iter__(), key=lambda item: self._places.get(item, -1)))
+
+
+def _cheap_salt(*_: object) -> bytes:
+    """Return a salt that depends on the seed alone, with bcrypt's lowest cost: a millisecond for a hash."""
+    return b"$2b$04$" + base64.b64encode(random.randbytes(15), b"./") + b".."
+
+
+def _install_chance(world: World) -> None:
+    seed = random.Random.seed
+    random.Random.seed = lambda self, given: seed(self, random.random() if given is None else given)
+    # The functions of the module are methods of `_inst`, and draw by these two.
+    random.random = random._inst.random = lambda: world.running.random.random()
+    random.getrandbits = random._inst.getrandbits = lambda bits: world.running.random.getrandbits(bits)
+    os.urandom = random._urandom = random.randbytes
+    bcrypt.gensalt = _cheap_salt
+    trio._core._run._ALLOW_DETERMINISTIC_SCHEDULING = True
+    for module in product_modules():
+        vars(module).setdefault("set", _OrderedSet)
+
+
+def _install_threads(world: World) -> None:
+    def start_worker(work: Callable[[], object], deliver: Callable[[object], None], _name: str) -> None:
+        def run() -> None:
+            result = outcome.capture(work)
+            threads.sleep(0)
+            deliver(result)
+
+        threads.Thread(world, run, WORKER).start()
+
+    trio._threads.start_thread_soon = start_worker
+    threading.Thread = partial(threads.Thread, world)
+    threading.Lock = threading._allocate_lock = threads.Lock
+    threading.get_ident = lambda: id(greenlet.getcurrent())
+    queue.SimpleQueue = threads.Queue
+    _replace(ThreadPoolExecutor, threads.Pool)
+    time.sleep = threads.sleep
+
+
+def _install_disks(disks: Disks) -> None:
+    commit = Environment.commit
+
+    def commit_slowly(environment: Environment) -> None:
+        disks.wait()
+        commit(environment)
+        threads.sleep(0)
+
+    Environment.commit = commit_slowly
+    lmdb.open = Database
+    _replace(sync_data, disks.sync)
+    os.fsync, os.pipe = disks.sync, pipe
+    os.statvfs = lambda _: SPACE
+    journal.os = ModuleType("os")
+    vars(journal.os).update(vars(os), pwrite=disks.write)

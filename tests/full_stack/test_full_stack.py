@@ -1,0 +1,130 @@
+"""A few histories in every run, and new ones in campaigns. They fork, so they run outside of pytest."""
+
+import json
+import os
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from random import SystemRandom
+
+import pytest
+
+from tests.full_stack.bugs import BUGS
+from tests.full_stack.generation import script_of
+from tests.full_stack.script import Script
+from tests.full_stack.shrinking import shrink
+from tests.full_stack.stage import check
+from tests.full_stack.story import TOLD_EVENTS
+from tests.simulation.test_campaigns import SEEDS
+
+ROOT = Path(__file__).parents[2]
+STORIES = Path(__file__).parent / "stories"
+
+Record = Callable[[str, object], None]
+
+
+def simulate(*arguments: object, status: int = 0, hash_seed: str = "random") -> str:
+    command = [sys.executable, "-m", "tests.full_stack", *map(str, arguments)]
+    environment = os.environ | {"PYTHONHASHSEED": hash_seed}
+    done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr) == (status, ""), done.stdout + done.stderr
+    return done.stdout
+
+
+def test_a_story_is_replayed_to_the_byte_under_another_hash_seed(tmp_path: Path) -> None:
+    story = simulate("--replay", STORIES / "tour.txt", hash_seed="1")
+    assert [event for event in TOLD_EVENTS if event not in story] == []
+    (tmp_path / "story").write_text(story)
+    assert simulate("--replay", tmp_path / "story", hash_seed="2") == story
+
+
+def test_all_features_together_are_deterministic() -> None:
+    story = simulate("--replay", STORIES / "features.txt", hash_seed="1")
+    signs = (
+        "holds LOCK",
+        "holds ELECTION",
+        "has cached",
+        "claims the tick",
+        "user name is empty",
+        "ALARM NOSPACE",
+        "snapshot",
+        "are restored",
+    )
+    assert [sign for sign in signs if sign not in story] == []
+    assert simulate("--replay", STORIES / "features.txt", hash_seed="2") == story
+
+
+def test_a_short_random_history(record_property: Record) -> None:
+    of_three = (it for it in map(script_of, range(30)) if ("nodes", 3) in it.settings)
+    seed = min(of_three, key=lambda it: it.steps[-1].at).seed
+    record_property("full stack", json.loads(simulate("--seeds", f"{seed}:{seed + 1}")))
+
+
+def test_a_write_that_is_done_twice_is_noticed() -> None:
+    story = simulate("--replay", STORIES / "lost_answer.txt", "--bug", "outcome-is-applied-twice", status=1)
+    assert "FAILED: revision … has no cause" in story
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize(
+    "name",
+    ["unknown_leader", "unknown_leader_while_joining", "watch_while_enabling", "token_check_while_enabling"],
+)
+def test_a_story_that_once_failed(name: str) -> None:
+    simulate("--replay", STORIES / f"{name}.txt")
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "what",
+        "seed x",
+        "soon leader is killed for 1 s",
+        "",
+        "set nodes 99\n0.1 leader is killed for 1 s",
+        "set colour 1\n0.1 leader is killed for 1 s",
+        "-1 leader is killed for 1 s",
+        "0.1 leader is killed for -1 s",
+        "0.1 leader is killed for nan s",
+        "0.1 nobody is killed for 1 s",
+        "0.1 leader dances",
+        "0.1 leader is killed for long s",
+    ],
+)
+def test_a_malformed_story_is_refused_before_it_is_played(line: str) -> None:
+    with pytest.raises(ValueError, match=r"\w"):
+        check(Script.parse(line))
+
+
+def test_random_scripts_are_well_formed() -> None:
+    for seed in range(50):
+        check(script_of(seed))
+
+
+def test_every_bug_can_be_put_back() -> None:
+    assert all(bug.file() for bug in BUGS.values())
+
+
+def test_a_script_shrinks_to_what_its_failure_needs() -> None:
+    script = script_of(0)
+    needed = script.steps[3::20]
+    assert shrink(script, lambda it: set(needed) <= set(it.steps)) == Script(0, (), needed)
+
+
+@pytest.mark.campaign
+def test_new_histories(campaign_seconds: float, record_property: Record) -> None:
+    seeds = f"{SystemRandom().randrange(SEEDS)}:{2 * SEEDS}"
+    record_property("full stack", json.loads(simulate("--seeds", seeds, "--seconds", campaign_seconds)))
+
+
+@pytest.mark.campaign
+def test_a_new_seed_is_one_history() -> None:
+    seed = SystemRandom().randrange(SEEDS)
+    assert simulate("--seed", seed, "--log") == simulate("--seed", seed, "--log")
+
+
+@pytest.mark.campaign
+@pytest.mark.parametrize("bug", BUGS)
+def test_random_histories_catch(bug: str) -> None:
+    simulate("--bugs", bug)

@@ -1,0 +1,217 @@
+"""Who may do what: permissions side by side are one, and every member refuses the same commands."""
+
+from dataclasses import fields, replace
+from typing import cast
+
+import pytest
+
+from raftd.core.messages import Entry, EntryKind
+from raftd.kv.auth import policy as policies
+from raftd.kv.auth.commands import encode_change
+from raftd.kv.auth.policy import Access, Permission, Policy, User
+from raftd.kv.evaluate.evaluator import Decisions
+from raftd.kv.evaluate.leader_cache import Latest
+from raftd.kv.limits import LIMITS
+from raftd.kv.schema.log_entry import Command, Group, Kind, Outcome, encode_payload, single
+from raftd.shared import errors
+from raftd.shared.pb import auth_pb2, rpc_pb2, session_pb2
+from tests.kv.replica import Replica, replay
+
+READ, WRITE, BOTH = Access
+NO_END = b"\0"
+
+
+def policy(*permissions):
+    users = {"root": User(b"", ("root",)), "ann": User(b"", ("r",)), "new": User(b"")}
+    return Policy(enabled=True, users=users, roles={"r": permissions, "root": ()})
+
+
+@pytest.mark.parametrize(
+    ("access", "key", "end", "is_permitted"),
+    [
+        (READ, b"a", b"", True),
+        (READ, b"a", b"c", True),  # two permissions, side by side
+        (READ, b"a", b"c\0", False),
+        (READ, b"b", b"d", False),
+        (WRITE, b"a", b"", False),
+        (WRITE, b"b", b"c", True),
+        (READ, b"k", b"", True),
+        (READ, b"k\0", b"", False),
+        (READ, b"k", b"k\0", True),
+        (READ, b"k", b"l", False),
+        (READ, b"k", NO_END, False),
+        (WRITE, b"x", NO_END, True),
+        (WRITE, b"y", b"z", True),
+        (WRITE, b"y", b"x", False),  # an empty range
+        (READ, b"x", NO_END, False),
+        (READ, b"", b"", False),
+    ],
+)
+def test_a_range_needs_permissions_for_all_of_it(access, key, end, is_permitted):
+    permissions = (
+        Permission(READ, b"a", b"b"),
+        Permission(BOTH, b"b", b"c"),
+        Permission(READ, b"a", b"a\xff"),
+        Permission(READ, b"k", b""),
+        Permission(WRITE, b"x", NO_END),
+    )
+    its = policy(*permissions)
+    assert its.permits("ann", access, key, end) is is_permitted
+    assert its.permits("root", access, key, end)
+    assert not its.permits("new", access, key, end)
+    assert not its.permits("nobody", access, key, end)
+    assert Policy.of_row(its.row()) == its
+
+
+def changes(*requests):
+    """Commands that change users and roles."""
+    return [
+        (Kind.AUTH, 0, 0, encode_change(method, request.SerializeToString())) for method, request in requests
+    ]
+
+
+class Cluster(Replica):
+    """A replica with the users root and ann, who may write "a" and read "b"."""
+
+    def __init__(self):
+        super().__init__()
+        grant = auth_pb2.AuthRoleGrantPermissionRequest
+        self.time_ms = 1
+        for result in self.apply(
+            *changes(
+                ("UserAdd", auth_pb2.AuthUserAddRequest(name="root")),
+                ("UserAdd", auth_pb2.AuthUserAddRequest(name="ann")),
+                ("RoleAdd", auth_pb2.AuthRoleAddRequest(name="r")),
+                ("RoleGrantPermission", grant(name="r", perm={"permType": "WRITE", "key": b"a"})),
+                ("RoleGrantPermission", grant(name="r", perm={"permType": "READ", "key": b"b"})),
+                ("UserGrantRole", auth_pb2.AuthUserGrantRoleRequest(user="ann", role="r")),
+                ("UserGrantRole", auth_pb2.AuthUserGrantRoleRequest(user="root", role="root")),
+                ("AuthEnable", auth_pb2.AuthEnableRequest()),
+            )
+        ):
+            assert not result.code, result.text
+
+    def of(self, user, *commands, session=0):
+        """Return the results of a user's commands, sent together."""
+        group = Group.of(session, 1, commands)
+        payload = encode_payload(self.time_ms, [group], users=[user])
+        return self.apply_entry(Entry(len(self.log) + 2, 1, EntryKind.COMMANDS, payload))
+
+
+def put(number, key, value=b"v"):
+    return Command(Kind.PUT, number, value, key)
+
+
+def error_of(result):
+    return result.code, result.text
+
+
+def test_a_refused_command_changes_nothing_and_the_others_are_done():
+    cluster = Cluster()
+    session = register(cluster, "ann")
+    allowed, refused, last = cluster.of(
+        "ann", put(1, b"a"), put(2, b"b"), put(3, b"a", b"w"), session=session
+    )
+    assert (allowed.code, last.code) == (0, 0)
+    assert error_of(refused) == errors.PERMISSION_DENIED_ERROR
+    assert cluster.call(rpc_pb2.RangeRequest(key=b"a")).kvs[0].value == b"w"
+    assert not cluster.call(rpc_pb2.RangeRequest(key=b"b")).kvs
+
+
+def register(cluster, user):
+    (result,) = cluster.of(user, Command(Kind.REGISTER, 1, b""))
+    assert not result.code
+    return session_pb2.Registered.FromString(result.body).session
+
+
+def test_a_session_and_its_results_are_its_users():
+    """Its id can be guessed, and a result may hold values."""
+    cluster = Cluster()
+    session = register(cluster, "root")
+    secret = rpc_pb2.PutRequest(key=b"b", value=b"new", prev_kv=True).SerializeToString()
+    cluster.of("root", put(1, b"b", b"secret"), Command(Kind.PUT, 2, secret), session=session)
+    (stolen,) = cluster.of("ann", Command(Kind.PUT, 2, secret), session=session)
+    assert stolen.outcome == Outcome.SESSION_EXPIRED
+    assert not stolen.body
+    (repeated,) = cluster.of("root", Command(Kind.PUT, 2, secret), session=session)
+    assert rpc_pb2.PutResponse.FromString(repeated.body).prev_kv.value == b"secret"
+
+
+@pytest.mark.parametrize("user", ["", "stranger"])
+def test_who_is_no_user_takes_no_session_from_others(user):
+    (refused,) = Cluster().of(user, Command(Kind.REGISTER, 1, b""))
+    assert refused.code
+
+
+def test_an_entry_that_takes_a_right_away_counts_for_the_next_command():
+    cluster = Cluster()
+    disable = encode_change("RoleDelete", auth_pb2.AuthRoleDeleteRequest(role="r").SerializeToString())
+    payload = encode_payload(
+        1, [single(Kind.AUTH, disable), Group.of(0, 0, [put(0, b"a")])], users=["root", "ann"]
+    )
+    done, refused = cluster.apply_entry(Entry(len(cluster.log) + 2, 1, EntryKind.COMMANDS, payload))
+    assert not done.code
+    assert error_of(refused) == errors.PERMISSION_DENIED_ERROR
+
+
+@pytest.mark.parametrize(
+    ("method", "request_"),
+    [
+        ("UserChangePassword", auth_pb2.AuthUserChangePasswordRequest(name="bob", hashedPassword="bmV3")),
+        ("UserDelete", auth_pb2.AuthUserDeleteRequest(name="bob")),
+        ("UserRevokeRole", auth_pb2.AuthUserRevokeRoleRequest(name="bob", role="r")),
+        ("RoleRevokePermission", auth_pb2.AuthRoleRevokePermissionRequest(role="r", key=b"a")),
+        ("RoleDelete", auth_pb2.AuthRoleDeleteRequest(role="r")),
+    ],
+)
+def test_a_member_with_warm_caches_refuses_what_a_cold_one_refuses(method, request_):
+    warm = Cluster()
+    for change in changes(
+        ("UserAdd", auth_pb2.AuthUserAddRequest(name="bob", hashedPassword="b2xk")),
+        ("UserGrantRole", auth_pb2.AuthUserGrantRoleRequest(user="bob", role="r")),
+    ):
+        warm.of("root", Command(Kind.AUTH, 0, change[-1]))
+    cached = warm.machine.policy(warm.transaction)
+    bob = cached.signed_in("bob")
+    assert cached.permits(bob, WRITE, b"a")
+    cold = replay(warm.log)
+    change = single(Kind.AUTH, encode_change(method, request_.SerializeToString()))
+    payload = encode_payload(1, [change, Group.of(0, 0, [put(0, b"a")])], users=["root", bob])
+    entry = Entry(len(warm.log) + 2, 1, EntryKind.COMMANDS, payload)
+    done, refused = results = warm.apply_entry(entry)
+    assert not done.code
+    assert refused.code
+    assert cold.apply_entry(entry) == results
+    assert cold.tables() == warm.tables()
+
+
+def test_a_changed_policy_inherits_no_cache():
+    old = policy(Permission(READ, b"a", b""))
+    old.permits("ann", READ, b"a")
+    caches = [it.name for it in fields(old) if not it.compare]
+    assert all(getattr(old, name) for name in caches)
+    assert not any(getattr(replace(old, revision=9), name) for name in caches)
+
+
+def test_a_leader_decides_nothing_for_those_who_may_not():
+    """It leaves the refusal to whoever executes the command."""
+    decisions = Decisions(LIMITS, cast(Latest, None), policy(Permission(WRITE, b"a", b"")))
+    decisions.revision = 5
+    group = Group.of(0, 0, [put(0, b"b")])
+    assert decisions.decide(group, "ann") is None
+    assert decisions.decide(group) is None
+    assert decisions.revision == 5
+
+
+def test_a_password_is_looked_at_once_for_many_keys(monkeypatch):
+    marked = []
+    mark = policies._mark
+    monkeypatch.setattr(policies, "_mark", lambda user: marked.append(user) or mark(user))
+    its = policy(Permission(READ, b"a", b"b"))
+    ann = its.signed_in("ann")
+    marked.clear()
+    assert all(its.permits(ann, READ, b"a%d" % number) for number in range(100))
+    assert not its.permits(ann, WRITE, b"a")
+    assert len(marked) == 1
+    changed = Policy(True, 3, {"ann": User(b"other", ("r",))}, its.roles)
+    assert changed.name_of(ann) is None

@@ -1,0 +1,344 @@
+"""What a leader decides beforehand is what executing the commands comes to, over random histories
+(hazards 33, 87)."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
+from copy import deepcopy
+from functools import partial
+from random import Random
+from typing import Any, cast
+
+import pytest
+from google.protobuf.message import Message
+
+from raftd.core.messages import Entry, EntryKind
+from raftd.core.proposal import NotLeader, Overloaded, Proposed
+from raftd.core.raft import Raft
+from raftd.core.ready import Role
+from raftd.kv import TABLES, StateMachine
+from raftd.kv.evaluate.evaluation import COPIED_BYTES_MAX
+from raftd.kv.evaluate.evaluator import Decisions
+from raftd.kv.evaluate.leader_cache import Latest, Version
+from raftd.kv.limits import Limits
+from raftd.kv.mvcc.store import View
+from raftd.kv.schema.log_entry import (
+    Command,
+    Decided,
+    Group,
+    GroupResults,
+    Kind,
+    Outcome,
+    decode_payload,
+    encode_payload,
+    single,
+)
+from raftd.kv.schema.metadata import State
+from raftd.kv.sessions import RESULTS, SESSIONS, results_in
+from raftd.node.proposals import Proposals, Refusal, Submission
+from raftd.services.request_decoding import check_command
+from raftd.shared.errors import Status
+from raftd.shared.pb import rpc_pb2
+from tests.kv.invariants import check_tables
+from tests.kv.operations import LEASES, random_compaction, random_delete_range, random_put, random_txn
+from tests.kv.replica import Replica, one_by_one
+from tests.kv.test_validation import op_get, op_put, txn
+from tests.support.memory_transaction import MemoryTransaction
+
+LIMITS = Limits(
+    max_sessions=4,
+    session_idle_ms=300,
+    session_touch_ms=40,
+    session_window_commands=12,
+    compaction_step_rows=3,
+    keys_deleted_at_once=6,
+    deletion_step_rows=2,
+)
+TERM = 7
+HOT_KEYS = (b"a", b"b", b"c", b"h", b"a/1", b"a\0", b"long" * 130)
+
+
+class Log:
+    """As much of Raft as `Proposals` asks. It refuses now and then, also what it seemed to take."""
+
+    role = Role.LEADER
+
+    def __init__(self, random: Random) -> None:
+        self._random = random
+        self.entries: list[Entry] = []
+
+    def refusal(self, payload_bytes: int) -> NotLeader | Overloaded | None:
+        return Overloaded(1) if self._random.random() < 0.02 else None
+
+    def propose(self, payload: bytes) -> Proposed | NotLeader | Overloaded:
+        if self._random.random() < 0.01:
+            return Overloaded(1)
+        entry = Entry(len(self.entries) + 2, TERM, EntryKind.COMMANDS, payload)
+        self.entries.append(entry)
+        return Proposed(entry.index, entry.term)
+
+
+class Leader:
+    """A node that leads, and beside it one that executes each command when it is applied. Entries are
+    committed, applied, and committed to the disk at random times."""
+
+    def __init__(self, seed: int, *, as_decided: bool) -> None:
+        self.random = Random(seed)
+        self.as_decided = as_decided
+        self.machine = StateMachine(LIMITS)
+        self.tables, self.expected_tables = MemoryTransaction(TABLES), MemoryTransaction(TABLES)
+        self.on_disk = deepcopy(self.tables)
+        self.latest = Latest(self._read)
+        self.decisions = Decisions(LIMITS, self.latest)
+        self.proposals = Proposals(self.decisions, 1, 1)
+        self.log = Log(self.random)
+        self.time_ms = 0
+        self.committed_index = self.applied_index = 1
+        self.groups: dict[int, list[Group]] = {}
+        """Those of each entry that is not applied, in order."""
+        self.next_number: dict[int, int] = {}
+        self.answers: dict[int, GroupResults] = {}
+        """By the identity of their groups."""
+        self.decided = self.executed = 0
+
+    @contextmanager
+    def _read(self) -> Iterator[View]:
+        yield self.machine.view(self.on_disk)
+
+    # Commands.
+
+    def command(self, number: int) -> Command:
+        while True:
+            kind, request, key = self._request()
+            try:
+                if not key:
+                    check_command(kind, request)
+                return Command(kind, number, request, key)
+            except Status:
+                pass
+
+    def _request(self) -> tuple[Kind, bytes, bytes]:
+        random = self.random
+        revision, compacted = State.load(self.tables).revision, State.load(self.tables).compacted_revision
+        message: Message
+        chosen = random.random()
+        if chosen < 0.3:
+            return Kind.PUT, b"%d" % revision, random.choice(HOT_KEYS)
+        kind, message = Kind.TXN, self._update()
+        if chosen < 0.4:
+            kind, message = Kind.PUT, rpc_pb2.PutRequest(key=random.choice(HOT_KEYS), prev_kv=True)
+        elif chosen < 0.5:
+            key, wants_prev = random.choice(HOT_KEYS), random.random() < 0.5
+            kind, message = Kind.DELETE_RANGE, rpc_pb2.DeleteRangeRequest(key=key, prev_kv=wants_prev)
+        elif chosen < 0.53:
+            kind, message = Kind.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=random.choice(LEASES), TTL=100)
+        elif chosen < 0.57:
+            kind, message = Kind.PUT, random_put(random)
+        elif random.random() < 0.05:  # what nobody can decide beforehand
+            kind, message = random.choice(
+                (
+                    (Kind.DELETE_RANGE, random_delete_range(random)),
+                    (Kind.LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=random.choice(LEASES))),
+                    (Kind.COMPACT, random_compaction(random, revision, compacted)),
+                    (Kind.TXN, random_txn(random, revision)),
+                )
+            )
+        return kind, message.SerializeToString(), b""
+
+    def _update(self) -> rpc_pb2.TxnRequest:
+        """As Kubernetes, Patroni and locks write."""
+        random = self.random
+        key = random.choice(HOT_KEYS)
+        target = random.choice(rpc_pb2.Compare.CompareTarget.values())
+        compare = rpc_pb2.Compare(key=key, target=target)
+        version = self.machine.view(self.tables).get(key)
+        if version is not None and random.random() < 0.8:
+            field = rpc_pb2.Compare.CompareTarget.Name(target).lower().replace("create", "create_revision")
+            field = field.replace("mod", "mod_revision")
+            setattr(compare, field, getattr(version, field))
+        request = txn(op_put(key, value=b"updated"), failure=(op_get(key),))
+        request.compare.append(compare)
+        if random.random() < 0.3:
+            request.success.append(op_get(key))
+        if random.random() < 0.3:
+            request.success.add().request_delete_range.CopyFrom(
+                rpc_pb2.DeleteRangeRequest(key=b"h", prev_kv=True)
+            )
+        return request
+
+    def group(self) -> Group:
+        random = self.random
+        chosen = random.random()
+        if chosen < 0.2:
+            return Group.of(0, 0, [self.command(0)])
+        if not self.next_number or chosen < 0.205:
+            return single(Kind.REGISTER, b"")
+        session = random.choice(list(self.next_number))
+        number = self.next_number[session]
+        if chosen < 0.21:
+            return Group.of(session, 0, [Command(Kind.CLOSE, 0, b"")])
+        if chosen < 0.24:
+            number = max(1, number - random.randrange(4))  # sent again, or late
+        elif chosen < 0.26:
+            number += 2  # those before may come later
+        numbers = range(number, number + random.randint(1, 4))
+        self.next_number[session] = max(self.next_number[session], numbers.stop)
+        return Group.of(session, max(0, number + 1 - random.randrange(8)), list(map(self.command, numbers)))
+
+    def submit(self) -> None:
+        group = self.group()
+
+        def done(answer: GroupResults | Refusal) -> None:
+            assert not isinstance(answer, Refusal)
+            assert id(group) not in self.answers, "answered twice"
+            self.answers[id(group)] = answer
+
+        self.proposals.add(Submission(group, 1, done))
+
+    # What happens to the log.
+
+    def propose(self) -> None:
+        before = len(self.log.entries)
+        self.proposals.propose(cast(Raft, self.log), self.time_ms, as_decided=self.as_decided)
+        for entry in self.log.entries[before:]:
+            proposed = self.proposals._in_log[entry.index][TERM]
+            self.groups[entry.index] = [it.group for it in proposed.submissions]
+            self.decided += len(proposed.decided)
+            self.executed += len(proposed.executed)
+
+    def commit(self) -> None:
+        if self.committed_index <= len(self.log.entries):
+            self.proposals.committed(self.log.entries[self.committed_index - 1])
+            self.committed_index += 1
+
+    def append(self, kind: EntryKind) -> None:
+        """Append an entry without commands: a change of the members, or the no-op of a new term."""
+        self.log.entries.append(Entry(len(self.log.entries) + 2, TERM, kind, b"members"))
+
+    def lead_again(self) -> None:
+        """As if the node had lost its office, and had got it back before anybody else wrote."""
+        self.decisions.leave_office()
+        self.append(EntryKind.NOOP)
+
+    def apply(self) -> None:
+        """Apply the next entry, and execute its commands beside it."""
+        if self.applied_index == self.committed_index:
+            return
+        entry = self.log.entries[self.applied_index - 1]
+        self.applied_index += 1
+        if entry.kind is not EntryKind.COMMANDS:
+            self.machine.apply(self.expected_tables, entry)
+            if entry.kind is EntryKind.NOOP:
+                self.decisions.take_office(entry.index)
+            self.proposals.applied(entry, self.machine.apply(self.tables, entry))
+            return
+        groups = self.groups.pop(entry.index)
+        payload = encode_payload(decode_payload(entry.payload).cluster_time_ms, groups)
+        expected = self.machine.apply(self.expected_tables, Entry(entry.index, TERM, entry.kind, payload))
+        applied = self.machine.apply(self.tables, entry)
+        self.proposals.applied(entry, applied)
+        assert applied.revision == expected.revision
+        assert self.proposals.answered_revision >= applied.revision
+        for group, results in zip(groups, expected.results, strict=True):
+            answer = list(one_by_one(self.answers.pop(id(group))))
+            assert answer == list(one_by_one(results)), group
+            if any(outcome == Outcome.SESSION_EXPIRED for *_, outcome in answer):
+                self.next_number.pop(group.session, None)
+            if group.kinds == bytes([Kind.REGISTER]):
+                place = sum(len(it.kinds) for it in groups[: groups.index(group)])
+                self.next_number[entry.index << 16 | place] = 1
+
+    def write_to_disk(self) -> None:
+        self.on_disk = deepcopy(self.tables)
+        self.latest.committed(self.applied_index, State.load(self.tables).revision)
+
+    def carry_on(self) -> None:
+        self.machine.go_on(self.random.choice((self.tables, self.expected_tables)))
+
+    def check(self) -> None:
+        """Both have the same tables once nothing is left to do later."""
+        for tables in (self.tables, self.expected_tables):
+            while self.machine.go_on(tables):
+                pass
+            check_tables(tables)
+        assert comparable(self.tables) == comparable(self.expected_tables)
+
+
+def comparable(transaction: MemoryTransaction) -> dict[str, dict[bytes, Any]]:
+    """The tables, with each result for itself: those that are decided together may be stored together."""
+    tables = transaction.snapshot()
+    tables[RESULTS] = {
+        key[:8] + number.to_bytes(8): result
+        for key, row in tables[RESULTS].items()
+        for number, result in results_in(int.from_bytes(key[:8]), row).items()
+    }
+    del tables[SESSIONS]
+    return tables
+
+
+@pytest.mark.parametrize("as_decided", [True, False], ids=["decided in the log", "commands in the log"])
+@pytest.mark.parametrize("seed", range(8))
+def test_what_is_decided_is_what_executing_comes_to(seed: int, as_decided: bool) -> None:
+    """With sessions that expire, are closed, evicted or unknown, numbers that come again or late, and
+    commands that nobody can decide beforehand."""
+    leader = Leader(seed, as_decided=as_decided)
+    steps = [leader.submit] * 8 + [leader.propose] * 5 + [leader.commit, leader.apply] * 9
+    steps += [leader.write_to_disk, leader.carry_on, partial(leader.append, EntryKind.MEMBERSHIP)]
+    for step in range(3000):
+        if step % 700 == 50:
+            leader.lead_again()
+        leader.time_ms += leader.random.choice((0, 0, 0, 0, 0, 0, 1, 1, 2, leader.random.randrange(20)))
+        leader.random.choice(steps)()
+    leader.check()
+    assert leader.decided > 100
+    assert leader.executed > 100
+
+
+def test_an_outcome_is_written_once() -> None:
+    """An entry that came to the tables twice would find another revision than its leader."""
+    replica = Replica()
+    payload = encode_payload(0, (), 1, [Decided(0, 0, (0,), (b"k",), (b"v",))])
+    replica.apply_entry(Entry(2, 1, EntryKind.COMMANDS, payload))
+    again = replica.machine.apply(replica.transaction, Entry(3, 1, EntryKind.COMMANDS, payload))
+    assert again.divergence == ("the leader was at revision 1, this member at 2", True)
+
+
+def test_nothing_is_looked_up_in_tables_that_may_be_on_disk() -> None:
+    """The leader's Trio thread would wait for it. Puts that need no look are decided all the same."""
+    latest = Latest(nullcontext)
+    decisions = Decisions(LIMITS, latest)
+    decisions.take_office(0)
+    decisions.revision, latest.is_in_memory = 1, False
+    for operation in (op_get(b"k"), op_put(b"k", prev_kv=True), op_put(b"k", lease=7)):
+        assert decisions.decide(single(Kind.TXN, txn(op_put(b"j"), operation).SerializeToString())) is None
+    assert decisions.decide(single(Kind.TXN, txn(op_put(b"k")).SerializeToString())) is not None
+    assert decisions.decide(Group.of(0, 0, [Command(Kind.PUT, 0, b"v", b"k")])) is not None
+
+
+def test_the_log_does_not_carry_earlier_values_without_bound() -> None:
+    """A put of some bytes that keeps a large value, or asks for it, is executed by each node (hazard 90)."""
+    large = bytes(COPIED_BYTES_MAX // 3)
+    latest = Latest(nullcontext)
+    decisions = Decisions(LIMITS, latest)
+    for fields in ({"ignore_value": True}, {"prev_kv": True, "value": b"v"}):
+        decisions.take_office(0)
+        latest._versions[b"k"] = Version(2, 2, 1, large)
+        decisions.revision = 2
+        put = rpc_pb2.PutRequest(key=b"k", **fields).SerializeToString()
+        decided = decisions.decide(Group.of(0, 0, [Command(Kind.PUT, 0, put)] * 9))
+        assert decided is not None
+        assert decided.size_bytes <= COPIED_BYTES_MAX + 1000
+        assert len(decided.sequences) in (3, 9)
+
+
+@pytest.mark.parametrize(
+    ("revision", "value", "is_ahead"),
+    [(5, b"v", False), (1, b"v", True), (2, None, False)],
+    ids=["behind", "ahead", "without the deleted key"],
+)
+def test_an_entry_that_does_not_fit_the_tables_is_reported_and_applied(revision, value, is_ahead):
+    replica = Replica()
+    replica.call(rpc_pb2.PutRequest(key=b"old"))
+    decided = Decided(0, 0, (0, 0), (b"absent", b"new"), (value, b"v"))
+    entry = Entry(9, 1, EntryKind.COMMANDS, encode_payload(0, [], revision, [decided]))
+    assert replica.machine.apply(replica.transaction, entry).divergence.is_ahead is is_ahead
+    assert replica.call(rpc_pb2.RangeRequest(key=b"new")).kvs

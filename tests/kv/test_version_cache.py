@@ -1,0 +1,45 @@
+"""Versions that were read lately are not read again, up to a bound."""
+
+from raftd.kv.mvcc.version_cache import RecentVersions
+
+TABLE = {b"%d" % number: b"value %d" % number for number in range(100)}
+
+
+def recent(kept_bytes=10_000):
+    asked = []
+
+    def read(places):
+        asked.extend(places)
+        return [TABLE[place] for place in places]
+
+    versions = RecentVersions(kept_bytes)
+    return asked, lambda *places: versions.get_all(places, read)
+
+
+def test_only_unknown_versions_are_read():
+    asked, get_all = recent()
+    assert get_all(b"1", b"2") == [TABLE[b"1"], TABLE[b"2"]]
+    assert get_all(b"3", b"2", b"3", b"1") == [TABLE[place] for place in (b"3", b"2", b"3", b"1")]
+    assert sorted(set(asked)) == [b"1", b"2", b"3"]
+    assert asked.count(b"1") == asked.count(b"2") == 1
+
+
+def test_what_is_read_often_stays_and_the_rest_goes():
+    asked, get_all = recent(kept_bytes=2500)
+    get_all(b"0")
+    for place in TABLE:
+        get_all(b"0", place)
+    assert asked.count(b"0") == 1
+    asked.clear()
+    get_all(b"1")
+    assert asked == [b"1"]
+
+
+def test_a_large_reply_displaces_nothing(monkeypatch):
+    monkeypatch.setattr("raftd.kv.mvcc.version_cache.KEPT_TOGETHER_BYTES", 500)
+    asked, get_all = recent(kept_bytes=2500)
+    get_all(b"1")
+    get_all(*TABLE)
+    asked.clear()
+    get_all(b"1")
+    assert not asked

@@ -1,0 +1,86 @@
+"""Disk space that deleted data have left is given back, one node after the other."""
+
+from pathlib import Path
+
+import pytest
+import trio
+
+from raftd import config
+from raftd.shared import errors
+from raftd.shared.errors import Status
+from raftd.shared.pb import rpc_pb2
+from tests.node.serving import BOUND_S, KV, Member, serving, until
+
+EVERYTHING = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0", count_only=True)
+DEFRAGMENT = rpc_pb2.DESCRIPTOR.services_by_name["Maintenance"].methods_by_name["Defragment"]
+
+
+@pytest.fixture(autouse=True)
+def small_gain(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(config, "DEFRAGMENT_GAIN_BYTES", 1 << 20)
+    monkeypatch.setattr(config, "OTHERS_WELL_S", 0.5)
+
+
+def size(member: Member) -> int:
+    return (member.configuration.directory / "data.mdb").stat().st_size
+
+
+async def until_started_anew(member: Member, server: object) -> None:
+    with trio.fail_after(BOUND_S):
+        await until(lambda: member.server is not server and member.node.runs)
+
+
+@pytest.mark.parametrize("count", [1, 3])
+async def test_the_file_shrinks_and_nothing_is_lost(tmp_path: Path, count: int) -> None:
+    async with serving(tmp_path, count) as members:
+        leader = await members.leader()
+        for number in range(40):
+            await leader.put(b"large%d" % number, bytes(200_000))
+        await leader.put(b"small", b"value")
+        for member in members.all:
+            await member.commit_tables()
+        await leader.call(KV["DeleteRange"], rpc_pb2.DeleteRangeRequest(key=b"large", range_end=b"largf"))
+        await leader.call(KV["Compact"], rpc_pb2.CompactionRequest(revision=43, physical=True))
+        for member in members.all:
+            before, server = size(member), member.server
+            await member.call(DEFRAGMENT, rpc_pb2.DefragmentRequest())
+            await until_started_anew(member, server)
+            assert size(member) < before / 4
+            assert await member.get(b"small") == b"value"
+            await member.put(b"more", b"value")
+
+
+async def test_a_node_with_little_to_gain_goes_on(tmp_path: Path) -> None:
+    async with serving(tmp_path, 1) as members:
+        (alone,) = members.all
+        server = alone.server
+        await alone.call(DEFRAGMENT, rpc_pb2.DefragmentRequest())
+        await alone.put(b"key", b"value")
+        assert alone.server is server
+
+
+async def test_a_node_stays_while_another_one_is_away(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The log may be trimmed meanwhile."""
+    monkeypatch.setattr(config, "OTHERS_WELL_TIMEOUT_S", 0.1)
+    monkeypatch.setattr(config, "DEFRAGMENT_GAIN_BYTES", -(1 << 40))
+    async with serving(tmp_path, 3) as members:
+        leader = await members.leader()
+        monkeypatch.setattr(leader.server._links, "connected", lambda: {1: True, 2: False})
+        with pytest.raises(Status) as refused:
+            await leader.call(DEFRAGMENT, rpc_pb2.DefragmentRequest())
+        assert refused.value.code == errors.FAILED_PRECONDITION
+        assert not leader.server._store.trimming._pins
+
+
+async def test_it_is_refused_while_a_snapshot_is_fetched(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Both write the same file."""
+    monkeypatch.setattr(config, "DEFRAGMENT_GAIN_BYTES", -(1 << 40))
+    async with serving(tmp_path, 1) as members:
+        (alone,) = members.all
+        async with alone.server._fetcher.writing:
+            with pytest.raises(Status, match="replaces its data already"):
+                await alone.call(DEFRAGMENT, rpc_pb2.DefragmentRequest())

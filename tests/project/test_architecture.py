@@ -1,0 +1,264 @@
+"""The shape of the code, as docs/architecture.md draws it: who may import whom, how long a thing may get."""
+
+import ast
+import re
+import sys
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from functools import cache
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[2]
+PROGRAMS = ("proto", "raftd", "proxyd", "clientctl", "bench")
+FUNCTION_LINES_MAX = 60
+
+# One worker parses the sources once.
+pytestmark = pytest.mark.xdist_group("architecture")
+
+SHARED = "raftd.shared"
+MAY_IMPORT = {
+    SHARED: {SHARED},
+    "proto": {SHARED},
+    "raftd": {"raftd"},
+    "clientctl": {SHARED, "clientctl"},
+    "proxyd": {SHARED, "clientctl", "proxyd"},
+    "bench": {SHARED, "clientctl", "bench"},
+}
+
+# Inside raftd, from the inside out: a layer imports itself and what it names, nothing else of raftd.
+RAFTD_MAY_IMPORT = {
+    "raftd.core": set[str](),
+    "raftd.kv": {SHARED, "raftd.core"},
+    # The map that it offers to the state machine, and its plain values, are defined where they are used.
+    "raftd.store": {SHARED, "raftd.core", "raftd.kv.schema.tables"},
+}
+
+# The layers above those, from the bottom up: none imports a later one.
+UPPER_LAYERS = (
+    "peers",
+    "node",
+    "watch",
+    "snapshots",
+    "duties",
+    "services",
+    "monitoring",
+    "lifecycle",
+    "main",
+)
+FILES_IN_FOLDER_MAX = 20
+
+# What a state machine that must be the same on every node, and a core without clock and I/O, have no use for.
+CORE_BANNED = {
+    *("asyncio", "datetime", "io", "logging", "os", "pathlib", "secrets", "selectors", "signal", "socket"),
+    *("ssl", "subprocess", "sys", "threading", "time", "uuid"),
+}
+KV_BANNED = {"random", "time", "datetime", "os", "secrets", "uuid", "trio", "lmdb", "threading", "asyncio"}
+
+WALL_CLOCKS = {"time", "time_ns", "gmtime", "localtime", "ctime", "strftime", "clock_gettime"}
+
+# grpcio is the stock client of the tests and of the benchmark.
+OTHER_LOOPS = {"asyncio", "uvloop", "grpc"}
+HTTP2 = "raftd.shared.http2"
+
+
+def sources() -> list[Path]:
+    return [
+        path
+        for program in PROGRAMS
+        for path in sorted((ROOT / program).rglob("*.py"))
+        if not path.name.endswith(("_pb2.py", "_pb2_grpc.py"))
+    ]
+
+
+def module_name(path: Path) -> str:
+    parts = path.relative_to(ROOT).with_suffix("").parts
+    return ".".join(parts[:-1] if parts[-1] == "__init__" else parts)
+
+
+@cache
+def tree(path: Path) -> ast.Module:
+    return ast.parse(path.read_text(), str(path))
+
+
+@cache
+def nodes(path: Path) -> list[ast.AST]:
+    return list(ast.walk(tree(path)))
+
+
+def imports(path: Path) -> Iterator[str]:
+    """Every imported module; for `from a import b` both a and a.b, since b may be a module."""
+    for node in nodes(path):
+        if isinstance(node, ast.Import):
+            yield from (alias.name for alias in node.names)
+        elif isinstance(node, ast.ImportFrom):
+            assert node.module is not None
+            assert node.level == 0, f"{path}: relative import"
+            yield node.module
+            yield from (f"{node.module}.{alias.name}" for alias in node.names)
+
+
+def within(name: str, packages: set[str]) -> bool:
+    return any(name == package or name.startswith(f"{package}.") for package in packages)
+
+
+def python_modules(package: str = "") -> list[tuple[str, Path]]:
+    """Name and path of each module of ours, or of those within `package`; generated code is left out."""
+    named = [(module_name(path), path) for path in sources()]
+    return [(name, path) for name, path in named if not package or within(name, {package})]
+
+
+def functions(path: Path) -> Iterator[tuple[str, int]]:
+    """Name and length in lines."""
+    for node in nodes(path):
+        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+            assert node.end_lineno is not None
+            yield node.name, node.end_lineno - node.lineno + 1
+
+
+def beneath(nodes: Iterable[ast.AST]) -> Iterator[ast.AST]:
+    for node in nodes:
+        yield from ast.walk(node)
+
+
+def attributes_of(name: str, node: ast.AST) -> Iterator[str]:
+    """Yield the names that are taken from the module `name` beneath `node`; functions with a parameter of
+    that name excepted."""
+    if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+        arguments = (*node.args.posonlyargs, *node.args.args, *node.args.kwonlyargs)
+        if name in {argument.arg for argument in arguments}:
+            return
+    if isinstance(node, ast.Attribute) and isinstance(node.value, ast.Name) and node.value.id == name:
+        yield node.attr
+    for child in ast.iter_child_nodes(node):
+        yield from attributes_of(name, child)
+
+
+def test_imports_point_one_way() -> None:
+    """raftd.shared ← clientctl ← proxyd, bench. What tests of other projects use has client and server."""
+    for module, path in python_modules():
+        allowed = MAY_IMPORT[SHARED if within(module, {SHARED}) else module.split(".")[0]]
+        if within(module, {"raftd.testing"}):
+            allowed = allowed | {"clientctl"}
+        if module in ("clientctl.etcd3.etcdrpc", "bench.generator.grpcio_channel"):
+            allowed = allowed | {"proto"}  # grpcio's stubs
+        ours = {name for name in imports(path) if within(name, set(PROGRAMS))}
+        assert not {name for name in ours if not within(name, allowed)}, module
+
+
+def test_layers_of_raftd_point_inwards() -> None:
+    """core ← kv, store ← `UPPER_LAYERS`."""
+    for layer, inner in RAFTD_MAY_IMPORT.items():
+        for module, path in python_modules(layer):
+            outer = {name for name in imports(path) if within(name, {"raftd"})}
+            assert not {name for name in outer if not within(name, {layer, *inner})}, module
+    for position, layer in enumerate(UPPER_LAYERS):
+        above = {f"raftd.{name}" for name in UPPER_LAYERS[position + 1 :]}
+        for module, path in python_modules(f"raftd.{layer}"):
+            assert not [name for name in imports(path) if within(name, above)], module
+
+
+def test_folders_are_small() -> None:
+    sizes = Counter(path.parent for path in sources() if not path.stem.startswith("__"))
+    del sizes[ROOT / "proto"]  # one alias for each generated module
+    assert not [folder for folder, size in sizes.items() if size > FILES_IN_FOLDER_MAX]
+
+
+def test_the_core_is_pure() -> None:
+    """No clock, no randomness of its own, no I/O, no Trio, no logging: time and randomness are handed in."""
+    for module, path in python_modules("raftd.core"):
+        for name in {name.split(".")[0] for name in imports(path)} - {"raftd"}:
+            assert name in sys.stdlib_module_names, (module, name)
+            assert name not in CORE_BANNED, (module, name)
+        # `random.Random` is the type of the generator that is handed in, often under the module's name.
+        drawn = set(attributes_of("random", tree(path)))
+        assert drawn <= {"Random"}, (module, drawn)
+
+
+def test_only_certificates_know_the_time_of_day() -> None:
+    """A clock may jump, on one machine or on all. Everything else measures by clocks that cannot (hazard
+    83)."""
+    for program in ("raftd", "proxyd"):
+        for module, path in python_modules(program):
+            if not within(module, {"raftd.shared.transport.tls"}):
+                assert "datetime" not in imports(path), module
+                assert not set(attributes_of("time", tree(path))) & WALL_CLOCKS, module
+
+
+def test_the_state_machine_is_deterministic() -> None:
+    """Every node computes the same result from the same log (hazard 33)."""
+    for module, path in python_modules("raftd.kv"):
+        assert not [name for name in imports(path) if name.split(".")[0] in KV_BANNED], module
+
+
+def test_trio_is_the_only_loop() -> None:
+    """Nothing else touches its state (hazard 81). The client for asyncio works on a thread of Trio's."""
+    for module, path in python_modules():
+        if module in ("clientctl.aio", "bench.generator.grpcio_channel"):
+            continue
+        assert not [name for name in imports(path) if within(name, OTHER_LOOPS)], module
+
+
+def test_http2_could_be_a_package_of_its_own() -> None:
+    """Its core has no I/O, and knows nothing of what is built on it."""
+    for module, path in python_modules(HTTP2):
+        for name in imports(path):
+            is_known = within(name, {HTTP2, "raftd.shared.errors", "hpack"}) or name == SHARED
+            is_pure = name.split(".")[0] in sys.stdlib_module_names and name.split(".")[0] not in CORE_BANNED
+            assert is_known or is_pure, (module, name)
+
+
+def test_threads_share_no_packer():
+    """A garbage collection inside a packer lets other threads in, which would write into the same buffer."""
+    for module, path in python_modules():
+        if module != "raftd.shared.encoding.msgpack_packer":
+            assert "msgpack.Packer(" not in path.read_text(), module
+
+
+def test_functions_are_short() -> None:
+    for module, path in python_modules():
+        assert not [name for name, lines in functions(path) if lines > FUNCTION_LINES_MAX], module
+
+
+def test_no_exception_is_swallowed_unseen() -> None:
+    """Neither a bare except nor one that does nothing without saying why (hazard 85)."""
+    for module, path in python_modules():
+        lines = path.read_text().splitlines()
+        for node in nodes(path):
+            if isinstance(node, ast.ExceptHandler):
+                assert node.type is not None, f"{module} line {node.lineno}: bare except"
+                if len(node.body) == 1 and isinstance(node.body[0], ast.Pass):
+                    around = "\n".join(lines[node.lineno - 2 : node.body[0].lineno])
+                    assert "#" in around, f"{module} line {node.lineno}: does nothing and says not why"
+
+
+def test_nothing_is_raised_where_a_group_is_caught() -> None:
+    """Python below 3.11.4, Debian's for one, wraps what an `except*` raises into a group of its own, so that
+    nobody recognises it: note it, and raise it behind."""
+    for module, path in python_modules():
+        for node in nodes(path):
+            if isinstance(node, ast.TryStar):
+                calls = [
+                    ast.unparse(part.func) for part in beneath(node.handlers) if isinstance(part, ast.Call)
+                ]
+                assert "sys.exit" not in calls, f"{module} line {node.lineno}"
+                raised = [part for part in beneath(node.handlers) if isinstance(part, ast.Raise)]
+                assert not raised, f"{module} line {node.lineno}"
+
+
+def test_a_module_says_what_it_is_for() -> None:
+    assert not [
+        name
+        for name, path in python_modules()
+        if path.stem != "__init__" and not ast.get_docstring(tree(path))
+    ]
+
+
+def test_no_module_is_a_drawer() -> None:
+    """Those that stand in for another library's have its names."""
+    assert not [
+        name
+        for name, path in python_modules()
+        if re.search(r"util|helper|common|misc|manager", path.stem) and not within(name, {"clientctl.etcd3"})
+    ]

@@ -1,0 +1,136 @@
+"""Rules for the modules that setup.py compiles, so that they do the same there."""
+
+import ast
+import importlib
+import inspect
+import runpy
+import sys
+import threading
+import typing
+from collections import Counter
+from functools import cache
+from pathlib import Path
+from unittest.mock import Mock, patch
+
+from clientctl.requests import put_request, range_request
+from raftd.shared.transport.client.channel import connect
+from tests.node.serving import BOUND_S, KV, proxy_of, serving
+
+ROOT = Path(__file__).parents[2]
+CALLS = 20
+CONSUMERS = {"all", "any", "dict", "frozenset", "list", "max", "min", "next", "set", "sorted", "sum", "tuple"}
+"""They read all of what they are given, or are compiled as a loop."""
+METHODS = {"extend", "join", "union", "update"}
+
+
+@cache
+def setup_script():
+    """Return the variables of setup.py, which runs here without setuptools."""
+    with patch.dict(
+        sys.modules, {"setuptools": Mock(), "setuptools.command.build_ext": Mock(build_ext=object)}
+    ):
+        return runpy.run_path(str(ROOT / "setup.py"))
+
+
+def compiled_modules():
+    return [ROOT / name for name in setup_script()["hot_modules"]()]
+
+
+async def test_every_module_on_the_hot_path_is_compiled(tmp_path):
+    """Profiles real calls, so a new file or folder cannot stay interpreted unnoticed."""
+    calls = Counter()
+    is_counting = False
+
+    def count(frame, event, _):
+        if is_counting and event == "call":
+            calls[frame.f_code.co_filename] += 1
+
+    threading.setprofile(count)
+    sys.setprofile(count)
+    try:
+        async with serving(tmp_path, 3) as members, proxy_of(members) as proxy:
+            async with connect(proxy) as to_proxy:
+                await to_proxy.unary(KV["Put"], put_request("k", "v"), timeout=BOUND_S, wait_for_ready=True)
+                is_counting = True
+                for channel in (to_proxy, *(member.channel for member in members.all)) * CALLS:
+                    await channel.unary(KV["Put"], put_request("k", "v"), timeout=BOUND_S)
+                    await channel.unary(KV["Range"], range_request("k"), timeout=BOUND_S)
+                is_counting = False
+    finally:
+        sys.setprofile(None)
+        threading.setprofile(None)
+    hot = {
+        Path(file)
+        for file, number in calls.items()
+        if number >= 4 * CALLS and file.startswith((f"{ROOT}/raftd/", f"{ROOT}/proxyd/"))
+    }
+    assert len(hot) > 50
+    script = setup_script()
+    exempt = script["modules_in"]([*script["INTERPRETED"], *script["COLD"]])
+    assert hot - {*compiled_modules(), *exempt} == set()
+
+
+def lazy_expressions(tree):
+    """Yield the generator expressions that are not read to their end where they stand."""
+    read_at_once = set()
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Call):
+            function = node.func
+            is_consumer = isinstance(function, ast.Name) and function.id in CONSUMERS
+            is_method = isinstance(function, ast.Attribute) and function.attr in METHODS
+            if is_consumer or is_method:
+                read_at_once |= {id(argument) for argument in node.args}
+        elif (
+            isinstance(node, ast.Starred)
+            or (isinstance(node, ast.Assign) and isinstance(node.targets[0], ast.Tuple))
+            or isinstance(node, ast.AugAssign)
+        ):
+            read_at_once.add(id(node.value))
+    for node in ast.walk(tree):
+        if isinstance(node, ast.GeneratorExp) and id(node) not in read_at_once:
+            yield node.lineno
+
+
+def test_generator_expressions_are_read_at_once():
+    """The compiler makes lists of them: whoever expects an iterator would begin again and again, and a table
+    would be read whole. A generator function stays what it is."""
+    modules = list(compiled_modules())
+    assert len(modules) > 150
+    found = [(path.name, line) for path in modules for line in lazy_expressions(ast.parse(path.read_text()))]
+    assert not found
+
+
+def named_tuples(thing):
+    """Yield the NamedTuples that a module's variable is, holds or decodes."""
+    if inspect.isclass(thing) and hasattr(thing, "_fields"):
+        yield thing
+    elif type(thing).__name__ == "Decoder":
+        yield from named_tuples(thing.type)
+    else:
+        for part in thing if type(thing) is tuple else typing.get_args(thing):
+            yield from named_tuples(part)
+
+
+def test_what_msgspec_checks_keeps_its_types():
+    """The compiler makes `tuple` of `tuple[bytes, ...]`, and drops bounds: a node would let anything into its
+    log."""
+    users = [path for path in (ROOT / "raftd").rglob("*.py") if "import msgspec" in path.read_text()]
+    checked = set()
+    for path in users:
+        module = importlib.import_module(".".join(path.relative_to(ROOT).with_suffix("").parts))
+        for thing in vars(module).values():
+            is_only_imported = inspect.isclass(thing) and thing.__module__ != module.__name__
+            checked.update(() if is_only_imported else named_tuples(thing))
+    assert {"Batch", "Decided", "AppendEntries"} <= {kind.__name__ for kind in checked}
+    assert not {Path(inspect.getfile(kind)) for kind in checked} & set(compiled_modules())
+
+
+def test_lazy_expressions_are_found():
+    lines = (
+        "first = next(x for x in y)",
+        "rows = (x for x in y)",
+        "a, b = (x for x in y)",
+        "f(*(x for x in y))",
+    )
+    source = "\n".join(lines)
+    assert list(lazy_expressions(ast.parse(source))) == [2]

@@ -1,0 +1,76 @@
+"""The pages under docs/ name what the project has: folders, files, tests, other pages."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+from raftd.shared.pb import auth_pb2, election_pb2, lock_pb2, rpc_pb2
+from raftd.shared.transport.tls.method_roles import RIGHTS
+
+ROOT = Path(__file__).parents[2]
+PAGES = sorted([ROOT / "README.md", ROOT / "CHANGELOG.md", *(ROOT / "docs").glob("*.md")])
+PROGRAMS = ("proto", "clientctl", "proxyd", "raftd", "bench")
+
+
+def page(name):
+    return (ROOT / "docs" / name).read_text()
+
+
+@pytest.mark.parametrize("path", PAGES, ids=lambda path: path.name)
+def test_links_lead_somewhere(path):
+    for target, anchor in re.findall(r"\]\((?!https?:)([^)#]*)#?([^)]*)\)", path.read_text()):
+        linked = (path.parent / target).resolve() if target else path
+        assert linked.exists(), target
+        if anchor:
+            headings = re.findall(r"^#+ (.+)$", linked.read_text(), re.MULTILINE)
+            assert anchor in {heading.lower().replace(" ", "-") for heading in headings}
+
+
+@pytest.mark.parametrize("path", PAGES, ids=lambda path: path.name)
+def test_files_that_are_named_exist(path):
+    named = re.findall(r"`((?:proto|raftd|proxyd|clientctl|bench|deploy|tests)/[\w./-]+)`", path.read_text())
+    assert not [name for name in named if not (ROOT / name).exists()]
+
+
+def test_the_architecture_page_names_every_folder():
+    folders = {
+        str(path.parent.relative_to(ROOT))
+        for program in PROGRAMS
+        for path in (ROOT / program).rglob("*.py")
+        if path.name != "__init__.py"
+    }
+    table = page("architecture.md").split("## Folders")[1].split("##")[0]
+    assert set(re.findall(r"^\| `([\w/]+)` \|", table, re.MULTILINE)) == folders | {"deploy"}
+
+
+def test_the_hazards_page_explains_every_number_that_is_cited():
+    shown = dict(re.findall(r"^\| (\d+) \| .+ \| `(.+)` \|$", page("hazards.md"), re.MULTILINE))
+    cited = {}
+    for program in (*PROGRAMS, "tests"):
+        for path in (ROOT / program).rglob("*.py"):
+            for numbers in re.findall(
+                r"hazards? ((?:\d+(?:, | and |[-–])?)+)", path.read_text(), re.IGNORECASE
+            ):
+                for first, last in re.findall(r"(\d+)(?:[-–](\d+))?", numbers):
+                    for number in range(int(first), int(last or first) + 1):
+                        cited.setdefault(str(number), set()).add(path)
+    assert set(shown) == set(cited)
+    assert not [number for number, test in shown.items() if ROOT / test not in cited[number]]
+
+
+def test_the_page_of_the_api_names_each_method():
+    methods = {
+        method.name
+        for module in (rpc_pb2, auth_pb2, lock_pb2, election_pb2)
+        for service in module.DESCRIPTOR.services_by_name.values()
+        for method in service.methods
+    }
+    rows = re.findall(r"^\| ([\w, ]+) \|", page("api.md"), re.MULTILINE)
+    assert {name for row in rows for name in row.split(", ")} - {"method"} == methods
+
+
+@pytest.mark.parametrize("path", ["docs/operations.md", "deploy/container/compose.yaml"])
+def test_the_operators_certificate_may_take_a_backup(path):
+    (role,) = re.findall(r"--(\w+) operator\b", (ROOT / path).read_text())
+    assert role in RIGHTS["/etcdserverpb.Maintenance/Snapshot"]

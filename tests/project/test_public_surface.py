@@ -1,0 +1,111 @@
+"""Programs that use the client library, and scripts that call the commands, go on working.
+
+`surface-COMMIT.json` lists the public names with their parameters, and the flags of every command, as they
+were at that commit. Something new needs no entry there; something that is gone fails here. The data
+directories of the same releases are in `tests/node/test_releases.py`.
+"""
+
+import importlib
+import inspect
+import json
+import re
+from collections.abc import Callable, Iterator
+from enum import EnumType
+from pathlib import Path
+from typing import Any
+
+import pytest
+from click.testing import CliRunner
+
+from bench.main import main as bench
+from clientctl.main import root as clientctl
+from proxyd.options import ProxyConfiguration
+from raftd.options import NodeConfiguration
+from raftd.shared.settings.configuration import Answered, Configuration, load
+
+SURFACES = {
+    release: json.loads(Path(__file__).with_name(f"surface-{release}.json").read_text())
+    for release in ("899ffae", "bb10b04", "490e3d1")
+}
+# Their classes are generated: only the names count, and messages take any field as a keyword.
+GENERATED = "proto."
+DAEMONS: dict[str, type[Configuration]] = {"raftd": NodeConfiguration, "proxyd": ProxyConfiguration}
+COMMANDS = {"clientctl": clientctl, "bench": bench}
+
+
+def find(name: str) -> Any:
+    """The thing that a full name such as `clientctl.client.Client.put` names. Raises AttributeError."""
+    package, module, *attributes = name.split(".")
+    thing: Any = importlib.import_module(f"{package}.{module}")
+    for attribute in attributes:
+        # `name` and `value` of an enumeration can be read only from its members.
+        is_of_member = isinstance(thing, EnumType) and attribute in ("name", "value")
+        thing = getattr(next(iter(thing)) if is_of_member else thing, attribute)
+    return thing
+
+
+def broken_calls(name: str, before: list[str], function: Callable[..., object]) -> Iterator[str]:
+    """Return the calls of a function that no longer work. A parameter with a default is written `name=`."""
+    now = inspect.signature(function).parameters
+    takes_any = any(parameter.kind is parameter.VAR_KEYWORD for parameter in now.values())
+    known = {parameter.rstrip("=") for parameter in before}
+    for parameter in known - now.keys() if not takes_any else ():
+        yield f"{name} takes no {parameter}"
+    for parameter in now.values():
+        is_variadic = parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD)
+        was_optional = parameter.name not in before
+        if parameter.default is parameter.empty and was_optional and not is_variadic:
+            yield f"{name} needs {parameter.name}"
+
+
+def broken_names(names: dict[str, list[str] | None]) -> Iterator[str]:
+    for name, parameters in names.items():
+        try:
+            thing = find(name)
+        except AttributeError:
+            yield f"{name} is gone"
+            continue
+        is_call = parameters is not None and not isinstance(thing, EnumType)  # Python's own signature
+        if is_call and not name.startswith(GENERATED):
+            yield from broken_calls(name, parameters, thing)
+
+
+@pytest.mark.parametrize("release", SURFACES)
+def test_public_names_stay(release: str) -> None:
+    names = SURFACES[release]["names"]
+    assert len(names) > 100
+    assert not list(broken_names(names))
+
+
+def test_removals_are_found() -> None:
+    """The check itself: a name, a parameter and a default that are missing are each reported."""
+    names = {
+        "clientctl.client.Gone": None,
+        "clientctl.client.Client.gone": ["self"],
+        "clientctl.errors.NotDone": ["code", "text", "gone"],
+        "clientctl.requests.put_request": ["value="],
+        "clientctl.requests.to_bytes": ["data"],
+    }
+    assert list(broken_names(names)) == [
+        "clientctl.client.Gone is gone",
+        "clientctl.client.Client.gone is gone",
+        "clientctl.errors.NotDone takes no gone",
+        "clientctl.requests.put_request needs key",
+    ]
+
+
+def help_of(command: str) -> str:
+    program, *verbs = command.split()
+    if program in DAEMONS:
+        with pytest.raises(Answered) as answer:
+            load(DAEMONS[program], program, "1", "About.", ["--help"], {})
+        return str(answer.value)
+    if verbs[:1] == ["etcdctl"]:  # The entry point takes this word off before it parses the rest.
+        verbs = verbs[1:]
+    return CliRunner().invoke(COMMANDS[program], [*verbs, "--help"], catch_exceptions=False).output
+
+
+@pytest.mark.parametrize("command", sorted({it for surface in SURFACES.values() for it in surface["flags"]}))
+def test_flags_stay(command: str) -> None:
+    shown = set(re.findall(r"(?<![\w-])--?[a-z][\w-]*", help_of(command)))
+    assert {flag for surface in SURFACES.values() for flag in surface["flags"].get(command, ())} <= shown

@@ -1,0 +1,59 @@
+"""Calls that wait for each other."""
+
+import pytest
+import trio
+from trio.testing import wait_all_tasks_blocked
+
+from proxyd import config
+from proxyd.routing.batching import Gathering
+
+CROWD_GAP_S = config.CALL_AWAITED_S / (config.CALLS_OF_A_CROWD + 1)
+
+
+class Steps(trio.abc.Instrument):
+    """Counts how often the task of the gathering runs."""
+
+    count = 0
+
+    def before_task_step(self, task):
+        self.count += task.name.endswith("Gathering.run")
+
+
+async def messages(expected, calls, gap_s):
+    """Return the time and the size of each message, and how often the task was woken."""
+    sent, waiting, steps, began = [], [], Steps(), trio.current_time()
+
+    def send():
+        sent.append((trio.current_time() - began, len(waiting)))
+        waiting.clear()
+
+    gathering = Gathering(send)
+    gathering.expected = expected
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(gathering.run)
+        await wait_all_tasks_blocked()
+        trio.lowlevel.add_instrument(steps)
+        for call in range(calls):
+            waiting.append(call)
+            gathering.arrived(len(waiting))
+            await trio.sleep(gap_s)
+        await trio.sleep(1)
+        woken = steps.count
+        nursery.cancel_scope.cancel()
+    assert not waiting
+    return sent, woken
+
+
+async def test_a_crowd_leaves_with_its_last_call_and_wakes_no_task(autojump_clock):
+    assert await messages(40, 40, CROWD_GAP_S) == ([(pytest.approx(39 * CROWD_GAP_S), 40)], 0)
+
+
+async def test_calls_that_trickle_in_do_not_hold_each_other_up(autojump_clock):
+    sent, _ = await messages(40, 6, config.CALL_AWAITED_S * 0.6)
+    assert [size for _, size in sent] == [2, 2, 2]
+    assert sent[0] == (pytest.approx(config.CALL_AWAITED_S), 2)
+
+
+async def test_a_crowd_without_end_is_sent_in_time(autojump_clock):
+    (first_s, _), *_ = (await messages(10_000, 300, CROWD_GAP_S))[0]
+    assert first_s == pytest.approx(config.CALLS_GATHER_S)

@@ -1,0 +1,57 @@
+"""Programs, packages and rights that some tests need beside `make venv`, and the commands that provide them.
+
+A test names them in its marker: `@pytest.mark.needs("etcdctl", "root")`. `python3 tests/support/needs.py`
+prints the Debian packages that this machine lacks; `.ci/run` installs them.
+"""
+
+import importlib.util
+import os
+import shutil
+
+PACKAGES = {
+    "blkid": "util-linux",
+    "chromium": "chromium",
+    "curl": "curl",
+    "etcd": "etcd-server",
+    "etcdctl": "etcd-client",
+    "gcc": "gcc python3-dev",
+    "ip": "iproute2",
+    "mkfs.ext4": "e2fsprogs",
+    "mount": "mount",
+    "nft": "nftables",
+    "nginx": "nginx-light libnginx-mod-stream",
+    "openssl": "openssl",
+    "promtool": "prometheus",
+    "strace": "strace",
+    "systemd-analyze": "systemd",
+    "systemd-nspawn": "systemd-container",
+    "unshare": "util-linux",
+}
+"""Debian packages by program."""
+
+MODULES = {"cfnlint", "jmespath", "moto"}
+"""Python modules that `make venv EXTRAS=dev,aws` installs."""
+
+PATH = f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin"
+"""Includes the disk tools, which are not on the PATH of a Debian user."""
+
+
+def reason_to_skip(name: str) -> str | None:
+    """None if `name` is available here; otherwise what is missing and the command that provides it."""
+    if name == "root":
+        return None if os.geteuid() == 0 else "needs root: run it with sudo"
+    if name == "kubernetes":
+        found = bool(os.environ.get("KUBERNETES_PROGRAMS"))
+        command = "tests/kubernetes/install.sh DIR; export KUBERNETES_PROGRAMS=DIR/bin"
+    elif name in MODULES:
+        found, command = importlib.util.find_spec(name) is not None, "make venv EXTRAS=dev,aws"
+    else:
+        found = shutil.which(name, path=PATH) is not None
+        command = f"sudo apt-get install --no-install-recommends {PACKAGES[name]}"
+    return None if found else f"{name} is missing; this installs it: {command}"
+
+
+if __name__ == "__main__":
+    for program, packages in PACKAGES.items():
+        if reason_to_skip(program):
+            print(packages)
