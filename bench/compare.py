@@ -13,7 +13,7 @@ import trio
 
 from bench import config
 from bench.clusters import etcd
-from bench.clusters.cluster_under_test import ClusterFailed, Subject, booted
+from bench.clusters.cluster_under_test import ClusterFailed, ClusterUnderTest, booted
 from bench.clusters.layout import open_layout, plan
 from bench.clusters.records import ClusterRecord
 from bench.disk import DiskRefused, measure
@@ -180,8 +180,8 @@ def _length_s(chosen: list[Task], peer_load: PeerLoad | None, flags: dict[str, A
 
 
 async def _failovers(
-    raftd: Subject,
-    peer: Subject,
+    raftd: ClusterUnderTest,
+    peer: ClusterUnderTest,
     fault_name: str,
     fault: Fault,
     trials: int,

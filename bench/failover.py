@@ -17,7 +17,7 @@ import click
 import trio
 
 from bench import config
-from bench.clusters.cluster_under_test import ClusterFailed, Subject, adopted, booted
+from bench.clusters.cluster_under_test import ClusterFailed, ClusterUnderTest, adopted, booted
 from bench.clusters.layout import open_layout, plan
 from bench.clusters.netns import Partition, check_possible, network
 from bench.clusters.records import ClusterRecord
@@ -154,7 +154,7 @@ class FaultPlan:
 
     name: FaultName
     fault: Fault
-    running: Subject | None = None
+    running: ClusterUnderTest | None = None
     planned: ClusterRecord | None = None
     prefixes: Mapping[str, Sequence[str]] = field(default_factory=dict)
 
@@ -216,7 +216,11 @@ async def _run(fault_plan: FaultPlan, trials: list[Trial], flags: dict[str, Any]
 
 
 async def _trials(
-    subject: Subject, fault_plan: FaultPlan, trials: list[Trial], flags: dict[str, Any], stop: trio.Event
+    subject: ClusterUnderTest,
+    fault_plan: FaultPlan,
+    trials: list[Trial],
+    flags: dict[str, Any],
+    stop: trio.Event,
 ) -> None:
     async with failover_run(
         subject,
@@ -245,7 +249,7 @@ def _progress(fault: FaultName, trial: Trial, of: int) -> str:
 
 @asynccontextmanager
 async def failover_run(
-    subject: Subject,
+    subject: ClusterUnderTest,
     fault: Fault,
     *,
     protocol: Protocol,

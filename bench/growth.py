@@ -16,7 +16,7 @@ import trio
 
 from bench import config
 from bench.clusters import etcd
-from bench.clusters.cluster_under_test import ClusterFailed, Subject, address, booted
+from bench.clusters.cluster_under_test import ClusterFailed, ClusterUnderTest, address, booted
 from bench.clusters.layout import open_layout, plan
 from bench.clusters.readiness import until_reads_served
 from bench.clusters.records import ClusterRecord
@@ -248,7 +248,7 @@ class _Measurement:
     stop: trio.Event
     course: Course
 
-    def _workload(self, name: str, subject: Subject, operation: Operation) -> Workload:
+    def _workload(self, name: str, subject: ClusterUnderTest, operation: Operation) -> Workload:
         flags = self.flags
         processes = min(flags["processes"], flags["clients"])
         return Workload(
@@ -263,7 +263,7 @@ class _Measurement:
             timeout_s=config.GROWTH_TIMEOUT_S,
         )
 
-    async def fill(self, name: str, subject: Subject) -> None:
+    async def fill(self, name: str, subject: ClusterUnderTest) -> None:
         """Write all keys; a wish to stop is heard between two batches. Raises NoServer."""
         workload = self._workload(name, subject, "get")
         self.course.step(
@@ -280,7 +280,7 @@ class _Measurement:
                 await fill(workload, lambda keys: self.course.take(Interval(keys, 0, None)))
                 nursery.cancel_scope.cancel()
 
-    async def rounds(self, clusters: Mapping[str, Subject], runs: list[dict[str, Any]]) -> None:
+    async def rounds(self, clusters: Mapping[str, ClusterUnderTest], runs: list[dict[str, Any]]) -> None:
         """Raises LoadFailed."""
         for round_number, operation, name in self._order():
             if self.stop.is_set():
@@ -309,7 +309,7 @@ class _Measurement:
                 for name in (FEW, MANY) if round_number % 2 else (MANY, FEW):
                     yield round_number, operation, name
 
-    async def restarts(self, clusters: Mapping[str, Subject], done: list[dict[str, Any]]) -> None:
+    async def restarts(self, clusters: Mapping[str, ClusterUnderTest], done: list[dict[str, Any]]) -> None:
         """One node after the other, whether it leads or not. Raises ClusterFailed."""
         for index in range(self.restart_count):
             for name, subject in clusters.items():
@@ -323,7 +323,7 @@ class _Measurement:
                 done.append({"way": name, **await restart(subject, node)})
 
 
-async def restart(subject: Subject, name: str) -> dict[str, Any]:
+async def restart(subject: ClusterUnderTest, name: str) -> dict[str, Any]:
     """Kill a node, start it again at once, and wait until it answers a linearizable read by itself: it has
     recovered, found its leader and applied everything up to then. Times in ms. Raises ClusterFailed."""
     leader = await subject.until_steady(config.FAILOVER_STEADY_S, config.FAILOVER_ENTRIES_BEHIND)

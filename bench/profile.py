@@ -14,7 +14,7 @@ import click
 import trio
 
 from bench import config
-from bench.clusters.cluster_under_test import ClusterFailed, Subject, booted
+from bench.clusters.cluster_under_test import ClusterFailed, ClusterUnderTest, booted
 from bench.clusters.layout import open_layout, plan
 from bench.clusters.records import ClusterRecord
 from bench.failover import own_directory
@@ -98,7 +98,7 @@ async def _run(
             columns[count][f"{operation}s per second"] = done / seconds
 
 
-def _look(subject: Subject) -> _Times:
+def _look(subject: ClusterUnderTest) -> _Times:
     return {entry.name: thread_cpu_s(entry.pid) for entry in subject.record.processes}
 
 

@@ -9,7 +9,7 @@ from typing import Self
 
 from clientctl.config import LeaseLimits
 from clientctl.errors import Compacted, LeaseLost
-from clientctl.internal.wait_queue import KeyQueue, Place, QueueClient, leave, repeat
+from clientctl.internal.wait_queue import KeyQueue, QueueClient, QueueEntry, leave, repeat
 from clientctl.leases import Lease
 from clientctl.requests import Data, put_request, to_bytes, txn_request, watch_request
 from clientctl.watch import Watch
@@ -23,7 +23,7 @@ class Leadership:
     `held` is a condition for `Client.txn`: do this only while this client leads.
     """
 
-    def __init__(self, client: QueueClient, place: Place, lease: Lease, limits: LeaseLimits) -> None:
+    def __init__(self, client: QueueClient, place: QueueEntry, lease: Lease, limits: LeaseLimits) -> None:
         self.key = place.key
         self.revision = place.revision
         self.lease = lease

@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from clientctl.config import LeaseLimits
-from clientctl.internal.wait_queue import KeyQueue, Place, QueueClient
+from clientctl.internal.wait_queue import KeyQueue, QueueClient, QueueEntry
 from clientctl.leases import Lease
 from raftd.shared.pb.rpc_pb2 import Compare
 
@@ -16,7 +16,7 @@ class Lock:
     requests with a lower one, because they come from earlier holders.
     """
 
-    def __init__(self, place: Place, lease: Lease) -> None:
+    def __init__(self, place: QueueEntry, lease: Lease) -> None:
         self.key = place.key
         self.revision = place.revision
         self.lease = lease

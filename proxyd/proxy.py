@@ -15,7 +15,7 @@ import trio
 from proxyd.cluster.dial import Dial
 from proxyd.cluster.leader_link import LeaderLink
 from proxyd.cluster.leader_table import LeaderTable
-from proxyd.cluster.leader_watch import Endpoints
+from proxyd.cluster.leader_watch import LeaderWatch
 from proxyd.cluster.permanent_errors import Refused, ignore
 from proxyd.cluster.user_links import UserLinks
 from proxyd.cluster.user_streams import UserLeaderLink
@@ -38,7 +38,7 @@ from raftd.shared.frontend.kv import KV
 from raftd.shared.frontend.lease import Lease
 from raftd.shared.frontend.reflection import with_reflection
 from raftd.shared.limits import WATCH_NOTIFY_S
-from raftd.shared.process.supervisor import kept_running
+from raftd.shared.process.supervisor import supervise
 from raftd.shared.transport.service import Service
 
 
@@ -64,13 +64,13 @@ class Proxy:
         user: UserOf | None = None,
         notify_s: float = WATCH_NOTIFY_S,
     ) -> None:
-        self._links: Endpoints | UserLinks
+        self._links: LeaderWatch | UserLinks
         self.leader_link: LeaderLink | UserLeaderLink
         if user is None:
             # Random and never configured: it only distinguishes this process from every other one.
             self.id: str = secrets.token_hex(8)
             self.table: LeaderTable = LeaderTable()
-            self.endpoints = self._links = Endpoints(addresses, self.table, dial, self.id, log)
+            self.endpoints = self._links = LeaderWatch(addresses, self.table, dial, self.id, log)
             self.leader_link = LeaderLink(self.table, dial)
         else:
             self.id, self.table, self.endpoints = user.proxy.id, user.proxy.table, user.proxy.endpoints
@@ -136,7 +136,7 @@ class Proxy:
         )
         async with trio.open_nursery() as nursery:
             for part in parts:
-                nursery.start_soon(kept_running, part.run)
+                nursery.start_soon(supervise, part.run)
 
     async def close(self) -> None:
         """End the proxy's sessions, while `run` still runs. Bounded in time."""

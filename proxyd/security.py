@@ -9,13 +9,13 @@ from proxyd.options import ProxyConfiguration
 from raftd.shared.transport.client.channel import Channel, connect
 from raftd.shared.transport.options import LINK_OPTIONS
 from raftd.shared.transport.tls.access_control import Guard
-from raftd.shared.transport.tls.daemon_certificates import OwnCertificates
+from raftd.shared.transport.tls.daemon_certificates import DaemonCertificates
 from raftd.shared.transport.tls.identity import CLIENT_ROLES, Identity, Role
 from raftd.shared.transport.tls.loader import CertificateRefused, Usage
 from raftd.shared.transport.tls.reloader import Certificates
 
 
-class Security(OwnCertificates):
+class Security(DaemonCertificates):
     """`clients` guards the port. The constructor reads files and raises CertificateRefused."""
 
     def __init__(self, configuration: ProxyConfiguration) -> None:

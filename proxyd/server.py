@@ -13,7 +13,7 @@ from proxyd.monitoring import ProxyMonitoring
 from proxyd.options import ProxyConfiguration
 from proxyd.proxy import Proxy
 from proxyd.security import Security
-from proxyd.user_proxies import Users
+from proxyd.user_proxies import UserProxies
 from raftd.shared.gateway.application import Gateway
 from raftd.shared.gateway.client_port import ClientPort
 from raftd.shared.gateway.routes import routes
@@ -26,7 +26,7 @@ from raftd.shared.transport.server.grpc_server import serve
 
 async def run(
     configuration: ProxyConfiguration,
-    process: daemon.Shell,
+    process: daemon.Daemon,
     *,
     task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED,
 ) -> int:
@@ -46,7 +46,7 @@ async def run(
 
 async def _serve(
     configuration: ProxyConfiguration,
-    process: daemon.Shell,
+    process: daemon.Daemon,
     security: Security,
     started: Callable[[int], None],
 ) -> int:
@@ -54,7 +54,7 @@ async def _serve(
     known here holds any more, and clients have to ask again. Return the port."""
     log = structlog.get_logger()
     proxy = Proxy(configuration.addresses, security.dial, log, security, notify_s=configuration.notify_s)
-    users = Users(proxy, lambda user: Proxy((), security.dial, log, security, user=user))
+    users = UserProxies(proxy, lambda user: Proxy((), security.dial, log, security, user=user))
     services = users.services()
     stopping = process.shutdown_requested.is_set
     watched = ProxyMonitoring(proxy, lambda: process.why_not_alive(), stopping, configuration)
@@ -106,7 +106,7 @@ async def _serve(
     return int(port)
 
 
-async def _report_status(proxy: Proxy, process: daemon.Shell) -> None:
+async def _report_status(proxy: Proxy, process: daemon.Daemon) -> None:
     """For `systemctl status`."""
     while True:
         leader = proxy.table.leader

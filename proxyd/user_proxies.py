@@ -22,7 +22,7 @@ from raftd.shared.etcd.token_format import TOKEN_METADATA, named_in, token_in
 from raftd.shared.frontend.watch_rules import METHOD as WATCH_METHOD
 from raftd.shared.frontend.watch_rules import refuse_watches
 from raftd.shared.pb import auth_pb2
-from raftd.shared.process.supervisor import kept_running
+from raftd.shared.process.supervisor import supervise
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Handler, Service, Start
 from raftd.shared.transport.tls.identity import Identity, forwarded
@@ -75,7 +75,7 @@ class _User:
         return bool(self.calls or len(self.proxy.leader_link.pipeline) or len(self.proxy.reads))
 
 
-class Users:
+class UserProxies:
     """`make` returns the proxy of a user. `run` has to run while calls are served."""
 
     def __init__(self, everybody: Proxy, make: Callable[[UserOf], Proxy]) -> None:
@@ -207,7 +207,7 @@ class Users:
 
     async def _run(self, key: _Credentials, user: _User) -> None:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(kept_running, user.proxy.run)
+            nursery.start_soon(supervise, user.proxy.run)
             await user.wait_until_idle()
             self._forget(key, user)
             await user.proxy.close()

@@ -9,13 +9,13 @@ from raftd.options import NodeConfiguration
 from raftd.shared.transport.client.channel import Channel, connect
 from raftd.shared.transport.options import CLIENT_OPTIONS, ClientOptions
 from raftd.shared.transport.tls.access_control import Guard
-from raftd.shared.transport.tls.daemon_certificates import OwnCertificates
+from raftd.shared.transport.tls.daemon_certificates import DaemonCertificates
 from raftd.shared.transport.tls.identity import CLIENT_ROLES, Identity, Role
 from raftd.shared.transport.tls.loader import Usage
 from raftd.shared.transport.tls.reloader import Certificates
 
 
-class Security(OwnCertificates):
+class Security(DaemonCertificates):
     """`clients` and `peers` guard the two ports. The constructor reads files, and raises
     CertificateRefused."""
 

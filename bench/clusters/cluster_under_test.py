@@ -29,7 +29,7 @@ class ClusterFailed(Exception):
 
 
 @dataclass(slots=True)
-class Subject:
+class ClusterUnderTest:
     """A running cluster. `directory` is None for one that was booted here; `prefixes` are programs by which a
     process is started (`ip netns exec`), by its name."""
 
@@ -137,10 +137,10 @@ def _start_for_good(node: NodeRecord) -> "subprocess.Popen[bytes]":
         )
 
 
-def adopted(directory: Path) -> Subject:
+def adopted(directory: Path) -> ClusterUnderTest:
     """The cluster that `bench cluster --data-dir DIRECTORY` runs. Raises ClusterFailed."""
     try:
-        return Subject(read_record(directory), directory, {}, {})
+        return ClusterUnderTest(read_record(directory), directory, {}, {})
     except FileNotFoundError:
         raise ClusterFailed(f"no bench cluster serves in {directory}") from None
     except (ValueError, KeyError, TypeError, OSError) as error:
@@ -150,9 +150,9 @@ def adopted(directory: Path) -> Subject:
 @asynccontextmanager
 async def booted(
     planned: ClusterRecord, prefixes: Mapping[str, Sequence[str]] | None = None
-) -> AsyncIterator[Subject]:
+) -> AsyncIterator[ClusterUnderTest]:
     """Start all processes, wait until they serve, and end them at last. Raises ClusterFailed."""
-    subject = Subject(planned, None, prefixes or {}, {})
+    subject = ClusterUnderTest(planned, None, prefixes or {}, {})
     try:
         for entry in planned.processes:
             try:
@@ -174,7 +174,7 @@ async def booted(
                     nursery.start_soon(process.stop, child, CLUSTER_STOP_S)
 
 
-async def _until_all_serve(subject: Subject) -> None:
+async def _until_all_serve(subject: ClusterUnderTest) -> None:
     with trio.move_on_after(CLUSTER_START_S):
         async with trio.open_nursery() as watching:
             for entry in subject.record.processes:

@@ -21,14 +21,14 @@ class LayoutRefused(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class NodePlace:
+class NodeLayout:
     name: str
     client_port: int
     peer_port: int
 
 
 @dataclass(frozen=True, slots=True)
-class ProxyPlace:
+class ProxyLayout:
     name: str
     port: int
 
@@ -36,8 +36,8 @@ class ProxyPlace:
 @dataclass(frozen=True, slots=True)
 class Layout:
     token: str
-    nodes: tuple[NodePlace, ...]
-    proxies: tuple[ProxyPlace, ...]
+    nodes: tuple[NodeLayout, ...]
+    proxies: tuple[ProxyLayout, ...]
     tls: bool = False
 
 
@@ -71,8 +71,8 @@ def open_layout(
 def _choose(nodes: int, proxies: int, guard: PortGuard, *, tls: bool) -> Layout:
     return Layout(
         token=f"local-{secrets.token_hex(8)}",
-        nodes=tuple(NodePlace(f"n{i}", guard.take_free(), guard.take_free()) for i in range(1, nodes + 1)),
-        proxies=tuple(ProxyPlace(f"p{i}", guard.take_free()) for i in range(1, proxies + 1)),
+        nodes=tuple(NodeLayout(f"n{i}", guard.take_free(), guard.take_free()) for i in range(1, nodes + 1)),
+        proxies=tuple(ProxyLayout(f"p{i}", guard.take_free()) for i in range(1, proxies + 1)),
         tls=tls,
     )
 
@@ -82,8 +82,8 @@ def _read(path: Path) -> Layout:
         document = json.loads(path.read_text())
         return Layout(
             token=document["token"],
-            nodes=tuple(NodePlace(**node) for node in document["nodes"]),
-            proxies=tuple(ProxyPlace(**proxy) for proxy in document["proxies"]),
+            nodes=tuple(NodeLayout(**node) for node in document["nodes"]),
+            proxies=tuple(ProxyLayout(**proxy) for proxy in document["proxies"]),
             tls=document.get("tls", False),
         )
     except (ValueError, KeyError, TypeError) as error:
@@ -132,7 +132,7 @@ def plan(directory: Path, layout: Layout, flags: Sequence[str] = ()) -> ClusterR
     )
 
 
-def _node_argv(directory: Path, node: NodePlace, initial_cluster: str, layout: Layout) -> tuple[str, ...]:
+def _node_argv(directory: Path, node: NodeLayout, initial_cluster: str, layout: Layout) -> tuple[str, ...]:
     scheme = "https" if layout.tls else "http"
     client_url, peer_url = (f"{scheme}://127.0.0.1:{port}" for port in (node.client_port, node.peer_port))
     return _python(

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from bench.clusters.certificates import client_tls, make_certificates, node_flags, proxy_flags
-from bench.clusters.cluster_under_test import ClusterFailed, Subject
+from bench.clusters.cluster_under_test import ClusterFailed, ClusterUnderTest
 from bench.clusters.records import ClusterRecord, NodeRecord, ProxyRecord
 
 CLONE_NEWNET = 0x40000000
@@ -150,10 +150,10 @@ class Partition:
     def __init__(self, network: Network) -> None:
         self._network = network
 
-    def inject(self, subject: Subject, leader: str) -> None:
+    def inject(self, subject: ClusterUnderTest, leader: str) -> None:
         self._network.set_port(leader, PORT_DISABLED)
 
-    async def heal(self, subject: Subject, leader: str) -> None:
+    async def heal(self, subject: ClusterUnderTest, leader: str) -> None:
         self._network.set_port(leader, PORT_FORWARDING)
 
 

@@ -48,7 +48,7 @@ class Generator:
         self._under_way = 0
         self._gathered: dict[tuple[Connection, int], list[_Client]] = {}
         """Clients whose next operation is to be begun together with the others of the same kind."""
-        self._gathering = trio.lowlevel.ParkingLot()
+        self._batch_window = trio.lowlevel.ParkingLot()
         self._free: list[_Client] = []
         self._freed = trio.lowlevel.ParkingLot()
         self._nursery: trio.Nursery | None = None
@@ -135,7 +135,7 @@ class Generator:
         if len(together) == self._under_way:
             self._begin_gathered()  # nobody else is there to wait for
         elif len(together) == 1:
-            self._gathering.unpark()
+            self._batch_window.unpark()
 
     async def _keep_beginning(self) -> None:
         """Operations that follow the answers of one message are begun together: one by one they would cost
@@ -146,7 +146,7 @@ class Generator:
             if self._gathered:
                 await trio.lowlevel.checkpoint()
             else:
-                await self._gathering.park()
+                await self._batch_window.park()
 
     def _begin_gathered(self) -> None:
         gathered, self._gathered = self._gathered, {}

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 import trio
 
 from bench import config
-from bench.clusters.cluster_under_test import ClusterFailed, Subject, address
+from bench.clusters.cluster_under_test import ClusterFailed, ClusterUnderTest, address
 from bench.clusters.readiness import until_reads_served
 from bench.results.statistics import percentile
 from clientctl.connection.link import KV
@@ -26,7 +26,7 @@ class CaughtUp:
     put_meanwhile_s: float
 
 
-async def leave_one_behind(subject: Subject) -> str:
+async def leave_one_behind(subject: ClusterUnderTest) -> str:
     """Kill a follower, and return its name. Raises ClusterFailed."""
     leader = await subject.until_steady(config.FAILOVER_STEADY_S, config.FAILOVER_ENTRIES_BEHIND)
     name = next(node.name for node in subject.record.nodes if node.name != leader)
@@ -35,7 +35,7 @@ async def leave_one_behind(subject: Subject) -> str:
     return name
 
 
-async def catch_up(subject: Subject, name: str, other: Channel, timeout_s: float) -> CaughtUp:
+async def catch_up(subject: ClusterUnderTest, name: str, other: Channel, timeout_s: float) -> CaughtUp:
     """Start the node again. Raises ClusterFailed if it takes longer than that."""
     before = _Puts(other)
     for _ in range(config.RANGES_PUTS_BEFORE):

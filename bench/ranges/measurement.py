@@ -13,7 +13,7 @@ import trio
 
 from bench import config
 from bench.clusters import etcd
-from bench.clusters.cluster_under_test import ClusterFailed, Subject, address, booted
+from bench.clusters.cluster_under_test import ClusterFailed, ClusterUnderTest, address, booted
 from bench.clusters.layout import open_layout, plan
 from bench.clusters.records import ClusterRecord
 from bench.generator.recorder import Interval
@@ -66,7 +66,7 @@ class _Server:
     """A running cluster, and two connections to it."""
 
     name: str
-    subject: Subject
+    subject: ClusterUnderTest
     database: Database
     other: Channel
     term: int = 0

@@ -11,7 +11,7 @@ from typing import Any, Final, Literal
 import trio
 
 from bench import config
-from bench.clusters.cluster_under_test import Subject, address
+from bench.clusters.cluster_under_test import ClusterUnderTest, address
 from bench.generator.connections import check_endpoints, fill
 from bench.generator.peer_load import PeerLoad
 from bench.generator.processes import generate
@@ -24,7 +24,7 @@ WayName = Literal["proxy", "leader", "stock", "etcd"]
 
 
 @dataclass(frozen=True, slots=True)
-class Way:
+class AccessPath:
     """A way for operations to reach a cluster. `stock` means etcd's plain calls, which a compiled client can
     use too."""
 
@@ -38,10 +38,10 @@ class Way:
 
 
 WAYS = (
-    Way("proxy", "raftd via proxyd", stock=False),
-    Way("leader", "raftd, straight to the leader", stock=False),
-    Way("stock", "raftd via proxyd, stock client", stock=True),
-    Way("etcd", "etcd", stock=True),
+    AccessPath("proxy", "raftd via proxyd", stock=False),
+    AccessPath("leader", "raftd, straight to the leader", stock=False),
+    AccessPath("stock", "raftd via proxyd, stock client", stock=True),
+    AccessPath("etcd", "etcd", stock=True),
 )
 
 
@@ -69,7 +69,7 @@ class Task:
             return STOCK_OPERATIONS[self.stock_operation]
         return "put" if self.operation == "put" else f"{self.consistency} get"
 
-    def goes(self, way: Way) -> bool:
+    def goes(self, way: AccessPath) -> bool:
         """Our unary calls are no match for half of etcd's rate: in an open loop all would be late."""
         if self.stock_operation:
             return way.stock
@@ -106,8 +106,8 @@ def tasks(quick: bool, peer_load: PeerLoad | None = None) -> list[Task]:
 class Comparison:
     """Both clusters, running. `course` shows what is going on."""
 
-    ours: Subject
-    peer: Subject
+    ours: ClusterUnderTest
+    peer: ClusterUnderTest
     peer_load: PeerLoad | None
     seconds: float
     warmup_s: float
@@ -147,7 +147,7 @@ class Comparison:
                     | {"way": way.name, **figures}
                 )
 
-    async def _run(self, way: Way, task: Task, rate: float | None) -> list[dict[str, Any]]:
+    async def _run(self, way: AccessPath, task: Task, rate: float | None) -> list[dict[str, Any]]:
         """Run with our generator, and for stock clients with the compiled one too."""
         workload = await self._workload(way, task, rate)
         subject = self._subject(way)
@@ -189,10 +189,10 @@ class Comparison:
             )
         return outcomes
 
-    def _subject(self, way: Way) -> Subject:
+    def _subject(self, way: AccessPath) -> ClusterUnderTest:
         return self.peer if way.name == "etcd" else self.ours
 
-    async def _workload(self, way: Way, task: Task, rate: float | None = None) -> Workload:
+    async def _workload(self, way: AccessPath, task: Task, rate: float | None = None) -> Workload:
         subject = self._subject(way)
         endpoints = subject.endpoints
         if way.name == "leader" or (way.name == "etcd" and task.operation == "put"):
@@ -219,7 +219,7 @@ class Comparison:
         )
 
 
-def order(rounds: int, chosen: list[Task]) -> Iterator[tuple[int, Task, Way]]:
+def order(rounds: int, chosen: list[Task]) -> Iterator[tuple[int, Task, AccessPath]]:
     """Every run, with the number of its round."""
     for number in range(1, rounds + 1):
         for task in chosen:
@@ -230,7 +230,7 @@ def order(rounds: int, chosen: list[Task]) -> Iterator[tuple[int, Task, Way]]:
                     yield number, task, way
 
 
-def run_length_s(way: Way, seconds: float, warmup_s: float, peer_load: PeerLoad | None) -> float:
+def run_length_s(way: AccessPath, seconds: float, warmup_s: float, peer_load: PeerLoad | None) -> float:
     """Return about how long one run takes, to estimate the remaining time."""
     length = warmup_s + seconds + config.COMPARE_RUN_EXTRA_S
     return length + (seconds + config.COMPARE_PAUSE_S if way.stock and peer_load is not None else 0.0)

@@ -3,7 +3,7 @@
 import signal
 from typing import Literal, Protocol, get_args
 
-from bench.clusters.cluster_under_test import Subject
+from bench.clusters.cluster_under_test import ClusterUnderTest
 
 FaultName = Literal["kill", "term", "pause", "partition"]
 FAULTS: tuple[str, ...] = get_args(FaultName)
@@ -12,10 +12,10 @@ FAULTS: tuple[str, ...] = get_args(FaultName)
 class Fault(Protocol):
     """`inject` returns at once; `heal` brings the node back, and waits for as much as it has to."""
 
-    def inject(self, subject: Subject, leader: str) -> None:
+    def inject(self, subject: ClusterUnderTest, leader: str) -> None:
         """Raises ClusterFailed if there is nobody to do it to."""
 
-    async def heal(self, subject: Subject, leader: str) -> None:
+    async def heal(self, subject: ClusterUnderTest, leader: str) -> None:
         """Raises ClusterFailed."""
 
 
@@ -24,10 +24,10 @@ class Kill:
 
     sent = signal.SIGKILL
 
-    def inject(self, subject: Subject, leader: str) -> None:
+    def inject(self, subject: ClusterUnderTest, leader: str) -> None:
         subject.signal(leader, self.sent)
 
-    async def heal(self, subject: Subject, leader: str) -> None:
+    async def heal(self, subject: ClusterUnderTest, leader: str) -> None:
         await subject.until_gone(leader)
         subject.restart(leader)
 
@@ -41,8 +41,8 @@ class Term(Kill):
 class Pause:
     """SIGSTOP: the process is silent, but its connections stand; it wakes up believing that it leads."""
 
-    def inject(self, subject: Subject, leader: str) -> None:
+    def inject(self, subject: ClusterUnderTest, leader: str) -> None:
         subject.signal(leader, signal.SIGSTOP)
 
-    async def heal(self, subject: Subject, leader: str) -> None:
+    async def heal(self, subject: ClusterUnderTest, leader: str) -> None:
         subject.signal(leader, signal.SIGCONT)

@@ -11,7 +11,7 @@ from typing import Any
 import trio
 
 from bench import config
-from bench.clusters.cluster_under_test import ClusterFailed, Subject, address
+from bench.clusters.cluster_under_test import ClusterFailed, ClusterUnderTest, address
 from bench.generator.connections import Writer
 from bench.trials.faults import Fault
 from bench.trials.history import Findings, check, read_histories
@@ -74,7 +74,7 @@ class FailoverRun:
     """The parts that all trials share. `with_logs` is True if the nodes are ours, so that their logs and
     tables can be read."""
 
-    subject: Subject
+    subject: ClusterUnderTest
     fault: Fault
     connection: Writer
     rate: float

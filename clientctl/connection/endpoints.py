@@ -66,7 +66,7 @@ def parse_endpoints(endpoints: Sequence[str]) -> list[str]:
     return [parse_endpoint(endpoint) for endpoint in endpoints]
 
 
-class EndpointChoice:
+class EndpointSelector:
     """Chooses the address to dial next: the endpoints in turn, or the leader that a node has named.
 
     When a connection has ended, the caller calls `on_failure` or `on_not_leader`. Both set `current` to the

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 import trio
 
 from clientctl.config import ClientLimits
-from clientctl.connection.endpoints import EndpointChoice
+from clientctl.connection.endpoints import EndpointSelector
 from clientctl.connection.link import Dial, Link
 from raftd.shared import errors
 from raftd.shared.errors import Status
@@ -28,7 +28,7 @@ class SharedLink:
     ) -> None:
         self.has_several_addresses = len(addresses) > 1
         self._dial = dial
-        self._choice = EndpointChoice(addresses, limits, lambda: random.uniform(0.5, 1.0))
+        self._choice = EndpointSelector(addresses, limits, lambda: random.uniform(0.5, 1.0))
         self._dial_timeout_s = dial_timeout_s
         self._wanted = trio.Event()
         self._link: Link | None = None

@@ -17,7 +17,7 @@ from clientctl.etcd3.utils import to_bytes
 from clientctl.requests import Data
 from clientctl.sync import Client
 from raftd.shared.pb.rpc_pb2 import ResponseHeader, WatchCreateRequest
-from raftd.shared.pb.rpc_pb2 import WatchResponse as Answer
+from raftd.shared.pb.rpc_pb2 import WatchResponse as Future
 
 _log = logging.getLogger(__name__)
 
@@ -62,7 +62,7 @@ class Watch:
             return None
         return WatchResponse(answer.header, [new_event(event) for event in answer.events])
 
-    async def _receive(self, timeout: float) -> Answer:
+    async def _receive(self, timeout: float) -> Future:
         with trio.move_on_after(timeout):
             return await self._watch.receive()
         raise WatchTimedOut

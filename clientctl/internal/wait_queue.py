@@ -52,7 +52,7 @@ class QueueClient(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class QueueEntry:
     """A place in the queue: its key, and the revision that created the key. Places are ordered by it."""
 
     key: bytes
@@ -99,7 +99,7 @@ class KeyQueue:
     @asynccontextmanager
     async def first_place(
         self, value: bytes, ttl: int, lease: Lease | None, timeout: float | None = None
-    ) -> AsyncIterator[tuple[Place, Lease]]:
+    ) -> AsyncIterator[tuple[QueueEntry, Lease]]:
         """Enter the queue, run the block once the place is the first, and leave the queue.
 
         The key has `value`, and ends with `lease`, or with a lease of its own of `ttl` seconds. Raises
@@ -135,18 +135,18 @@ class KeyQueue:
     async def _transact(self, request: TxnRequest) -> TxnResponse:
         return await repeat(lambda: self._client.execute_txn(request), self._limits)
 
-    async def _enter(self, key: bytes, lease_id: int, value: bytes) -> Place:
+    async def _enter(self, key: bytes, lease_id: int, value: bytes) -> QueueEntry:
         """Create the key, or find the one that this lease has in the queue already, and set its value."""
         reply = await self._transact(lock_recipe.entry(key, lease_id, value))
         if reply.succeeded:
-            return Place(key, reply.header.revision)
+            return QueueEntry(key, reply.header.revision)
         found = reply.responses[0].response_range.kvs[0]
-        place = Place(key, found.create_revision)
+        place = QueueEntry(key, found.create_revision)
         if found.value != value:
             await self._transact(lock_recipe.change(key, place.revision, lease_id, value))
         return place
 
-    async def _wait_for_turn(self, place: Place, deadline: float, waiting: trio.CancelScope) -> None:
+    async def _wait_for_turn(self, place: QueueEntry, deadline: float, waiting: trio.CancelScope) -> None:
         """Return when every older key is gone, or cancel `waiting` if one is left at the deadline. Raises
         `LeaseLost` if the place itself is gone by then."""
 

@@ -34,7 +34,7 @@ class Channel(Protocol):
         raw: bool = False,
         keeps_parts: bool = False,
     ) -> Any:
-        """Make one call. With `keeps_parts` a large reply to a raw one comes as `Parts`. Raises Status."""
+        """Make one call. With `keeps_parts` a large reply to a raw one comes as `Chunks`. Raises Status."""
 
     def stream(
         self,

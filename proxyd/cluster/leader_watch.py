@@ -43,7 +43,7 @@ class _Watch:
     """False for a former member. Its watch ends with its connection: it may still have calls to answer."""
 
 
-class Endpoints:
+class LeaderWatch:
     """`links` holds the data link of every address whose watch stands."""
 
     def __init__(

@@ -20,7 +20,7 @@ class Rank(IntEnum):
     UNHEALTHY = 3
 
 
-class NodeChoice:
+class NodeSelector:
     """Offers only nodes that are connected. Each user has one, and with it a turn of its own."""
 
     def __init__(self, table: LeaderTable, links: Mapping[str, NodeLink]) -> None:

@@ -9,7 +9,7 @@ from proxyd import config
 from raftd.shared.transport.polling import Poller
 
 
-class Gathering:
+class BatchWindow:
     """A message costs the nodes ten times as much as one more call in it, or far more. So calls gather until
     as many as are `expected` have come, the longer the slower the nodes answer. Then `send` is called."""
 

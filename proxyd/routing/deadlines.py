@@ -26,7 +26,7 @@ def waiting_deadline(table: LeaderTable, deadline: float, now: float | None = No
     return deadline - min(limits.DEADLINE_MARGIN_S, max(0.0, deadline - now) / 2)
 
 
-def why_in_vain(table: LeaderTable) -> errors.Error:
+def timeout_error(table: LeaderTable) -> errors.Error:
     """Return the error for a request whose time is up: etcd's, or that no endpoint is a node."""
     if table.no_endpoint:
         text = f"proxyd: no endpoint is a node of a cluster ({table.no_endpoint})"

@@ -14,7 +14,7 @@ from proxyd import config
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.node_link import NodeLink
 from proxyd.cluster.permanent_errors import Refused, ignore, is_permanent
-from proxyd.routing.deadlines import why_in_vain
+from proxyd.routing.deadlines import timeout_error
 from proxyd.routing.unary_calls import Nodes
 from raftd.shared import errors, limits
 from raftd.shared.errors import Status
@@ -156,7 +156,7 @@ class KeepAlives:
         for question in questions:
             reply = question.reply
             if reply is None:
-                raise Status(*why_in_vain(self._table))
+                raise Status(*timeout_error(self._table))
             if isinstance(reply, Status):
                 if replies:
                     break

@@ -16,16 +16,16 @@ import trio
 from proxyd import config
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.node_link import HasLinks
-from proxyd.cluster.node_selection import NodeChoice
-from proxyd.routing.deadlines import waiting_deadline, why_in_vain
+from proxyd.cluster.node_selection import NodeSelector
+from proxyd.routing.deadlines import timeout_error, waiting_deadline
 from proxyd.routing.reads import ConnectionState, Reads
-from proxyd.routing.split_ranges import PARTS_MAX, borders_of, joined_replies, parts_of
+from proxyd.routing.split_ranges import PARTS_MAX, joined_replies, parts_of, split_points_of
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.http2.chunks import Serialized, beginning
 from raftd.shared.limits import MIN_REVISION, RANGE_PARTS
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.transport.server.send_buffers import Unsent
+from raftd.shared.transport.server.send_buffers import SendBuffers
 
 _Read = rpc_pb2.RangeRequest | rpc_pb2.TxnRequest
 _KV: Final = rpc_pb2.DESCRIPTOR.services_by_name["KV"]
@@ -67,8 +67,8 @@ class LargeRanges:
         self._table = table
         self._endpoints = endpoints
         self._reads = reads
-        self._choice = NodeChoice(table, endpoints.links)
-        self.unsent = Unsent()
+        self._choice = NodeSelector(table, endpoints.links)
+        self.unsent = SendBuffers()
 
     async def fetch(
         self,
@@ -86,7 +86,7 @@ class LargeRanges:
         followers = len(self._choice.best())
         parts = 1 if txn or serializable else min(followers, PARTS_MAX)
         reply = await fetch(request, parts)
-        borders = borders_of(reply) if parts > 1 else None
+        borders = split_points_of(reply) if parts > 1 else None
         if borders is None:
             return reply
         try:
@@ -136,7 +136,7 @@ class LargeRanges:
                     return reply
             with trio.move_on_at(min(deadline, trio.current_time() + config.READ_RETRY_S)):
                 await self._table.wait_change()
-        raise Status(*why_in_vain(self._table))
+        raise Status(*timeout_error(self._table))
 
 
 async def _all_of(reads: Sequence[Callable[[], Awaitable[Serialized]]]) -> list[Serialized]:

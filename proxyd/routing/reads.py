@@ -23,15 +23,15 @@ from clientctl.session_stream.reads import FinishReads, WaitingRead
 from proxyd import config
 from proxyd.cluster.leader_table import LeaderTable, NodeView
 from proxyd.cluster.node_link import NodeLink
-from proxyd.cluster.node_selection import NodeChoice
-from proxyd.routing.deadlines import why_in_vain
+from proxyd.cluster.node_selection import NodeSelector
+from proxyd.routing.deadlines import timeout_error
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.http2.chunks import Serialized, beginning
 from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.session_stream.fast_codec import revision_of
 from raftd.shared.session_stream.messages import ReadResult
-from raftd.shared.tasks.future import Answer
+from raftd.shared.tasks.future import Future
 
 SERIALIZABLE_TAG: Final = b"\x38"
 """The tag of `RangeRequest.serializable`: without it in the bytes, a request need not be parsed."""
@@ -121,7 +121,7 @@ class Reads:
         self._waiting: dict[Reader, list[_Batch]] = {}
         self._waiting_reads = 0
         self._arrived = trio.Event()
-        self._choice = NodeChoice(table, links)
+        self._choice = NodeSelector(table, links)
         self.fetch: Callable[[bytes, ConnectionState, bool, bool], Awaitable[Serialized]] | None = None
         """Makes a read by a call of its own: request, connection, whether it is a transaction, and whether it
         is serializable. For replies that are too large to share a stream."""
@@ -155,7 +155,7 @@ class Reads:
         serializable: bool = False,
     ) -> ReadResult:
         """Return one result, for a caller that waits for it. Raises only what nobody expected."""
-        answer = Answer[ReadResult | Exception]()
+        answer = Future[ReadResult | Exception]()
         reader = Reader(connection, lambda results: answer.set(results[0]), answer.set)
         read = WaitingRead(0, request, txn, 0, deadline, connection.number)
         self.start(reader, [read], serializable=serializable)
@@ -217,7 +217,7 @@ class Reads:
         now = trio.current_time()
         late = [read for read in batch.reads if read.deadline <= now]
         if late:
-            _end(batch.reader, late, why_in_vain(self._table))
+            _end(batch.reader, late, timeout_error(self._table))
             batch = replace(batch, reads=[read for read in batch.reads if read.deadline > now])
         if not batch.reads:
             return

@@ -14,8 +14,8 @@ from google.protobuf.message import Message
 from clientctl.errors import never_sent
 from proxyd.cluster.leader_table import LeaderTable, NodeView
 from proxyd.cluster.node_link import HasLinks, NodeLink, redial_pause_s
-from proxyd.cluster.node_selection import NodeChoice
-from proxyd.routing.deadlines import check_leader_wanted, waiting_deadline, why_in_vain
+from proxyd.cluster.node_selection import NodeSelector
+from proxyd.routing.deadlines import check_leader_wanted, timeout_error, waiting_deadline
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.transport.call import Call
@@ -33,7 +33,7 @@ class Nodes:
     def __init__(self, table: LeaderTable, endpoints: HasLinks, *, forwards: bool = False) -> None:
         self._table = table
         self._endpoints = endpoints
-        self._choice = NodeChoice(table, endpoints.links)
+        self._choice = NodeSelector(table, endpoints.links)
         self._forwards = forwards
 
     async def ask_leader(self, method: MethodDescriptor, request: bytes, call: Call) -> bytes:
@@ -70,7 +70,7 @@ class Nodes:
                     else:
                         return reply
                 await self.wait_change()
-        raise Status(*why_in_vain(self._table), outcome=errors.NOT_DONE_OUTCOME)
+        raise Status(*timeout_error(self._table), outcome=errors.NOT_DONE_OUTCOME)
 
     async def call_leader(
         self, method: MethodDescriptor, request: bytes, call: Call, *, again: bool
@@ -98,7 +98,7 @@ class Nodes:
         deadline = waiting_deadline(self._table, call.deadline)
         while not (links := self._links(self._choice.in_turn())):
             if trio.current_time() >= deadline:
-                raise Status(*why_in_vain(self._table))
+                raise Status(*timeout_error(self._table))
             await self.wait_change()
         async with links[0].stream(method, request, metadata=self.on_behalf_of(call)) as stream:
             yield stream
@@ -111,7 +111,7 @@ class Nodes:
                     if link.connected:
                         return link
                 await self.wait_change()
-        raise Status(*why_in_vain(self._table), outcome=errors.NOT_DONE_OUTCOME)
+        raise Status(*timeout_error(self._table), outcome=errors.NOT_DONE_OUTCOME)
 
     def on_behalf_of(self, call: Call) -> Mapping[str, str] | None:
         """Return the metadata by which the node knows for whom the call is."""

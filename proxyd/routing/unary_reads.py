@@ -13,7 +13,7 @@ import trio
 from clientctl.session_stream.reads import WaitingRead
 from proxyd import config
 from proxyd.cluster.leader_table import LeaderTable
-from proxyd.routing.batching import Gathering
+from proxyd.routing.batching import BatchWindow
 from proxyd.routing.deadlines import waiting_deadline
 from proxyd.routing.reads import ConnectionState, ConnectionStates, Reader, Reads
 from raftd.shared import errors
@@ -122,7 +122,7 @@ class UnaryReads:
         self._unanswered = 0
         """Messages without any result yet."""
         self._unanswered_reads = 0
-        self._gathering = Gathering(self._end_gathering)
+        self._batch_window = BatchWindow(self._end_gathering)
         self._is_gathering = False
 
     def start(self, request: bytes, call: Call, *, txn: bool, serializable: bool) -> bool:
@@ -134,16 +134,16 @@ class UnaryReads:
             return True
         self._gathered.append((call, request, txn))
         if len(self._gathered) == 1:
-            self._is_gathering = self._gathering.expected >= config.READS_GATHERED_MIN
+            self._is_gathering = self._batch_window.expected >= config.READS_GATHERED_MIN
             if not self._is_gathering:
                 self._poller.call_soon(self._send_if_few)
         if self._is_gathering:
-            self._gathering.arrived(len(self._gathered))
+            self._batch_window.arrived(len(self._gathered))
         return True
 
     async def run(self) -> None:
         """Send the reads that have waited for each other, until cancelled."""
-        await self._gathering.run()
+        await self._batch_window.run()
 
     def _end_gathering(self) -> None:
         self._is_gathering = False
@@ -166,7 +166,7 @@ class UnaryReads:
     def _answered(self, reads: int, sent_at: float) -> None:
         self._unanswered -= 1
         self._unanswered_reads -= reads
-        self._gathering.answered(sent_at)
+        self._batch_window.answered(sent_at)
         if not self._is_gathering:
             self._send()
 
@@ -193,5 +193,5 @@ class UnaryReads:
         callers = _Callers(calls, connections, partial(self._answered, len(calls), now))
         self._unanswered += 1
         self._unanswered_reads += len(calls)
-        self._gathering.expected = min(self._unanswered_reads, config.READS_GATHERED_MAX)
+        self._batch_window.expected = min(self._unanswered_reads, config.READS_GATHERED_MAX)
         self._reads.start(callers, reads, serializable=False)

@@ -15,8 +15,8 @@ from clientctl.session_stream.pipeline import Pipeline
 from clientctl.session_stream.session import Session
 from proxyd import config
 from proxyd.cluster.leader_table import LeaderTable
-from proxyd.routing.batching import Gathering
-from proxyd.routing.deadlines import check_leader_wanted, waiting_deadline, why_in_vain
+from proxyd.routing.batching import BatchWindow
+from proxyd.routing.deadlines import check_leader_wanted, timeout_error, waiting_deadline
 from proxyd.routing.reads import ConnectionStates
 from raftd.shared import errors
 from raftd.shared.errors import NOT_DONE_OUTCOME, UNKNOWN_OUTCOME, Status
@@ -56,7 +56,7 @@ class Writes:
         self._windows: list[_Window] = []
         self._gathered: dict[Call, tuple[Kind, bytes]] = {}
         """Calls whose writes are sent next: kind, request."""
-        self._gathering = Gathering(self._begin_gathered)
+        self._batch_window = BatchWindow(self._begin_gathered)
         self.executed = 0
 
     def start(self, kind: Kind, request: bytes, call: Call) -> bool:
@@ -66,16 +66,16 @@ class Writes:
             return False
         self._gathered[call] = (kind, request)
         call.withdraw = partial(self._gathered.__delitem__, call)
-        if self._gathering.expected <= 1 or len(self._gathered) >= config.WRITES_GATHERED:
+        if self._batch_window.expected <= 1 or len(self._gathered) >= config.WRITES_GATHERED:
             self._begin_gathered()
         else:
-            self._gathering.arrived(len(self._gathered))
+            self._batch_window.arrived(len(self._gathered))
         return True
 
     async def run(self) -> None:
         """Send gathered writes until cancelled. Each message becomes one log entry, which costs the nodes
         milliseconds of CPU. So only the write of a single client is sent at once."""
-        await self._gathering.run()
+        await self._batch_window.run()
 
     def _begin_gathered(self) -> None:
         if not self._gathered:
@@ -89,7 +89,7 @@ class Writes:
                 call.fail(error)
 
     def _begin(self, gathered: dict[Call, tuple[Kind, bytes]]) -> None:
-        self._gathering.expected = len(gathered) + sum(window.under_way for window in self._windows)
+        self._batch_window.expected = len(gathered) + sum(window.under_way for window in self._windows)
         calls = list(gathered)
         now = trio.current_time()
         deadlines = {it: waiting_deadline(self._table, it, now) for it in {call.deadline for call in calls}}
@@ -122,7 +122,7 @@ class Writes:
     def _answer(self, call: Call, message: _Message, result: Result) -> None:
         if not message.is_answered:
             message.is_answered = True
-            self._gathering.answered(message.sent_at)
+            self._batch_window.answered(message.sent_at)
         if result.outcome == Outcome.SESSION_EXPIRED:
             call.run_handler()
         else:
@@ -187,5 +187,5 @@ class Writes:
             # Stock clients take other codes for a rejection, and may repeat a write that was done.
             return Status(*errors.TIMEOUT_CONNECTION_LOST, outcome=outcome)
         if result.outcome == Outcome.NOT_DONE and (result.code, result.text) == errors.TIMEOUT:
-            return Status(*why_in_vain(self._table), outcome=outcome)
+            return Status(*timeout_error(self._table), outcome=outcome)
         return Status(result.code or errors.UNAVAILABLE, result.text or errors.TIMEOUT.text, outcome)

@@ -16,7 +16,7 @@ from proxyd.routing.reads import ConnectionStates, Reads
 from proxyd.routing.unary_calls import Nodes
 from proxyd.routing.unary_reads import UnaryReads
 from proxyd.routing.writes import Writes
-from proxyd.services.latency import Durations
+from proxyd.services.latency import Latencies
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.etcd.transactions import is_serializable
@@ -56,7 +56,7 @@ class ClusterBackend:
         self._nodes = nodes
         self._keep_alives = keep_alives
         self.unary_reads = UnaryReads(table, reads, connections)
-        self.read_durations, self.write_durations = Durations(), Durations()
+        self.read_durations, self.write_durations = Latencies(), Latencies()
         self.kv_starts: dict[str, Start] = {
             "Range": self._start_range,
             "Put": partial(self._start_write, Kind.PUT),

@@ -10,7 +10,7 @@ from raftd.shared.process.histogram import CALL_BOUNDS_S, Histogram
 from raftd.shared.transport.call import Call
 
 
-class Durations(Histogram):
+class Latencies(Histogram):
     """Durations from the arrival of a request until its answer. One in `CALLS_PER_SAMPLE` calls is measured,
     the first for a start: measuring all would cost each call more than is learned."""
 
@@ -39,7 +39,7 @@ class Durations(Histogram):
 class StreamSample:
     """The operation of a session stream that is being measured, one at a time."""
 
-    def __init__(self, durations: Durations) -> None:
+    def __init__(self, durations: Latencies) -> None:
         self._durations = durations
         self._session: int | None = None
         """None if nothing is being measured."""

@@ -14,12 +14,12 @@ from proxyd.cluster.dial import PROXY_METADATA
 from proxyd.cluster.leader_table import LeaderTable
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.frontend.leader_table import TableFront
+from raftd.shared.frontend.leader_table import TableFrontend
 from raftd.shared.pb.table_pb2 import TableUpdate, WatchTableRequest
 from raftd.shared.transport.call import Call
 
 
-class TableService(TableFront):
+class TableService(TableFrontend):
     def __init__(self, table: LeaderTable, proxy_id: str, counters: Callable[[], dict[str, int]]) -> None:
         super().__init__(counters)
         self._table = table

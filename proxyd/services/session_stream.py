@@ -18,13 +18,13 @@ from clientctl.session_stream.pipeline import Pipeline
 from clientctl.session_stream.reads import WaitingRead
 from proxyd import config
 from proxyd.cluster.leader_table import LeaderTable
-from proxyd.routing.deadlines import waiting_deadline, why_in_vain
+from proxyd.routing.deadlines import timeout_error, waiting_deadline
 from proxyd.routing.reads import SERIALIZABLE_TAG, ConnectionState, Reader, Reads
-from proxyd.services.latency import Durations, StreamSample
+from proxyd.services.latency import Latencies, StreamSample
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.etcd.transactions import is_serializable
-from raftd.shared.frontend.session_stream import SessionFront
+from raftd.shared.frontend.session_stream import SessionFrontend
 from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.pb import rpc_pb2, session_pb2
 from raftd.shared.session_stream.messages import (
@@ -55,8 +55,8 @@ class Relay:
         table: LeaderTable,
         pipeline: Pipeline,
         reads: Reads,
-        read_durations: Durations,
-        write_durations: Durations,
+        read_durations: Latencies,
+        write_durations: Latencies,
     ) -> None:
         self.read_durations = read_durations
         self.write_durations = write_durations
@@ -91,7 +91,7 @@ class Relay:
                 nursery.start_soon(stream.drain)
 
 
-class RelayedStream(SessionFront):
+class RelayedStream(SessionFrontend):
     """One client's stream.
 
     Invariants: `_sessions` has the number of pending commands of each session that has any, and `_commands`
@@ -282,7 +282,7 @@ class RelayedStream(SessionFront):
         """Return the result of a command whose wait was in vain, with the reason in its text."""
         session, number, code, text, _, outcome = result
         if outcome == Outcome.NOT_DONE and (code, text) == errors.TIMEOUT:
-            return Result(session, number, *why_in_vain(self._table), outcome=outcome)
+            return Result(session, number, *timeout_error(self._table), outcome=outcome)
         return result
 
     def _reply(self, results: Sequence[Result]) -> None:

@@ -18,7 +18,7 @@ from proxyd.watch.shared_watches import SharedWatches
 from raftd.shared import errors, limits
 from raftd.shared.errors import Status
 from raftd.shared.frontend.outbox import Outbox
-from raftd.shared.frontend.watch import WatchFront
+from raftd.shared.frontend.watch import WatchFrontend
 from raftd.shared.frontend.watch_rules import INVALID_WATCH_ID, control_response, event_options
 from raftd.shared.http2.chunks import Serialized, joined
 from raftd.shared.limits import REQUEST_BYTES_MAX
@@ -32,7 +32,7 @@ TOO_MANY_TEXT = "proxyd: too many watches"
 STALLED_TEXT = f"proxyd: the client took no events for {config.WATCH_STALLED_S:.0f} s"
 
 
-class WatchStream(WatchFront):
+class WatchStream(WatchFrontend):
     """One client's stream and its watches. Each watch is in one of three states: on a feed, on its way there
     (`scope` is set), or paused because the client reads too slowly (in `_paused`)."""
 

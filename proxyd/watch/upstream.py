@@ -14,9 +14,9 @@ from proxyd import config
 from proxyd.cluster.dial import WATCH
 from proxyd.cluster.leader_table import LeaderTable, NodeView
 from proxyd.cluster.node_link import NodeLink, redial_pause_s
-from proxyd.cluster.node_selection import NodeChoice, Rank
+from proxyd.cluster.node_selection import NodeSelector, Rank
 from proxyd.cluster.permanent_errors import Refused, ignore, is_permanent
-from proxyd.routing.deadlines import why_in_vain
+from proxyd.routing.deadlines import timeout_error
 from proxyd.watch.events import Fragments
 from proxyd.watch.feed import Feed
 from raftd.shared import errors
@@ -39,13 +39,13 @@ class Sources:
         self._refused = refused
         self._table = table
         self._links = links
-        self._choice = NodeChoice(table, links)
+        self._choice = NodeSelector(table, links)
 
     def choose(self, besides: str = "") -> NodeView | None:
         """Return one of the best nodes, but not that at the address `besides` unless there is no other.
         Raises Status if every endpoint refuses this proxy."""
         if self._table.no_endpoint:
-            raise Status(*why_in_vain(self._table))
+            raise Status(*timeout_error(self._table))
         best = self._choice.best(besides)
         return random.choice(best) if best else None  # many proxies must not all choose the same
 

@@ -22,7 +22,7 @@ from raftd.core.messages import (
     TimeoutNow,
 )
 from raftd.core.progress import Progress, ProgressState
-from raftd.core.proposal import ChangeUnderWay, NotLeader, Overloaded, Proposed
+from raftd.core.proposal import ChangeInProgress, NotLeader, Overloaded, Proposed
 from raftd.core.quorum import majority, reached_by_majority
 from raftd.core.read_index import ReadRequest, ReadRounds
 from raftd.core.ready import LogRead, Role
@@ -107,13 +107,13 @@ class Leader:
 
     # Proposals.
 
-    def change_members(self, payload: bytes) -> Proposed | NotLeader | Overloaded | ChangeUnderWay:
+    def change_members(self, payload: bytes) -> Proposed | NotLeader | Overloaded | ChangeInProgress:
         """Append an entry that adds, removes or promotes one member; it counts at once."""
         if (
             not self._has_committed_in_term()
             or self._replica.members.changed_at > self._replica.log.commit_index
         ):
-            return ChangeUnderWay()
+            return ChangeInProgress()
         outcome = self.propose(payload, EntryKind.MEMBERSHIP)
         if isinstance(outcome, Proposed):
             self._replica.entries_appended(self._replica.log.entries_after(outcome.index - 1))

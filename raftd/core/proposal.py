@@ -12,7 +12,7 @@ class Proposed:
 
 
 @dataclass(frozen=True, slots=True)
-class ChangeUnderWay:
+class ChangeInProgress:
     """Surely not done: the leader may change the members only when the change before is committed, and an
     entry of its own term (thesis §4.1, and its correction: ongaro-bug)."""
 

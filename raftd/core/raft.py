@@ -31,7 +31,7 @@ from raftd.core.messages import (
     RequestVoteReply,
     TimeoutNow,
 )
-from raftd.core.proposal import ChangeUnderWay, NotLeader, Overloaded, Proposed
+from raftd.core.proposal import ChangeInProgress, NotLeader, Overloaded, Proposed
 from raftd.core.read_index import ForwardedReads
 from raftd.core.ready import Ready, Role, SoftState
 from raftd.core.replica import LOST_ENTRIES, OTHER_HISTORY, Replica
@@ -177,7 +177,7 @@ class Raft:
             return self._role.refusal(payload_bytes)
         return NotLeader(self.leader, self._replica.term)
 
-    def change_members(self, payload: bytes) -> Proposed | NotLeader | Overloaded | ChangeUnderWay:
+    def change_members(self, payload: bytes) -> Proposed | NotLeader | Overloaded | ChangeInProgress:
         """Append a MEMBERSHIP entry, if this node leads. Its members differ from the present ones by one, and
         this node stays a voter."""
         self._is_flushed = False

@@ -14,7 +14,7 @@ from typing import Final
 import trio
 
 from raftd import config
-from raftd.duties.corrupt_alarm import DataAlarm
+from raftd.duties.corrupt_alarm import CorruptAlarm
 from raftd.duties.space_alarm import SpaceAlarm
 from raftd.kv.schema.log_entry import Applied
 from raftd.node.node import Node
@@ -40,7 +40,7 @@ class Alarms:
 
     def __init__(self, node: Node, links: PeerLinks, store: Store, own: SpaceAlarm) -> None:
         self.own = own
-        self.own_data = DataAlarm(store)
+        self.own_data = CorruptAlarm(store)
         self._node = node
         self._links = links
         self._store = store

@@ -16,7 +16,7 @@ _MARKS: Final = {
 """The content of the mark, by `verdict` and `has_diverged`."""
 
 
-class DataAlarm:
+class CorruptAlarm:
     """The alarm of one member. It outlasts restarts, until there is another verdict, or other data."""
 
     def __init__(self, store: Store) -> None:

@@ -45,7 +45,7 @@ _DAMAGED: Final[Sum] = (0, -1)
 """Stands for the sum of a member that has a damaged record."""
 
 
-class Comparison:
+class CorruptionCheck:
     """Runs on every node; only the leader compares, every `interval_s` seconds, or never if that is 0.
 
     It does so earlier when a member has come back: if several have, with older copies of their data, their

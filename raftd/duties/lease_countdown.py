@@ -22,7 +22,7 @@ class _Countdown:
         """True if its revocation has been proposed: then it cannot be renewed."""
 
 
-class LeaseClock:
+class LeaseCountdown:
     """Invariant: every countdown that is not over is in the heap exactly once, with its deadline or an
     earlier time."""
 

@@ -14,7 +14,7 @@ import trio
 
 from raftd import config
 from raftd.core.messages import Entry, EntryKind
-from raftd.duties.lease_countdown import LeaseClock
+from raftd.duties.lease_countdown import LeaseCountdown
 from raftd.kv.schema.lease_rows import Lease, LeaseChange
 from raftd.kv.schema.log_entry import Applied, Kind, single
 from raftd.node.node import Node
@@ -36,7 +36,7 @@ class Leases:
         self._node = node
         self._grace_ms = election_timeout_ms
         self._term = 0
-        self._clock: LeaseClock | None = None
+        self._clock: LeaseCountdown | None = None
         self._gathered: list[LeaseChange] = []
         self._changed = trio.Event()
         node.applied.append(self._follow)
@@ -66,7 +66,7 @@ class Leases:
         ask = clock.renew if renew else clock.remaining_s
         return [ask(lease_id, now_ms) for lease_id in ids]
 
-    async def _clock_when_loaded(self, term: int, deadline: float) -> LeaseClock | None:
+    async def _clock_when_loaded(self, term: int, deadline: float) -> LeaseCountdown | None:
         node = self._node
         with trio.move_on_at(deadline):
             while node.leads and node.raft.term == term:
@@ -75,7 +75,7 @@ class Leases:
                 await self._changed.wait()
         return None
 
-    def _clock_of(self, term: int) -> LeaseClock | None:
+    def _clock_of(self, term: int) -> LeaseCountdown | None:
         node = self._node
         return self._clock if node.leads and node.raft.term == term == self._term else None
 
@@ -94,7 +94,7 @@ class Leases:
             else:
                 self._take_up(self._clock, applied.lease_changes)
 
-    def _take_up(self, clock: LeaseClock, changes: Sequence[LeaseChange]) -> None:
+    def _take_up(self, clock: LeaseCountdown, changes: Sequence[LeaseChange]) -> None:
         due_ms = clock.due_at_ms()
         now_ms = self._node.cluster_time_ms()
         for change in changes:
@@ -124,13 +124,13 @@ class Leases:
                 self._clock = clock
                 self._ring()
 
-    async def _load(self) -> LeaseClock | None:
+    async def _load(self) -> LeaseCountdown | None:
         """Return a clock with all leases, from a state that has the no-op of this term."""
-        loaded: list[LeaseClock] = []
+        loaded: list[LeaseCountdown] = []
         now_ms = self._node.cluster_time_ms()
 
         def load(reader: ReadTransaction) -> bytes:
-            loaded.append(LeaseClock(self._node.state_machine.leases(reader), now_ms, self._grace_ms))
+            loaded.append(LeaseCountdown(self._node.state_machine.leases(reader), now_ms, self._grace_ms))
             return b""
 
         try:
@@ -171,7 +171,7 @@ class Leases:
             else:
                 await trio.lowlevel.checkpoint()
 
-    async def _expire(self, clock: LeaseClock, due: Sequence[Lease], term: int) -> None:
+    async def _expire(self, clock: LeaseCountdown, due: Sequence[Lease], term: int) -> None:
         expiry = session_pb2.LeaseExpiry(term=term)
         for lease in due:
             expiry.leases.add(id=lease.id, grant=lease.grant)

@@ -8,9 +8,9 @@ import trio
 
 from raftd import config
 from raftd.core.progress import ProgressState
-from raftd.core.proposal import ChangeUnderWay, NotLeader, Overloaded, Proposed
+from raftd.core.proposal import ChangeInProgress, NotLeader, Overloaded, Proposed
 from raftd.duties.member_rules import Situation, changed
-from raftd.node.membership import Roster
+from raftd.node.membership import Membership
 from raftd.node.node import Node
 from raftd.peers.links import PeerLinks
 from raftd.shared import errors
@@ -18,19 +18,21 @@ from raftd.shared.errors import NOT_DONE_OUTCOME, UNKNOWN_OUTCOME, Status
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
 from raftd.shared.tasks.events import any_of
-from raftd.shared.tasks.future import Answer
-from raftd.store import Part
+from raftd.shared.tasks.future import Future
+from raftd.store import MemberRole
 from raftd.store.meta.membership import encode_membership
 
 log = get_logger()
 
 
 class MemberChanges:
-    def __init__(self, node: Node, roster: Roster, links: PeerLinks, election_timeout_ms: int) -> None:
+    def __init__(
+        self, node: Node, membership: Membership, links: PeerLinks, election_timeout_ms: int
+    ) -> None:
         self.lack_space: Callable[[], Collection[int]] = tuple
         """Returns the members that are not to vote yet, because their disks are too small."""
         self._node = node
-        self._roster = roster
+        self._membership = membership
         self._links = links
         self._patience_ticks = election_timeout_ms // config.TICK_MS
         self._changing = trio.Lock()
@@ -38,8 +40,8 @@ class MemberChanges:
     async def run(self) -> None:
         """Promote members that were added to become voters, until cancelled."""
         while True:
-            changed = self._roster.changed
-            joining = [member.id for member in self._roster.members if member.part is Part.JOINING]
+            changed = self._membership.changed
+            joining = [member.id for member in self._membership.members if member.part is MemberRole.JOINING]
             if not joining:
                 await changed.wait()
                 continue
@@ -59,8 +61,8 @@ class MemberChanges:
         async with self._changing:
             while self._node.leads:
                 await self._wait_for_last_change(deadline)
-                after, member_id = changed(self._roster.cluster, change, self._situation())
-                if after == self._roster.cluster:
+                after, member_id = changed(self._membership.cluster, change, self._situation())
+                if after == self._membership.cluster:
                     return self._reply(member_id)
                 self._check_releases()
                 if change.action == change.REMOVE and member_id == self._node.raft.node_id:
@@ -74,7 +76,7 @@ class MemberChanges:
                         return self._reply(member_id)
                     case Overloaded():
                         raise Status(*errors.TOO_MANY_REQUESTS, outcome=NOT_DONE_OUTCOME)
-                    case ChangeUnderWay():
+                    case ChangeInProgress():
                         await trio.sleep(config.READ_RETRY_S)
         return peer_pb2.MemberChangeReply(not_leader=True)
 
@@ -82,8 +84,8 @@ class MemberChanges:
         return peer_pb2.MemberChangeReply(
             id=member_id,
             leader=self._node.raft.node_id,
-            members=encode_membership(self._roster.cluster),
-            members_index=self._roster.changed_at.entry,
+            members=encode_membership(self._membership.cluster),
+            members_index=self._membership.changed_at.entry,
         )
 
     def _situation(self) -> Situation:
@@ -111,8 +113,8 @@ class MemberChanges:
 
     async def _propose(
         self, payload: bytes, deadline: float
-    ) -> Proposed | NotLeader | Overloaded | ChangeUnderWay:
-        answer = Answer[Proposed | NotLeader | Overloaded | ChangeUnderWay]()
+    ) -> Proposed | NotLeader | Overloaded | ChangeInProgress:
+        answer = Future[Proposed | NotLeader | Overloaded | ChangeInProgress]()
         self._node.change_members(payload, answer.set)
         await answer.wait(deadline)
         if answer.value is None:
@@ -124,7 +126,7 @@ class MemberChanges:
         node = self._node
         with trio.move_on_at(deadline):
             while node.leads and node.raft.members_changed_at > node.tables.applied_index:
-                await any_of(self._roster.changed, node.soft_state_changed)
+                await any_of(self._membership.changed, node.soft_state_changed)
             return
         raise Status(*errors.TIMEOUT, outcome=NOT_DONE_OUTCOME)
 
@@ -132,9 +134,9 @@ class MemberChanges:
         """Raises Status if this node ceases to lead before: another leader decides then."""
         node, place = self._node, (proposed.index, proposed.term)
         with trio.move_on_at(deadline):
-            while self._roster.changed_at != place and node.leads and node.raft.term == proposed.term:
-                await any_of(self._roster.changed, node.soft_state_changed)
-        if self._roster.changed_at != place:
+            while self._membership.changed_at != place and node.leads and node.raft.term == proposed.term:
+                await any_of(self._membership.changed, node.soft_state_changed)
+        if self._membership.changed_at != place:
             raise Status(*errors.LEADER_CHANGED, outcome=UNKNOWN_OUTCOME)
 
     async def _hand_over(self, deadline: float) -> None:

@@ -11,7 +11,7 @@ from raftd.shared import errors
 from raftd.shared.errors import NOT_DONE_OUTCOME, Status
 from raftd.shared.pb.peer_pb2 import MemberChange
 from raftd.shared.settings.configuration import url
-from raftd.store import ClusterIdentity, Member, Part
+from raftd.store import ClusterIdentity, Member, MemberRole
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,11 +45,11 @@ def changed(
             after = cluster.without(member.id)
             _check_majority(after, situation)
         case MemberChange.PROMOTE:
-            if member.part is Part.VOTER:
+            if member.part is MemberRole.VOTER:
                 raise _refused(*errors.MEMBER_NOT_LEARNER)
             if member.id not in situation.caught_up:
                 raise _refused(*errors.LEARNER_NOT_READY)
-            after = cluster.with_member(replace(member, part=Part.VOTER))
+            after = cluster.with_member(replace(member, part=MemberRole.VOTER))
         case _:
             after = _moved(cluster, member, change)
     return after, member.id
@@ -61,7 +61,7 @@ def _added(cluster: ClusterIdentity, change: MemberChange, new_id: int) -> tuple
             errors.FAILED_PRECONDITION, f"raftd: a cluster has at most {config.MAX_MEMBERS} members"
         )
     urls = _free_urls(cluster, new_id, change.peer_urls)
-    part = Part.LEARNER if change.is_learner else Part.JOINING
+    part = MemberRole.LEARNER if change.is_learner else MemberRole.JOINING
     return cluster.with_member(Member(new_id, "", urls, (), part)), new_id
 
 
@@ -116,7 +116,7 @@ def _replaced(
     after = cluster.without(member.id)
     _check_majority(after, situation)
     new_urls = _free_urls(after, situation.new_id, change.peer_urls)
-    part = Part.LEARNER if member.part is Part.LEARNER else Part.JOINING
+    part = MemberRole.LEARNER if member.part is MemberRole.LEARNER else MemberRole.JOINING
     added = Member(situation.new_id, "", new_urls, (), part)
     return after.with_member(added), added.id
 

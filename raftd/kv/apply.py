@@ -1,8 +1,8 @@
 """One entry's commands, in order: what the leader has decided is written, the others are executed here. Each
 changes the tables or is refused, and has a result.
 
-`raftd.kv.state_machine` makes an `Execution` per entry. A client's mistake is a `Result` with etcd's code and
-text, and has changed nothing.
+`raftd.kv.state_machine` makes an `EntryApplier` per entry. A client's mistake is a `Result` with etcd's code
+and text, and has changed nothing.
 
 A mistake in this program is a `Result` as well. If it ended the node, it would end all nodes, and again at
 each restart, because every node executes the same command. So the changes of that one command are taken back;
@@ -18,13 +18,13 @@ from typing import Final
 from google.protobuf.message import DecodeError
 
 from raftd.core.messages import Entry
-from raftd.kv.auth.authorization import Rights
+from raftd.kv.auth.authorization import Authorizer
 from raftd.kv.auth.commands import changed
 from raftd.kv.auth.policy import POLICY_VERSION, Policy
 from raftd.kv.auth.token_renewals import renew
 from raftd.kv.limits import Limits
 from raftd.kv.mvcc.compaction import begin_compaction, step_compaction
-from raftd.kv.mvcc.store import Store
+from raftd.kv.mvcc.store import MvccStore
 from raftd.kv.requests.lessor import Lessor
 from raftd.kv.requests.read_budget import Budget
 from raftd.kv.requests.txn import execute_txn
@@ -32,7 +32,6 @@ from raftd.kv.requests.validation import check_delete_range, check_lease_grant, 
 from raftd.kv.requests.writes import check_put_alone, execute_delete_range, execute_put
 from raftd.kv.schema.lease_rows import LeaseChange
 from raftd.kv.schema.log_entry import (
-    Decided,
     Divergence,
     Group,
     GroupResults,
@@ -41,6 +40,7 @@ from raftd.kv.schema.log_entry import (
     Payload,
     Result,
     ResultFields,
+    WriteSet,
 )
 from raftd.kv.schema.metadata import POLICY_KEY, STATE, State
 from raftd.kv.schema.tables import Transaction
@@ -65,7 +65,7 @@ from raftd.shared.session_stream.fast_codec import header_only
 
 MISPLACED_COMMAND_TEXT: Final = "raftd: the command is not one for this place"
 MALFORMED_REQUEST_TEXT: Final = "raftd: the request is not a protobuf message of its kind"
-MISTAKE_TEXT: Final = "raftd: nothing was changed, because of an unexpected error; see the nodes' logs"
+INTERNAL_ERROR_TEXT: Final = "raftd: nothing was changed, because of an unexpected error; see the nodes' logs"
 
 MISTAKES: Final = (
     ArithmeticError,
@@ -81,7 +81,7 @@ MISTAKES: Final = (
 disk are one node's own: they are raised, and end it."""
 
 
-class Execution:
+class EntryApplier:
     """Executes the commands of one entry: `run` once, then `state` is to be saved."""
 
     def __init__(
@@ -91,7 +91,7 @@ class Execution:
         self._state = state
         self._limits = limits
         self._entry = entry
-        self._store = Store(self._transaction, state)
+        self._store = MvccStore(self._transaction, state)
         self._sessions = SessionTable(transaction, state, limits)
         self._lessor = Lessor(self._transaction, state, self._store, limits)
         self.mistakes: list[str] = []
@@ -137,7 +137,7 @@ class Execution:
             self.divergence = Divergence("the leader deleted keys that this member lacks", is_ahead=False)
         return results
 
-    def _take(self, group: Decided) -> GroupResults:
+    def _take(self, group: WriteSet) -> GroupResults:
         """Take over what the leader has decided."""
         results = group.results(self._changes.add(group, self._state.revision))
         session = self._sessions.use(group.session) if group.session else None
@@ -181,7 +181,7 @@ class Execution:
             has_keys = bool(group.keys) and all(group.keys) and not self.policy.enabled
             if has_keys and sessions.are_new(session, group.sequences):
                 # Members of earlier releases keep one result for such a group, and all tables must be equal.
-                puts = Decided(session_id, 0, group.sequences, group.keys, group.requests)
+                puts = WriteSet(session_id, 0, group.sequences, group.keys, group.requests)
                 written = self._take(puts)
                 self.highest_numbers.append(session.highest)
                 return written
@@ -213,7 +213,7 @@ class Execution:
 
     def _execute(self, session: int, sequence: int, kind: int, key: bytes, request: bytes) -> ResultFields:
         if key and not self.policy.enabled:
-            put = Decided(session, 0, (sequence,), (key,), (request,))
+            put = WriteSet(session, 0, (sequence,), (key,), (request,))
             revision = self._changes.add(put, self._state.revision)
             return session, sequence, OK, "", header_only(revision), _DECIDED
         self._write_changes()
@@ -223,7 +223,7 @@ class Execution:
         try:
             try:
                 if self.policy.enabled:
-                    Rights(self.policy, self._user, self._store).check_command(kind, key, request)
+                    Authorizer(self.policy, self._user, self._store).check_command(kind, key, request)
                 body = self._put_plainly(key, request) if key else _EXECUTORS[kind](self, request)
             except Status as status:
                 return self._refused(Result(session, sequence, status.code, status.text))
@@ -238,7 +238,7 @@ class Execution:
             self.mistakes.append(traceback.format_exc())
             # The text has nothing but the error's type, because it is stored and must be the same on each
             # node.
-            return Result(session, sequence, UNKNOWN, f"{MISTAKE_TEXT} ({type(mistake).__name__})")
+            return Result(session, sequence, UNKNOWN, f"{INTERNAL_ERROR_TEXT} ({type(mistake).__name__})")
         self._transaction.commit()
         self._store.end()
         return session, sequence, OK, "", body, _DECIDED
@@ -343,17 +343,17 @@ def _expired(session: int, sequence: int) -> ResultFields:
 _REGISTER: Final = int(Kind.REGISTER)
 _CLOSE: Final = int(Kind.CLOSE)
 _DECIDED: Final = int(Outcome.DECIDED)
-_EXECUTORS: Final[dict[int, Callable[[Execution, bytes], bytes]]] = {
-    Kind.PUT: Execution._put,
-    Kind.DELETE_RANGE: Execution._delete_range,
-    Kind.TXN: Execution._txn,
-    Kind.COMPACT: Execution._compact,
-    Kind.LEASE_GRANT: Execution._lease_grant,
-    Kind.LEASE_REVOKE: Execution._lease_revoke,
-    Kind.LEASE_EXPIRE: Execution._lease_expire,
-    Kind.COMPACT_STEP: Execution._compact_step,
-    Kind.AUTH: Execution._change_policy,
-    Kind.RENEW_TOKENS: Execution._renew_tokens,
-    Kind.REGISTER: Execution._misplaced,
-    Kind.CLOSE: Execution._misplaced,
+_EXECUTORS: Final[dict[int, Callable[[EntryApplier, bytes], bytes]]] = {
+    Kind.PUT: EntryApplier._put,
+    Kind.DELETE_RANGE: EntryApplier._delete_range,
+    Kind.TXN: EntryApplier._txn,
+    Kind.COMPACT: EntryApplier._compact,
+    Kind.LEASE_GRANT: EntryApplier._lease_grant,
+    Kind.LEASE_REVOKE: EntryApplier._lease_revoke,
+    Kind.LEASE_EXPIRE: EntryApplier._lease_expire,
+    Kind.COMPACT_STEP: EntryApplier._compact_step,
+    Kind.AUTH: EntryApplier._change_policy,
+    Kind.RENEW_TOKENS: EntryApplier._renew_tokens,
+    Kind.REGISTER: EntryApplier._misplaced,
+    Kind.CLOSE: EntryApplier._misplaced,
 }

@@ -12,20 +12,20 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final
 
 from raftd.core.messages import Entry, EntryKind
-from raftd.kv.apply import Execution
-from raftd.kv.auth.authorization import Rights
+from raftd.kv.apply import EntryApplier
+from raftd.kv.auth.authorization import Authorizer
 from raftd.kv.auth.policy import Access, Policies, Policy
 from raftd.kv.limits import LIMITS, Limits
 from raftd.kv.mvcc.compaction import compaction_pending
-from raftd.kv.mvcc.count_cache import Counts
+from raftd.kv.mvcc.count_cache import CountCache
 from raftd.kv.mvcc.hashes import hash_kv, hash_tables
 from raftd.kv.mvcc.lazy_delete import carry_on
 from raftd.kv.mvcc.store import View
-from raftd.kv.mvcc.version_cache import RecentVersions
+from raftd.kv.mvcc.version_cache import VersionCache
 from raftd.kv.requests.inline_reads import execute_small_range, execute_small_txn
 from raftd.kv.requests.lessor import execute_leases, execute_time_to_live
 from raftd.kv.requests.ranges import execute_gets, execute_range
-from raftd.kv.requests.split_points import find_borders
+from raftd.kv.requests.split_points import find_split_points
 from raftd.kv.requests.txn import execute_read_txn
 from raftd.kv.requests.validation import check_range, check_txn
 from raftd.kv.schema.key_encoding import HISTORY, KEYS, LINKS
@@ -53,8 +53,8 @@ class StateMachine:
 
     def __init__(self, limits: Limits = LIMITS) -> None:
         self.limits = limits
-        self._counts = Counts()
-        self._recent = RecentVersions()
+        self._counts = CountCache()
+        self._recent = VersionCache()
         self._policies = Policies()
 
     def apply(self, transaction: Transaction, entry: Entry) -> Applied:
@@ -73,7 +73,7 @@ class StateMachine:
         if entry.kind is EntryKind.COMMANDS:
             payload = decode_payload(entry.payload)
             state.cluster_time_ms = max(state.cluster_time_ms, payload.cluster_time_ms)
-            execution = Execution(
+            execution = EntryApplier(
                 transaction, state, self._policies.of(transaction, state), self.limits, entry
             )
             results = execution.run(payload)
@@ -115,13 +115,13 @@ class StateMachine:
         """Return users, roles and permissions."""
         return self._policies.of(reader, State.load(reader))
 
-    def _view_for(self, reader: Reader, user: str | None, check: Callable[[Rights], None]) -> View:
+    def _view_for(self, reader: Reader, user: str | None, check: Callable[[Authorizer], None]) -> View:
         """Return the store, if `check` lets the user read; it raises Status otherwise. Everything is allowed
         to this program itself, whose `user` is None."""
         state = State.load(reader)
         view = View(reader, state, self._counts, self._recent)
         if user is not None and state.policy_changes and (policy := self._policies.of(reader, state)).enabled:
-            check(Rights(policy, user, view))
+            check(Authorizer(policy, user, view))
         return view
 
     def _view_of_range(self, reader: Reader, user: str | None, request: rpc_pb2.RangeRequest) -> View:
@@ -148,9 +148,9 @@ class StateMachine:
     def borders(
         self, reader: BlockReader, request: rpc_pb2.RangeRequest, parts: int, user: str | None = None
     ) -> bytes | None:
-        """Return the serialized response of `find_borders`."""
+        """Return the serialized response of `find_split_points`."""
         view = self._view_of_range(reader, user, request)
-        found = find_borders(view, reader, request, parts)
+        found = find_split_points(view, reader, request, parts)
         return None if found is None else found.SerializeToString()
 
     def view(self, reader: Reader) -> View:
@@ -207,7 +207,7 @@ class StateMachine:
         """Return how many of these leases, from the first on, a user may renew. Raises Status if none."""
         permitted: list[int] = []
 
-        def check(rights: Rights) -> None:
+        def check(rights: Authorizer) -> None:
             for lease in leases:
                 rights.check_keep_alive(lease)
                 permitted.append(lease)

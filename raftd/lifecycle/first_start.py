@@ -11,9 +11,9 @@ from raftd.lifecycle.repair import other_members
 from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import ClusterExists, Dial, Introductions, address_of
 from raftd.peers.joining import ask_to_join
-from raftd.peers.links import Identity, PeerLinks
+from raftd.peers.links import PeerIdentity, PeerLinks
 from raftd.shared.log import get_logger
-from raftd.shared.process.daemon import Shell
+from raftd.shared.process.daemon import Daemon
 from raftd.snapshots.fetcher import SnapshotFetcher
 from raftd.store import Member, Store, StoreRefused
 from raftd.store.files.environment import META
@@ -48,24 +48,24 @@ async def enter_cluster(
     me: Member,
     introductions: Introductions,
     dial: Dial,
-    shell: Shell,
+    daemon: Daemon,
 ) -> None:
     """Make a new directory that of a member, which takes until others have answered. It has a log afterwards,
     unless the process is to stop before, or to start anew with the data that it has got. Raises
     FormationRefused or StoreRefused."""
     is_existing = store.identity.cluster_id is not None or configuration.initial_cluster_state == "existing"
     what = "joining the cluster" if is_existing else "forming the cluster: waiting for its members"
-    shell.status(what)
-    shell.ready()  # else whoever starts the members one by one would wait for ever
+    daemon.status(what)
+    daemon.ready()  # else whoever starts the members one by one would wait for ever
     if is_existing:
-        await unless_stopped(shell, lambda: _join(configuration, store, me, dial))
-    elif refusal := await unless_stopped(shell, lambda: _form(store, introductions)):
+        await unless_stopped(daemon, lambda: _join(configuration, store, me, dial))
+    elif refusal := await unless_stopped(daemon, lambda: _form(store, introductions)):
         log.warning("the cluster exists without this data directory", reason=refusal.text)
-        shell.status("joining the cluster")
-        await unless_stopped(shell, lambda: _join(configuration, store, me, dial))
+        daemon.status("joining the cluster")
+        await unless_stopped(daemon, lambda: _join(configuration, store, me, dial))
 
 
-async def unless_stopped(shell: Shell, do: Callable[[], Awaitable[R]]) -> R | None:
+async def unless_stopped(daemon: Daemon, do: Callable[[], Awaitable[R]]) -> R | None:
     """Return what `do` returns, or None if the process is to stop before."""
     result: R | None = None
 
@@ -76,7 +76,7 @@ async def unless_stopped(shell: Shell, do: Callable[[], Awaitable[R]]) -> R | No
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(do_and_end)
-        await shell.shutdown_requested.wait()
+        await daemon.shutdown_requested.wait()
         nursery.cancel_scope.cancel()
     return result
 
@@ -114,7 +114,7 @@ async def _join(configuration: NodeConfiguration, store: Store, me: Member, dial
                 await trio.to_thread.run_sync(store.join, cluster, reply.id)
                 log.info("joined the cluster", cluster=f"{cluster.cluster_id:x}", member=f"{reply.id:x}")
             if fetcher is None:
-                identity = Identity(reply.id, cluster.cluster_id)
+                identity = PeerIdentity(reply.id, cluster.cluster_id)
                 links = PeerLinks(identity, {}, _ignore, _ignore, _ignore, dial=dial)
                 fetcher = SnapshotFetcher(store, links)
                 nursery.start_soon(fetcher.run)

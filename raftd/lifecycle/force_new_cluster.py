@@ -7,17 +7,17 @@ from raftd import config
 from raftd.core.messages import Entry, EntryKind, HardState
 from raftd.core.quorum import majority
 from raftd.kv import StateMachine
-from raftd.node.membership import Roster
+from raftd.node.membership import Membership
 from raftd.peers.bootstrap import address_of
 from raftd.shared.log import get_logger
-from raftd.store import ClusterIdentity, Member, Part, Store, StoreRefused
+from raftd.store import ClusterIdentity, Member, MemberRole, Store, StoreRefused
 from raftd.store.files.directory import ALONE_FILE, sync_directory
 from raftd.store.meta.membership import encode_membership
 
 log = get_logger()
 
 
-def go_on_alone(store: Store) -> None:
+def force_new_cluster(store: Store) -> None:
     """Make this member the only one, by an entry at the end of its log. All that the log has counts as
     committed then, because some of it may have been acknowledged. The other members are strangers from now
     on. To be called before the node runs.
@@ -33,7 +33,7 @@ def go_on_alone(store: Store) -> None:
     recovered = store.recover()
     state_machine, member_id = StateMachine(), store.identity.member_id
     with store.read() as reader:
-        cluster = Roster(recovered.cluster, state_machine, reader).cluster
+        cluster = Membership(recovered.cluster, state_machine, reader).cluster
         revision = state_machine.current_revision(reader)
     me = cluster.member(member_id)
     if me is None or len(cluster.members) == 1:
@@ -42,7 +42,7 @@ def go_on_alone(store: Store) -> None:
     lost = [member for member in cluster.members if member.id != member_id]
     for member in lost:
         cluster = cluster.without(member.id)
-    cluster = cluster.with_member(replace(me, part=Part.VOTER))
+    cluster = cluster.with_member(replace(me, part=MemberRole.VOTER))
     term = recovered.hard_state.term + 1
     entry = Entry(store.position.last_index + 1, term, EntryKind.MEMBERSHIP, encode_membership(cluster))
     store.write_log([(HardState(term, None), [entry])])
@@ -65,7 +65,7 @@ def allow_next_use(store: Store) -> None:
 def _check_that_majority_is_lost(cluster: ClusterIdentity, me: Member) -> None:
     others = [member for member in cluster.members if member.id in cluster.voters and member.id != me.id]
     there = [member.name for member in others if any(map(_answers, member.peer_urls))]
-    if len(there) + (me.part is Part.VOTER) >= majority(len(cluster.voters)):
+    if len(there) + (me.part is MemberRole.VOTER) >= majority(len(cluster.voters)):
         raise StoreRefused(
             f"--force-new-cluster would lose data: {', '.join(there)} can be reached, so the majority is not "
             "lost; start this member without it"

@@ -4,7 +4,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from raftd.kv import TABLES, StateMachine
-from raftd.node.membership import Roster
+from raftd.node.membership import Membership
 from raftd.store import CorruptRecord, Damaged, Member, Store, StoreRefused
 
 
@@ -61,5 +61,5 @@ def loss_in(error: BaseException) -> Damaged | None:
 def other_members(store: Store) -> tuple[Member, ...]:
     """Return the other members, as far as this node's data still tell. Raises CorruptRecord."""
     with store.read() as reader:
-        roster = Roster(store.first_cluster(), StateMachine(), reader)
-    return tuple(member for member in roster.members if member.id != store.identity.member_id)
+        membership = Membership(store.first_cluster(), StateMachine(), reader)
+    return tuple(member for member in membership.members if member.id != store.identity.member_id)

@@ -10,28 +10,28 @@ from raftd.backup.restore import restored_from
 from raftd.core.config import RaftConfig
 from raftd.duties.alarms import Alarms
 from raftd.duties.compactor import Compactor
-from raftd.duties.corruption_check import Comparison
+from raftd.duties.corruption_check import CorruptionCheck
 from raftd.duties.leases import Leases
 from raftd.duties.member_changes import MemberChanges
 from raftd.duties.space_alarm import SpaceAlarm
 from raftd.kv import StateMachine
 from raftd.monitoring.liveness import why_not_alive
 from raftd.monitoring.metrics import NodeMetrics
-from raftd.node.membership import Roster, read_members
+from raftd.node.membership import Membership, read_members
 from raftd.node.node import Node
 from raftd.node.writer_link import WriterThread
 from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import address_of
-from raftd.peers.links import Identity, PeerLinks
+from raftd.peers.links import PeerIdentity, PeerLinks
 from raftd.security import Security
 from raftd.services.admin.alarm import AlarmCalls
 from raftd.services.admin.cluster import Cluster
 from raftd.services.admin.maintenance import Maintenance
-from raftd.services.auth.authentication import Callers
+from raftd.services.auth.authentication import Authenticator
 from raftd.services.auth.service import Auth
 from raftd.services.auth.token_renewals import TokenRenewals
 from raftd.services.backend import NodeBackend
-from raftd.services.keepalive_forwarding import LeaseTimes
+from raftd.services.keepalive_forwarding import KeepAliveForwarder
 from raftd.services.leader_table import LeaderTable
 from raftd.services.locks.election import Election
 from raftd.services.locks.lock import Lock
@@ -55,9 +55,9 @@ from raftd.shared.gateway.routes import routes
 from raftd.shared.limits import MIB
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
-from raftd.shared.process.daemon import Shell
+from raftd.shared.process.daemon import Daemon
 from raftd.shared.process.monitoring import Monitoring
-from raftd.shared.process.supervisor import kept_running
+from raftd.shared.process.supervisor import supervise
 from raftd.shared.tasks.events import any_of
 from raftd.shared.transport.options import RECEIVE_BYTES
 from raftd.shared.transport.server.grpc_server import serve
@@ -76,13 +76,13 @@ REMOVED_TEXT = (
 )
 
 
-def _roster(store: Store, recovered: Recovered) -> Roster:
+def _membership(store: Store, recovered: Recovered) -> Membership:
     """Return the members. Raises StoreRefused if this node is none of them any more."""
     with store.read() as reader:
-        roster = Roster(recovered.cluster, StateMachine(), reader, recovered.entries)
-    if roster.cluster.member(store.identity.member_id) is None:
+        membership = Membership(recovered.cluster, StateMachine(), reader, recovered.entries)
+    if membership.cluster.member(store.identity.member_id) is None:
         raise StoreRefused(REMOVED_TEXT)
-    return roster
+    return membership
 
 
 def _raft_config(configuration: NodeConfiguration, node_id: int, cluster: ClusterIdentity) -> RaftConfig:
@@ -115,10 +115,10 @@ class Server:
         self._peer_service = peer_service
         self._store = store
         self._state_machine = StateMachine()
-        self.roster = _roster(store, recovered)
-        cluster = self.roster.cluster
+        self.membership = _membership(store, recovered)
+        cluster = self.membership.cluster
         address = address_of(configuration.peer_urls[0])
-        self._links = self._peer_links(Identity(node_id, cluster.cluster_id, address))
+        self._links = self._peer_links(PeerIdentity(node_id, cluster.cluster_id, address))
         self.node: Node = Node(
             _raft_config(configuration, node_id, cluster),
             recovered,
@@ -128,14 +128,16 @@ class Server:
             self._links,
             random.Random(),
         )
-        self.node.applied.append(self.roster.applied)
+        self.node.applied.append(self.membership.applied)
         self._follow_members()
         self._writes = Writes(self.node, self._links, configuration.election_timeout_ms, configuration.limits)
-        self._changes = MemberChanges(self.node, self.roster, self._links, configuration.election_timeout_ms)
+        self._changes = MemberChanges(
+            self.node, self.membership, self._links, configuration.election_timeout_ms
+        )
         self._compactor = Compactor(self.node, configuration.retention)
         self._leases = Leases(self.node, configuration.election_timeout_ms)
-        self._renewals = LeaseTimes(self.node, self._links, self._leases, renew=True)
-        self._questions = LeaseTimes(self.node, self._links, self._leases, renew=False)
+        self._renewals = KeepAliveForwarder(self.node, self._links, self._leases, renew=True)
+        self._questions = KeepAliveForwarder(self.node, self._links, self._leases, renew=False)
         self._token_renewals = TokenRenewals(self.node, self._writes)
         self._publisher = Publisher(self.node, store)
         self._copies = CopySender(self.node, store)
@@ -144,19 +146,21 @@ class Server:
         self._defragmenter = Defragmenter(self.node, store, self._links, self._fetcher)
         self._alarms = Alarms(self.node, self._links, store, self._space_alarm())
         interval_s = configuration.corrupt_check_s
-        self._comparison = Comparison(self.node, self._links, self._alarms, self._fetcher, store, interval_s)
+        self._comparison = CorruptionCheck(
+            self.node, self._links, self._alarms, self._fetcher, store, interval_s
+        )
         self._changes.lack_space = self._alarms.raised
         hub = self._publisher.hub
         self.metrics = NodeMetrics(
-            self.node, store, self._links, hub, security, self.roster, self._fetcher, self._alarms
+            self.node, store, self._links, hub, security, self.membership, self._fetcher, self._alarms
         )
         self._pacing = SendPacing(limits.WATCH_SENDS_PER_TURN, trio.lowlevel.checkpoint)
         self._headers = Headers(self.node, cluster.cluster_id, node_id)
         self._members = Cluster(
-            self.node, self.roster, self._links, self._changes, self._writes, self._headers
+            self.node, self.membership, self._links, self._changes, self._writes, self._headers
         )
 
-    def _peer_links(self, identity: Identity) -> PeerLinks:
+    def _peer_links(self, identity: PeerIdentity) -> PeerLinks:
         return PeerLinks(
             identity,
             {},
@@ -171,20 +175,20 @@ class Server:
     def _space_alarm(self) -> SpaceAlarm:
         return SpaceAlarm(min(self._config.quota_bytes, self._store.most_bytes))
 
-    async def run(self, shell: Shell, monitoring: Monitoring) -> None:
+    async def run(self, daemon: Daemon, monitoring: Monitoring) -> None:
         """Serve until asked to stop, then stop in order."""
         services = self._services()
         gateway = Gateway(routes(services), monitoring.health, self._config.host_whitelist)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.node.run)
-            shell.why_not_alive = lambda: why_not_alive(self._store, self.node)
+            daemon.why_not_alive = lambda: why_not_alive(self._store, self.node)
             nursery.start_soon(self._links.run)
             duties = (self._compactor, self._leases, self._changes, self._alarms, self._comparison)
             for part in (
                 *(*duties, self._renewals, self._questions, self._publisher, self._pacing),
                 *(self._copies, self._fetcher, self._defragmenter, self._token_renewals),
             ):
-                nursery.start_soon(kept_running, part.run, concerns_all_data)
+                nursery.start_soon(supervise, part.run, concerns_all_data)
             self._peer_service.parts = MemberParts(
                 self._links,
                 self._writes,
@@ -196,7 +200,7 @@ class Server:
             )
             nursery.start_soon(self._keep_members)
             nursery.start_soon(self._tell_addresses)
-            nursery.start_soon(self._report_status, shell)
+            nursery.start_soon(self._report_status, daemon)
             async with trio.open_nursery() as serving:
                 addresses = [address_of(url) for url in self._config.listen_client_urls]
                 drained = partial(
@@ -210,11 +214,11 @@ class Server:
                 )
                 await serving.start(drained, addresses, services)
                 log.info("serving", name=self._config.name, clients=addresses)
-                shell.ready()
-                await any_of(shell.shutdown_requested, self._fetcher.is_ready, self._links.is_removed)
-                if shell.hurried:
+                daemon.ready()
+                await any_of(daemon.shutdown_requested, self._fetcher.is_ready, self._links.is_removed)
+                if daemon.hurried:
                     log.info("stopping without handing over", name=self._config.name)
-                elif shell.shutdown_requested.is_set():
+                elif daemon.shutdown_requested.is_set():
                     await self._hand_over("stopping")
                 elif self._fetcher.is_ready.is_set():
                     await self._hand_over("starting anew from the snapshot")
@@ -228,7 +232,7 @@ class Server:
     async def _keep_members(self) -> None:
         """Follow changes of the members, until cancelled."""
         while True:
-            await self.roster.changed.wait()
+            await self.membership.changed.wait()
             self._follow_members()
             self.node.announce()
 
@@ -241,7 +245,7 @@ class Server:
             client_urls=self._config.client_urls,
         )
         while True:
-            known = self.roster.cluster.member(change.id)
+            known = self.membership.cluster.member(change.id)
             if known is None or (known.peer_urls, known.client_urls) == (
                 self._config.peer_urls,
                 self._config.client_urls,
@@ -257,14 +261,14 @@ class Server:
 
     def _follow_members(self) -> None:
         """Keep streams to the present members. Ends the node's service if it is none of them any more."""
-        cluster, node_id = self.roster.cluster, self.node.raft.node_id
+        cluster, node_id = self.membership.cluster, self.node.raft.node_id
         if cluster.member(node_id) is None:
             self._links.is_removed.set()
-        others = [member for member in self.roster.reachable_members if member.id != node_id]
+        others = [member for member in self.membership.reachable_members if member.id != node_id]
         self._links.set_peers(
             {member.id: address_of(member.peer_urls[0]) for member in others},
             {member.id: member.name for member in others},
-            self.roster.changed_at.entry,
+            self.membership.changed_at.entry,
             cluster.removed,
         )
 
@@ -283,7 +287,7 @@ class Server:
             headers,
             lambda: node.revision,
         )
-        alarms = AlarmCalls(self._alarms, self._links, self.roster, self._writes, node.raft.node_id)
+        alarms = AlarmCalls(self._alarms, self._links, self.membership, self._writes, node.raft.node_id)
         services = [
             KV(backend).service(),
             Lease(backend).service(),
@@ -298,9 +302,9 @@ class Server:
                 is_restored=bool(restored_from(self._store)),
                 progress_s=self._config.watch_progress_s,
             ).service(),
-            SessionStreams(node, self._writes, state_machine, headers, self.roster).service(),
+            SessionStreams(node, self._writes, state_machine, headers, self.membership).service(),
             LeaderTable(
-                node, self.roster, self._config.election_timeout_ms, self._counters, alarms.raised
+                node, self.membership, self._config.election_timeout_ms, self._counters, alarms.raised
             ).service(),
             self._members.service(),
             Maintenance(
@@ -315,7 +319,7 @@ class Server:
                 self._security.warnings,
             ).service(),
         ]
-        callers = Callers(node, state_machine, unary, self._token_renewals)
+        callers = Authenticator(node, state_machine, unary, self._token_renewals)
         services.append(Auth(node, callers, unary, self._token_renewals, headers).service())
         services = [callers.guarded(service) for service in services]
         return with_reflection([*services, Health(node, services, lambda: node.leaving).service()])
@@ -340,11 +344,11 @@ class Server:
                     await self.node.soft_state_changed.wait()
             await trio.sleep(config.SHUTDOWN_SETTLE_S)
 
-    async def _report_status(self, shell: Shell) -> None:
+    async def _report_status(self, daemon: Daemon) -> None:
         while True:
             changed = self.node.soft_state_changed
             state = self.node.soft_state
-            leader = self.roster.name_of(state.leader) if state.leader else "none"
+            leader = self.membership.name_of(state.leader) if state.leader else "none"
             leaving = ", leaving" if self.node.leaving else ""
-            shell.status(f"{state.role.value}, term {state.term}, leader {leader}{leaving}")
+            daemon.status(f"{state.role.value}, term {state.term}, leader {leader}{leaving}")
             await changed.wait()

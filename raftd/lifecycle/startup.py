@@ -16,7 +16,7 @@ from raftd.backup.restore import restore, restored_from
 from raftd.kv import TABLES
 from raftd.kv.schema.migration import link_step, upgrade_step
 from raftd.lifecycle.first_start import check_first_start, enter_cluster, unless_stopped
-from raftd.lifecycle.force_new_cluster import allow_next_use, go_on_alone
+from raftd.lifecycle.force_new_cluster import allow_next_use, force_new_cluster
 from raftd.lifecycle.member_replacement import has_others, replaced
 from raftd.lifecycle.repair import Damage, loss_in, without_others
 from raftd.lifecycle.server import REMOVED_TEXT, Server
@@ -29,7 +29,7 @@ from raftd.security import Security
 from raftd.services.peer import PeerService
 from raftd.shared.limits import LARGE_MESSAGE_BYTES_MAX
 from raftd.shared.log import get_logger
-from raftd.shared.process.daemon import EXIT_FAILURE, EXIT_OK, Shell
+from raftd.shared.process.daemon import EXIT_FAILURE, EXIT_OK, Daemon
 from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.transport.server.listener import check_free
 from raftd.store import Damaged, Member, Store, StoreRefused, verify
@@ -39,7 +39,7 @@ from raftd.store.snapshot import is_ready
 log = get_logger()
 
 
-async def run(configuration: NodeConfiguration, shell: Shell) -> int:
+async def run(configuration: NodeConfiguration, daemon: Daemon) -> int:
     """Run the node and return the exit status after an orderly stop.
 
     Raises StoreRefused, Fenced, NewerFormat, FormationRefused, CertificateRefused or AddressInUse. The
@@ -49,15 +49,15 @@ async def run(configuration: NodeConfiguration, shell: Shell) -> int:
     security.clients.tell_risk()
     for flag, given, taken in configuration.lowered():
         log.warning("an option is above what a member can take", option=flag, given=given, taken=taken)
-    shell.on_reload.append(security.reload)
+    daemon.on_reload.append(security.reload)
     status, damage = None, Damage()
     while status is None:
-        status = await _run_once(configuration, security, shell, damage)
+        status = await _run_once(configuration, security, daemon, damage)
         if status is None and damage.lost:
-            shell.status("joining the cluster anew: the data are damaged")
-            shell.ready()
+            daemon.status("joining the cluster anew: the data are damaged")
+            daemon.ready()
             replacing = partial(replaced, configuration, security.dial, damage.lost)
-            new_configuration = await unless_stopped(shell, replacing)
+            new_configuration = await unless_stopped(daemon, replacing)
             if new_configuration is None:
                 return EXIT_OK
             configuration, damage = new_configuration, Damage()
@@ -65,7 +65,7 @@ async def run(configuration: NodeConfiguration, shell: Shell) -> int:
 
 
 async def _run_once(
-    configuration: NodeConfiguration, security: Security, shell: Shell, damage: Damage
+    configuration: NodeConfiguration, security: Security, daemon: Daemon, damage: Damage
 ) -> int | None:
     """Run the node until it stops. Return its exit status, or None if it is to start anew: from a snapshot,
     or to get one."""
@@ -76,7 +76,7 @@ async def _run_once(
             raise without_others(damaged) from damaged
         damage.lost = damaged.text
         return None
-    shell.why_not_alive = lambda: why_not_alive(store, None)
+    daemon.why_not_alive = lambda: why_not_alive(store, None)
     configuration = configuration.under_name(store.identity.name or configuration.name)
     try:
         # Client addresses are served only once the cluster has formed, and then it is too late to refuse
@@ -86,12 +86,12 @@ async def _run_once(
     except OSError:
         await trio.to_thread.run_sync(store.close)
         raise
-    node = await _serve_peers(configuration, security, store, shell, damage)
+    node = await _serve_peers(configuration, security, store, daemon, damage)
     has_snapshot = await trio.to_thread.run_sync(is_ready, store.directory)
     if has_snapshot:
         damage.reason = ""
     starts_anew = has_snapshot or bool(damage.reason or damage.lost)
-    starts_anew = starts_anew and not shell.shutdown_requested.is_set()
+    starts_anew = starts_anew and not daemon.shutdown_requested.is_set()
     if starts_anew and node is not None:
         for _ in range(config.READS_LEFT_POLLS):
             if node.has_left_store:
@@ -122,7 +122,7 @@ def _open_store(configuration: NodeConfiguration) -> Store:
         if not configuration.force_new_cluster:
             allow_next_use(store)
         elif store.has_log:
-            go_on_alone(store)
+            force_new_cluster(store)
     except BaseException:
         store.give_up()
         raise
@@ -151,14 +151,14 @@ def _upgrade(store: Store) -> None:
 
 
 async def _serve_peers(
-    configuration: NodeConfiguration, security: Security, store: Store, shell: Shell, damage: Damage
+    configuration: NodeConfiguration, security: Security, store: Store, daemon: Daemon, damage: Damage
 ) -> Node | None:
     """Serve as a member. Return the node once it has ended, or None if there was none: the cluster has not
     formed, or data had to be fetched. Damage ends the node, and is noted."""
     check_first_start(configuration, store)
     servers: list[Server] = []
     try:
-        await _serve_as_member(configuration, security, store, shell, damage, servers)
+        await _serve_as_member(configuration, security, store, daemon, damage, servers)
     except Exception as error:
         others = has_others(configuration)
         if not await trio.to_thread.run_sync(partial(damage.take, error, store, has_others=others)):
@@ -175,7 +175,7 @@ async def _serve_as_member(
     configuration: NodeConfiguration,
     security: Security,
     store: Store,
-    shell: Shell,
+    daemon: Daemon,
     damage: Damage,
     servers: list[Server],
 ) -> None:
@@ -208,13 +208,13 @@ async def _serve_as_member(
         )
         await nursery.start(serve_members, addresses, [peer_service.service()])
         if damage.reason or not store.has_log:
-            await enter_cluster(configuration, store, me, introductions, security.dial, shell)
+            await enter_cluster(configuration, store, me, introductions, security.dial, daemon)
         if store.has_log and not damage.reason:
             recovered = await trio.to_thread.run_sync(store.recover)
             server = Server(configuration, security, store, recovered, peer_service)
             servers.append(server)
-            shell.program = server
-            introductions.joined(server.roster)
+            daemon.program = server
+            introductions.joined(server.membership)
             monitoring.show(server.node, server.metrics)
-            await server.run(shell, monitoring.pages)
+            await server.run(daemon, monitoring.pages)
         nursery.cancel_scope.cancel()

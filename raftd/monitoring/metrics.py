@@ -12,7 +12,7 @@ from prometheus_client import Metric
 
 from raftd.core.ready import Role
 from raftd.duties.alarms import Alarms
-from raftd.node.membership import Roster
+from raftd.node.membership import Membership
 from raftd.node.node import Node
 from raftd.peers.links import PeerLinks
 from raftd.security import Security
@@ -48,7 +48,7 @@ class NodeMetrics:
         links: PeerLinks,
         hub: Hub,
         security: Security,
-        roster: Roster,
+        membership: Membership,
         fetcher: SnapshotFetcher,
         alarms: Alarms,
     ) -> None:
@@ -60,7 +60,7 @@ class NodeMetrics:
         self._hub = hub
         self._fetcher = fetcher
         self._security = security
-        self._roster = roster
+        self._membership = membership
         self._alarms = alarms
 
     def families(self) -> Iterator[Metric]:
@@ -102,7 +102,7 @@ class NodeMetrics:
         about = "Messages of peers that were dropped as stale, malformed or a stranger's."
         yield counters("raftd_raft_ignored_messages_total", about, "reason", status.ignored_messages)
         behind = {
-            self._roster.name_of(follower.node_id): float(status.last_index - follower.match_index)
+            self._membership.name_of(follower.node_id): float(status.last_index - follower.match_index)
             for follower in status.followers
         }
         yield gauges("raftd_follower_entries_behind", "As their leader knows it.", "follower", behind)
@@ -112,7 +112,7 @@ class NodeMetrics:
         yield gauge("raftd_snapshot_received_bytes", about, self._fetcher.received_bytes)
 
     def _peers(self) -> Iterator[Metric]:
-        up = {self._roster.name_of(peer): float(is_up) for peer, is_up in self._links.connected().items()}
+        up = {self._membership.name_of(peer): float(is_up) for peer, is_up in self._links.connected().items()}
         yield gauges("raftd_peer_up", "Whether both of a peer's streams stand.", "peer", up)
         counted = self._links.counters
         for name, about in _PEER_COUNTERS.items():

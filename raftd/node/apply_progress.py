@@ -11,7 +11,7 @@ from raftd.kv.schema.log_entry import Applied
 from raftd.store import ReadTransaction
 
 
-class TablesProgress:
+class ApplyProgress:
     """Entries are submitted to the apply thread, then applied, then committed to LMDB with others."""
 
     def __init__(

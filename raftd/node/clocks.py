@@ -92,7 +92,7 @@ class ClusterClock:
         """Note an entry with commands. Its payload is decoded only when a leader needs the time in it."""
         self._last_commands = entry
 
-    def take_office(self) -> None:
+    def on_elected(self) -> None:
         """Continue from the latest time that this node knows."""
         self._continue_from(self._reached_ms)
 

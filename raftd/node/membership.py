@@ -26,7 +26,7 @@ class LogPosition(NamedTuple):
     term: int
 
 
-class Roster:
+class Membership:
     """The present members. It has the attributes of a `ClusterIdentity`."""
 
     def __init__(

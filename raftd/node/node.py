@@ -18,23 +18,23 @@ import trio
 
 from raftd.core.config import RaftConfig
 from raftd.core.messages import Entry, EntryKind, Envelope, Message
-from raftd.core.proposal import ChangeUnderWay, NotLeader, Overloaded, Proposed
+from raftd.core.proposal import ChangeInProgress, NotLeader, Overloaded, Proposed
 from raftd.core.raft import Raft
 from raftd.core.ready import LogRead, Ready, Role, SoftState
 from raftd.kv import StateMachine
 from raftd.kv.auth.policy import POLICY_VERSION
-from raftd.kv.evaluate.evaluator import Decisions
-from raftd.kv.evaluate.leader_cache import Latest
+from raftd.kv.evaluate.evaluator import Evaluator
+from raftd.kv.evaluate.leader_cache import LeaderCache
 from raftd.kv.mvcc.store import View
 from raftd.kv.schema.log_entry import DECIDED_FORMAT, PAYLOAD_FORMAT, USERS_FORMAT, Applied
-from raftd.node.apply_progress import TablesProgress
+from raftd.node.apply_progress import ApplyProgress
 from raftd.node.clocks import ClusterClock, QuorumWatch, TurnClock
 from raftd.node.proposals import Proposals, Submission
 from raftd.node.reads import Read, Reads
 from raftd.node.writer_link import Report, StartWriter, WriterLink
 from raftd.shared.log import get_logger
 from raftd.store import (
-    Completion,
+    AppliedEntries,
     Damaged,
     Logged,
     Recovered,
@@ -123,16 +123,16 @@ class Node:
         """Set, and replaced, when role, term, leader or `leaving` have changed."""
 
         with store.read() as reader:
-            self.tables = TablesProgress(recovered.applied_index, recovered.base_term, state_machine, reader)
+            self.tables = ApplyProgress(recovered.applied_index, recovered.base_term, state_machine, reader)
             self._cluster_clock = ClusterClock(state_machine.cluster_time_ms(reader))
             self.policy = state_machine.policy(reader)
             """Users, roles and permissions, as far as this node has applied the log."""
-        self._decisions = Decisions(state_machine.limits, Latest(self._committed), self.policy)
-        self._decisions.latest.committed(recovered.applied_index, self.tables.committed_revision)
+        self._evaluator = Evaluator(state_machine.limits, LeaderCache(self._committed), self.policy)
+        self._evaluator.latest.committed(recovered.applied_index, self.tables.committed_revision)
         self._clock = TurnClock(raft_config)
         self.quorum = QuorumWatch(raft_config)
         self._writer = WriterLink(start_writer, self._turn_now)
-        self.proposals = Proposals(self._decisions, recovered.applied_index, self.tables.committed_revision)
+        self.proposals = Proposals(self._evaluator, recovered.applied_index, self.tables.committed_revision)
         self.reads = Reads(
             store,
             state_machine.current_revision,
@@ -224,7 +224,7 @@ class Node:
         self._clock.wake()
 
     def change_members(
-        self, payload: bytes, done: Callable[[Proposed | NotLeader | Overloaded | ChangeUnderWay], None]
+        self, payload: bytes, done: Callable[[Proposed | NotLeader | Overloaded | ChangeInProgress], None]
     ) -> None:
         """Propose a MEMBERSHIP entry; `done` gets what became of it, in a later turn."""
         self._arrived.append(lambda: done(self.raft.change_members(payload)))
@@ -368,8 +368,8 @@ class Node:
         if self.proposals.waiting and not (self.has_wrong_data and self.raft.role is Role.LEADER):
             as_decided = self._links.payload_format >= DECIDED_FORMAT
             self.proposals.propose(self.raft, self.cluster_time_ms(), as_decided=as_decided)
-            while self._decisions.mistakes:
-                mistake = self._decisions.mistakes.pop()
+            while self._evaluator.mistakes:
+                mistake = self._evaluator.mistakes.pop()
                 self._log.error("a command could not be decided beforehand", exception=mistake)
         if self.reads.pending:
             self.reads.expire()
@@ -391,12 +391,12 @@ class Node:
         is_awaited = (
             (self.reads.pending > 0 and self.reads.release(tables.submitted_index, tables.committed_index))
             or tables.awaited_revision > tables.committed_revision
-            or self._decisions.awaited_index > 0
+            or self._evaluator.awaited_index > 0
             or tables.compaction_ended_index > max(tables.committed_index, self._commit_asked_index)
         )
         if is_awaited and self._commit_asked_index < tables.submitted_index:
             self._commit_asked_index = tables.submitted_index
-            self._writer.submit(WriteJob(commit_now=True))
+            self._writer.submit(WriteJob(flush_now=True))
 
     def _is_more_awaited(self) -> bool:
         """True if somebody waits for an entry to be applied."""
@@ -416,11 +416,9 @@ class Node:
             for entry in ready.committed:
                 self.proposals.committed(entry)
             self._end_results()  # clients wait for them, and for nothing of what follows
-        job = WriteJob(
-            ready.hard_state, ready.entries, ready.committed, at_leisure=not self._is_more_awaited()
-        )
+        job = WriteJob(ready.hard_state, ready.entries, ready.committed, deferred=not self._is_more_awaited())
         is_for_tables = job.committed and not job.is_for_log
-        if is_for_tables and not job.at_leisure:
+        if is_for_tables and not job.deferred:
             self._writer.submit(job)  # first, for clients wait for it
         if ready.messages:
             self._links.send(ready.messages)
@@ -428,7 +426,7 @@ class Node:
             self._writer.write_log(job, ready.messages_after_write)
         else:
             self._links.send(self._writer.hold(ready.messages_after_write))
-        if is_for_tables and job.at_leisure:
+        if is_for_tables and job.deferred:
             self._writer.submit(job)
         for state in ready.reads:
             self.reads.round_ended(state)
@@ -446,19 +444,19 @@ class Node:
             write = self._writer.logged()
             self._links.send(write.messages)
             self.raft.written(write.last_index, write.last_term)
-        elif isinstance(report, Completion):
+        elif isinstance(report, AppliedEntries):
             for entry, applied in report.results:
                 self._applied(entry, applied)
         else:
             assert not isinstance(report, Exception), "the link raises exceptions"
             self.tables.committed(report.applied_index)
-            self._decisions.latest.committed(report.applied_index, self.tables.committed_revision)
+            self._evaluator.latest.committed(report.applied_index, self.tables.committed_revision)
             self._look_at_size()
 
     def _look_at_size(self) -> None:
         """Note if tables may be read on the Trio thread."""
         is_in_memory = self._store.data.is_in_memory
-        self._decisions.latest.is_in_memory = self.reads.is_in_memory = is_in_memory
+        self._evaluator.latest.is_in_memory = self.reads.is_in_memory = is_in_memory
 
     def _apply(self, transaction: WriteTransaction, entry: Entry) -> Applied:
         """Apply an entry, on the writer's thread."""
@@ -485,7 +483,7 @@ class Node:
             if self.leads:
                 self._cluster_clock.term_began()
                 if entry.term == self.soft_state.term:
-                    self._decisions.take_office(entry.index)
+                    self._evaluator.on_elected(entry.index)
         for mistake in applied.mistakes:
             self._log.error("a command failed unexpectedly", index=entry.index, exception=mistake)
         for follow in self.applied:
@@ -505,9 +503,9 @@ class Node:
     def _change_soft_state(self, soft_state: SoftState) -> None:
         previous, self.soft_state = self.soft_state, soft_state
         if (soft_state.role, soft_state.term) != (previous.role, previous.term):
-            self._decisions.leave_office()
+            self._evaluator.on_step_down()
         if soft_state.role is Role.LEADER and previous.role is not Role.LEADER:
-            self._cluster_clock.take_office()
+            self._cluster_clock.on_elected()
         self.quorum.note(has_leader=self.has_leader)
         self.leader_changes += soft_state.leader not in (None, previous.leader)
         self.announce()

@@ -21,19 +21,19 @@ from raftd.core.messages import Entry, EntryKind
 from raftd.core.proposal import Overloaded, Proposed
 from raftd.core.raft import Raft
 from raftd.core.ready import Role
-from raftd.kv.evaluate.evaluator import Decisions, keeps_keys
+from raftd.kv.evaluate.evaluator import Evaluator, keeps_keys
 from raftd.kv.schema.log_entry import (
     COMMAND_OVERHEAD_BYTES,
     Applied,
-    Decided,
     Group,
     GroupResults,
     Result,
+    WriteSet,
     encode_payload,
 )
 from raftd.kv.schema.write_set import one_by_one
 from raftd.shared import errors
-from raftd.shared.tasks.future import Answer
+from raftd.shared.tasks.future import Future
 
 
 class Refusal(Enum):
@@ -79,7 +79,7 @@ class _Proposed:
     """An entry that this node has proposed, until it is applied."""
 
     cluster_time_ms: int
-    outcomes: list[Decided] = field(default_factory=list)
+    outcomes: list[WriteSet] = field(default_factory=list)
     commands: list[Group] = field(default_factory=list)
     """Those that led to `outcomes`."""
     users: list[str] = field(default_factory=list)
@@ -108,9 +108,9 @@ class Proposals:
     either was decided.
     """
 
-    def __init__(self, decisions: Decisions, index: int, revision: int) -> None:
+    def __init__(self, decisions: Evaluator, index: int, revision: int) -> None:
         """`index` is the last entry that was applied, `revision` the store's after it."""
-        self._decisions = decisions
+        self._evaluator = decisions
         self.answered_index, self.answered_revision = index, revision
         """The last entry of which somebody may have a result, and the store's revision after it."""
         self._awaited_index = self._last_index = 0
@@ -165,7 +165,7 @@ class Proposals:
                     self.waiting.popleft()
                 self._end(together, Refusal.NOT_LEADER)
                 continue
-            revision = self._decisions.revision
+            revision = self._evaluator.revision
             proposed = self._decide(together, cluster_time_ms)
             executed = [executed.group for executed in proposed.executed]
             users = [executed.submission.user for executed in proposed.executed]
@@ -177,17 +177,17 @@ class Proposals:
             entry = raft.propose(payload)
             if not isinstance(entry, Proposed):  # it has grown by the replies
                 if revision is not None:
-                    self._decisions.forget_last(self._last_index)
+                    self._evaluator.forget_last(self._last_index)
                 return
             for _ in proposed.submissions:
                 self.waiting.popleft()
-            self._decisions.proposed(entry.index, executed)
+            self._evaluator.proposed(entry.index, executed)
             self._last_index = entry.index
             self._in_log[entry.index][entry.term] = proposed
 
     def _decide(self, together: Sequence[Submission], cluster_time_ms: int) -> _Proposed:
         """Return what the next entry is to have: first what can be decided, then what is to be executed."""
-        decisions = self._decisions
+        decisions = self._evaluator
         proposed = _Proposed(cluster_time_ms)
         size_bytes = 0
         is_known = decisions.revision is not None
@@ -247,7 +247,7 @@ class Proposals:
         are_keys_known = entry.kind is not EntryKind.COMMANDS or (
             proposed is not None and all(keeps_keys(it.group) for it in proposed.executed)
         )
-        self._decisions.applied(entry.index, applied, are_keys_known=are_keys_known)
+        self._evaluator.applied(entry.index, applied, are_keys_known=are_keys_known)
         self.answered_index = max(self.answered_index, entry.index)
         self.answered_revision = max(self.answered_revision, applied.revision)
         if proposed is None:
@@ -259,7 +259,7 @@ class Proposals:
         elif executed := proposed.executed:
             # Those of the decided groups come first, whether the log has their outcomes or their commands.
             highest = applied.highest_numbers[-len(executed) :]
-            self._decisions.learn_sessions(
+            self._evaluator.learn_sessions(
                 entry.index,
                 proposed.cluster_time_ms,
                 [it.group for it in executed],
@@ -329,7 +329,7 @@ async def execute(
     proposer: Proposer, command: Group, user: str = "", deadline: float = math.inf
 ) -> Result | Refusal:
     """Return the result of one command without a session. Raises Status with an outcome at the deadline."""
-    answer = Answer[GroupResults | Refusal]()
+    answer = Future[GroupResults | Refusal]()
     (request,) = command.requests
     submission = Submission(command, COMMAND_OVERHEAD_BYTES + len(request), answer.set, user)
     proposer.submit(submission)

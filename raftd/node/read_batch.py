@@ -10,7 +10,7 @@ from raftd.kv.schema.key_encoding import KEYS
 from raftd.node.read_queue import R, Read
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.http2.chunks import Parts, Serialized
+from raftd.shared.http2.chunks import Chunks, Serialized
 from raftd.store import CONCERNS_ALL_DATA, AppliedView, CorruptRecord, ReadTransaction, WriteTransaction
 
 T = TypeVar("T", ReadTransaction, WriteTransaction, AppliedView)
@@ -97,7 +97,7 @@ def run_early(read: Read[R], transaction: WriteTransaction) -> R | None:
 
 def _size_bytes(outcome: Serialized | list[bytes] | Exception | None) -> int:
     match outcome:
-        case bytes() | Parts():
+        case bytes() | Chunks():
             return len(outcome)
         case list():
             return sum(map(len, outcome))

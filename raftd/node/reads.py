@@ -24,13 +24,13 @@ from raftd.node.read_batch import LARGE, ReadBatch, Run, run_applied, run_commit
 from raftd.node.read_queue import R as R
 from raftd.node.read_queue import Read as Read
 from raftd.node.read_queue import ReadQueue
-from raftd.node.speculative_reads import ReadAhead
+from raftd.node.speculative_reads import SpeculativeReads
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.log import get_logger
-from raftd.shared.tasks.future import Answer
-from raftd.shared.transport.server.send_buffers import Unsent
+from raftd.shared.tasks.future import Future
+from raftd.shared.transport.server.send_buffers import SendBuffers
 from raftd.store import AppliedView, CorruptRecord, ReadTransaction, Store, WriteTransaction
 
 log = get_logger()
@@ -44,7 +44,7 @@ ReadApplied = Callable[[Callable[[WriteTransaction], None]], None]
 class _Round:
     reads: list[Read[Any]]
     index: int | None = None
-    ahead: ReadAhead | None = None
+    ahead: SpeculativeReads | None = None
 
 
 class Reads:
@@ -87,7 +87,7 @@ class Reads:
         self._large = ReadQueue()
         self.damage_found: Callable[[CorruptRecord], None] = _raise
         """Called when a read has met a damaged record. It may raise that, which ends the node."""
-        self.unsent = Unsent()
+        self.unsent = SendBuffers()
         """Counts what clients have to take."""
         self._running: list[ReadBatch] = []
         self._last_token = 0
@@ -201,10 +201,10 @@ class Reads:
             and sum(read.count for read in small) <= config.READS_AHEAD
             and all(read.has_room() for read in small)
         ):
-            begun.ahead = ReadAhead(small, applying_index, self._current_revision, self._turn)
+            begun.ahead = SpeculativeReads(small, applying_index, self._current_revision, self._turn)
             self._read_applied(begun.ahead.execute)
 
-    def _take_ahead(self, ended: _Round, ahead: ReadAhead, index: int) -> bool:
+    def _take_ahead(self, ended: _Round, ahead: SpeculativeReads, index: int) -> bool:
         """Finish the reads of a round that were executed ahead. Return False if they are being executed."""
         if ahead.applied_index < index:
             self._next_ahead = trio.current_time() + config.READ_AHEAD_PAUSE_S
@@ -462,7 +462,7 @@ def _raise(error: CorruptRecord) -> None:
 async def answered(add: Callable[[Read[R]], None], read: Read[R]) -> R:
     """Hand the read over by `add` and return its answer. Raises what the read does, and Status if it has not
     begun at its deadline."""
-    answer = Answer[R | Exception]()
+    answer = Future[R | Exception]()
     read.done = answer.set
     add(read)
     try:

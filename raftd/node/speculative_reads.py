@@ -18,7 +18,7 @@ from raftd.shared.http2.chunks import Serialized
 from raftd.store import CorruptRecord, WriteTransaction
 
 
-class ReadAhead:
+class SpeculativeReads:
     """The reads of one round, from a state that has all entries up to `applied_index`, perhaps more."""
 
     def __init__(

@@ -11,9 +11,9 @@ import trio
 from raftd import config
 from raftd.core.messages import Entry, Envelope
 from raftd.kv.schema.log_entry import Applied
-from raftd.store import Completion, Logged, Store, Visible, WriteJob, Writer, WriteTransaction
+from raftd.store import AppliedEntries, Flushed, Logged, Store, WriteJob, Writer, WriteTransaction
 
-Report = Logged | Completion[Applied] | Visible | Exception
+Report = Logged | AppliedEntries[Applied] | Flushed | Exception
 Apply = Callable[[WriteTransaction, Entry], Applied]
 
 
@@ -147,7 +147,7 @@ class WriterLink:
     def _is_awaited(self, reports: list[Report]) -> bool:
         """Called on the Trio thread and on those of the writer."""
         match reports[-1]:
-            case Completion() | Visible():
+            case AppliedEntries() | Flushed():
                 return self.awaits_results
             case Logged():
                 return self.awaits_log

@@ -63,7 +63,7 @@ class Plane(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Identity:
+class PeerIdentity:
     """This node's identity towards its peers."""
 
     node_id: int
@@ -120,7 +120,7 @@ class PeerLinks:
 
     def __init__(
         self,
-        identity: Identity,
+        identity: PeerIdentity,
         addresses: Mapping[int, str],
         receive: Callable[[int, Sequence[Message]], None],
         broken: Callable[[int], None],

@@ -13,7 +13,7 @@ from raftd.kv import StateMachine
 from raftd.kv.requests.lessor import UNKNOWN_LEASE_TTL_S
 from raftd.kv.schema.tables import Reader
 from raftd.node.reads import Read
-from raftd.services.keepalive_forwarding import LeaseTimes
+from raftd.services.keepalive_forwarding import KeepAliveForwarder
 from raftd.services.request_decoding import range_read, txn_read
 from raftd.services.response_header import Headers
 from raftd.services.unary import Unary
@@ -35,8 +35,8 @@ class NodeBackend:
         self,
         unary: Unary,
         writes: Writes,
-        renewals: LeaseTimes,
-        questions: LeaseTimes,
+        renewals: KeepAliveForwarder,
+        questions: KeepAliveForwarder,
         state_machine: StateMachine,
         headers: Headers,
         applied_revision: Callable[[], int],

@@ -19,17 +19,17 @@ from raftd.peers.links import PeerLinks
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb import peer_pb2
-from raftd.shared.tasks.future import Answer
+from raftd.shared.tasks.future import Future
 
 
 @dataclass(slots=True, eq=False)
 class _Question:
     ids: Sequence[int]
     deadline: float
-    answer: Answer[list[int] | Exception] = field(default_factory=Answer)
+    answer: Future[list[int] | Exception] = field(default_factory=Future)
 
 
-class LeaseTimes:
+class KeepAliveForwarder:
     """`run` is a task of the node; any task may call `ask`."""
 
     def __init__(self, node: Node, links: PeerLinks, leases: Leases, *, renew: bool) -> None:

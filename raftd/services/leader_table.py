@@ -4,19 +4,19 @@ from collections.abc import Callable
 
 import trio
 
-from raftd.node.membership import Roster
+from raftd.node.membership import Membership
 from raftd.node.node import Node
-from raftd.shared.frontend.leader_table import TableFront
+from raftd.shared.frontend.leader_table import TableFrontend
 from raftd.shared.pb import table_pb2
 from raftd.shared.pb.rpc_pb2 import AlarmMember
 from raftd.store import Member
 
 
-class LeaderTable(TableFront):
+class LeaderTable(TableFrontend):
     def __init__(
         self,
         node: Node,
-        roster: Roster,
+        membership: Membership,
         election_timeout_ms: int,
         counters: Callable[[], dict[str, int]],
         alarms: Callable[[], list[AlarmMember]],
@@ -24,11 +24,11 @@ class LeaderTable(TableFront):
         super().__init__(counters)
         self._alarms = alarms
         self._node = node
-        self._roster = roster
+        self._membership = membership
         self._election_timeout_ms = election_timeout_ms
 
     def _members(self) -> object:
-        return self._roster.cluster
+        return self._membership.cluster
 
     def _next_change(self) -> trio.Event:
         return self._node.soft_state_changed
@@ -37,7 +37,7 @@ class LeaderTable(TableFront):
         state, policy = self._node.soft_state, self._node.policy
         raised = [table_pb2.TableAlarm(member_id=it.memberID, alarm=it.alarm) for it in self._alarms()]
         return table_pb2.TableUpdate(
-            cluster_id=self._roster.cluster_id,
+            cluster_id=self._membership.cluster_id,
             member_id=self._node.raft.node_id,
             term=state.term,
             leader=state.leader or 0,
@@ -49,8 +49,8 @@ class LeaderTable(TableFront):
             compacted_revision=self._node.tables.compacted_revision,
             policy=policy.revision if policy.enabled else 0,
             alarms=table_pb2.TableAlarms(raised=raised),
-            members=map(_shown, self._roster.members) if with_members else None,
-            members_index=self._roster.changed_at.entry if with_members else 0,
+            members=map(_shown, self._membership.members) if with_members else None,
+            members_index=self._membership.changed_at.entry if with_members else 0,
         )
 
 

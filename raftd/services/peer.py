@@ -9,7 +9,7 @@ from typing import NamedTuple
 import trio
 
 from raftd.duties.alarms import Alarms
-from raftd.duties.corruption_check import Comparison
+from raftd.duties.corruption_check import CorruptionCheck
 from raftd.duties.leases import Leases
 from raftd.kv.schema.log_entry import Kind, single
 from raftd.node.proposals import Refusal
@@ -38,7 +38,7 @@ class MemberParts(NamedTuple):
     copies: CopySender
     cluster: Cluster
     alarms: Alarms
-    comparison: Comparison
+    comparison: CorruptionCheck
 
 
 class PeerService:

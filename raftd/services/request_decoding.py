@@ -27,7 +27,7 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.etcd.transactions import has_put, is_read_only, is_serializable
 from raftd.shared.frontend.parsing import parse
-from raftd.shared.http2.chunks import Parts, Serialized, joined
+from raftd.shared.http2.chunks import Chunks, Serialized, joined
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.session_stream.fast_codec import plain_get, plain_put
 from raftd.shared.session_stream.messages import Batch, Kind, Outcome, Result
@@ -245,5 +245,5 @@ def _scan(
         scan=True,
         run_early=run_early,
         run_applied=run,
-        run_large=lambda reader: Parts(answer(reader, math.inf)),
+        run_large=lambda reader: Chunks(answer(reader, math.inf)),
     )

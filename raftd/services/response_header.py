@@ -6,7 +6,7 @@ without parsing it (protobuf encoding guide, "Last One Wins": embedded messages 
 """
 
 from raftd.node.node import Node
-from raftd.shared.http2.chunks import Parts, Serialized
+from raftd.shared.http2.chunks import Chunks, Serialized
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.session_stream.fast_codec import header_prefix
 
@@ -34,7 +34,7 @@ class Headers:
 
     def complete_any(self, body: Serialized) -> Serialized:
         """The same for a body that may be large."""
-        return self.complete(body) if isinstance(body, bytes) else Parts([self.prefix, *body.pieces])
+        return self.complete(body) if isinstance(body, bytes) else Chunks([self.prefix, *body.pieces])
 
     def header(self, revision: int = 0) -> rpc_pb2.ResponseHeader:
         return rpc_pb2.ResponseHeader(

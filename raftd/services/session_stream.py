@@ -14,7 +14,7 @@ import trio
 from raftd import config
 from raftd.kv import StateMachine
 from raftd.kv.schema.log_entry import Group, GroupResults, Written
-from raftd.node.membership import Roster
+from raftd.node.membership import Membership
 from raftd.node.node import Node
 from raftd.node.proposals import Refusal, Submission, in_entries, refusal_status
 from raftd.node.reads import Read
@@ -32,7 +32,7 @@ from raftd.services.writes import Writes
 from raftd.shared import limits
 from raftd.shared.errors import OK, PERMISSION_DENIED_ERROR, Status
 from raftd.shared.frontend.parsing import off_trio_if_large
-from raftd.shared.frontend.session_stream import SessionFront
+from raftd.shared.frontend.session_stream import SessionFrontend
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.limits import SMALL_REPLIES
 from raftd.shared.pb import session_pb2
@@ -60,18 +60,18 @@ class SessionStreams:
         writes: Writes,
         state_machine: StateMachine,
         headers: Headers,
-        roster: Roster,
+        membership: Membership,
     ) -> None:
         self.node = node
         self.writes = writes
         self.state_machine = state_machine
         self.headers = headers
         self.memory_budget = MemoryBudget()
-        self._roster = roster
+        self._membership = membership
 
     def client_urls(self, member_id: int) -> Sequence[str]:
         """Return the addresses of a member for clients; none if it is not known."""
-        member = self._roster.cluster.member(member_id)
+        member = self._membership.cluster.member(member_id)
         return () if member is None else member.client_urls
 
     def service(self) -> Service:
@@ -81,7 +81,7 @@ class SessionStreams:
         await SessionStream(self, call).serve()
 
 
-class SessionStream(SessionFront):
+class SessionStream(SessionFrontend):
     """One client's stream.
 
     `_epoch` counts how often the pending commands were given back with `not_leader`. Results of an earlier

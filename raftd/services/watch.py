@@ -17,7 +17,7 @@ from raftd.shared.errors import Status
 from raftd.shared.etcd.key_ranges import NO_END
 from raftd.shared.frontend.backend import check_leader_wanted
 from raftd.shared.frontend.send_pacing import SendPacing
-from raftd.shared.frontend.watch import WatchFront
+from raftd.shared.frontend.watch import WatchFrontend
 from raftd.shared.frontend.watch_rules import MAY_NOT, event_options
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.pb import rpc_pb2
@@ -103,7 +103,7 @@ class Watch:
             return 0
 
 
-class WatchStream(WatchFront):
+class WatchStream(WatchFrontend):
     """One client's stream and its watchers."""
 
     def __init__(self, service: Watch, stream: ServedStream) -> None:

@@ -37,10 +37,10 @@ newer format, `Damaged`) and `Fenced`.
 from raftd.store.errors import CorruptRecord, Damaged, Fenced, StoreRefused
 from raftd.store.files.disk_usage import Space
 from raftd.store.files.storage_errors import CONCERNS_ALL_DATA, concerns_all_data
-from raftd.store.jobs import Completion, Logged, Visible, WriteJob
+from raftd.store.jobs import AppliedEntries, Flushed, Logged, WriteJob
 from raftd.store.log.entries import Trimmed
-from raftd.store.meta.membership import ClusterIdentity, Member, Part, form_cluster
-from raftd.store.meta.persistent_state import Identity
+from raftd.store.meta.membership import ClusterIdentity, Member, MemberRole, form_cluster
+from raftd.store.meta.persistent_state import DirectoryIdentity
 from raftd.store.store import Recovered, Store
 from raftd.store.tables.transaction import AppliedView, ReadTransaction, WriteTransaction
 from raftd.store.verify import Verification, verify
@@ -48,16 +48,17 @@ from raftd.store.writer import Writer
 
 __all__ = [
     "CONCERNS_ALL_DATA",
+    "AppliedEntries",
     "AppliedView",
     "ClusterIdentity",
-    "Completion",
     "CorruptRecord",
     "Damaged",
+    "DirectoryIdentity",
     "Fenced",
-    "Identity",
+    "Flushed",
     "Logged",
     "Member",
-    "Part",
+    "MemberRole",
     "ReadTransaction",
     "Recovered",
     "Space",
@@ -65,7 +66,6 @@ __all__ = [
     "StoreRefused",
     "Trimmed",
     "Verification",
-    "Visible",
     "WriteJob",
     "WriteTransaction",
     "Writer",

@@ -18,7 +18,7 @@ from functools import partial
 from typing import Generic, TypeVar
 
 from raftd.core.messages import Entry
-from raftd.store.jobs import Completion, Report, Visible, WriteJob, take
+from raftd.store.jobs import AppliedEntries, Flushed, Report, WriteJob, take
 from raftd.store.limits import (
     APPLY_COMMIT_EARLIEST,
     APPLY_PAUSE_MS,
@@ -118,7 +118,7 @@ class Applier(Generic[T]):
         """Queue a job; None means that nothing more will come."""
         assert job is None or self._jobs.qsize() < MAX_QUEUED_JOBS, "the node outran its own bound"
         self._jobs.put(job)
-        if job is None or not job.work.at_leisure:
+        if job is None or not job.work.deferred:
             self._awaited.set()
 
     # The apply thread.
@@ -144,7 +144,7 @@ class Applier(Generic[T]):
         """Take jobs as `take` does. If nobody waits for them, more may gather first, and whoever answers the
         clients has the processor for itself."""
         goes_on = take(self._jobs, jobs, self._wakes_at())
-        may_wait = jobs and len(jobs) < MAX_JOBS_PER_COMMIT and all(job.work.at_leisure for job in jobs)
+        may_wait = jobs and len(jobs) < MAX_JOBS_PER_COMMIT and all(job.work.deferred for job in jobs)
         if goes_on and may_wait:
             self._awaited.wait(APPLY_PAUSE_MS / 1000)
             self._awaited.clear()
@@ -157,9 +157,9 @@ class Applier(Generic[T]):
         with self._store.storage_errors:
             for job in jobs:
                 if job.work.committed:
-                    reports.append(Completion(tuple(map(self._execute_entry, job.work.committed))))
+                    reports.append(AppliedEntries(tuple(map(self._execute_entry, job.work.committed))))
                     self._log_jobs_before = job.log_jobs_before
-                self._is_commit_wanted |= job.work.commit_now
+                self._is_commit_wanted |= job.work.flush_now
         if reports:
             self._reports.report(reports)
             self._set_commit_due()
@@ -311,7 +311,7 @@ class Applier(Generic[T]):
         if self._log_progress.wait(commit.log_jobs_before):
             with self._store.storage_errors:
                 self._store.commit(commit.applied_index)
-            self._reports.report([Visible(commit.applied_index)])
+            self._reports.report([Flushed(commit.applied_index)])
 
 
 _LOOK_UP = TablesJob(WriteJob(), 0)

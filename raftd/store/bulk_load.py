@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from raftd.store.store import Store
-from raftd.store.tables.immutable_memtable import Frozen
+from raftd.store.tables.immutable_memtable import ImmutableMemtable
 from raftd.store.tables.transaction import WriteTransaction
 
 
@@ -15,7 +15,7 @@ def fill(store: Store, rows: Iterable[Mapping[str, dict[bytes, Any]]]) -> None:
     try:
         with store.storage_errors:
             for tables in rows:
-                store.write({table: Frozen(new, {}, {}) for table, new in tables.items()})
+                store.write({table: ImmutableMemtable(new, {}, {}) for table, new in tables.items()})
             store.commit(store.state.applied_index)
     except BaseException:
         store.abort()

@@ -18,15 +18,15 @@ J = TypeVar("J")
 class WriteJob:
     """The writes of one turn. `entries` replace the log from their first index on; `committed` are applied,
     in order. `read` is called on the thread that does this, and sees the effects of all that was submitted
-    before; others wait for it. `commit_now` asks that readers see them soon; `at_leisure` says that nobody
+    before; others wait for it. `flush_now` asks that readers see them soon; `deferred` says that nobody
     waits for their results; `token` is the node's own."""
 
     hard_state: HardState | None = None
     entries: Sequence[Entry] = ()
     committed: Sequence[Entry] = ()
     read: Callable[[WriteTransaction], None] | None = None
-    commit_now: bool = False
-    at_leisure: bool = False
+    flush_now: bool = False
+    deferred: bool = False
     token: Any = None
 
     @property
@@ -35,7 +35,7 @@ class WriteJob:
 
     @property
     def is_for_tables(self) -> bool:
-        return self.commit_now or bool(self.committed) or self.read is not None
+        return self.flush_now or bool(self.committed) or self.read is not None
 
 
 @dataclass(slots=True)
@@ -46,20 +46,20 @@ class Logged:
 
 
 @dataclass(slots=True)
-class Completion(Generic[T]):
+class AppliedEntries(Generic[T]):
     """Entries that a job has applied, with their results."""
 
     results: tuple[tuple[Entry, T], ...]
 
 
 @dataclass(frozen=True, slots=True)
-class Visible:
+class Flushed:
     """Readers see the state up to this index."""
 
     applied_index: int
 
 
-Report = Logged | Completion[T] | Visible | Exception
+Report = Logged | AppliedEntries[T] | Flushed | Exception
 
 
 def take(jobs: "queue.SimpleQueue[J | None]", taken: list[J], until: float | None) -> bool:

@@ -31,7 +31,7 @@ from raftd.store.meta.persistent_state import (
     read_state,
     sealed_snapshot,
 )
-from raftd.store.tables.checksum import HASH_MODULUS, Tally
+from raftd.store.tables.checksum import HASH_MODULUS, TableChecksum
 from raftd.store.tables.row_encoding import checked_crcs, columns
 
 _BESIDE = (READERS_SUFFIX, EXTENT_SUFFIX)
@@ -102,10 +102,10 @@ def _check_table(
     copy: Environment,
     transaction: "lmdb.Transaction[bytes]",
     table: str,
-    expected: Tally,
+    expected: TableChecksum,
     checkpoint: Callable[[], None],
 ) -> None:
-    found = Tally()
+    found = TableChecksum()
     with transaction.cursor(copy.handles[table]) as cursor:
         rows = cursor.iternext()
         while part := list(islice(rows, ROWS_PER_CALL)):
@@ -130,7 +130,7 @@ def put_in_place(directory: Path) -> None:
         ready, tables = directory / SNAPSHOT_FILE, directory / DATA_FILE
         if not ready.exists():
             return
-        # What LMDB and `Extent` have noted about the old file would spoil the new one, so it goes first.
+        # What LMDB and `FileSize` have noted about the old file would spoil the new one, so it goes first.
         _remove(tables, *_BESIDE)
         sync_directory(directory)
         os.replace(ready, tables)

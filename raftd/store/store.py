@@ -57,7 +57,7 @@ from raftd.store.meta.persistent_state import (
     IDENTITY_KEY,
     SNAPSHOT_KEY,
     STATE_KEY,
-    Identity,
+    DirectoryIdentity,
     empty_state,
     read_cluster,
     read_hard_state,
@@ -115,7 +115,7 @@ class Store:
         self.log = log
         self._log_writes = JournaledEnvironment(log, journal)
         self.data = data
-        self.identity = Identity(0)
+        self.identity = DirectoryIdentity(0)
         self.position = LogPosition()
         self.state = empty_state(0, data.tables)
         self.trimming = Trimming()
@@ -460,7 +460,7 @@ class Store:
         if changes.get(META, POSITION_KEY) is None and changes.get(META, IDENTITY_KEY) is None:
             for table in filled:
                 raise CorruptRecord(META, "", f"it is empty, but table {table} is not")
-            self.identity = Identity(secrets.randbelow((1 << 64) - 1) + 1)
+            self.identity = DirectoryIdentity(secrets.randbelow((1 << 64) - 1) + 1)
             changes.put(META, IDENTITY_KEY, sealed_identity(self.identity))
             changes.put(META, POSITION_KEY, self.position.sealed())
             return

@@ -25,7 +25,7 @@ from raftd.store.meta.persistent_state import (
 )
 from raftd.store.meta.records import decode_entry, log_index, stored_crc
 from raftd.store.store import BOOTSTRAP_INDEX, Store
-from raftd.store.tables.checksum import HASH_MODULUS, Tally
+from raftd.store.tables.checksum import HASH_MODULUS, TableChecksum
 from raftd.store.tables.row_encoding import crc_of, opened
 from raftd.store.tables.transaction import ReadTransaction
 
@@ -55,7 +55,7 @@ class _Scrub:
         self.problems: list[StoreRefused] = []
         self._position: LogPosition | None = None
         self._cluster: ClusterIdentity | None = None
-        self._tallies: dict[str, Tally] = {}
+        self._tallies: dict[str, TableChecksum] = {}
 
     def check_meta(self, log: ReadTransaction, data: ReadTransaction, tables: tuple[str, ...]) -> None:
         try:
@@ -74,7 +74,7 @@ class _Scrub:
 
     def check_table(self, reader: ReadTransaction, table: str) -> int:
         """Count a table's keys and compare count and hash with the tally."""
-        found = Tally()
+        found = TableChecksum()
         for key, record in reader.scan_records(table, b""):
             found.keys += 1
             found.hash += crc_of(record)

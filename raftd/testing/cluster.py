@@ -16,7 +16,7 @@ from raftd.lifecycle import startup
 from raftd.options import NodeConfiguration
 from raftd.shared.errors import without_groups
 from raftd.shared.log import guest_context
-from raftd.shared.process.daemon import Shell
+from raftd.shared.process.daemon import Daemon
 from raftd.shared.process.ports import PortGuard
 from raftd.shared.tasks.greenlets import are_threads_replaced
 from raftd.shared.tasks.trio_thread import TrioThread
@@ -30,7 +30,7 @@ START_S = 30.0
 """A cluster that does not serve by then never will."""
 
 
-class _Shell(Shell):
+class _Daemon(Daemon):
     """The process that a node believes to be in."""
 
     def __init__(self) -> None:
@@ -52,7 +52,7 @@ class Member:
         """Its address for clients, HOST:PORT."""
         self._cluster = cluster
         self._configuration = configuration
-        self._shell: _Shell | None = None
+        self._daemon: _Daemon | None = None
         self._ended: Future[int] | None = None
 
     @property
@@ -79,17 +79,17 @@ class Member:
 
     def begin(self) -> None:
         """Start the node, which may have to wait for others before it serves."""
-        self._cluster.thread.wait(self._make_shell)
-        assert self._shell is not None
-        self._ended = self._cluster.thread.start(partial(startup.run, self._configuration, self._shell))
+        self._cluster.thread.wait(self._make_daemon)
+        assert self._daemon is not None
+        self._ended = self._cluster.thread.start(partial(startup.run, self._configuration, self._daemon))
 
-    async def _make_shell(self) -> None:
-        self._shell = _Shell()
+    async def _make_daemon(self) -> None:
+        self._daemon = _Daemon()
 
     def wait_until_serving(self, others: Sequence["Member"] = ()) -> None:
         """Raises what ended the node instead, or one of the `others` that it needs; else TimeoutError."""
-        assert self._shell is not None
-        serving = self._cluster.thread.start(self._shell.is_serving.wait)
+        assert self._daemon is not None
+        serving = self._cluster.thread.start(self._daemon.is_serving.wait)
         ends = {it._ended: it for it in (self, *others) if it._ended is not None}
         awaited: list[Future[Any]] = [serving, *ends]
         done, _ = wait(awaited, START_S, FIRST_COMPLETED)
@@ -104,13 +104,13 @@ class Member:
 
     @property
     def _node(self) -> Any:
-        return None if self._shell is None or self._shell.program is None else self._shell.program.node
+        return None if self._daemon is None or self._daemon.program is None else self._daemon.program.node
 
     def _break(self) -> None:
         """Called on the cluster's thread."""
-        assert self._shell is not None
-        self._shell.hurried = True
-        self._shell.shutdown_requested.set()
+        assert self._daemon is not None
+        self._daemon.hurried = True
+        self._daemon.shutdown_requested.set()
         if self._node is not None:
             for connection in self._node.reads.unsent.connections:
                 connection.close()

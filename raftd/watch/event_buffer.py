@@ -38,7 +38,7 @@ class _Queued(NamedTuple):
     size_bytes: int
 
 
-class AppliedEvents:
+class EventBuffer:
     """The thread that applies adds events, Trio's takes them.
 
     Invariant: the queue has all revisions from the hub's next one on that were applied while it was

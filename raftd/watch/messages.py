@@ -3,7 +3,7 @@ from watcher to watcher are put around it by hand."""
 
 from typing import Final
 
-from raftd.shared.http2.chunks import Parts, Serialized
+from raftd.shared.http2.chunks import Chunks, Serialized
 from raftd.shared.session_stream.fast_codec import header_only, varint
 
 _WATCH_ID_TAG: Final = b"\x10"
@@ -28,4 +28,4 @@ def events_response(revision: int, watch_id: int, events: bytes, *, more: bool =
     Its header has the revision only, and `Headers` completes it."""
     watch = _WATCH_ID_TAG + signed_varint(watch_id) if watch_id else b""
     begin = header_only(revision) + watch + (_FRAGMENT if more else b"")
-    return begin + events if len(events) < _NOT_COPIED_BYTES else Parts((begin, events))
+    return begin + events if len(events) < _NOT_COPIED_BYTES else Chunks((begin, events))

@@ -15,11 +15,11 @@ from raftd import config
 from raftd.core.messages import Entry
 from raftd.kv.mvcc.events import Wanted
 from raftd.kv.schema.log_entry import Applied
-from raftd.node.apply_progress import TablesProgress
+from raftd.node.apply_progress import ApplyProgress
 from raftd.shared import limits
 from raftd.shared.errors import unexpected
 from raftd.store import CONCERNS_ALL_DATA, Store, WriteTransaction
-from raftd.watch.event_buffer import AppliedEvents, from_revision, log_failure, read_batch
+from raftd.watch.event_buffer import EventBuffer, from_revision, log_failure, read_batch
 from raftd.watch.hub import Batch, Hub, Limits
 
 BY_ITSELF = "each watch gets these events by itself"
@@ -35,7 +35,7 @@ LIMITS = Limits(
 class WatchedNode(Protocol):
     """The parts of a node that the publisher uses."""
 
-    tables: TablesProgress
+    tables: ApplyProgress
     is_watched: bool
     before_apply: list[Callable[[WriteTransaction, Entry], None]]
     after_apply: list[Callable[[WriteTransaction, Applied], None]]
@@ -59,7 +59,7 @@ class Publisher:
         self.hub.changed = self.room_made
         self._node = node
         self._store = store
-        self._applied = AppliedEvents(self.hub)
+        self._applied = EventBuffer(self.hub)
         node.before_apply.append(self._applied.keep_before)
         node.after_apply.append(self._applied.add)
         node.applied.append(self._entry_applied)

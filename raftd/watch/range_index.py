@@ -8,7 +8,7 @@ list and is built anew now and then; ranges that were added since are looked thr
 from collections.abc import Iterator
 from typing import Final, Generic, TypeVar
 
-from raftd.shared.etcd.key_ranges import area_of
+from raftd.shared.etcd.key_ranges import range_of
 
 T = TypeVar("T")
 
@@ -21,7 +21,7 @@ REBUILD_AFTER: Final = 64
 def key_range(key: bytes, range_end: bytes) -> KeyRange:
     """Return the range for etcd's (key, range_end): no `range_end` means the one key, b"\0" no end; an empty
     key is the least one."""
-    return area_of(key or b"\x00", range_end)
+    return range_of(key or b"\x00", range_end)
 
 
 class Group(Generic[T]):

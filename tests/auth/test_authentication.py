@@ -23,7 +23,7 @@ from raftd.shared.pb import auth_pb2 as auth
 from raftd.shared.pb import election_pb2 as election
 from raftd.shared.pb import health_pb2, lock_pb2, session_pb2, table_pb2
 from raftd.shared.pb import rpc_pb2 as rpc
-from raftd.shared.process.daemon import Shell
+from raftd.shared.process.daemon import Daemon
 from raftd.shared.settings.configuration import load
 from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.service import path_of
@@ -59,7 +59,7 @@ async def address_of(members, way, *more):
         return
     endpoints = ",".join(member.address for member in members.all)
     flags = ["--endpoints", endpoints, "--listen-addr", "127.0.0.1:0", *more]
-    proxy = Shell({})
+    proxy = Daemon({})
     async with trio.open_nursery() as nursery:
         port = await nursery.start(proxyd.run, load(ProxyConfiguration, "proxyd", "0", "", flags, {}), proxy)
         yield f"127.0.0.1:{port}"

@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from clientctl.client import Client
 from clientctl.tls import Tls
-from raftd.shared.process.daemon import Shell
+from raftd.shared.process.daemon import Daemon
 from tests.processes.cluster import run, run_python
 from tests.shared.certificates import SERVING
 from tests.shared.etcd_certificates import TOOLS, EtcdAuthority
@@ -34,7 +34,7 @@ class Port:
     """A client port. `made` has the certificates of its clients."""
 
     address: str
-    process: Shell
+    process: Daemon
     made: EtcdAuthority
 
     def tls(self, name: str) -> Tls:

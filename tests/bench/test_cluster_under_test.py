@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from bench.clusters.cluster_under_test import ClusterFailed, Subject
+from bench.clusters.cluster_under_test import ClusterFailed, ClusterUnderTest
 from bench.clusters.layout import open_layout, plan
 from raftd.shared.process.ports import PortGuard
 
@@ -12,7 +12,7 @@ from raftd.shared.process.ports import PortGuard
 async def test_nodes_that_do_not_answer_are_named(tmp_path: Path) -> None:
     guard = PortGuard()
     try:
-        subject = Subject(plan(tmp_path, open_layout(tmp_path, 2, 0, guard)), None, {}, {})
+        subject = ClusterUnderTest(plan(tmp_path, open_layout(tmp_path, 2, 0, guard)), None, {}, {})
         with pytest.raises(ClusterFailed, match=r"in agreement after .*: n1, n2 did not answer"):
             await subject.until_steady(0.5, 0)
     finally:

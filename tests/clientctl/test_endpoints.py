@@ -3,14 +3,14 @@
 import pytest
 
 from clientctl.config import ClientLimits
-from clientctl.connection.endpoints import EndpointChoice, parse_endpoint
+from clientctl.connection.endpoints import EndpointSelector, parse_endpoint
 from clientctl.tls import Tls, check_transport
 
 LIMITS = ClientLimits(redial_pause_min_s=0.02, redial_pause_max_s=0.1, leader_hints_max=4)
 
 
-def choice(*addresses: str) -> EndpointChoice:
-    return EndpointChoice(addresses, LIMITS, lambda: 1.0)
+def choice(*addresses: str) -> EndpointSelector:
+    return EndpointSelector(addresses, LIMITS, lambda: 1.0)
 
 
 @pytest.mark.parametrize(

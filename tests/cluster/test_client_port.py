@@ -13,7 +13,7 @@ import trio
 
 from bench.clusters.certificates import ADMIN, CLIENT, client_tls, make_certificates, node_flags, proxy_flags
 from raftd.shared import errors
-from raftd.shared.process.daemon import Shell
+from raftd.shared.process.daemon import Daemon
 from tests.shared.http import Answer, get
 from tests.support.client_port import serving_by_tls
 
@@ -33,7 +33,7 @@ def lines(count: int) -> Callable[[str], bool]:
 class Port:
     """The client port of one program."""
 
-    def __init__(self, directory: Path, address: str, process: Shell) -> None:
+    def __init__(self, directory: Path, address: str, process: Daemon) -> None:
         self.address = address
         self.process = process
         self._directory = directory

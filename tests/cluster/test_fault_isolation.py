@@ -26,7 +26,7 @@ from raftd.options import NodeConfiguration
 from raftd.shared import errors, limits
 from raftd.shared.errors import Status
 from raftd.shared.pb import election_pb2, lock_pb2, rpc_pb2, session_pb2, table_pb2
-from raftd.shared.process.daemon import Shell
+from raftd.shared.process.daemon import Daemon
 from raftd.shared.process.ports import PortGuard
 from raftd.shared.session_stream.messages import (
     Batch,
@@ -211,12 +211,12 @@ SERVES_ALL = {
     "raftd.watch.hub.Hub.next_catch_up",
     "raftd.watch.hub.Hub.catch_up_failed",
     "raftd.watch.hub.Hub.publish_singly",
-    "raftd.services.keepalive_forwarding.LeaseTimes._next_batch",
-    "raftd.services.auth.authentication.Callers._applied",
+    "raftd.services.keepalive_forwarding.KeepAliveForwarder._next_batch",
+    "raftd.services.auth.authentication.Authenticator._applied",
     "proxyd.watch.upstream.Upstream.ask_progress",
     # These catch what goes wrong in the functions that they call.
-    "raftd.watch.event_buffer.AppliedEvents.add",
-    "raftd.watch.event_buffer.AppliedEvents.keep_before",
+    "raftd.watch.event_buffer.EventBuffer.add",
+    "raftd.watch.event_buffer.EventBuffer.keep_before",
     "proxyd.routing.keepalives._Started.answered",
     "proxyd.routing.writes.Writes._finish",
     "proxyd.routing.reads.Reads._answered",
@@ -311,7 +311,7 @@ async def serving(directory: Path, program: str) -> AsyncIterator[Channel]:
     client, peer = (f"http://127.0.0.1:{ports.take_free()}" for _ in range(2))
     flags = ["--name", "n1", "--data-dir", str(directory / "n1"), "--initial-cluster", f"n1={peer}"]
     flags += ["--listen-client-urls", client, "--listen-peer-urls", peer]
-    node, proxy = Process(), Shell({})
+    node, proxy = Process(), Daemon({})
     try:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(raftd.run, load(NodeConfiguration, "raftd", "0", "", flags, {}), node)

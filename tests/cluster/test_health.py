@@ -17,7 +17,7 @@ from proxyd.options import ProxyConfiguration
 from raftd.shared import errors
 from raftd.shared.pb import auth_pb2 as auth
 from raftd.shared.pb import rpc_pb2 as rpc
-from raftd.shared.process.daemon import Shell
+from raftd.shared.process.daemon import Daemon
 from raftd.shared.process.ports import PortGuard
 from tests.node.serving import BOUND_S, serving, until
 from tests.processes.cluster import run
@@ -44,11 +44,11 @@ async def node_and_proxy(directory, whitelist=()):
             configuration = ProxyConfiguration(
                 endpoints=(node,), listen_addr=proxy, listen_http_addr=proxy_http, **options
             )
-            shell = Shell({})
-            await nursery.start(proxyd.run, configuration, shell)
+            daemon = Daemon({})
+            await nursery.start(proxyd.run, configuration, daemon)
             await until_health(proxy, "")
             yield Ports(node, proxy, [node, node_metrics, proxy, proxy_http, proxy_metrics])
-            shell.shutdown_requested.set()
+            daemon.shutdown_requested.set()
     finally:
         guard.close()
 

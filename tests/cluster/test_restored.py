@@ -14,7 +14,7 @@ from raftd.lifecycle import startup as raftd
 from raftd.options import NodeConfiguration
 from raftd.shared.errors import UNAVAILABLE, Status
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.process.daemon import Shell
+from raftd.shared.process.daemon import Daemon
 from raftd.shared.process.ports import PortGuard
 from raftd.shared.settings.configuration import load
 from raftd.shared.transport.client.channel import Channel, connect
@@ -87,13 +87,13 @@ async def test_who_watches_over_a_restore_is_told(tmp_path: Path, bump: list[str
     client, peer = (f"http://127.0.0.1:{ports.take_free()}" for _ in range(2))
     direct = client.removeprefix("http://")
     flags = ["--listen-client-urls", client, "--listen-peer-urls", peer, "--data-dir"]
-    shell = Shell({})
+    daemon = Daemon({})
     try:
         async with trio.open_nursery() as nursery:
             async with node([*flags, str(tmp_path / "before")]):
                 arguments = ["--endpoints", client, "--listen-addr", "127.0.0.1:0"]
                 configuration = load(ProxyConfiguration, "proxyd", "0", "", arguments, {})
-                port = await nursery.start(proxyd.run, configuration, shell)
+                port = await nursery.start(proxyd.run, configuration, daemon)
                 proxy = f"127.0.0.1:{port}"
                 await put(proxy, b"saved")
                 await save(direct, tmp_path / "backup")
@@ -110,6 +110,6 @@ async def test_who_watches_over_a_restore_is_told(tmp_path: Path, bump: list[str
                     assert told.canceled == bool(bump)
                     # Who watches from now on is served.
                     assert (await until_told(address, revisions[-1])).events
-            shell.shutdown_requested.set()
+            daemon.shutdown_requested.set()
     finally:
         ports.close()

@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from proxyd.routing.split_ranges import PARTS_MAX, borders_of, joined_replies, parts_of
+from proxyd.routing.split_ranges import PARTS_MAX, joined_replies, parts_of, split_points_of
 from raftd.kv.requests import split_points
 from raftd.kv.schema.key_encoding import CHUNK_BYTES
 from raftd.shared.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse
@@ -21,7 +21,7 @@ def read(replica, request, meanwhile=lambda: None):
     named = replica.machine.borders(replica.transaction, request, parts=4)
     if named is None:
         return 1, replica.call(request)
-    found = borders_of(named)
+    found = split_points_of(named)
     meanwhile()
     whole = request.SerializeToString()
     parts = [RangeRequest.FromString(part) for part in parts_of(whole, found)]
@@ -85,7 +85,7 @@ def test_only_a_large_range_is_divided():
 
 @pytest.mark.parametrize("kvs", [[], [{"key": b"a", "mod_revision": 1}]])
 def test_an_ordinary_reply_names_no_borders(kvs):
-    assert borders_of(RangeResponse(count=len(kvs), kvs=kvs).SerializeToString()) is None
+    assert split_points_of(RangeResponse(count=len(kvs), kvs=kvs).SerializeToString()) is None
 
 
 def test_the_longest_borders_are_known_as_such():
@@ -94,4 +94,4 @@ def test_the_longest_borders_are_known_as_such():
     named = RangeResponse(
         header={"cluster_id": MAX, "member_id": MAX, "revision": MAX >> 1}, count=1, kvs=kvs
     )
-    assert borders_of(named.SerializeToString()) == named
+    assert split_points_of(named.SerializeToString()) == named

@@ -15,7 +15,7 @@ from raftd.core.messages import (
     RequestVoteReply,
     TimeoutNow,
 )
-from raftd.core.proposal import ChangeUnderWay, NotLeader, Proposed
+from raftd.core.proposal import ChangeInProgress, NotLeader, Proposed
 from raftd.core.ready import Role
 from tests.core.cluster import ELECTION_TIMEOUT_TICKS, Cluster
 
@@ -134,7 +134,7 @@ def test_one_change_at_a_time() -> None:
     cluster.elect(1)
     cluster.isolate(1)
     change(cluster, 1, [1, 2, 3])
-    assert isinstance(cluster[1].change_members(payload([1, 2, 3, 4])), ChangeUnderWay)
+    assert isinstance(cluster[1].change_members(payload([1, 2, 3, 4])), ChangeInProgress)
     cluster.heal()
     cluster.tick(40)
     change(cluster, 1, [1, 2, 3, 4])
@@ -144,7 +144,7 @@ def test_a_new_leader_waits_for_its_first_entry() -> None:
     cluster = growing([1, 2, 3], 4)
     cluster.lose = lambda sender, to, message: isinstance(message, AppendEntriesReply)
     cluster.elect(1)
-    assert isinstance(cluster[1].change_members(payload([1, 2, 3, 4])), ChangeUnderWay)
+    assert isinstance(cluster[1].change_members(payload([1, 2, 3, 4])), ChangeInProgress)
 
 
 def test_a_change_that_is_cut_counts_no_more() -> None:

@@ -46,14 +46,14 @@ def _within(code: CodeType) -> Iterator[CodeType]:
 BUGS = {
     "leader-decides-before-it-has-applied-its-log": Bug(
         "raftd.node",
-        "self._cluster_clock.take_office()",
-        "self._cluster_clock.take_office(); self._decisions.revision = self.revision",
+        "self._cluster_clock.on_elected()",
+        "self._cluster_clock.on_elected(); self._evaluator.revision = self.revision",
     ),
     "leader-decides-ahead-of-an-executed-command": Bug(
         "raftd.kv", "self.revision is None and index >= self._executed_index", "self.revision is None"
     ),
     "leader-keeps-outcomes-after-losing-its-term": Bug(
-        "raftd.node", "self._decisions.leave_office()", "pass"
+        "raftd.node", "self._evaluator.on_step_down()", "pass"
     ),
     "leader-keeps-versions-of-its-earlier-term": Bug(
         "raftd.kv", "self._is_in_office = True", "self._is_in_office = True; return"

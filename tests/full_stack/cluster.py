@@ -10,7 +10,7 @@ from proxyd.options import ProxyConfiguration
 from raftd.lifecycle import startup as raftd
 from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import FormationRefused
-from raftd.shared.process.daemon import SHUTDOWN_S, Shell
+from raftd.shared.process.daemon import SHUTDOWN_S, Daemon
 from raftd.store import StoreRefused
 from tests.full_stack.addresses import NODE_NAMES, endpoint_of, host_of, peer_url_of
 from tests.full_stack.story import Story
@@ -72,7 +72,7 @@ class Server:
         self.process: Process | None = None
         self.may_be_removed = False
         self._cluster = cluster
-        self._shell = Shell({})
+        self._daemon = Daemon({})
         self._lives = 0
         self._is_wanted = False
 
@@ -83,7 +83,7 @@ class Server:
     @property
     def term_led(self) -> int:
         """0 if it does not lead."""
-        program = self._shell.program
+        program = self._daemon.program
         return program.node.raft.term if self.runs and program and program.node.leads else 0
 
     @property
@@ -97,19 +97,19 @@ class Server:
             before = self._directory
             self._lives += 1
             hand_on(before, self._directory)
-            self._shell = Shell({})
+            self._daemon = Daemon({})
             self.process = Process(self._cluster.world, self.host, self._lives, self._main, self._ended)
             self.process.round_s = 0.0 if self.name in PROXIES else self._cluster.busy_ms / 1000
 
     def stop(self) -> None:
         """SIGTERM."""
         self._is_wanted = False
-        if self.runs and not self._shell.shutdown_requested.is_set():
-            self.process.call(self._shell.shutdown_requested.set)
+        if self.runs and not self._daemon.shutdown_requested.is_set():
+            self.process.call(self._daemon.shutdown_requested.set)
 
     def advance_clock(self, seconds: float) -> None:
         """Advance a node's cluster time right now, even if the node is frozen."""
-        if self.runs and (program := self._shell.program):
+        if self.runs and (program := self._daemon.program):
             program.node._cluster_clock.advance(int(seconds * 1000))
             self.process.call(program.node.announce)
 
@@ -126,7 +126,7 @@ class Server:
 
     async def _main(self) -> None:
         async def cancel_when_overdue() -> None:
-            await self._shell.shutdown_requested.wait()
+            await self._daemon.shutdown_requested.wait()
             running.relative_deadline = SHUTDOWN_S
 
         with trio.CancelScope() as running:
@@ -136,9 +136,9 @@ class Server:
                 options = ProxyConfiguration(
                     endpoints=endpoints, listen_addr=endpoint_of(self.name), notify_s=NOTIFY_S
                 )
-                await proxyd.run(options, self._shell)
+                await proxyd.run(options, self._daemon)
             else:
-                await raftd.run(self._node_options(), self._shell)
+                await raftd.run(self._node_options(), self._daemon)
 
     def _node_options(self) -> NodeConfiguration:
         is_first = self.name in self._cluster.first_nodes
@@ -163,7 +163,7 @@ class Server:
             _, others = BaseExceptionGroup("", [result.error]).split((StoreRefused, FormationRefused))
             if others or not self.may_be_removed:
                 story.fail("a server has crashed", result.error)
-        elif not self._shell.shutdown_requested.is_set():
+        elif not self._daemon.shutdown_requested.is_set():
             story.fail("a server has stopped by itself", self.name)
         elif self._is_wanted:
             self.start()

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from raftd.shared.http2 import frames
 from raftd.shared.http2.client import Ended
 from raftd.shared.http2.connection import CONNECTION_WINDOW, STREAM_WINDOW
-from raftd.shared.http2.events import HasRoom, Received
+from raftd.shared.http2.events import Received, Writable
 from raftd.shared.http2.grpc import MessageReader
 from raftd.shared.http2.server import Requested
 from tests.http2 import wire
@@ -232,7 +232,7 @@ def test_client_and_server_of_h2(calls, changes, step) -> None:
         other.h2.send_headers(number, [("grpc-status", "0")], end_stream=True)
     events += other.exchange()
     for call, (stream, sizes) in enumerate(zip(streams, calls, strict=True)):
-        own = [event for event in events if event.stream is stream and type(event) is not HasRoom]
+        own = [event for event in events if event.stream is stream and type(event) is not Writable]
         assert [one for event in own[:-1] for one in event.messages] == messages(call, sizes)
         assert type(own[-1]) is Ended
         assert own[-1].code == 0

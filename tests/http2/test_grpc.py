@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from raftd.shared.errors import INTERNAL
 from raftd.shared.http2 import frames, grpc
-from raftd.shared.http2.chunks import Parts
+from raftd.shared.http2.chunks import Chunks
 from raftd.shared.http2.events import Received
 from raftd.shared.http2.header_blocks import encoded
 from raftd.shared.http2.server import Requested
@@ -52,7 +52,7 @@ def test_a_message_in_parts_is_sent_as_if_it_were_whole() -> None:
     for pieces in ([b"abc", b"", b"d"], [b"x" * 40_000, b"y" * 40_000]):
         connection = server()
         (requested, _) = connection.receive(headers(flags=ENDED))
-        connection.reply(requested.stream, Parts(pieces))
+        connection.reply(requested.stream, Chunks(pieces))
         content = b"".join(payload for kind, _, _, payload in sent(connection) if kind == frames.DATA)
         assert content == message(b"".join(pieces))[: len(content)]
         assert len(content) == min(frames.INITIAL_WINDOW, 5 + sum(map(len, pieces)))
@@ -62,7 +62,7 @@ def test_messages_in_parts_keep_their_place_in_a_stream() -> None:
     connection = server()
     (requested, _) = connection.receive(headers(flags=ENDED))
     connection.start(requested.stream)
-    connection.send_all(requested.stream, [b"a", Parts([b"b", b"c"]), b"d", b"e"])
+    connection.send_all(requested.stream, [b"a", Chunks([b"b", b"c"]), b"d", b"e"])
     content = b"".join(payload for kind, _, _, payload in sent(connection) if kind == frames.DATA)
     assert content == b"".join(map(message, (b"a", b"bc", b"d", b"e")))
 

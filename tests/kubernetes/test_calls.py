@@ -10,7 +10,7 @@ from proxyd import server as proxyd
 from proxyd.options import ProxyConfiguration
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.process.daemon import Shell
+from raftd.shared.process.daemon import Daemon
 from raftd.shared.settings.configuration import load
 from raftd.testing import Cluster
 from tests.kubernetes.api_server import ApiServer, WatchCache
@@ -25,7 +25,7 @@ async def server(etcd_cluster: Cluster, request: pytest.FixtureRequest) -> Async
         return
     flags = ["--endpoints", ",".join(etcd_cluster.endpoints), "--listen-addr", "127.0.0.1:0"]
     async with trio.open_nursery() as nursery:
-        process = Shell({})
+        process = Daemon({})
         configuration = load(ProxyConfiguration, "proxyd", "0", "", flags, {})
         port = await nursery.start(proxyd.run, configuration, process)
         yield ApiServer([f"127.0.0.1:{port}"])

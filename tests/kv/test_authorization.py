@@ -9,8 +9,8 @@ from raftd.core.messages import Entry, EntryKind
 from raftd.kv.auth import policy as policies
 from raftd.kv.auth.commands import encode_change
 from raftd.kv.auth.policy import Access, Permission, Policy, User
-from raftd.kv.evaluate.evaluator import Decisions
-from raftd.kv.evaluate.leader_cache import Latest
+from raftd.kv.evaluate.evaluator import Evaluator
+from raftd.kv.evaluate.leader_cache import LeaderCache
 from raftd.kv.limits import LIMITS
 from raftd.kv.schema.log_entry import Command, Group, Kind, Outcome, encode_payload, single
 from raftd.shared import errors
@@ -195,7 +195,7 @@ def test_a_changed_policy_inherits_no_cache():
 
 def test_a_leader_decides_nothing_for_those_who_may_not():
     """It leaves the refusal to whoever executes the command."""
-    decisions = Decisions(LIMITS, cast(Latest, None), policy(Permission(WRITE, b"a", b"")))
+    decisions = Evaluator(LIMITS, cast(LeaderCache, None), policy(Permission(WRITE, b"a", b"")))
     decisions.revision = 5
     group = Group.of(0, 0, [put(0, b"b")])
     assert decisions.decide(group, "ann") is None

@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftd.kv.apply import _EXECUTORS, MISTAKE_TEXT
+from raftd.kv.apply import _EXECUTORS, INTERNAL_ERROR_TEXT
 from raftd.kv.schema.log_entry import Kind
 from raftd.shared import errors
 from raftd.shared.pb import rpc_pb2
@@ -68,7 +68,7 @@ def test_a_command_that_fails_unexpectedly_changes_nothing(command, error, monke
         patch.setitem(_EXECUTORS, kind, fail_after_all_changes)
         before = replica.tables()
         (result,) = replica.apply((kind, 0, 5, request))
-        assert (result.code, result.text) == (errors.UNKNOWN, f"{MISTAKE_TEXT} ({error.__name__})")
+        assert (result.code, result.text) == (errors.UNKNOWN, f"{INTERNAL_ERROR_TEXT} ({error.__name__})")
         assert replica.tables() == before
         assert replay(replica.log).tables() == before
     (result,) = replica.apply((kind, 0, 5, request))

@@ -10,11 +10,11 @@ from hypothesis import strategies as st
 from raftd.core.messages import Entry, EntryKind
 from raftd.kv.schema.log_entry import (
     Command,
-    Decided,
     Group,
     Kind,
     NewerFormat,
     Outcome,
+    WriteSet,
     compacts,
     decode_payload,
     encode_payload,
@@ -77,8 +77,8 @@ def test_a_payload_survives_its_encoding(number: int) -> None:
 def test_decided_groups_survive_their_encoding() -> None:
     groups = [Group.of(0, 0, [Command(Kind.COMPACT, 0, b"request")])]
     decided = [
-        Decided(7, 300, (301, 302), (b"k", b"l"), (b"v", b"")),
-        Decided(
+        WriteSet(7, 300, (301, 302), (b"k", b"l"), (b"v", b"")),
+        WriteSet(
             0, 0, (0, 0, 0), (b"k", b"l", b"m"), (None, b"v", b""), (0, 9, -7), (0, 2, 1), (b"r", b"", b"")
         ),
     ]
@@ -96,7 +96,7 @@ def test_the_bytes_on_disk_are_fixed() -> None:
     assert payload.hex() == "9404c205" + "91" + "9607cd012c" + numbers + kinds + keys + requests
     assert not compacts(payload)
     assert compacts(encode_payload(5, [single(Kind.COMPACT, b"")]))
-    decided = Decided(7, 300, (301,), (b"k",), (b"v",))
+    decided = WriteSet(7, 300, (301,), (b"k",), (b"v",))
     rest = "909090"  # neither leases nor counts nor replies
     assert encode_payload(5, (), 12, [decided]).hex() == "9605c205" + "90" + "0c" + "91" + (
         "9807cd012c" + "91cd012d" + "91c4016b" + "91c40176" + rest

@@ -17,17 +17,17 @@ from raftd.core.raft import Raft
 from raftd.core.ready import Role
 from raftd.kv import TABLES, StateMachine
 from raftd.kv.evaluate.evaluation import COPIED_BYTES_MAX
-from raftd.kv.evaluate.evaluator import Decisions
-from raftd.kv.evaluate.leader_cache import Latest, Version
+from raftd.kv.evaluate.evaluator import Evaluator
+from raftd.kv.evaluate.leader_cache import LeaderCache, Version
 from raftd.kv.limits import Limits
 from raftd.kv.mvcc.store import View
 from raftd.kv.schema.log_entry import (
     Command,
-    Decided,
     Group,
     GroupResults,
     Kind,
     Outcome,
+    WriteSet,
     decode_payload,
     encode_payload,
     single,
@@ -87,8 +87,8 @@ class Leader:
         self.machine = StateMachine(LIMITS)
         self.tables, self.expected_tables = MemoryTransaction(TABLES), MemoryTransaction(TABLES)
         self.on_disk = deepcopy(self.tables)
-        self.latest = Latest(self._read)
-        self.decisions = Decisions(LIMITS, self.latest)
+        self.latest = LeaderCache(self._read)
+        self.decisions = Evaluator(LIMITS, self.latest)
         self.proposals = Proposals(self.decisions, 1, 1)
         self.log = Log(self.random)
         self.time_ms = 0
@@ -216,7 +216,7 @@ class Leader:
 
     def lead_again(self) -> None:
         """As if the node had lost its office, and had got it back before anybody else wrote."""
-        self.decisions.leave_office()
+        self.decisions.on_step_down()
         self.append(EntryKind.NOOP)
 
     def apply(self) -> None:
@@ -228,7 +228,7 @@ class Leader:
         if entry.kind is not EntryKind.COMMANDS:
             self.machine.apply(self.expected_tables, entry)
             if entry.kind is EntryKind.NOOP:
-                self.decisions.take_office(entry.index)
+                self.decisions.on_elected(entry.index)
             self.proposals.applied(entry, self.machine.apply(self.tables, entry))
             return
         groups = self.groups.pop(entry.index)
@@ -296,7 +296,7 @@ def test_what_is_decided_is_what_executing_comes_to(seed: int, as_decided: bool)
 def test_an_outcome_is_written_once() -> None:
     """An entry that came to the tables twice would find another revision than its leader."""
     replica = Replica()
-    payload = encode_payload(0, (), 1, [Decided(0, 0, (0,), (b"k",), (b"v",))])
+    payload = encode_payload(0, (), 1, [WriteSet(0, 0, (0,), (b"k",), (b"v",))])
     replica.apply_entry(Entry(2, 1, EntryKind.COMMANDS, payload))
     again = replica.machine.apply(replica.transaction, Entry(3, 1, EntryKind.COMMANDS, payload))
     assert again.divergence == ("the leader was at revision 1, this member at 2", True)
@@ -304,9 +304,9 @@ def test_an_outcome_is_written_once() -> None:
 
 def test_nothing_is_looked_up_in_tables_that_may_be_on_disk() -> None:
     """The leader's Trio thread would wait for it. Puts that need no look are decided all the same."""
-    latest = Latest(nullcontext)
-    decisions = Decisions(LIMITS, latest)
-    decisions.take_office(0)
+    latest = LeaderCache(nullcontext)
+    decisions = Evaluator(LIMITS, latest)
+    decisions.on_elected(0)
     decisions.revision, latest.is_in_memory = 1, False
     for operation in (op_get(b"k"), op_put(b"k", prev_kv=True), op_put(b"k", lease=7)):
         assert decisions.decide(single(Kind.TXN, txn(op_put(b"j"), operation).SerializeToString())) is None
@@ -317,10 +317,10 @@ def test_nothing_is_looked_up_in_tables_that_may_be_on_disk() -> None:
 def test_the_log_does_not_carry_earlier_values_without_bound() -> None:
     """A put of some bytes that keeps a large value, or asks for it, is executed by each node (hazard 90)."""
     large = bytes(COPIED_BYTES_MAX // 3)
-    latest = Latest(nullcontext)
-    decisions = Decisions(LIMITS, latest)
+    latest = LeaderCache(nullcontext)
+    decisions = Evaluator(LIMITS, latest)
     for fields in ({"ignore_value": True}, {"prev_kv": True, "value": b"v"}):
-        decisions.take_office(0)
+        decisions.on_elected(0)
         latest._versions[b"k"] = Version(2, 2, 1, large)
         decisions.revision = 2
         put = rpc_pb2.PutRequest(key=b"k", **fields).SerializeToString()
@@ -338,7 +338,7 @@ def test_the_log_does_not_carry_earlier_values_without_bound() -> None:
 def test_an_entry_that_does_not_fit_the_tables_is_reported_and_applied(revision, value, is_ahead):
     replica = Replica()
     replica.call(rpc_pb2.PutRequest(key=b"old"))
-    decided = Decided(0, 0, (0, 0), (b"absent", b"new"), (value, b"v"))
+    decided = WriteSet(0, 0, (0, 0), (b"absent", b"new"), (value, b"v"))
     entry = Entry(9, 1, EntryKind.COMMANDS, encode_payload(0, [], revision, [decided]))
     assert replica.machine.apply(replica.transaction, entry).divergence.is_ahead is is_ahead
     assert replica.call(rpc_pb2.RangeRequest(key=b"new")).kvs

@@ -11,7 +11,7 @@ from raftd.kv.limits import LIMITS
 from raftd.kv.schema.key_encoding import CHUNK_BYTES
 from raftd.kv.schema.log_entry import Command, Kind
 from raftd.kv.schema.metadata import STATE
-from raftd.shared.etcd.key_ranges import area_of, area_with, joined
+from raftd.shared.etcd.key_ranges import joined, range_of, range_with
 from raftd.shared.pb import rpc_pb2
 from tests.kv.replica import Replica
 from tests.kv.test_authorization import Cluster
@@ -69,13 +69,13 @@ def test_the_quick_check_of_a_lease_agrees_with_a_check_of_each_key(seed):
         ranges = [sorted((a_key(), a_key())) for _ in range(random.randint(0, 8))]
         areas = joined(
             [
-                area_of(start, random.choice((end, end, b"", b"\0")) if start < end else b"")
+                range_of(start, random.choice((end, end, b"", b"\0")) if start < end else b"")
                 for start, end in ranges
             ]
         )
         lease = random.randint(1, 4)
         assert view.is_lease_within(lease, areas) == all(
-            area_with(areas, it) for it in view.keys_of_lease(lease)
+            range_with(areas, it) for it in view.keys_of_lease(lease)
         )
 
 
@@ -87,5 +87,5 @@ def test_the_check_of_a_lease_does_not_read_each_key(monkeypatch):
     view, looked_at = replica.machine.view(replica.transaction), []
     key_of = view.key_of
     monkeypatch.setattr(view, "key_of", lambda *row: looked_at.append(row) or key_of(*row))
-    assert view.is_lease_within(1, [area_of(b"a/", b"a0")])
+    assert view.is_lease_within(1, [range_of(b"a/", b"a0")])
     assert len(looked_at) == 1

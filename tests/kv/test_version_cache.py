@@ -1,6 +1,6 @@
 """Versions that were read lately are not read again, up to a bound."""
 
-from raftd.kv.mvcc.version_cache import RecentVersions
+from raftd.kv.mvcc.version_cache import VersionCache
 
 TABLE = {b"%d" % number: b"value %d" % number for number in range(100)}
 
@@ -12,7 +12,7 @@ def recent(kept_bytes=10_000):
         asked.extend(places)
         return [TABLE[place] for place in places]
 
-    versions = RecentVersions(kept_bytes)
+    versions = VersionCache(kept_bytes)
     return asked, lambda *places: versions.get_all(places, read)
 
 

@@ -31,7 +31,7 @@ from raftd.kv.schema.write_set import one_by_one
 from raftd.node.node import Node
 from raftd.node.proposals import Refusal, Submission
 from raftd.node.writer_link import Apply, Report, WriterThread
-from raftd.store import Completion, Logged, Member, Store, Visible, WriteJob, form_cluster
+from raftd.store import AppliedEntries, Flushed, Logged, Member, Store, WriteJob, form_cluster
 
 T = TypeVar("T")
 
@@ -59,7 +59,7 @@ class InlineWriter:
         store.write(transaction.freeze())
         store.commit(applied_index)
         transaction.close()
-        self._done([Completion(tuple(results)), Visible(applied_index)])
+        self._done([AppliedEntries(tuple(results)), Flushed(applied_index)])
 
     async def close(self) -> bool:
         """Nothing is ever left over."""
@@ -76,7 +76,7 @@ class LazyWriter(InlineWriter):
     def submit(self, job: WriteJob) -> None:
         self._held += job.committed
         committed: Sequence[Entry] = ()
-        if not job.at_leisure:
+        if not job.deferred:
             committed, self._held = self._held, []
         super().submit(replace(job, committed=committed))
 

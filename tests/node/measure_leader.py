@@ -22,8 +22,8 @@ from raftd.core.messages import Entry, EntryKind
 from raftd.core.proposal import Proposed
 from raftd.core.raft import Raft
 from raftd.core.ready import Role
-from raftd.kv.evaluate.evaluator import Decisions
-from raftd.kv.evaluate.leader_cache import Latest
+from raftd.kv.evaluate.evaluator import Evaluator
+from raftd.kv.evaluate.leader_cache import LeaderCache
 from raftd.kv.limits import LIMITS
 from raftd.kv.schema.log_entry import Applied
 from raftd.node.proposals import Proposals
@@ -72,8 +72,8 @@ def batch_of_puts(first: int, count: int, random: Random) -> Batch:
 def measure(batches: int, puts: int) -> dict[str, float]:
     """Seconds per put for each step."""
     random = Random(1)
-    decisions = Decisions(LIMITS, Latest(nullcontext))
-    decisions.take_office(0)
+    decisions = Evaluator(LIMITS, LeaderCache(nullcontext))
+    decisions.on_elected(0)
     raft, proposals = Leader(), Proposals(decisions, 0, 1)
     node = SimpleNamespace(submit=proposals.add, leads=True, after_results=lambda do: True)
     headers = SimpleNamespace(prefix=header_prefix(1 << 63, 1 << 63, 7))

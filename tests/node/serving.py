@@ -20,7 +20,7 @@ from raftd.node.node import Node
 from raftd.node.reads import Read, answered
 from raftd.options import NodeConfiguration
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.process.daemon import Shell
+from raftd.shared.process.daemon import Daemon
 from raftd.shared.process.ports import PortGuard
 from raftd.shared.settings.configuration import load
 from raftd.shared.transport.client.channel import Channel, connect
@@ -30,7 +30,7 @@ BOUND_S = 60.0
 KV = rpc_pb2.DESCRIPTOR.services_by_name["KV"].methods_by_name
 
 
-class Process(Shell):
+class Process(Daemon):
     """The process that a server runs in."""
 
     def __init__(self) -> None:
@@ -219,11 +219,11 @@ async def serving(
 
 @asynccontextmanager
 async def proxy_of(members: Members) -> AsyncIterator[str]:
-    shell = Shell({})
+    daemon = Daemon({})
     endpoints = ",".join(member.address for member in members.all)
     configuration = load(
         ProxyConfiguration, "proxyd", "0", "", ["--endpoints", endpoints, "--listen-addr", "127.0.0.1:0"], {}
     )
     async with trio.open_nursery() as nursery:
-        yield f"127.0.0.1:{await nursery.start(proxyd.run, configuration, shell)}"
-        shell.shutdown_requested.set()
+        yield f"127.0.0.1:{await nursery.start(proxyd.run, configuration, daemon)}"
+        daemon.shutdown_requested.set()

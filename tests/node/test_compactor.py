@@ -17,7 +17,7 @@ from raftd.node.writer_link import Apply, Report
 from raftd.shared import errors
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.session_stream.messages import Kind
-from raftd.store import Store, Visible, WriteJob
+from raftd.store import Flushed, Store, WriteJob
 from tests.node.harness import InlineWriter, Nodes, running_nodes, submit
 
 
@@ -101,13 +101,13 @@ class PatientWriter(InlineWriter):
 
     def __init__(self, store: Store, apply: Apply, done: Callable[[list[Report]], None]) -> None:
         def report(reports: list[Report]) -> None:
-            done([it for it in reports if self._is_asked or not isinstance(it, Visible)])
+            done([it for it in reports if self._is_asked or not isinstance(it, Flushed)])
 
         super().__init__(store, apply, report)
         self._is_asked = False
 
     def submit(self, job: WriteJob) -> None:
-        self._is_asked = job.commit_now
+        self._is_asked = job.flush_now
         super().submit(job)
 
 

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from raftd.duties.lease_countdown import LeaseClock
+from raftd.duties.lease_countdown import LeaseCountdown
 from raftd.kv.schema.lease_rows import Lease, LeaseChange
 
 GRACE_MS = 300
@@ -21,14 +21,14 @@ def revoked(lease: Lease) -> LeaseChange:
 def test_a_new_leader_gives_the_full_time_and_the_grace() -> None:
     """Hazard 38: it cannot know what its predecessor renewed."""
     lease = Lease(1, 5, 1)
-    clock = LeaseClock([lease], 1000, GRACE_MS)
+    clock = LeaseCountdown([lease], 1000, GRACE_MS)
     assert clock.take_due(1000 + 5000 + GRACE_MS - 1, 10) == []
     assert clock.take_due(1000 + 5000 + GRACE_MS, 10) == [lease]
 
 
 def test_a_renewal_begins_the_time_anew() -> None:
     lease = Lease(1, 5, 1)
-    clock = LeaseClock([], 0, GRACE_MS)
+    clock = LeaseCountdown([], 0, GRACE_MS)
     clock.follow(granted(lease), 0)
     assert clock.renew(1, 4000) == 5
     assert clock.take_due(8999, 10) == []
@@ -37,14 +37,14 @@ def test_a_renewal_begins_the_time_anew() -> None:
 
 
 def test_a_renewal_never_takes_time_away() -> None:
-    clock = LeaseClock([Lease(1, 5, 1)], 0, GRACE_MS)
+    clock = LeaseCountdown([Lease(1, 5, 1)], 0, GRACE_MS)
     clock.renew(1, 0)
     assert clock.take_due(5000 + GRACE_MS - 1, 10) == []
 
 
 def test_what_is_over_is_not_renewed() -> None:
     lease = Lease(1, 5, 1)
-    clock = LeaseClock([lease], 0, 0)
+    clock = LeaseCountdown([lease], 0, 0)
     clock.take_due(5000, 10)
     assert clock.renew(1, 5000) == 0
     assert clock.remaining_s(1, 5000) == -1
@@ -58,20 +58,20 @@ def test_what_is_over_is_not_renewed() -> None:
 
 
 def test_unknown_leases() -> None:
-    clock = LeaseClock([], 0, 0)
+    clock = LeaseCountdown([], 0, 0)
     assert clock.renew(7, 0) == 0
     assert clock.remaining_s(7, 0) == -1
     assert clock.due_at_ms() is None
 
 
 def test_whole_seconds_are_left() -> None:
-    clock = LeaseClock([Lease(1, 5, 1)], 0, 0)
+    clock = LeaseCountdown([Lease(1, 5, 1)], 0, 0)
     assert [clock.remaining_s(1, now_ms) for now_ms in (0, 1, 1000, 4001, 5000, 9000)] == [5, 4, 4, 0, 0, 0]
 
 
 def test_an_id_granted_again_has_all_its_time() -> None:
     first, second = Lease(1, 5, 1), Lease(1, 50, 2)
-    clock = LeaseClock([first], 0, 0)
+    clock = LeaseCountdown([first], 0, 0)
     clock.follow(revoked(first), 1000)
     clock.follow(granted(second), 1000)
     assert clock.take_due(50_999, 10) == []
@@ -81,7 +81,7 @@ def test_an_id_granted_again_has_all_its_time() -> None:
 def test_changes_told_twice_do_no_harm() -> None:
     """Changes that arrive while the leases are read may be in the rows already."""
     kept, gone, back = Lease(1, 5, 1), Lease(2, 5, 2), Lease(2, 5, 3)
-    clock = LeaseClock([kept, back], 0, GRACE_MS)
+    clock = LeaseCountdown([kept, back], 0, GRACE_MS)
     for change in (granted(kept), granted(gone), revoked(gone), granted(back)):
         clock.follow(change, 100)
     assert len(clock) == 2
@@ -92,7 +92,7 @@ def test_changes_told_twice_do_no_harm() -> None:
 @pytest.mark.parametrize("seed", range(20))
 def test_against_a_model(seed: int) -> None:
     dice = random.Random(seed)
-    clock = LeaseClock([], 0, 0)
+    clock = LeaseCountdown([], 0, 0)
     deadlines: dict[Lease, int] = {}
     now_ms = grant = 0
     for _ in range(500):
@@ -123,7 +123,7 @@ def test_against_a_model(seed: int) -> None:
 
 
 def test_idle_leases_cost_nothing() -> None:
-    clock = LeaseClock((Lease(number, 60, number) for number in range(1, 100_001)), 0, 0)
+    clock = LeaseCountdown((Lease(number, 60, number) for number in range(1, 100_001)), 0, 0)
     assert clock.take_due(59_999, 1_000_000) == []
     for number in range(1, 100_001):
         clock.renew(number, 30_000)

@@ -20,7 +20,7 @@ from raftd.core.messages import (
 )
 from raftd.peers.bootstrap import Introductions
 from raftd.peers.codec import encode
-from raftd.peers.links import Identity, PeerLinks
+from raftd.peers.links import PeerIdentity, PeerLinks
 from raftd.services.peer import MemberParts, PeerService
 from raftd.services.writes import Writes
 from raftd.shared import errors
@@ -68,7 +68,7 @@ class Peer:
     def __init__(self, node_id: int, cluster_id: int = CLUSTER) -> None:
         self.node_id = node_id
         self.ears = Ears()
-        self.identity = Identity(node_id, cluster_id)
+        self.identity = PeerIdentity(node_id, cluster_id)
         self.links: PeerLinks
         me = Member(node_id, f"n{node_id}", ("http://p:1",), ("http://c:1",))
         self.service = PeerService(Introductions("token", me, {me.name: "http://p:1"}))

@@ -6,18 +6,18 @@ from raftd import config
 from raftd.core.messages import Entry, EntryKind
 from raftd.duties.member_rules import Situation, changed
 from raftd.kv import TABLES, StateMachine
-from raftd.node.membership import Roster
+from raftd.node.membership import Membership
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb.peer_pb2 import MemberChange
-from raftd.store import ClusterIdentity, Member, Part
+from raftd.store import ClusterIdentity, Member, MemberRole
 from raftd.store.meta.membership import decode_membership, encode_membership
 from tests.support.memory_transaction import MemoryTransaction
 
 NEW_ID = 77
 
 
-def member(number: int, part: Part = Part.VOTER, name: str | None = None) -> Member:
+def member(number: int, part: MemberRole = MemberRole.VOTER, name: str | None = None) -> Member:
     name = f"n{number}" if name is None else name
     return Member(number, name, (f"http://10.0.0.{number}:2380",), (f"http://10.0.0.{number}:2379",), part)
 
@@ -43,8 +43,10 @@ def refusal(action: str, *arguments: object, **fields: object) -> tuple[int, str
 
 def test_a_new_member_is_a_learner_at_first() -> None:
     urls = ["http://10.0.0.4:2380"]
-    assert change("ADD", peer_urls=urls).member(NEW_ID) == Member(NEW_ID, "", tuple(urls), (), Part.JOINING)
-    assert change("ADD", peer_urls=urls, is_learner=True).member(NEW_ID).part is Part.LEARNER
+    assert change("ADD", peer_urls=urls).member(NEW_ID) == Member(
+        NEW_ID, "", tuple(urls), (), MemberRole.JOINING
+    )
+    assert change("ADD", peer_urls=urls, is_learner=True).member(NEW_ID).part is MemberRole.LEARNER
     assert change("ADD", peer_urls=urls).voters == (1, 2, 3)
 
 
@@ -109,12 +111,12 @@ def test_the_rest_must_be_a_majority(reachable: tuple[int, ...], may_go: set[int
 
 
 def test_the_last_voter_stays() -> None:
-    alone = ClusterIdentity(1, (member(1), member(2, Part.LEARNER)))
+    alone = ClusterIdentity(1, (member(1), member(2, MemberRole.LEARNER)))
     assert refusal("REMOVE", alone, Situation((1, 2), (2,), NEW_ID), id=1) == errors.MEMBER_NOT_ENOUGH_STARTED
 
 
 def test_only_learners_that_have_caught_up_are_promoted() -> None:
-    cluster = CLUSTER.with_member(member(4, Part.LEARNER))
+    cluster = CLUSTER.with_member(member(4, MemberRole.LEARNER))
     assert refusal("PROMOTE", id=1) == errors.MEMBER_NOT_LEARNER
     assert refusal("PROMOTE", cluster, id=4) == errors.LEARNER_NOT_READY
     assert change("PROMOTE", cluster, Situation((1,), (4,), NEW_ID), id=4).voters == (1, 2, 3, 4)
@@ -142,8 +144,8 @@ def test_a_member_is_spoken_to_as_soon_as_the_log_names_it() -> None:
     leader could be elected that would commit it."""
     added = change("ADD", peer_urls=["http://10.0.0.4:2380"])
     entry = Entry(9, 2, EntryKind.MEMBERSHIP, encode_membership(added))
-    roster = Roster(CLUSTER, StateMachine(), MemoryTransaction(TABLES), [entry])
-    assert [member.id for member in roster.members] == [1, 2, 3]
-    assert [member.id for member in roster.reachable_members] == [1, 2, 3, NEW_ID]
-    roster.applied(entry, None)
-    assert roster.members == roster.reachable_members == added.members
+    membership = Membership(CLUSTER, StateMachine(), MemoryTransaction(TABLES), [entry])
+    assert [member.id for member in membership.members] == [1, 2, 3]
+    assert [member.id for member in membership.reachable_members] == [1, 2, 3, NEW_ID]
+    membership.applied(entry, None)
+    assert membership.members == membership.reachable_members == added.members

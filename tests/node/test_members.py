@@ -18,7 +18,7 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.process.ports import PortGuard
-from raftd.store import Part, Store, StoreRefused
+from raftd.store import MemberRole, Store, StoreRefused
 from tests.node.serving import Member, Members, serving, until
 
 MAINTENANCE = rpc_pb2.DESCRIPTOR.services_by_name["Maintenance"].methods_by_name
@@ -111,7 +111,7 @@ async def test_a_learner_stays_one_until_it_is_promoted(tmp_path: Path) -> None:
         await second.process.is_ready.wait()
         await first.put(b"key", b"value")
         assert await second.get(b"key") == b"value"
-        assert second.server.roster.cluster.member(member_id).part is Part.LEARNER
+        assert second.server.membership.cluster.member(member_id).part is MemberRole.LEARNER
         assert [await is_learner(member) for member in members.all] == [False, True]
         await until(lambda: first.node.raft.status().followers[0].match_index == first.node.raft.commit_index)
         await second.call(CLUSTER["MemberPromote"], promote)
@@ -158,7 +158,7 @@ async def test_the_cluster_learns_changed_addresses(tmp_path: Path) -> None:
         moved = ("http://127.0.0.1:1",)
         second.configuration = replace(second.configuration, advertise_client_urls=moved)
         members.start(second)
-        await until(lambda: moved in [member.client_urls for member in first.server.roster.members])
+        await until(lambda: moved in [member.client_urls for member in first.server.membership.members])
 
 
 async def test_all_members_move_at_once(tmp_path: Path) -> None:
@@ -180,7 +180,7 @@ async def test_all_members_move_at_once(tmp_path: Path) -> None:
             await member.process.is_ready.wait()
         assert await members.all[0].get(b"key") == b"value"
         first = members.all[0].server
-        await until(lambda: {it.peer_urls[0] for it in first.roster.members} == {*moved.values()})
+        await until(lambda: {it.peer_urls[0] for it in first.membership.members} == {*moved.values()})
     ports.close()
 
 
@@ -255,7 +255,7 @@ async def test_one_member_goes_on_when_the_others_are_lost(tmp_path: Path) -> No
         members.start(first)  # the flag may stay
         await first.process.is_ready.wait()
         assert await first.get(b"key9") == b"value"
-        assert [member.name for member in first.server.roster.members] == ["n1"]
+        assert [member.name for member in first.server.membership.members] == ["n1"]
         second.may_be_refused = True
         members.start(second)
         with trio.fail_after(30):
@@ -269,7 +269,7 @@ async def test_one_member_goes_on_when_the_others_are_lost(tmp_path: Path) -> No
         await first.stop()
         members.start(first)
         await first.process.is_ready.wait()
-        assert len(first.server.roster.members) == 2
+        assert len(first.server.membership.members) == 2
 
 
 async def test_nobody_goes_on_alone_while_the_others_are_there(tmp_path: Path) -> None:
@@ -291,7 +291,7 @@ async def test_a_member_that_is_removed_before_it_has_data_stops(tmp_path: Path)
         second.may_be_refused = True
         with Store.open(second.configuration.directory, tables=TABLES) as store:
             store.claim("n2", second.configuration.initial_cluster_token)
-            store.join(first.server.roster.cluster, member_id)
+            store.join(first.server.membership.cluster, member_id)
         await first.call(CLUSTER["MemberRemove"], rpc_pb2.MemberRemoveRequest(ID=member_id))
         members.start(second)
         with trio.fail_after(30):

@@ -12,8 +12,8 @@ from raftd.core.messages import Entry, EntryKind
 from raftd.core.proposal import NotLeader, Overloaded, Proposed
 from raftd.core.raft import Raft
 from raftd.core.ready import Role
-from raftd.kv.evaluate.evaluator import Decisions
-from raftd.kv.evaluate.leader_cache import Latest
+from raftd.kv.evaluate.evaluator import Evaluator
+from raftd.kv.evaluate.leader_cache import LeaderCache
 from raftd.kv.limits import LIMITS
 from raftd.kv.schema.log_entry import (
     Applied,
@@ -56,7 +56,7 @@ class Client:
     """Submits, and keeps what each submission came to."""
 
     def __init__(self) -> None:
-        self.decisions = Decisions(LIMITS, Latest(nullcontext))
+        self.decisions = Evaluator(LIMITS, LeaderCache(nullcontext))
         self.proposals = Proposals(self.decisions, 0, 1)
         self.log = Log()
         self.answers: dict[str, GroupResults | Refusal] = {}
@@ -175,7 +175,7 @@ class PutClient(Client):
 
     def __init__(self) -> None:
         super().__init__()
-        self.decisions.take_office(0)
+        self.decisions.on_elected(0)
 
     def submit(self, name: str, *commands: bytes) -> Submission:
         submission = super().submit(name, *commands)

@@ -15,7 +15,7 @@ from raftd.lifecycle.repair import damage_in
 from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.peer_pb2 import MemberChange
-from raftd.store import CorruptRecord, Fenced, Part
+from raftd.store import CorruptRecord, Fenced, MemberRole
 from tests.node.serving import BOUND_S, Member, Members, serving, until
 
 MOVE_LEADER = rpc_pb2.DESCRIPTOR.services_by_name["Maintenance"].methods_by_name["MoveLeader"]
@@ -174,11 +174,11 @@ async def until_voting_anew(members: Members, member: Member, former_id: int) ->
     name = member.configuration.name
 
     def votes() -> bool:
-        found = [it for it in member.server.roster.members if it.name == name]
-        return [it.part for it in found] == [Part.VOTER] and found[0].id != former_id
+        found = [it for it in member.server.membership.members if it.name == name]
+        return [it.part for it in found] == [MemberRole.VOTER] and found[0].id != former_id
 
     await until(votes)
-    (await members.leader()).server.roster.cluster.removed.index(former_id)
+    (await members.leader()).server.membership.cluster.removed.index(former_id)
 
 
 def change_log(table: bytes, key: bytes | None, harm: Callable[[bytes], bytes | None]) -> Harm:

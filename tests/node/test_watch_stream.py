@@ -20,7 +20,7 @@ from raftd.shared.frontend.send_pacing import SendPacing, send_at_once
 from raftd.shared.frontend.watch_rules import DUPLICATE_ID_TEXT, EMPTY_RANGE_TEXT, EventOptions
 from raftd.shared.pb import kv_pb2, rpc_pb2
 from raftd.shared.session_stream.messages import Kind
-from raftd.watch.event_buffer import AppliedEvents
+from raftd.watch.event_buffer import EventBuffer
 from raftd.watch.hub import Batch, CatchUp, Hub, Watcher, WatchersOutbox
 from raftd.watch.publisher import Publisher
 from raftd.watch.range_index import key_range
@@ -162,7 +162,7 @@ async def test_all_leave_and_others_come_while_events_are_being_read(
         return await read(publisher, *arguments)
 
     monkeypatch.setattr(Publisher, "_read", read_slowly)
-    monkeypatch.setattr(AppliedEvents, "take", lambda *_: None)
+    monkeypatch.setattr(EventBuffer, "take", lambda *_: None)
     async with one_client(tmp_path) as (nodes, client):
         assert (await client.create(b"a")).created
         await put(nodes, b"a")

@@ -121,7 +121,7 @@ def test_what_msgspec_checks_keeps_its_types():
         for thing in vars(module).values():
             is_only_imported = inspect.isclass(thing) and thing.__module__ != module.__name__
             checked.update(() if is_only_imported else named_tuples(thing))
-    assert {"Batch", "Decided", "AppendEntries"} <= {kind.__name__ for kind in checked}
+    assert {"Batch", "WriteSet", "AppendEntries"} <= {kind.__name__ for kind in checked}
     assert not {Path(inspect.getfile(kind)) for kind in checked} & set(compiled_modules())
 
 

@@ -5,7 +5,7 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from proxyd import config
-from proxyd.routing.batching import Gathering
+from proxyd.routing.batching import BatchWindow
 
 CROWD_GAP_S = config.CALL_AWAITED_S / (config.CALLS_OF_A_CROWD + 1)
 
@@ -27,7 +27,7 @@ async def messages(expected, calls, gap_s):
         sent.append((trio.current_time() - began, len(waiting)))
         waiting.clear()
 
-    gathering = Gathering(send)
+    gathering = BatchWindow(send)
     gathering.expected = expected
     async with trio.open_nursery() as nursery:
         nursery.start_soon(gathering.run)

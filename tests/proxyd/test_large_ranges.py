@@ -9,7 +9,7 @@ from proxyd import config
 from proxyd.routing import split_ranges
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.http2.chunks import Parts
+from raftd.shared.http2.chunks import Chunks
 from raftd.shared.limits import MIN_REVISION, RANGE_PARTS
 from raftd.shared.pb.kv_pb2 import KeyValue
 from raftd.shared.pb.rpc_pb2 import RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest
@@ -56,7 +56,7 @@ async def test_what_may_be_large_or_take_long_has_a_call_of_its_own(setting, fie
 
 async def test_a_reply_passes_as_it_is_and_its_revision_is_noted(setting):
     response = RangeResponse(header=ResponseHeader(revision=77), count=5).SerializeToString()
-    reply = Parts([response[:3], response[3:], b"", b"", b"never parsed"])
+    reply = Chunks([response[:3], response[3:], b"", b"", b"never parsed"])
     answers(setting, lambda _: reply)
     call = FakeCall(peer="ipv4:127.0.0.1:5")
     assert await setting.proxy.kv.range(WHOLE.SerializeToString(), call) is reply
@@ -153,7 +153,7 @@ async def test_a_transaction_with_such_a_range_goes_the_same_way(setting):
 @pytest.mark.parametrize("serializable", [False, True])
 async def test_a_reply_that_is_too_large_for_the_stream_comes_by_a_call_of_its_own(setting, serializable):
     """Nobody knows from the request how large the values are."""
-    whole = Parts([RangeResponse(header=ResponseHeader(revision=99)).SerializeToString(), b"x" * 10])
+    whole = Chunks([RangeResponse(header=ResponseHeader(revision=99)).SerializeToString(), b"x" * 10])
     for node in setting.cluster.nodes.values():
         node.refusal_of_reads = errors.REPLY_TOO_LARGE
         node.unary_replies["Range"] = lambda _: whole

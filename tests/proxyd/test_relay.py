@@ -5,7 +5,7 @@ import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from proxyd import config
-from proxyd.services.latency import Durations, StreamSample
+from proxyd.services.latency import Latencies, StreamSample
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.limits import REQUEST_BYTES_MAX
@@ -373,7 +373,7 @@ async def test_measuring_goes_on_after_a_command_without_an_answer(
     autojump_clock: MockClock, setting: Setting
 ) -> None:
     """Its client has gone on with the session elsewhere."""
-    durations = Durations()
+    durations = Latencies()
     sample = StreamSample(durations)
     sample.begins(1, 1, alone=True)
     for number in range(config.CALLS_PER_SAMPLE):

@@ -16,7 +16,7 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb import health_pb2, rpc_pb2, session_pb2
 from raftd.shared.pb.rpc_pb2 import PutRequest, PutResponse, RangeRequest, RangeResponse, StatusRequest
-from raftd.shared.process.daemon import Shell
+from raftd.shared.process.daemon import Daemon
 from raftd.shared.session_stream.messages import Batch, Command, Kind, encode_request
 from raftd.shared.settings.configuration import load
 from raftd.shared.transport.client.channel import Channel, connect
@@ -40,7 +40,7 @@ class RunningProxy:
     def __init__(self, nursery: trio.Nursery, log: list[Any]) -> None:
         self.nursery = nursery
         self.log = log
-        self.shell = Shell({})
+        self.daemon = Daemon({})
         self.status: int | None = None
         self.ended = trio.Event()
         self.address = ""
@@ -53,7 +53,7 @@ class RunningProxy:
         self.address = f"127.0.0.1:{port}"
 
     async def _run(self, configuration: ProxyConfiguration, *, task_status: trio.TaskStatus[int]) -> None:
-        self.status = await server.run(configuration, self.shell, task_status=task_status)
+        self.status = await server.run(configuration, self.daemon, task_status=task_status)
         self.ended.set()
 
     @property
@@ -178,7 +178,7 @@ async def test_stopping_finishes_what_is_in_flight() -> None:
             nursery.start_soon(put_and_keep)
             await until(lambda: len(cluster.executed) == 2)
             # Unanswered when the stop is asked for; only then another leader comes that answers.
-            proxy.shell.shutdown_requested.set()
+            proxy.daemon.shutdown_requested.set()
             cluster.elect(2, term=2)
         await until(proxy.ended.is_set)
         assert proxy.status == 0

@@ -23,7 +23,7 @@ from raftd.shared.transport.service import Service
 from raftd.shared.transport.stream import StreamEnded
 
 
-def _gathering() -> ServiceDescriptor:
+def _batch_window() -> ServiceDescriptor:
     """A service whose method takes a stream and gives one answer; the programs have none."""
     file = FileDescriptorProto(name="tests/gather.proto", package="tests", dependency=["proto/peer.proto"])
     method = file.service.add(name="Gather").method.add(name="Gather", client_streaming=True)
@@ -36,7 +36,7 @@ KV = rpc_pb2.DESCRIPTOR.services_by_name["KV"]
 PEER = peer_pb2.DESCRIPTOR.services_by_name["Peer"]
 UNARY = KV.methods_by_name["Put"]
 SERVER_STREAM = KV.methods_by_name["RangeStream"]
-GATHER = _gathering()
+GATHER = _batch_window()
 CLIENT_STREAM = GATHER.methods_by_name["Gather"]
 BIDIRECTIONAL = PEER.methods_by_name["Control"]
 KINDS = {

@@ -20,7 +20,7 @@ from raftd.shared.transport.tls.identity import (
 )
 from raftd.shared.transport.tls.loader import CertificateRefused, Usage
 from raftd.shared.transport.tls.options import CertificateFiles
-from raftd.shared.transport.tls.refusal_log import Refusals
+from raftd.shared.transport.tls.refusal_log import RefusalLog
 from raftd.shared.transport.tls.reloader import Certificates
 from tests.shared.certificates import SERVING
 from tests.shared.etcd_certificates import TOOLS, EtcdAuthority
@@ -52,7 +52,7 @@ def certificates(
 
 def guard(used: Certificates, *, names_users: bool = True) -> Guard:
     roles = (*CLIENT_ROLES, Role.PROXY)
-    return Guard("clients", used, roles, Refusals(), cluster="t", names_users=names_users)
+    return Guard("clients", used, roles, RefusalLog(), cluster="t", names_users=names_users)
 
 
 def shown(made: EtcdAuthority, common_name: str, *uris: str) -> bytes:

@@ -13,7 +13,7 @@ from raftd.shared.transport import options
 from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.server import grpc_server
 from raftd.shared.transport.tls.access_control import Guard
-from raftd.shared.transport.tls.refusal_log import Refusals
+from raftd.shared.transport.tls.refusal_log import RefusalLog
 from tests.shared.http import get
 from tests.shared.service import BOUND_S, UNARY, Host, call, hosting
 
@@ -99,7 +99,7 @@ async def test_who_says_nothing_is_cut_off(monkeypatch):
 
 
 async def test_refused_connections_are_logged_with_their_address():
-    guard = Guard("clients", None, (), Refusals())
+    guard = Guard("clients", None, (), RefusalLog())
     with structlog.testing.capture_logs() as lines, trio.fail_after(BOUND_S):
         async with trio.open_nursery() as nursery:
             [port] = await nursery.start(partial(grpc_server.serve, ["127.0.0.1:0"], [], guard=guard))

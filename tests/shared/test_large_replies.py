@@ -5,7 +5,7 @@ import weakref
 
 import trio
 
-from raftd.shared.http2.chunks import Parts
+from raftd.shared.http2.chunks import Chunks
 from raftd.shared.http2.client import ClientConnection
 from raftd.shared.http2.connection import FRAME_BYTES
 from raftd.shared.http2.events import Reset
@@ -16,7 +16,7 @@ from raftd.shared.pb import rpc_pb2
 from raftd.shared.transport import options, write_coalescing
 from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.server.grpc_server import serve
-from raftd.shared.transport.server.send_buffers import Unsent
+from raftd.shared.transport.server.send_buffers import SendBuffers
 from raftd.shared.transport.service import Service, path_of
 from tests.http2.wire import split
 from tests.shared.service import BOUND_S, KV
@@ -26,7 +26,7 @@ PIECES = [bytes([number]) * 300_000 for number in range(30)]
 
 
 async def reply_in_parts(request, call):
-    return Parts(PIECES)
+    return Chunks(PIECES)
 
 
 SERVICE = Service(KV, {"Range": reply_in_parts}, raw={"Range"})
@@ -35,11 +35,11 @@ SERVICE = Service(KV, {"Range": reply_in_parts}, raw={"Range"})
 async def test_a_large_reply_arrives_in_parts_or_whole():
     with trio.fail_after(BOUND_S):
         async with trio.open_nursery() as nursery:
-            unsent = Unsent()
+            unsent = SendBuffers()
             [port] = await nursery.start(lambda **it: serve(["127.0.0.1:0"], [SERVICE], unsent=unsent, **it))
             async with connect(f"127.0.0.1:{port}", isolated=True) as channel:
                 parts = await channel.unary(RANGE, b"", raw=True, keeps_parts=True)
-                assert isinstance(parts, Parts)
+                assert isinstance(parts, Chunks)
                 assert bytes(parts) == b"".join(PIECES) == await channel.unary(RANGE, b"", raw=True)
                 assert unsent.size_bytes() == 0
             nursery.cancel_scope.cancel()
@@ -50,7 +50,7 @@ async def test_who_takes_nothing_of_a_large_reply_loses_it(monkeypatch):
     monkeypatch.setattr(options, "CLIENT_PING_S", 0.01)
     with trio.fail_after(BOUND_S):
         async with trio.open_nursery() as nursery:
-            unsent = Unsent()
+            unsent = SendBuffers()
             [port] = await nursery.start(lambda **it: serve(["127.0.0.1:0"], [SERVICE], unsent=unsent, **it))
             async with await trio.open_tcp_stream("127.0.0.1", port) as raw:
                 http2 = ClientConnection(1 << 30)
@@ -77,7 +77,7 @@ async def test_a_reply_is_not_kept_after_it_has_been_sent():
     made = []
 
     async def reply(request, call):
-        parts = Parts(PIECES)
+        parts = Chunks(PIECES)
         made.append(weakref.ref(parts))
         return parts
 
@@ -126,7 +126,7 @@ def sent_to_a_large_window(monkeypatch, pieces, together_bytes):
     [requested, *_] = http2.receive(client.data_to_send())
     requested.stream.window = http2.outgoing.window = 1 << 30
     sending = write_coalescing.Output(http2, kernel)
-    http2.reply(requested.stream, Parts(pieces))
+    http2.reply(requested.stream, Chunks(pieces))
     sending.end()
     while kernel.is_asked:
         assert not kernel.has_ended

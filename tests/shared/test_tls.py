@@ -42,7 +42,7 @@ from raftd.shared.transport.tls.credentials import TlsCredentials
 from raftd.shared.transport.tls.identity import CLIENT_ROLES, IDENTITY_METADATA, Identity, Role
 from raftd.shared.transport.tls.loader import Usage
 from raftd.shared.transport.tls.method_roles import RIGHTS
-from raftd.shared.transport.tls.refusal_log import Refusals
+from raftd.shared.transport.tls.refusal_log import RefusalLog
 from raftd.shared.transport.tls.reloader import Certificates
 from tests.shared.certificates import (
     CALLING,
@@ -74,7 +74,7 @@ class Listener:
         )
         self.certificates = Certificates(self.files, [Usage.SERVING], lambda _: "")
         roles = (*CLIENT_ROLES, Role.PROXY)
-        self.guard = Guard("clients", self.certificates, roles, Refusals())
+        self.guard = Guard("clients", self.certificates, roles, RefusalLog())
         self.address = ""
 
     def credentials(self, issued: Issued | None) -> TlsCredentials:
@@ -226,7 +226,7 @@ async def test_a_claimed_identity_is_believed_from_a_proxy_alone(listener: Liste
 
 
 async def test_in_plaintext_nobody_may_claim_an_identity() -> None:
-    guard = Guard("clients", None, CLIENT_ROLES, Refusals())
+    guard = Guard("clients", None, CLIENT_ROLES, RefusalLog())
     assert guard.admit("/etcdserverpb.KV/Put", b"", [("key", "value")]) is None
     with pytest.raises(Status) as failure:
         guard.admit("/etcdserverpb.KV/Put", b"", [(IDENTITY_METADATA, "raftd://c/client/alice")])
@@ -251,7 +251,7 @@ async def test_plaintext_to_tls_and_the_reverse(listener: Listener) -> None:
                 await channel.unary(UNARY, PUT, timeout=BOUND_S)
             assert failure.value.outcome == NOT_DONE_OUTCOME
         assert not listener.host.calls
-    listener.guard = Guard("clients", None, CLIENT_ROLES, Refusals())
+    listener.guard = Guard("clients", None, CLIENT_ROLES, RefusalLog())
     async with listener.running():
         refusal = await refusal_of(listener, issue(listener.callers))
         assert refusal.code == errors.UNAVAILABLE
@@ -437,7 +437,7 @@ def test_every_method_has_a_row() -> None:
 def test_refusals_are_logged_in_bounded_number(monkeypatch: pytest.MonkeyPatch) -> None:
     now = 1000.0
     monkeypatch.setattr("raftd.shared.transport.tls.refusal_log.time.monotonic", lambda: now)
-    refusals = Refusals()
+    refusals = RefusalLog()
     with structlog.testing.capture_logs() as logs:
         for number in range(REFUSAL_LINES + 5):
             refusals.tell("call refused", number=number)

@@ -7,7 +7,7 @@ from hashlib import sha256
 from typing import Any
 
 from raftd.core.raft import Raft
-from raftd.kv.evaluate.evaluator import Decisions
+from raftd.kv.evaluate.evaluator import Evaluator
 from tests.simulation.disk import Disk
 from tests.simulation.node import MakeRaft
 from tests.simulation.simulation import Simulation
@@ -50,7 +50,7 @@ class HistoryFailed(AssertionError):
 
 
 @dataclass(slots=True)
-class Tally:
+class TableChecksum:
     """The sum of the events in a number of histories."""
 
     histories: int = 0
@@ -82,7 +82,7 @@ def run_seed(
     node_count: int | None = None,
     make_raft: MakeRaft = Raft,
     make_disk: Callable[[], Disk] = Disk,
-    make_decisions: type[Decisions] = Decisions,
+    make_decisions: type[Evaluator] = Evaluator,
     whole_journal: bool = False,
     focus: Mapping[str, Any] | None = None,
 ) -> Simulation:
@@ -115,8 +115,8 @@ def report_failure(simulation: Simulation, steps: int, node_count: int | None, e
     )
 
 
-def run_seeds(seeds: Iterable[int], steps: int = STEPS, node_count: int | None = None) -> Tally:
-    tally = Tally()
+def run_seeds(seeds: Iterable[int], steps: int = STEPS, node_count: int | None = None) -> TableChecksum:
+    tally = TableChecksum()
     for seed in seeds:
         tally.add(run_seed(seed, steps, node_count))
     return tally

@@ -13,7 +13,7 @@ from raftd.core.progress import ProgressState
 from raftd.core.quorum import majority
 from raftd.core.ready import Role
 from tests.simulation.faults import TICK
-from tests.simulation.members import Roster, payload_of
+from tests.simulation.members import Membership, payload_of
 
 if TYPE_CHECKING:
     from tests.simulation.node import Node
@@ -34,7 +34,7 @@ class Changes:
         self._attempts = 0
         self._leaving: int | None = None
         """A leader that is to be removed, and hands over before."""
-        self.roster = Roster(Members(simulation.voters))
+        self.membership = Membership(Members(simulation.voters))
         """The members by the last entry that any node has applied."""
         self._stopped: set[int] = set()
 
@@ -115,16 +115,16 @@ class Changes:
 
     # What has come of it.
 
-    def applied(self, roster: Roster) -> None:
+    def applied(self, membership: Membership) -> None:
         """A node has applied an entry that names members; the first one to do so shows what has changed."""
-        before, marks = self.roster, self._simulation.marks
-        if roster.changed_at <= before.changed_at:
+        before, marks = self.membership, self._simulation.marks
+        if membership.changed_at <= before.changed_at:
             return
-        self.roster = roster
-        if removed := roster.removed - before.removed:
+        self.membership = membership
+        if removed := membership.removed - before.removed:
             marks["member removed"] += 1
             marks["leader removed after hand-over"] += self._leaving in removed
-        elif set(before.members.voters) < set(roster.members.voters):
+        elif set(before.members.voters) < set(membership.members.voters):
             marks["member promoted"] += 1
         else:
             marks["member added"] += 1
@@ -135,11 +135,11 @@ class Changes:
         """It asks leaders for a snapshot, until one that knows it as a member gives it."""
         simulation = self._simulation
         node = simulation.nodes[node_id]
-        if node.disk.roster.names(node_id):
+        if node.disk.membership.names(node_id):
             return
         for process in simulation.awake_processes():
-            if process.node.core.role is Role.LEADER and process.node.roster.names(node_id):
-                if process.node.disk.roster.names(node_id):
+            if process.node.core.role is Role.LEADER and process.node.membership.names(node_id):
+                if process.node.disk.membership.names(node_id):
                     simulation.snapshots.fetch(node_id, process.node.node_id)
                 else:
                     simulation.sync_soon(process)
@@ -150,22 +150,22 @@ class Changes:
 
     def may_run(self, node: "Node") -> bool:
         """True for a member, as far as its own disk says and nobody has told it otherwise."""
-        return node.disk.roster.names(node.node_id) and node.node_id not in self._stopped
+        return node.disk.membership.names(node.node_id) and node.node_id not in self._stopped
 
     def knows_address(self, node: "Node", peer: int, message: Message) -> bool:
         """Members are dialled once they are applied. Answers return on the stream of the question."""
-        return isinstance(message, REPLIES) or node.roster.names(peer)
+        return isinstance(message, REPLIES) or node.membership.names(peer)
 
     def accepts(self, node: "Node", sender: "Node") -> bool:
         """A node refuses those that it knows to be removed, and strangers, unless these name a later change
         than it has applied."""
-        simulation, ours, peer = self._simulation, node.roster, sender.node_id
+        simulation, ours, peer = self._simulation, node.membership, sender.node_id
         if peer in ours.removed and simulation.mix.refuses_removed:
             timeout = simulation.mix.election_timeout_ticks * TICK
             simulation.at(simulation.now + simulation.between(1, timeout), self._stop, peer)
             return False
         if not ours.names(peer):
-            if sender.roster.changed_at <= ours.changed_at and simulation.mix.refuses_removed:
+            if sender.membership.changed_at <= ours.changed_at and simulation.mix.refuses_removed:
                 return False
             if node.admit(peer):
                 simulation.journal.record(("admit", node.node_id, f"n{peer}"))
@@ -174,7 +174,7 @@ class Changes:
     def removed_running(self) -> list[int]:
         """Nodes that were removed and do not know it."""
         nodes = self._simulation.nodes
-        return [node_id for node_id in sorted(self.roster.removed) if nodes[node_id].is_up]
+        return [node_id for node_id in sorted(self.membership.removed) if nodes[node_id].is_up]
 
     def _stop(self, node_id: int) -> None:
         """It has been told that it was removed."""

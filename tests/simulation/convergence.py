@@ -69,7 +69,9 @@ def _demand_peace(simulation: "Simulation", leader: "Process") -> None:
 
 def _members(simulation: "Simulation") -> "list[Process]":
     """Those that are members now, learners too."""
-    return [it for it in simulation.processes.values() if simulation.changes.roster.names(it.node.node_id)]
+    return [
+        it for it in simulation.processes.values() if simulation.changes.membership.names(it.node.node_id)
+    ]
 
 
 def _undisputed_leader(processes: "list[Process]") -> "Process | None":

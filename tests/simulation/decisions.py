@@ -6,8 +6,8 @@ from contextlib import nullcontext
 
 from raftd.core.messages import Entry, EntryKind
 from raftd.core.ready import Role, SoftState
-from raftd.kv.evaluate.evaluator import Decisions
-from raftd.kv.evaluate.leader_cache import Latest
+from raftd.kv.evaluate.evaluator import Evaluator
+from raftd.kv.evaluate.leader_cache import LeaderCache
 from raftd.kv.limits import LIMITS
 from raftd.kv.schema.log_entry import Applied, Command, Group, Kind
 from tests.simulation.checker import require
@@ -18,9 +18,9 @@ _DECIDED = re.compile(rb"c\d+@(\d+)")
 class Writer:
     """The decisions of one process. Each entry with a client's payload makes one revision."""
 
-    def __init__(self, make_decisions: type[Decisions], committed: list[Entry]) -> None:
+    def __init__(self, make_decisions: type[Evaluator], committed: list[Entry]) -> None:
         """`committed` are the entries that the process has applied when it starts."""
-        self._decisions = make_decisions(LIMITS, Latest(nullcontext))
+        self._evaluator = make_decisions(LIMITS, LeaderCache(nullcontext))
         self._revision = sum(entry.kind is EntryKind.COMMANDS for entry in committed)
         self._last_index = 0
         self._soft_state: tuple[Role, int] | None = None
@@ -29,27 +29,27 @@ class Writer:
 
     def decide(self, payload: bytes) -> bytes:
         """Return the payload with what it will come to, if that is known."""
-        decided = self._decisions.decide(self._group(payload))
-        return payload if decided is None else b"%b@%d" % (payload, self._decisions.revision or 0)
+        decided = self._evaluator.decide(self._group(payload))
+        return payload if decided is None else b"%b@%d" % (payload, self._evaluator.revision or 0)
 
     def refused(self, payload: bytes) -> None:
         """Note that a payload is not in the log, although there seemed to be room for it."""
         if b"@" in payload:
-            self._decisions.forget_last(self._last_index)
+            self._evaluator.forget_last(self._last_index)
 
     def proposed(self, index: int, term: int, payload: bytes) -> None:
         self._last_index = index
         is_decided = b"@" in payload
         self._own[index, term] = is_decided
         if not is_decided:
-            self._decisions.proposed(index, [self._group(payload)])
+            self._evaluator.proposed(index, [self._group(payload)])
 
     def _group(self, payload: bytes) -> Group:
         return Group.of(0, 0, [Command(Kind.PUT, 0, b"", payload)])
 
     def took(self, soft_state: SoftState) -> None:
         if self._soft_state != soft_state[:2]:
-            self._decisions.leave_office()
+            self._evaluator.on_step_down()
         self._soft_state = soft_state[:2]
 
     def applied(self, entry: Entry, term: int, *, leads: bool) -> bool:
@@ -57,11 +57,11 @@ class Writer:
         if entry.kind is EntryKind.COMMANDS:
             self._revision += 1
         elif entry.kind is EntryKind.NOOP and leads and entry.term == term:
-            self._decisions.take_office(entry.index)
+            self._evaluator.on_elected(entry.index)
         decided = _DECIDED.fullmatch(entry.payload)
         if decided is not None:
             require(int(decided[1]) == self._revision, "Decided Writes", entry, "makes", self._revision)
-        self._decisions.applied(
+        self._evaluator.applied(
             entry.index,
             Applied([], 0, self._revision, -1, False, ()),
             are_keys_known=self._own.pop((entry.index, entry.term), False),

@@ -10,9 +10,9 @@ from typing import NamedTuple
 
 from raftd.core.members import Members
 from raftd.core.messages import Entry, Envelope, HardState
-from tests.simulation.members import Roster
+from tests.simulation.members import Membership
 
-NOBODY = Roster(Members(()))
+NOBODY = Membership(Members(()))
 
 
 @dataclass(slots=True)
@@ -34,7 +34,7 @@ class Snapshot(NamedTuple):
 
     log: list[Entry]
     digest: int
-    roster: Roster
+    membership: Membership
 
 
 @dataclass(slots=True)
@@ -49,7 +49,7 @@ class Disk:
     base_index: int = 0
     applied_index: int = 0
     applied_digest: int = 0
-    roster: Roster = NOBODY
+    membership: Membership = NOBODY
     """The members after `applied_index`."""
     queued: list[Job] = field(default_factory=list)
     running: list[Job] = field(default_factory=list)
@@ -72,7 +72,7 @@ class Disk:
         self.base_index = index
 
     def snapshot(self) -> Snapshot:
-        return Snapshot(self.log[: self.applied_index], self.applied_digest, self.roster)
+        return Snapshot(self.log[: self.applied_index], self.applied_digest, self.membership)
 
     def holds(self, entry: Entry) -> bool:
         return len(self.log) >= entry.index and self.term_at(entry.index) == entry.term
@@ -85,7 +85,7 @@ class Disk:
             self.base_index = len(self.log)
         self.applied_index = len(snapshot.log)
         self.applied_digest = snapshot.digest
-        self.roster = snapshot.roster
+        self.membership = snapshot.membership
 
     def last_unsynced(self) -> Job | None:
         """The newest write that is not durable yet; nothing that speaks of it may leave before it is."""
@@ -115,7 +115,7 @@ class Disk:
                 assert first_index <= len(self.log) + 1, f"gap: {first_index} after {len(self.log)}"
                 del self.log[first_index - 1 :]
                 self.log.extend(job.entries)
-        self.roster = self.roster.after(self.log[self.applied_index : applied_index])
+        self.membership = self.membership.after(self.log[self.applied_index : applied_index])
         self.applied_index = applied_index
         self.applied_digest = applied_digest
         return jobs

@@ -6,7 +6,7 @@ from typing import Any, ClassVar
 from raftd.core.candidate import Candidate
 from raftd.core.leader import Leader
 from raftd.core.messages import EntryKind, RequestVoteReply
-from raftd.core.proposal import ChangeUnderWay, NotLeader, Overloaded, Proposed
+from raftd.core.proposal import ChangeInProgress, NotLeader, Overloaded, Proposed
 from raftd.core.quorum import majority
 from raftd.core.replica import Replica
 from tests.simulation.mutant import Mutant
@@ -28,8 +28,8 @@ class _ChangesAtOnce(Leader):
 class _IgnoresTheLastChange(_ChangesAtOnce):
     __slots__ = ()
 
-    def change_members(self, payload: bytes) -> Proposed | NotLeader | Overloaded | ChangeUnderWay:
-        return self._change_at_once(payload) if self._has_committed_in_term() else ChangeUnderWay()
+    def change_members(self, payload: bytes) -> Proposed | NotLeader | Overloaded | ChangeInProgress:
+        return self._change_at_once(payload) if self._has_committed_in_term() else ChangeInProgress()
 
 
 class MakesTwoChangesAtOnce(Mutant):
@@ -42,9 +42,9 @@ class MakesTwoChangesAtOnce(Mutant):
 class _IgnoresItsTerm(_ChangesAtOnce):
     __slots__ = ()
 
-    def change_members(self, payload: bytes) -> Proposed | NotLeader | Overloaded | ChangeUnderWay:
+    def change_members(self, payload: bytes) -> Proposed | NotLeader | Overloaded | ChangeInProgress:
         is_last_committed = self._replica.members.changed_at <= self._replica.log.commit_index
-        return self._change_at_once(payload) if is_last_committed else ChangeUnderWay()
+        return self._change_at_once(payload) if is_last_committed else ChangeInProgress()
 
 
 class ChangesBeforeItsNoop(Mutant):

@@ -32,7 +32,7 @@ def changes_in(entries: Iterable[Entry]) -> list[tuple[int, Members]]:
     ]
 
 
-class Roster(NamedTuple):
+class Membership(NamedTuple):
     """The members after some prefix of the log, the entry that names them, and who is no member any more."""
 
     members: Members
@@ -42,10 +42,10 @@ class Roster(NamedTuple):
     def names(self, node_id: int) -> bool:
         return node_id in self.members.voters or node_id in self.members.learners
 
-    def after(self, entries: Iterable[Entry]) -> "Roster":
+    def after(self, entries: Iterable[Entry]) -> "Membership":
         """The roster once these entries are applied too."""
-        roster = self
+        membership = self
         for index, members in changes_in(entries):
-            before, now = ({*each.voters, *each.learners} for each in (roster.members, members))
-            roster = Roster(members, index, roster.removed | (before - now))
-        return roster
+            before, now = ({*each.voters, *each.learners} for each in (membership.members, members))
+            membership = Membership(members, index, membership.removed | (before - now))
+        return membership

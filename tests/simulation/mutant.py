@@ -9,7 +9,7 @@ from raftd.core.log import Log
 from raftd.core.progress import Progress
 from raftd.core.raft import Raft
 from raftd.core.replica import Replica
-from raftd.kv.evaluate.evaluator import Decisions
+from raftd.kv.evaluate.evaluator import Evaluator
 from tests.simulation.campaign import run_seed
 from tests.simulation.disk import Disk
 from tests.simulation.simulation import Simulation
@@ -29,7 +29,7 @@ class Mutant(Raft):
     log_class: ClassVar[type[Log]] = Log
     progress_class: ClassVar[type[Progress]] = Progress
     disk_class: ClassVar[type[Disk]] = Disk
-    decisions_class: ClassVar[type[Decisions]] = Decisions
+    decisions_class: ClassVar[type[Evaluator]] = Evaluator
 
     @classmethod
     def run_seed(cls, seed: int) -> Simulation:

@@ -25,7 +25,7 @@ from raftd.core.progress import Progress
 from raftd.core.quorum import reached_by_majority
 from raftd.core.ready import Ready
 from raftd.core.replica import Replica
-from raftd.kv.evaluate.evaluator import Decisions
+from raftd.kv.evaluate.evaluator import Evaluator
 from raftd.kv.schema.log_entry import Applied
 from tests.simulation.disk import Disk, Snapshot
 from tests.simulation.member_mutants import MEMBER_MUTANTS
@@ -349,11 +349,11 @@ class AcknowledgesALogStartWithoutTheEntry(Mutant):
     follower_class = _TakesLogStartForAMatch
 
 
-class _BeginsWhenElected(Decisions):
+class _BeginsWhenElected(Evaluator):
     _last_revision = 0
 
-    def leave_office(self) -> None:
-        super().leave_office()
+    def on_step_down(self) -> None:
+        super().on_step_down()
         self._is_in_office = True
         self.revision = self._last_revision
 
@@ -368,8 +368,8 @@ class DecidesBeforeItHasAppliedItsLog(Mutant):
     decisions_class = _BeginsWhenElected
 
 
-class _NeverLeavesOffice(Decisions):
-    def leave_office(self) -> None:
+class _NeverLeavesOffice(Evaluator):
+    def on_step_down(self) -> None:
         return
 
 

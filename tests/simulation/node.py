@@ -18,7 +18,7 @@ from raftd.core.raft import Raft
 from raftd.core.ready import LogRead, ReadState, Ready
 from tests.simulation.checker import Checker, digest_after, require
 from tests.simulation.disk import Disk, Job, Snapshot
-from tests.simulation.members import Roster
+from tests.simulation.members import Membership
 
 MakeRaft = Callable[[RaftConfig, Random, HardState, int, int, Sequence[Entry], int], Raft]
 
@@ -52,7 +52,7 @@ class Node:
         self.node_id = config.node_id
         self.config = config
         self.disk = disk
-        self.disk.roster = self.roster = Roster(Members(config.voters))
+        self.disk.membership = self.membership = Membership(Members(config.voters))
         self.starts = 0
         self.applied_index = 0
         self.digest = 0
@@ -98,8 +98,8 @@ class Node:
         base_index = max(disk.base_index, min(base_index, disk.applied_index))
         self.applied_index = disk.applied_index
         self.digest = disk.applied_digest
-        self.roster = disk.roster
-        voters, learners = self.roster.members
+        self.membership = disk.membership
+        voters, learners = self.membership.members
         self._admitted.clear()
         self._raft = self._make_raft(
             replace(self.config, voters=voters, learners=learners),
@@ -239,7 +239,7 @@ class Node:
                 self.digest = digest_after(self.digest, entry)
                 self.applied_index = entry.index
                 if entry.kind is EntryKind.MEMBERSHIP:
-                    self.roster = self.roster.after((entry,))
+                    self.membership = self.membership.after((entry,))
                 self._checker.applied(self, entry, self.digest)
                 self._surroundings.applied(self, entry)
             if job.committed:

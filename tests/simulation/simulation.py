@@ -16,7 +16,7 @@ from raftd.core.config import RaftConfig
 from raftd.core.messages import Entry, EntryKind, Envelope, LogStart, Message, TimeoutNow
 from raftd.core.raft import Raft
 from raftd.core.ready import LogRead, Ready
-from raftd.kv.evaluate.evaluator import Decisions
+from raftd.kv.evaluate.evaluator import Evaluator
 from tests.simulation.changes import Changes
 from tests.simulation.checker import Checker, require
 from tests.simulation.clients import Clients
@@ -68,7 +68,7 @@ class Simulation:
         focus: Mapping[str, Any] | None = None,
         make_raft: MakeRaft = Raft,
         make_disk: Callable[[], Disk] = Disk,
-        make_decisions: type[Decisions] = Decisions,
+        make_decisions: type[Evaluator] = Evaluator,
         whole_journal: bool = False,
     ) -> None:
         """`focus` overrides fields of the mix that the seed draws."""
@@ -356,7 +356,7 @@ class Simulation:
 
     def applied(self, node: Node, entry: Entry) -> None:
         if entry.kind is EntryKind.MEMBERSHIP:
-            self.changes.applied(node.roster)
+            self.changes.applied(node.membership)
         self.clients.applied(self.processes[node.node_id], entry)
 
     def read_done(self, node: Node, token: int, index: int | None) -> None:

@@ -15,7 +15,7 @@ from pathlib import Path
 from unittest import mock
 
 from raftd.core.messages import Entry, HardState
-from raftd.store import Fenced, Logged, Store, StoreRefused, Visible, WriteTransaction
+from raftd.store import Fenced, Flushed, Logged, Store, StoreRefused, WriteTransaction
 from tests.store.directories import WriterUnderTest, entry, open_member, put_payload
 
 
@@ -41,7 +41,7 @@ def write(store: Store, count: int) -> None:
         # Large enough that a commit writes several pages.
         written = entry(index, b"key%d=" % index + bytes([index % 256]) * 5000, term=index)
         hard_state = HardState(index, index)
-        writer.submit(hard_state=hard_state, entries=[written], committed=[written], commit_now=True)
+        writer.submit(hard_state=hard_state, entries=[written], committed=[written], flush_now=True)
         is_logged, committed_index = False, 0
         while not is_logged or committed_index < index:
             for report in writer.next_reports():
@@ -49,7 +49,7 @@ def write(store: Store, count: int) -> None:
                     print(f"readers {are_readers_served(store)}", flush=True)
                     writer.writer.close()
                     raise report
-                if isinstance(report, Visible):
+                if isinstance(report, Flushed):
                     committed_index = report.applied_index
                 elif isinstance(report, Logged):
                     is_logged = True

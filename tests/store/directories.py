@@ -11,11 +11,11 @@ import lmdb
 
 from raftd.core.messages import Entry, EntryKind
 from raftd.store import (
-    Completion,
+    AppliedEntries,
+    Flushed,
     Logged,
     Member,
     Store,
-    Visible,
     WriteJob,
     Writer,
     WriteTransaction,
@@ -29,7 +29,7 @@ ROOT = Path(__file__).parents[2]
 REPORT_TIMEOUT_S = 30.0
 """Only how long a broken test hangs."""
 
-Report = Logged | Completion[bytes] | Visible | Exception
+Report = Logged | AppliedEntries[bytes] | Flushed | Exception
 
 
 def open_store(directory: Path) -> Store:
@@ -96,16 +96,16 @@ class WriterUnderTest:
         """The arguments of the next call of `done`."""
         return self.reports.get(timeout=REPORT_TIMEOUT_S)
 
-    def next_completion(self) -> Completion[bytes]:
+    def next_completion(self) -> AppliedEntries[bytes]:
         """The same, where it is one of what was applied."""
         (report,) = self.next_reports()
-        assert isinstance(report, Completion), report
+        assert isinstance(report, AppliedEntries), report
         return report
 
     def next_visible(self) -> int:
         """The same, where it is the index up to which readers see the state."""
         (report,) = self.next_reports()
-        assert isinstance(report, Visible), report
+        assert isinstance(report, Flushed), report
         return report.applied_index
 
     def next_logged(self) -> list[WriteJob]:

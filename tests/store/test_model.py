@@ -93,7 +93,7 @@ class StoreMachine(RuleBasedStateMachine):
     @precondition(lambda self: self.durable.applied_index < self.now.applied_index)
     @rule()
     def flush(self) -> None:
-        self.writer.submit(commit_now=True)
+        self.writer.submit(flush_now=True)
         assert self.writer.next_visible() == self.now.applied_index
         self.durable = copy.deepcopy(self.now)
 

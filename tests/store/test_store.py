@@ -149,7 +149,7 @@ def test_readers_of_other_threads_see_the_last_commit(tmp_path: Path) -> None:
     with open_member(tmp_path / "data") as store:
         write(store, entry(2, b"a=1"), entry(3, b"a=2"), applied=False)
         with writing(store) as writer:
-            writer.submit(committed=[entry(2, b"a=1")], commit_now=True)
+            writer.submit(committed=[entry(2, b"a=1")], flush_now=True)
             writer.next_completion()
             assert writer.next_visible() == 2
             writer.submit(committed=[entry(3, b"a=2")])

@@ -22,7 +22,7 @@ def write_entries(store: Store, first: int, last: int, size: int = 10) -> None:
     with writing(store) as writer:
         for index in range(first, last + 1):
             written = entry(index, b"key%d=" % (index % 7) + bytes(size))
-            writer.submit(entries=[written], committed=[written], commit_now=True)
+            writer.submit(entries=[written], committed=[written], flush_now=True)
             wait_for(writer, 3)
 
 
@@ -129,6 +129,6 @@ def test_jobs_without_entries_do_not_trim_for_ever(store: Store) -> None:
     write_entries(store, 2, 100)
     base = store.position.base_index
     with writing(store) as writer:
-        writer.writer.submit(WriteJob(commit_now=True))
+        writer.writer.submit(WriteJob(flush_now=True))
     assert store.position.base_index >= base
     assert store.log_commit_due is None

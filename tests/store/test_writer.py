@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from raftd.core.messages import Entry, HardState
-from raftd.store import Completion, Fenced, Logged, Store, Visible, WriteTransaction, applier
+from raftd.store import AppliedEntries, Fenced, Flushed, Logged, Store, WriteTransaction, applier
 from raftd.store.tables import memtable, transaction
 from tests.store.directories import REPORT_TIMEOUT_S, WriterUnderTest, entry, open_member, write, writing
 
@@ -30,8 +30,8 @@ class Gate:
         self._write_log(writes)
 
 
-def applied(*entries: Entry) -> Completion[bytes]:
-    return Completion(tuple((done, done.payload) for done in entries))
+def applied(*entries: Entry) -> AppliedEntries[bytes]:
+    return AppliedEntries(tuple((done, done.payload) for done in entries))
 
 
 def test_applied_results_are_reported_before_the_commit(tmp_path: Path) -> None:
@@ -43,7 +43,7 @@ def test_applied_results_are_reported_before_the_commit(tmp_path: Path) -> None:
             assert under_test.next_completion() == applied(entry(2, b"a=1"))
             with store.read() as reader:
                 assert reader.get("keys", b"a") is None
-            under_test.submit(commit_now=True)
+            under_test.submit(flush_now=True)
             assert under_test.next_visible() == 2
             with store.read() as reader:
                 assert reader.get("keys", b"a") == b"1"
@@ -61,7 +61,7 @@ def test_a_read_sees_what_is_applied_before_it_is_committed(
         write(store, *entries, entry(52, b"new=2"), applied=False)
         seen: queue.SimpleQueue[object] = queue.SimpleQueue()
         with writing(store) as under_test:
-            under_test.submit(committed=entries, commit_now=True)
+            under_test.submit(committed=entries, flush_now=True)
             under_test.next_completion()
             under_test.next_visible()
 
@@ -92,7 +92,7 @@ def test_tables_are_never_committed_before_the_log(tmp_path: Path, monkeypatch: 
     with open_member(tmp_path / "data") as store:
         gate = Gate(store, monkeypatch)
         with writing(store) as under_test:
-            job = under_test.submit(entries=[entry(2, b"a=1")], committed=[entry(2, b"a=1")], commit_now=True)
+            job = under_test.submit(entries=[entry(2, b"a=1")], committed=[entry(2, b"a=1")], flush_now=True)
             assert under_test.next_completion() == applied(entry(2, b"a=1"))
             gate.entered.wait()
             with store.read() as reader:
@@ -101,7 +101,7 @@ def test_tables_are_never_committed_before_the_log(tmp_path: Path, monkeypatch: 
             gate.open.set()
             reports = [*under_test.next_reports(), *under_test.next_reports()]
             assert Logged(job) in reports
-            assert Visible(2) in reports
+            assert Flushed(2) in reports
 
 
 def test_tables_are_never_committed_before_the_log_has_these_entries(
@@ -113,7 +113,7 @@ def test_tables_are_never_committed_before_the_log_has_these_entries(
         gate = Gate(store, monkeypatch)
         with writing(store) as under_test:
             new = [entry(2, b"a=new", term=2)]
-            under_test.submit(entries=new, committed=new, commit_now=True)
+            under_test.submit(entries=new, committed=new, flush_now=True)
             under_test.next_completion()
             gate.entered.wait()
             with store.read() as reader:
@@ -136,7 +136,7 @@ def test_a_log_that_fails_keeps_the_tables_from_being_committed(
     with open_member(tmp_path / "data") as store:
         monkeypatch.setattr(store, "write_log", fail)
         with writing(store) as under_test:
-            under_test.submit(entries=[entry(2, b"a=1")], committed=[entry(2, b"a=1")], commit_now=True)
+            under_test.submit(entries=[entry(2, b"a=1")], committed=[entry(2, b"a=1")], flush_now=True)
             assert under_test.next_completion() == applied(entry(2, b"a=1"))
             gate.set()
             (error,) = under_test.next_reports()
@@ -193,10 +193,10 @@ def test_what_nobody_waits_for_gathers(tmp_path: Path, monkeypatch: pytest.Monke
         write(store, *entries, applied=False)
         with writing(store) as under_test:
             for later in entries[:4]:
-                under_test.submit(committed=[later], at_leisure=True)
+                under_test.submit(committed=[later], deferred=True)
             assert under_test.reports.empty()
             under_test.submit(committed=entries[4:])
-            completions = [it for it in under_test.next_reports() if isinstance(it, Completion)]
+            completions = [it for it in under_test.next_reports() if isinstance(it, AppliedEntries)]
             assert completions == [*map(applied, entries)]
 
 
@@ -204,9 +204,9 @@ def test_a_pause_ends_by_itself(tmp_path: Path) -> None:
     with open_member(tmp_path / "data") as store:
         write(store, entry(2, b"a=1"), entry(3, b"a=2"), applied=False)
         with writing(store) as under_test:
-            under_test.submit(committed=[entry(2, b"a=1")], at_leisure=True)
+            under_test.submit(committed=[entry(2, b"a=1")], deferred=True)
             assert under_test.next_completion() == applied(entry(2, b"a=1"))
-            under_test.submit(committed=[entry(3, b"a=2")], at_leisure=True)
+            under_test.submit(committed=[entry(3, b"a=2")], deferred=True)
             assert under_test.next_completion() == applied(entry(3, b"a=2"))
 
 
@@ -226,7 +226,7 @@ def test_one_thread_writes_each_database_whoever_submits(
             monkeypatch.setattr(store, name, look)
         with writing(store) as under_test:
             for index in range(2, 6):
-                job = {"entries": [entry(index)], "committed": [entry(index)], "commit_now": True}
+                job = {"entries": [entry(index)], "committed": [entry(index)], "flush_now": True}
                 thread = threading.Thread(target=under_test.submit, kwargs=job)
                 thread.start()
                 thread.join()
@@ -250,7 +250,7 @@ class HeldCommit:
 
     def begin(self, under_test: WriterUnderTest, first: Entry) -> None:
         """Returns when the commit of this entry stands still."""
-        under_test.submit(committed=[first], commit_now=True)
+        under_test.submit(committed=[first], flush_now=True)
         assert under_test.next_completion() == applied(first)
         assert self.entered.wait(REPORT_TIMEOUT_S)
 
@@ -266,7 +266,7 @@ def test_entries_are_applied_while_the_tables_are_committed(
         with writing(store) as under_test:
             held.begin(under_test, entries[0])
             for later in entries[1:]:
-                under_test.submit(committed=[later], commit_now=True)
+                under_test.submit(committed=[later], flush_now=True)
                 assert under_test.next_completion() == applied(later)
             held.go_on.set()
             assert under_test.next_visible() == 2
@@ -287,7 +287,7 @@ def test_a_read_does_not_wait_for_what_the_log_writes_meanwhile(
             assert under_test.next_completion() == applied(entry(2, b"a=1"))
             under_test.submit(entries=[entry(3)])
             gate.entered.wait()
-            under_test.submit(commit_now=True)
+            under_test.submit(flush_now=True)
             assert under_test.next_visible() == 2
             gate.open.set()
 
@@ -309,7 +309,7 @@ def test_what_is_committed_takes_no_memory(tmp_path: Path, monkeypatch: pytest.M
     with open_member(tmp_path / "data") as store:
         write(store, *entries, applied=False)
         with writing(store, apply=insert) as under_test:
-            under_test.submit(committed=entries, commit_now=True)
+            under_test.submit(committed=entries, flush_now=True)
             under_test.next_completion()
             assert under_test.next_visible() == 6
             assert all(freed.acquire(timeout=REPORT_TIMEOUT_S) for _ in entries)
@@ -334,7 +334,7 @@ def test_too_much_that_is_not_committed_waits_for_the_commit_under_way(
             held.go_on.set()
             assert under_test.next_visible() == 2
             reports = [*under_test.next_reports(), *under_test.next_reports()]
-            assert Visible(4) in reports
+            assert Flushed(4) in reports
             assert applied(entries[3]) in reports
 
 
@@ -433,7 +433,7 @@ def test_an_entry_that_changes_very_much_does_so_whole_or_not_at_all(
         write_part = store.write
         monkeypatch.setattr(store, "write", lambda part: (parts.append(part), write_part(part)))
         with writing(store, apply=insert) as under_test:
-            under_test.submit(committed=[entry(2)], commit_now=True)
+            under_test.submit(committed=[entry(2)], flush_now=True)
             if is_applied:
                 assert under_test.next_completion() == applied(entry(2))
                 assert under_test.next_visible() == 2

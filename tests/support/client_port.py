@@ -10,7 +10,7 @@ from proxyd import server as proxyd
 from proxyd.options import ProxyConfiguration
 from raftd.lifecycle import startup as raftd
 from raftd.options import NodeConfiguration
-from raftd.shared.process.daemon import Shell
+from raftd.shared.process.daemon import Daemon
 from raftd.shared.process.ports import PortGuard
 from raftd.shared.settings.configuration import load
 from tests.node.serving import BOUND_S, Process
@@ -19,7 +19,7 @@ from tests.node.serving import BOUND_S, Process
 @asynccontextmanager
 async def serving_by_tls(
     directory: Path, token: str, node_flags: Sequence[str], proxy_flags: Sequence[str] | None
-) -> AsyncIterator[tuple[str, Shell]]:
+) -> AsyncIterator[tuple[str, Daemon]]:
     """Yield the address for clients, and the process behind it: the proxy's if it has flags. The flags are
     those of certificates."""
     ports = PortGuard()
@@ -38,7 +38,7 @@ async def serving_by_tls(
                 else:
                     flags = ["--endpoints", f"https://{client}", "--listen-addr", "127.0.0.1:0", *proxy_flags]
                     configuration = load(ProxyConfiguration, "proxyd", "0", "", flags, {})
-                    proxy = Shell({})
+                    proxy = Daemon({})
                     port = await nursery.start(proxyd.run, configuration, proxy)
                     yield f"127.0.0.1:{port}", proxy
                     proxy.shutdown_requested.set()

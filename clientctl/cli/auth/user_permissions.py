@@ -59,13 +59,13 @@ def _may(settings: Settings, user: str, key: str, range_end: str | None, prefix:
 
 def _yes_or_no(roles: "dict[str, list[Permission]]", access: int, key: bytes, range_end: bytes) -> bytes:
     """Decide as the server does: several permissions may cover a range together."""
-    from raftd.shared.etcd.key_ranges import area_of, covers, joined
+    from raftd.shared.etcd.key_ranges import covers, joined, range_of
     from raftd.shared.pb.auth_pb2 import Permission
 
     allowed = joined(
-        area_of(permission.key, permission.range_end)
+        range_of(permission.key, permission.range_end)
         for permissions in roles.values()
         for permission in permissions
         if permission.permType in (access, Permission.READWRITE)
     )
-    return b"yes" if _ROOT in roles or covers(allowed, area_of(key, range_end)) else b"no"
+    return b"yes" if _ROOT in roles or covers(allowed, range_of(key, range_end)) else b"no"

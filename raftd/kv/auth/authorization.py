@@ -18,7 +18,7 @@ _FREE: Final = frozenset({Kind.REGISTER, Kind.CLOSE, Kind.LEASE_EXPIRE, Kind.COM
 """Commands that touch no keys of the caller's choice."""
 
 
-class Rights:
+class Authorizer:
     """What one user may do, while authentication is enabled. An empty name is a caller who has not signed
     in. `view` tells which keys a lease has; without it only root may use leases. The checks raise Status."""
 

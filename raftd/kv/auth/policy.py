@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple, Self
 from raftd.kv.schema.log_entry import NewerFormat
 from raftd.kv.schema.metadata import POLICY_KEY, STATE, State
 from raftd.kv.schema.tables import Reader
-from raftd.shared.etcd.key_ranges import Area, area_of, covers, joined
+from raftd.shared.etcd.key_ranges import KeyRange, covers, joined, range_of
 
 ROOT: Final = "root"
 """The name of the user who must exist before authentication is enabled, and of the role that may do all."""
@@ -68,7 +68,7 @@ class Policy:
     """See `POLICY_VERSION`; it is also the format of the row."""
     # The caches are not arguments of the constructor, so `dataclasses.replace` cannot copy them: a cache
     # that outlived its policy would make the result of a command depend on what this member was asked before.
-    _areas: dict[tuple[str, int], list[Area]] = field(
+    _areas: dict[tuple[str, int], list[KeyRange]] = field(
         default_factory=dict, init=False, compare=False, repr=False
     )
     """Cache of the keys that a user may read or write."""
@@ -132,12 +132,12 @@ class Policy:
 
     def permits(self, user: str, access: Access, key: bytes, range_end: bytes = b"") -> bool:
         """True if a user may read, or write, all keys of a range."""
-        asked = area_of(key, range_end)
+        asked = range_of(key, range_end)
         if self.version >= POLICY_VERSION and asked.end is not None and asked.end <= key:
-            asked = area_of(key, b"")
+            asked = range_of(key, b"")
         return self.is_root(user) or covers(self.areas(user, access), asked)
 
-    def areas(self, user: str, access: Access) -> list[Area]:
+    def areas(self, user: str, access: Access) -> list[KeyRange]:
         """Return the keys that a user's roles permit, in order and merged. The role root adds none."""
         name = self.name_of(user)
         if name is None or name not in self.users:
@@ -146,7 +146,7 @@ class Policy:
         if areas is None:
             areas = self._areas[name, access] = joined(
                 [
-                    area_of(permission.key, permission.range_end)
+                    range_of(permission.key, permission.range_end)
                     for role in self.users[name].roles
                     for permission in self.roles.get(role, ())
                     if permission.access in (access, Access.READWRITE)

@@ -4,12 +4,12 @@ import traceback
 from typing import Final
 
 from raftd.kv.apply import MISTAKES
-from raftd.kv.evaluate.leader_cache import Change, Latest, Version
+from raftd.kv.evaluate.leader_cache import Change, LeaderCache, Version
 from raftd.kv.evaluate.parser import DELETE, PUT, KeyWrite, Operation, key_write
 from raftd.kv.requests.txn import holds, response_head
 from raftd.kv.schema.log_entry import Group, Kind
 from raftd.kv.schema.version_rows import varint
-from raftd.kv.schema.write_set import Decided
+from raftd.kv.schema.write_set import WriteSet
 from raftd.shared.session_stream.fast_codec import found, header_only
 
 COPIED_BYTES_MAX: Final = 256 * 1024
@@ -32,7 +32,7 @@ class _Undecided(Exception):
     """The command must be executed."""
 
 
-def decide_commands(group: Group, latest: Latest, revision: int, mistakes: list[str]) -> Decided | None:
+def decide_commands(group: Group, latest: LeaderCache, revision: int, mistakes: list[str]) -> WriteSet | None:
     """Return what the first commands of a group come to after `revision`, and note their changes in `latest`.
     The others are to be executed; None: all of them. The traceback of an unexpected error goes to
     `mistakes`."""
@@ -52,7 +52,7 @@ def decide_commands(group: Group, latest: Latest, revision: int, mistakes: list[
 class _Outcome:
     """Commands that are decided one after the other."""
 
-    def __init__(self, latest: Latest, revision: int) -> None:
+    def __init__(self, latest: LeaderCache, revision: int) -> None:
         self._latest = latest
         self._revision = revision
         """The one before the present command."""
@@ -63,13 +63,13 @@ class _Outcome:
         """The changes of the present command, which count once it is decided."""
         self._copied_bytes = self._looked_at_bytes = 0
 
-    def decided(self, group: Group) -> Decided | None:
+    def decided(self, group: Group) -> WriteSet | None:
         """Return the outcome of the commands that were added, which are the first of the group."""
         counts, changes = self._counts, self._changes
         if not counts:
             return None
         leases = [change.lease for change in changes]
-        return Decided(
+        return WriteSet(
             group.session,
             group.first_outstanding,
             group.sequences[: len(counts)],
@@ -96,7 +96,7 @@ class _Outcome:
         self._replies.append(reply)
 
     def _reply(self, kind: int, write: KeyWrite | None) -> bytes:
-        """Return the reply to a command, as `Decided.replies` has it."""
+        """Return the reply to a command, as `WriteSet.replies` has it."""
         if write is None:
             raise _Undecided
         self._looked_at_bytes = 0

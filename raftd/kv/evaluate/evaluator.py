@@ -13,13 +13,13 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from raftd.kv.apply import MISTAKES
-from raftd.kv.auth.authorization import Rights
+from raftd.kv.auth.authorization import Authorizer
 from raftd.kv.auth.policy import Policy
 from raftd.kv.evaluate.evaluation import decide_commands
-from raftd.kv.evaluate.leader_cache import Latest
+from raftd.kv.evaluate.leader_cache import LeaderCache
 from raftd.kv.limits import Limits
 from raftd.kv.schema.log_entry import Applied, Group, Kind
-from raftd.kv.schema.write_set import Decided
+from raftd.kv.schema.write_set import WriteSet
 from raftd.kv.sessions import are_new
 from raftd.shared.errors import Status
 
@@ -37,7 +37,7 @@ class _Session(NamedTuple):
     user: str
 
 
-class Decisions:
+class Evaluator:
     """Knows the store's `revision` after all entries of this leader, None while it does not, and the sessions
     that have written lately.
 
@@ -46,7 +46,7 @@ class Decisions:
     entries go to `applied`.
     """
 
-    def __init__(self, limits: Limits, latest: Latest, policy: Policy | None = None) -> None:
+    def __init__(self, limits: Limits, latest: LeaderCache, policy: Policy | None = None) -> None:
         self.revision: int | None = None
         self.latest = latest
         self.policy = policy or Policy()
@@ -68,14 +68,14 @@ class Decisions:
         self._evicting_index = 0
         """The last one that may end another session for that."""
 
-    def leave_office(self) -> None:
+    def on_step_down(self) -> None:
         """The node leads no longer, or in another term: its entries may be lost."""
         self._is_in_office = False
         self._session_count_max = self._limits.max_sessions  # nobody knows how many others register
         # What the node has proposed in its new term, before it calls this, counts.
         self._begin_anew(self._executed_index)
 
-    def take_office(self, index: int) -> None:
+    def on_elected(self, index: int) -> None:
         """The no-op of the node's term is being applied, the entry at `index`, and with it all that other
         leaders have written."""
         self._is_in_office = True
@@ -170,7 +170,7 @@ class Decisions:
         )
         return True
 
-    def decide(self, group: Group, user: str = "") -> Decided | None:
+    def decide(self, group: Group, user: str = "") -> WriteSet | None:
         """Return what the first commands of a group come to that uses new numbers. The others are to be
         executed; None: all of them."""
         if self.revision is None or not group.sequences:
@@ -184,7 +184,7 @@ class Decisions:
 
     def _permits(self, group: Group, user: str) -> bool:
         """True if the user surely may do all that the group asks for."""
-        rights = Rights(self.policy, user, None)
+        rights = Authorizer(self.policy, user, None)
         try:
             for command in zip(group.kinds, group.keys, group.requests, strict=True):
                 rights.check_command(*command)

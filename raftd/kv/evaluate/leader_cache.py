@@ -1,8 +1,8 @@
 """The latest versions of keys, as a leader needs them to decide commands before they are applied.
 
-The store's last commit lacks what was applied since, and what stands in the log only. A `Latest` has both:
-the changes that the leader has decided, and the rows that other entries have written. It reads everything
-else from the last commit. `raftd.kv.evaluate.evaluator` owns it, on the Trio thread.
+The store's last commit lacks what was applied since, and what stands in the log only. A `LeaderCache` has
+both: the changes that the leader has decided, and the rows that other entries have written. It reads
+everything else from the last commit. `raftd.kv.evaluate.evaluator` owns it, on the Trio thread.
 """
 
 from bisect import bisect_right
@@ -85,7 +85,7 @@ class _Lease(NamedTuple):
     """The entry that has granted or revoked it; 0 if the last commit says so."""
 
 
-class Latest:
+class LeaderCache:
     """All changes must be noted in the order of their revisions. `version` and `has_lease` may be asked
     while it `can_look_up`; they hold a view of the last commit until `release`."""
 

@@ -5,7 +5,7 @@ from typing import Final
 COUNTS_KEPT: Final = 256
 
 
-class Counts:
+class CountCache:
     """For whoever reads page after page: not all keys need be counted each time. Several threads use it: each
     method changes the dictionary by one call that cannot be interrupted."""
 

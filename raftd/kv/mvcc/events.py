@@ -24,7 +24,7 @@ from raftd.kv.schema.version_rows import (
     previous_of,
     varint,
 )
-from raftd.shared.etcd.key_ranges import Area
+from raftd.shared.etcd.key_ranges import KeyRange
 
 _DELETE: Final = b"\x08\x01"  # field 1: `Event.type`
 _KEY_VALUE: Final = b"\x12"  # field 2, length-delimited: `Event.kv`
@@ -79,7 +79,7 @@ def read_changes(
     if wanted is not None and wanted.end == wanted.start + b"\0":
         rows = view.versions_of(wanted.start, start, end)
     elif wanted is not None and wanted.deletes:
-        rows = view.deletes_of(Area(wanted.start, wanted.end), start, end)
+        rows = view.deletes_of(KeyRange(wanted.start, wanted.end), start, end)
     if rows is None:
         rows = view.reader.scan(REVISIONS, start, end)
     return _changes(rows, view if wants_prev else None)

@@ -12,7 +12,7 @@ from itertools import islice, starmap
 from operator import add
 from typing import Any
 
-from raftd.kv.mvcc.range_tombstone import Unfinished, is_range, unfinished
+from raftd.kv.mvcc.range_tombstone import Tombstone, is_range, unfinished
 from raftd.kv.schema import key_encoding
 from raftd.kv.schema.key_encoding import HISTORY, KEYS
 from raftd.kv.schema.lease_rows import attach, detach_all
@@ -63,7 +63,7 @@ def carry_on(transaction: Transaction, state: State, most: int) -> None:
 
 
 def _put_in_place(
-    transaction: Transaction, deletion: Unfinished, written: Sequence[bytes], values: Sequence[Any]
+    transaction: Transaction, deletion: Tombstone, written: Sequence[bytes], values: Sequence[Any]
 ) -> None:
     """Move rows of `keys`, with their rows in `lease_keys`, out of a deletion's area."""
     if not written:

@@ -11,7 +11,7 @@ from heapq import merge
 from itertools import chain, count
 from typing import Any, Final
 
-from raftd.kv.mvcc.range_tombstone import Unfinished, is_range, unfinished
+from raftd.kv.mvcc.range_tombstone import Tombstone, is_range, unfinished
 from raftd.kv.schema import key_encoding
 from raftd.kv.schema.key_encoding import HISTORY, KEYS, REVISION_BYTES
 from raftd.kv.schema.lease_rows import LEASE_KEYS
@@ -28,18 +28,18 @@ ROWS_PASSED_MAX: Final = 10_000
 def whole(reader: Reader, state: State) -> Reader:
     """Return a reader to which deletions that are under way look done. `state` is that of `reader`."""
     for revision, *_ in state.deletions:
-        reader = WholeReader(reader, state, revision)
+        reader = MaskedReader(reader, state, revision)
     return reader
 
 
 def whole_transaction(transaction: Transaction, state: State) -> Transaction:
     """The same for the entry that is being applied."""
     for revision, *_ in state.deletions:
-        transaction = WholeTransaction(transaction, state, revision)
+        transaction = MaskedTransaction(transaction, state, revision)
     return transaction
 
 
-class WholeReader:
+class MaskedReader:
     """Shows the tables as they will be once the deletion at `revision` is done. `state` may change."""
 
     def __init__(self, reader: Reader, state: State, revision: int) -> None:
@@ -53,7 +53,7 @@ class WholeReader:
         steps continues there."""
 
     @property
-    def _deletion(self) -> Unfinished | None:
+    def _deletion(self) -> Tombstone | None:
         """None once it is done."""
         return next(
             (it for it in map(unfinished, self._state.deletions) if it.revision == self._revision), None
@@ -123,7 +123,7 @@ class WholeReader:
         return delete_rows(places_in(lives), key_encoding.short_keys(physicals), revisions)
 
     def _scan_revisions(
-        self, deletion: Unfinished, start: bytes, end: bytes | None, reverse: bool
+        self, deletion: Tombstone, start: bytes, end: bytes | None, reverse: bool
     ) -> Iterator[tuple[bytes, Any]]:
         low, high = place_of(deletion.revision, deletion.sub), place_of(deletion.revision + 1, 0)
         parts = []
@@ -135,7 +135,7 @@ class WholeReader:
         return chain.from_iterable(parts[::-1] if reverse else parts)
 
     def _new_versions(
-        self, deletion: Unfinished, start: bytes, end: bytes, reverse: bool
+        self, deletion: Tombstone, start: bytes, end: bytes, reverse: bool
     ) -> Iterator[tuple[bytes, Any]]:
         """Yield the rows that `revisions` will have between two places, of the deletion's revision."""
         revision, low, high = deletion.revision, deletion.start, deletion.end
@@ -161,7 +161,7 @@ class WholeReader:
                         yield place, row
             sub += len(physicals)
 
-    def _near(self, deletion: Unfinished, start: bytes) -> tuple[int, bytes]:
+    def _near(self, deletion: Tombstone, start: bytes) -> tuple[int, bytes]:
         """Return a sub-revision that is not far before `start`, and the first row of `keys` from it on."""
         revision, sub, low, high = deletion.revision, deletion.sub, deletion.start, deletion.end
         if self._reached is not None:
@@ -178,7 +178,7 @@ class WholeReader:
         return sub + count_before(nearest), nearest
 
     def _anchors(
-        self, deletion: Unfinished, start: bytes, end: bytes | None, reverse: bool
+        self, deletion: Tombstone, start: bytes, end: bytes | None, reverse: bool
     ) -> Iterator[tuple[bytes, Any]]:
         """Yield the rows that `history` will have."""
         revision, low, high = deletion.revision, deletion.start, deletion.end
@@ -198,7 +198,7 @@ class WholeReader:
                 yield physical + place, ()
 
 
-class WholeTransaction(WholeReader):
+class MaskedTransaction(MaskedReader):
     """What is written where rows are to go stands apart until they are gone."""
 
     def __init__(self, transaction: Transaction, state: State, revision: int) -> None:

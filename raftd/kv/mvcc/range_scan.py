@@ -11,7 +11,7 @@ from itertools import chain, islice, starmap
 from operator import itemgetter
 from typing import Final, NamedTuple
 
-from raftd.kv.mvcc.count_cache import Counts
+from raftd.kv.mvcc.count_cache import CountCache
 from raftd.kv.mvcc.store import View, interval
 from raftd.kv.schema import key_encoding
 from raftd.kv.schema.tables import ROWS_IN_COLUMNS, in_columns
@@ -28,7 +28,7 @@ from raftd.kv.schema.version_rows import (
     place_of,
     previous_of,
 )
-from raftd.shared.etcd.key_ranges import Area
+from raftd.shared.etcd.key_ranges import KeyRange
 
 Row = tuple[bytes, Live]
 """A row of `keys`: the physical key, and the numbers of the version."""
@@ -51,12 +51,12 @@ class _Changed(NamedTuple):
     is_there: bool
 
 
-class Selection:
+class RangeScan:
     """The range of etcd's (key, range_end) at `revision`, which `View.readable` has returned. `is_page`: not
     many of its keys are wanted."""
 
     def __init__(
-        self, view: View, key: bytes, range_end: bytes, revision: int, counts: Counts, *, is_page: bool
+        self, view: View, key: bytes, range_end: bytes, revision: int, counts: CountCache, *, is_page: bool
     ) -> None:
         self._view = view
         self._key = key
@@ -137,7 +137,7 @@ class Selection:
             merged = up_to
         yield from in_columns(self._rows_at(iter([place for _, place in then[merged:]])))
 
-    def _count_from_before(self, keys: Area) -> int | None:
+    def _count_from_before(self, keys: KeyRange) -> int | None:
         """Return the count if a range that began at most a page before has been counted."""
         if keys.end is not None and keys.end <= keys.start:
             return 0
@@ -179,7 +179,7 @@ class Selection:
                 ]
         return found + [row for _, row in sorted(together)]
 
-    def _changes_since(self, keys: Area) -> dict[bytes, _Changed] | None:
+    def _changes_since(self, keys: KeyRange) -> dict[bytes, _Changed] | None:
         """Return None if there are too many."""
         if self._revision <= self._counts.far_revision:
             return None

@@ -26,7 +26,7 @@ Columns = Iterator[tuple[Sequence[bytes], Sequence[Any]]]
 
 
 @dataclass(frozen=True, slots=True)
-class Unfinished(ABC):
+class Tombstone(ABC):
     """A later deletion may enclose the rows of this one: the oldest is carried out first."""
 
     revision: int
@@ -126,7 +126,7 @@ class Unfinished(ABC):
 
 
 @dataclass(frozen=True, slots=True)
-class UnfinishedRange(Unfinished):
+class RangeTombstone(Tombstone):
     """All rows between `start` and `end` go."""
 
     def columns_to_go(self, reader: Reader, start: bytes, end: bytes) -> Columns:
@@ -189,7 +189,7 @@ class UnfinishedRange(Unfinished):
 
 
 @dataclass(frozen=True, slots=True)
-class UnfinishedLease(Unfinished):
+class LeaseTombstone(Tombstone):
     """Only rows go that were attached to a lease when it ended. Others between them stay, also if its id has
     been granted again and they are attached to that."""
 
@@ -220,7 +220,7 @@ class UnfinishedLease(Unfinished):
 
     def get_all(self, reader: Reader, table: str, keys: Sequence[bytes]) -> list[Any]:
         if table != KEYS:
-            return Unfinished.get_all(self, reader, table, keys)
+            return Tombstone.get_all(self, reader, table, keys)
         # Each reader asks that of the deletion before: two questions here would be 256 with eight under way.
         values = reader.get_all(KEYS, keys)
         gone = list(map(self._goes, values))
@@ -295,9 +295,9 @@ class UnfinishedLease(Unfinished):
         return (self.area + low, self.area + high) if is_range(low, high) else None
 
 
-def unfinished(row: tuple[Any, ...]) -> Unfinished:
+def unfinished(row: tuple[Any, ...]) -> Tombstone:
     """Return an element of `State.deletions` as an object."""
-    return UnfinishedRange(*row) if len(row) == FIELDS_OF_RANGE else UnfinishedLease(*row)
+    return RangeTombstone(*row) if len(row) == FIELDS_OF_RANGE else LeaseTombstone(*row)
 
 
 def is_range(start: bytes, end: bytes | None) -> bool:

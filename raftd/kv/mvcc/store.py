@@ -22,11 +22,11 @@ from itertools import chain, compress, groupby, islice, starmap
 from operator import itemgetter
 from typing import Final, cast
 
-from raftd.kv.mvcc.count_cache import Counts
+from raftd.kv.mvcc.count_cache import CountCache
 from raftd.kv.mvcc.lazy_delete import delete_live, finish_lease, finish_oldest
 from raftd.kv.mvcc.masked_view import whole, whole_transaction
-from raftd.kv.mvcc.range_tombstone import UnfinishedLease, UnfinishedRange
-from raftd.kv.mvcc.version_cache import RecentVersions
+from raftd.kv.mvcc.range_tombstone import LeaseTombstone, RangeTombstone
+from raftd.kv.mvcc.version_cache import VersionCache
 from raftd.kv.schema import key_encoding
 from raftd.kv.schema.key_encoding import HISTORY, KEYS, REVISION_BYTES
 from raftd.kv.schema.lease_rows import (
@@ -62,7 +62,7 @@ from raftd.kv.schema.version_rows import (
 )
 from raftd.kv.schema.write_set import Changes
 from raftd.shared.errors import COMPACTED, FUTURE_REVISION, Status
-from raftd.shared.etcd.key_ranges import Area, area_of, area_with
+from raftd.shared.etcd.key_ranges import KeyRange, range_of, range_with
 from raftd.shared.pb import kv_pb2
 
 ANCHOR_INTERVAL: Final = 8
@@ -73,7 +73,7 @@ DELETED_AT_ONCE: Final = 1024
 DELETIONS_UNDER_WAY_MAX: Final = 8
 """One more has to wait for the oldest: readers pay for each."""
 VERSIONS_NOTED_MAX: Final = 8192
-"""Versions that an entry makes and that `Store.new_versions` tells."""
+"""Versions that an entry makes and that `MvccStore.new_versions` tells."""
 VERSIONS_READ_AT_ONCE: Final = 64
 """Versions that are read for their keys alone: each may have a value of megabytes."""
 _END_OF_HISTORY: Final = b"\xff" * REVISION_BYTES
@@ -95,9 +95,9 @@ def has_anchor(row: bytes) -> bool:
     return change_of(row) == DELETED or parsed(row).version % ANCHOR_INTERVAL == 0
 
 
-def interval(key: bytes, range_end: bytes) -> Area | None:
+def interval(key: bytes, range_end: bytes) -> KeyRange | None:
     """Return the keys of etcd's (key, range_end), or None for a single key."""
-    return area_of(key, range_end) if range_end else None
+    return range_of(key, range_end) if range_end else None
 
 
 class View:
@@ -107,12 +107,12 @@ class View:
         self,
         reader: Reader,
         state: State,
-        counts: Counts | None = None,
-        recent: RecentVersions | None = None,
+        counts: CountCache | None = None,
+        recent: VersionCache | None = None,
     ) -> None:
         self.reader = whole(reader, state)
         self._state = state
-        self.counts = counts or Counts()
+        self.counts = counts or CountCache()
         self._recent = recent
 
     @property
@@ -242,7 +242,7 @@ class View:
         if place != NO_PLACE:
             yield place
 
-    def _versions(self, keys: Area, revision: int) -> Iterator[bytes]:
+    def _versions(self, keys: KeyRange, revision: int) -> Iterator[bytes]:
         past = place_of(revision + 1, 0)
         current = b""
         place, is_anchor = NO_PLACE, False
@@ -280,7 +280,7 @@ class View:
                 yield found_place, found
                 start = found_place + b"\0"
 
-    def deletes_of(self, keys: Area, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]] | None:
+    def deletes_of(self, keys: KeyRange, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]] | None:
         """Return the rows that `revisions` has for deletes of these keys, with start ≤ place < end; None if
         there may be so many that all rows are as quickly looked through. `start` is not compacted."""
         anchors = list(islice(key_encoding.walk(self.reader, HISTORY, *keys), ANCHORS_LOOKED_AT + 1))
@@ -314,7 +314,7 @@ class View:
         rows = zip(physicals, self.reader.get_all(KEYS, physicals), strict=True)
         return sorted(self.key_of(physical, live) for physical, live in rows if live is not None)
 
-    def is_lease_within(self, lease_id: int, areas: list[Area]) -> bool:
+    def is_lease_within(self, lease_id: int, areas: list[KeyRange]) -> bool:
         """True if all keys of a lease lie in these merged areas. It seeks past each area, so the cost grows
         with the areas and not with the keys, unless those are too long to be stored in order."""
         physicals = attached_from(self.reader, lease_id, b"")
@@ -322,7 +322,7 @@ class View:
             live = self.reader.get(KEYS, physical)
             if live is None:
                 continue
-            area = area_with(areas, self.key_of(physical, live))
+            area = range_with(areas, self.key_of(physical, live))
             if area is None:
                 return False
             if key_encoding.are_short([physical]):
@@ -348,7 +348,7 @@ class View:
         return key_of(self._version(place_in(live))) if key is None else key
 
 
-class Store(View):
+class MvccStore(View):
     """The store while an entry is applied. All changes before `end` share one revision."""
 
     def __init__(self, transaction: Transaction, state: State) -> None:
@@ -359,7 +359,7 @@ class Store(View):
         self._changes = 0
         self._new_versions: list[dict[bytes, bytes]] = []
         self._version_count = 0
-        self.deleted: Area | None = None
+        self.deleted: KeyRange | None = None
         """Keys that were deleted in steps."""
         self.missed_deletes = False
         """True if `write` was told to delete a key that does not exist here."""
@@ -531,20 +531,20 @@ class Store(View):
             physicals, lives = next_rows(found, DELETED_AT_ONCE)
         return self._changes - before
 
-    def _are_short(self, keys: Area) -> bool:
+    def _are_short(self, keys: KeyRange) -> bool:
         """True if no key of the interval has a path, or ever had one."""
         if not self.has_links:
             return True
         return next(self.reader.scan(key_encoding.LINKS, *key_encoding.bounds(*keys)), None) is None
 
-    def _delete_in_steps(self, keys: Area, count: int, lease_id: int = 0) -> int:
+    def _delete_in_steps(self, keys: KeyRange, count: int, lease_id: int = 0) -> int:
         """Delete all keys of the interval, or those that are attached to a lease, given their number; none of
         the interval has a path. Return the number."""
         assert not self._changes
         if len(self._state.deletions) == DELETIONS_UNDER_WAY_MAX:
             finish_oldest(self._tables, self._state)
         bounds = self.revision_of_changes, 0, *key_encoding.bounds(*keys)
-        deletion = UnfinishedLease(*bounds, lease_id) if lease_id else UnfinishedRange(*bounds)
+        deletion = LeaseTombstone(*bounds, lease_id) if lease_id else RangeTombstone(*bounds)
         self._state.deletions = (*self._state.deletions, deletion.row())
         self._changes = count
         self.reader = self._transaction = whole_transaction(self._tables, self._state)
@@ -564,7 +564,7 @@ class Store(View):
             and key_encoding.are_short([found.last])  # the others sort before it
         ):
             start, last = key_encoding.short_keys([found.first, found.last])
-            keys = Area(start, last + b"\0")
+            keys = KeyRange(start, last + b"\0")
             if self._are_short(keys):
                 # To delete a range is quicker; but counting takes long while other deletions are under way.
                 are_all = (

@@ -13,7 +13,7 @@ OVERHEAD_BYTES: Final = 200
 """The memory that a version takes beside its bytes."""
 
 
-class RecentVersions:
+class VersionCache:
     """Versions as they stand in a reply, by their rows in `keys`. Several threads use it: each step changes a
     dictionary by one call that cannot be interrupted, and what is lost between two threads is read again."""
 

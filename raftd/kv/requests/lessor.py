@@ -6,7 +6,7 @@ applied when a lease's time is over. So a keepalive costs no log entry, and a ne
 """
 
 from raftd.kv.limits import Limits
-from raftd.kv.mvcc.store import Store, View
+from raftd.kv.mvcc.store import MvccStore, View
 from raftd.kv.schema.lease_rows import Lease, LeaseChange, add_lease, find_lease, remove_lease
 from raftd.kv.schema.metadata import State
 from raftd.kv.schema.tables import Transaction
@@ -20,7 +20,7 @@ UNKNOWN_LEASE_TTL_S = -1
 class Lessor:
     """The leases while an entry is applied. All functions raise Status before they have changed anything."""
 
-    def __init__(self, transaction: Transaction, state: State, store: Store, limits: Limits) -> None:
+    def __init__(self, transaction: Transaction, state: State, store: MvccStore, limits: Limits) -> None:
         self._transaction = transaction
         self._state = state
         self._store = store

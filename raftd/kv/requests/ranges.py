@@ -17,7 +17,7 @@ from itertools import chain, islice
 from operator import itemgetter
 from typing import Any, Final
 
-from raftd.kv.mvcc.range_scan import Columns, Row, Selection
+from raftd.kv.mvcc.range_scan import Columns, RangeScan, Row
 from raftd.kv.mvcc.store import View
 from raftd.kv.schema.tables import ROWS_IN_COLUMNS, in_columns, next_rows
 from raftd.kv.schema.version_rows import Live, in_reply, places_in, varint, without_values
@@ -54,7 +54,7 @@ def execute_range(
     first keys let expect more than `likely_bytes_max`, or if the range has more than `keys_max`."""
     is_page = 0 < request.limit <= KEYS_OF_A_PAGE
     revision = view.readable(request.revision)
-    selection = Selection(view, request.key, request.range_end, revision, view.counts, is_page=is_page)
+    selection = RangeScan(view, request.key, request.range_end, revision, view.counts, is_page=is_page)
     columns: Iterator[Columns] | None = None
     count = None
     if is_by_key(request) and not request.count_only:
@@ -148,7 +148,7 @@ def values_read(request: rpc_pb2.RangeRequest) -> float:
 
 
 def _in_order(
-    view: View, selection: Selection, request: rpc_pb2.RangeRequest, limit: int
+    view: View, selection: RangeScan, request: rpc_pb2.RangeRequest, limit: int
 ) -> Iterator[Columns]:
     """Yield the versions that pass the filters, in the order of the reply. There may be more than `limit`."""
     target, order = request.sort_target, request.sort_order

@@ -12,12 +12,12 @@ from functools import partial
 from typing import Any
 
 from raftd.kv.limits import Limits
-from raftd.kv.mvcc.store import Store, interval
+from raftd.kv.mvcc.store import MvccStore, interval
 from raftd.kv.requests.ranges import values_read
 from raftd.kv.schema.tables import Reader, in_columns
 from raftd.kv.schema.version_rows import REVISIONS, size_bytes
 from raftd.shared.errors import TOO_MUCH_TO_READ, Status
-from raftd.shared.etcd.key_ranges import Area
+from raftd.shared.etcd.key_ranges import KeyRange
 from raftd.shared.pb import rpc_pb2
 
 
@@ -30,7 +30,7 @@ class Budget:
     that it has put, and, for a range with a limit, as many more as were deleted.
     """
 
-    def __init__(self, view: Store, limits: Limits) -> None:
+    def __init__(self, view: MvccStore, limits: Limits) -> None:
         self._view = view
         self._limits = limits
         self._row_bytes = limits.applied_row_bytes
@@ -85,7 +85,7 @@ class Budget:
         elif row is not None:
             self._spend(size_bytes(row))
 
-    def _pay_for_puts(self, keys: Area | None, key: bytes, values: float) -> None:
+    def _pay_for_puts(self, keys: KeyRange | None, key: bytes, values: float) -> None:
         """Count the transaction's own puts that a range will meet."""
         if keys is None:
             self._spend(self._put.get(key, 0) if values else 0)

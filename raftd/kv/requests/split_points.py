@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from raftd.kv.mvcc.range_scan import Selection
+from raftd.kv.mvcc.range_scan import RangeScan
 from raftd.kv.mvcc.store import View, interval
 from raftd.kv.requests.ranges import is_by_key
 from raftd.kv.schema import key_encoding
@@ -13,7 +13,7 @@ BLOCKS_OF_A_PART: Final = 64
 """Some 20,000 keys: fewer are read sooner than another node is asked."""
 
 
-def find_borders(
+def find_split_points(
     view: View, reader: BlockReader, request: rpc_pb2.RangeRequest, parts: int
 ) -> rpc_pb2.RangeResponse | None:
     """Return the first keys of all parts but the first one: `kvs` has nothing else. `count` is that of the
@@ -28,7 +28,7 @@ def find_borders(
     if parts < 2:
         return None
     borders = [starts[len(starts) * number // parts] for number in range(1, parts)]
-    selection = Selection(view, request.key, request.range_end, revision, view.counts, is_page=False)
+    selection = RangeScan(view, request.key, request.range_end, revision, view.counts, is_page=False)
     response = rpc_pb2.RangeResponse(
         kvs=[kv_pb2.KeyValue(key=key) for key in borders], count=selection.count()
     )

@@ -12,7 +12,7 @@ from typing import Any, Final
 from raftd.kv.evaluate.leader_cache import Version
 from raftd.kv.evaluate.parser import Compare
 from raftd.kv.limits import Limits
-from raftd.kv.mvcc.store import Store, View
+from raftd.kv.mvcc.store import MvccStore, View
 from raftd.kv.requests.ranges import execute_range
 from raftd.kv.requests.read_budget import Budget
 from raftd.kv.requests.writes import execute_delete_range, execute_put
@@ -65,7 +65,7 @@ class _Path:
         ]
 
 
-def execute_txn(view: Store, request: rpc_pb2.TxnRequest, limits: Limits) -> rpc_pb2.TxnResponse:
+def execute_txn(view: MvccStore, request: rpc_pb2.TxnRequest, limits: Limits) -> rpc_pb2.TxnResponse:
     """Execute a transaction that has passed `check_txn`, and return the response with `header.revision`.
     Raises Status, with nothing written.
 
@@ -199,7 +199,7 @@ def _spend(budget: Budget, operations: list[rpc_pb2.RequestOp]) -> None:
                 budget.delete_range(operation.request_delete_range)
 
 
-def _execute(view: Store, path: _Path, response: rpc_pb2.TxnResponse) -> None:
+def _execute(view: MvccStore, path: _Path, response: rpc_pb2.TxnResponse) -> None:
     response.succeeded = path.succeeded
     puts: list[rpc_pb2.PutRequest] = []
     for operation in path.steps:
@@ -228,7 +228,7 @@ def _execute(view: Store, path: _Path, response: rpc_pb2.TxnResponse) -> None:
     _write(view, puts)
 
 
-def _write(view: Store, puts: list[rpc_pb2.PutRequest]) -> None:
+def _write(view: MvccStore, puts: list[rpc_pb2.PutRequest]) -> None:
     """Write the plain puts of one lease that have gathered, together: that costs a fifth of writing them one
     by one."""
     if puts:

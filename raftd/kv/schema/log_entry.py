@@ -19,7 +19,7 @@ import msgspec
 
 from raftd.kv.limits import MAX_COMMANDS_PER_ENTRY
 from raftd.kv.schema.lease_rows import LeaseChange
-from raftd.kv.schema.write_set import Decided, GroupResults, ResultFields
+from raftd.kv.schema.write_set import GroupResults, ResultFields, WriteSet
 from raftd.shared.encoding.msgpack_packer import pack
 from raftd.shared.session_stream.messages import Kind, Outcome, Result, Written
 
@@ -29,7 +29,6 @@ if TYPE_CHECKING:
 __all__ = [
     "Applied",
     "Command",
-    "Decided",
     "Divergence",
     "Group",
     "GroupResults",
@@ -38,6 +37,7 @@ __all__ = [
     "Outcome",
     "Result",
     "ResultFields",
+    "WriteSet",
     "Written",
 ]
 
@@ -111,15 +111,15 @@ class Payload(NamedTuple):
     groups: Sequence[Group]
     revision: int = 0
     """The store's revision before the entry, if there are decided groups."""
-    decided: Sequence[Decided] = ()
+    decided: Sequence[WriteSet] = ()
     """They come before `groups`."""
     users: Sequence[str] = ()
     """The user who has sent each of `groups`; empty if nobody has signed in."""
 
 
 _commands: Final = msgspec.msgpack.Decoder(tuple[int, bool, int, list[Group]])
-_decided: Final = msgspec.msgpack.Decoder(tuple[int, bool, int, list[Group], int, list[Decided]])
-_payload: Final = msgspec.msgpack.Decoder(tuple[int, bool, int, list[Group], int, list[Decided], list[str]])
+_decided: Final = msgspec.msgpack.Decoder(tuple[int, bool, int, list[Group], int, list[WriteSet]])
+_payload: Final = msgspec.msgpack.Decoder(tuple[int, bool, int, list[Group], int, list[WriteSet], list[str]])
 _DECODERS: Final[Mapping[int, msgspec.msgpack.Decoder[tuple[Any, ...]]]] = {
     COMMANDS_FORMAT: _commands,
     DECIDED_FORMAT: _decided,
@@ -185,7 +185,7 @@ def encode_payload(
     cluster_time_ms: int,
     groups: Sequence[Group],
     revision: int = 0,
-    decided: Sequence[Decided] = (),
+    decided: Sequence[WriteSet] = (),
     users: Sequence[str] = (),
 ) -> bytes:
     """Return the payload with the fields of `Payload`."""

@@ -22,7 +22,7 @@ def one_by_one(results: GroupResults) -> Sequence[ResultFields]:
     return results.results() if isinstance(results, Written) else results
 
 
-class Decided(NamedTuple):
+class WriteSet(NamedTuple):
     """Commands, in order, column by column, and their changes, likewise. A column that says nothing is
     empty, as most are: a put of a key and a value needs three."""
 
@@ -105,7 +105,7 @@ class Changes:
         self.places: list[tuple[int, int]] = []
         """Main revision and sub-revision."""
 
-    def add(self, group: Decided, revision: int) -> int:
+    def add(self, group: WriteSet, revision: int) -> int:
         """Return the first revision that the group makes. `revision` is the one before all these changes."""
         first_revision = revision + self.revisions + 1
         self.keys += group.keys

@@ -1,7 +1,7 @@
 """The method Alarm of etcd's Maintenance service. An operator may clear every alarm, and raise NOSPACE."""
 
 from raftd.duties.alarms import NOBODY, Alarms
-from raftd.node.membership import Roster
+from raftd.node.membership import Membership
 from raftd.peers.links import PeerLinks
 from raftd.services.writes import Writes
 from raftd.shared import errors
@@ -16,10 +16,12 @@ _GET, _ACTIVATE, _DEACTIVATE = Request.GET, Request.ACTIVATE, Request.DEACTIVATE
 
 
 class AlarmCalls:
-    def __init__(self, alarms: Alarms, links: PeerLinks, roster: Roster, writes: Writes, own_id: int) -> None:
+    def __init__(
+        self, alarms: Alarms, links: PeerLinks, membership: Membership, writes: Writes, own_id: int
+    ) -> None:
         self._alarms = alarms
         self._links = links
-        self._roster = roster
+        self._membership = membership
         self._writes = writes
         self._own_id = own_id
 
@@ -73,13 +75,13 @@ class AlarmCalls:
             if raised:
                 await self._alarms.raise_common()
             else:
-                others = [it.id for it in self._roster.cluster.members if it.id != self._own_id]
+                others = [it.id for it in self._membership.cluster.members if it.id != self._own_id]
                 await self._alarms.end_common(others)
             return
         if member == self._own_id:
             await self._alarms.order(raised=raised)
             return
-        if self._roster.cluster.member(member) is None:
+        if self._membership.cluster.member(member) is None:
             raise Status(*errors.MEMBER_NOT_FOUND, outcome=NOT_DONE_OUTCOME)
         Order = peer_pb2.AlarmRequest
         try:
@@ -95,7 +97,7 @@ class AlarmCalls:
         is_away = (failed.code, failed.text) == errors.LEADER_CHANGED
         reason = "there is no connection to it" if is_away else failed.text
         # Not UNAVAILABLE: a proxy would ask again until the caller's time is over.
-        text = f"raftd: member {self._roster.name_of(member)} does not answer: {reason}"
+        text = f"raftd: member {self._membership.name_of(member)} does not answer: {reason}"
         return Status(errors.FAILED_PRECONDITION, text, failed.outcome)
 
 

@@ -6,7 +6,7 @@ import trio
 
 from raftd import config
 from raftd.duties.member_changes import MemberChanges
-from raftd.node.membership import Roster
+from raftd.node.membership import Membership
 from raftd.node.node import Node
 from raftd.node.reads import Read, answered
 from raftd.peers.links import PeerLinks
@@ -18,7 +18,7 @@ from raftd.shared.pb import peer_pb2, rpc_pb2
 from raftd.shared.tasks.events import any_of
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
-from raftd.store import Member, Part
+from raftd.store import Member, MemberRole
 
 _Change = peer_pb2.MemberChange
 
@@ -27,14 +27,14 @@ class Cluster:
     def __init__(
         self,
         node: Node,
-        roster: Roster,
+        membership: Membership,
         links: PeerLinks,
         changes: MemberChanges,
         writes: Writes,
         headers: Headers,
     ) -> None:
         self._node = node
-        self._roster = roster
+        self._membership = membership
         self._links = links
         self._changes = changes
         self._writes = writes
@@ -97,8 +97,11 @@ class Cluster:
         reply = await self.change(change, self._writes.deadline(call.deadline))
         with trio.move_on_at(self._writes.deadline(call.deadline)):
             # The reply shows this node's members. If it was removed, it learns of no more changes.
-            while self._roster.changed_at.entry < reply.members_index and not self._links.is_removed.is_set():
-                await any_of(self._roster.changed, self._links.is_removed)
+            while (
+                self._membership.changed_at.entry < reply.members_index
+                and not self._links.is_removed.is_set()
+            ):
+                await any_of(self._membership.changed, self._links.is_removed)
         return reply.id
 
     async def change(self, change: peer_pb2.MemberChange, deadline: float) -> peer_pb2.MemberChangeReply:
@@ -142,7 +145,7 @@ class Cluster:
             raise
 
     def _members(self) -> Sequence[rpc_pb2.Member]:
-        return [_shown(member) for member in self._roster.members]
+        return [_shown(member) for member in self._membership.members]
 
 
 _NOT_DONE = peer_pb2.MemberChangeReply(not_leader=True)
@@ -154,5 +157,5 @@ def _shown(member: Member) -> rpc_pb2.Member:
         name=member.name,
         peerURLs=member.peer_urls,
         clientURLs=member.client_urls,
-        isLearner=member.part is not Part.VOTER,
+        isLearner=member.part is not MemberRole.VOTER,
     )

@@ -112,7 +112,7 @@ def _generation(policy: Policy) -> tuple[int, bool]:
     return policy.revision, policy.enabled
 
 
-class Callers:
+class Authenticator:
     def __init__(
         self, node: Node, state_machine: StateMachine, unary: Unary, renewals: TokenRenewals
     ) -> None:

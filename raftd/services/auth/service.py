@@ -13,7 +13,7 @@ from raftd.kv.auth.commands import CHANGING_METHODS, encode_change
 from raftd.kv.auth.policy import ROOT, Permission, Policy
 from raftd.kv.schema.log_entry import Kind
 from raftd.node.node import Node
-from raftd.services.auth.authentication import Callers
+from raftd.services.auth.authentication import Authenticator
 from raftd.services.auth.passwords import UNUSABLE_HASH, Caller, Passwords, check_hash
 from raftd.services.auth.token_renewals import TokenRenewals
 from raftd.services.auth.tokens import token_of
@@ -38,7 +38,7 @@ class Auth:
     """Handlers of etcdserverpb.Auth. `raftd.services.auth.authentication` has checked who may call them."""
 
     def __init__(
-        self, node: Node, callers: Callers, unary: Unary, renewals: TokenRenewals, headers: Headers
+        self, node: Node, callers: Authenticator, unary: Unary, renewals: TokenRenewals, headers: Headers
     ) -> None:
         self._node = node
         self._callers = callers

@@ -1,6 +1,6 @@
 """etcd's Election service: candidates stand in a queue of keys, and the first one leads."""
 
-from raftd.services.locks.wait_queue import KeyQueues, Place
+from raftd.services.locks.wait_queue import KeyQueues, QueueEntry
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.etcd.lock_recipe import keys_of
@@ -49,7 +49,7 @@ class Election:
             ),
         )
 
-    async def _proclaim(self, place: Place, value: bytes, call: Call) -> None:
+    async def _proclaim(self, place: QueueEntry, value: bytes, call: Call) -> None:
         if not await self._queues.change(place.key, place.revision, place.lease, value, call):
             raise Status(errors.UNKNOWN, NOT_LEADER_TEXT)
 
@@ -57,7 +57,7 @@ class Election:
         self, request: election_pb2.ProclaimRequest, call: Call
     ) -> election_pb2.ProclaimResponse:
         leader = _leader_of(request)
-        place = Place(leader.key, leader.rev, rpc_pb2.ResponseHeader(), b"", leader.lease)
+        place = QueueEntry(leader.key, leader.rev, rpc_pb2.ResponseHeader(), b"", leader.lease)
         await self._proclaim(place, request.value, call)
         header, _ = await self._queues.first(leader.name, call)
         return election_pb2.ProclaimResponse(header=header)

@@ -32,7 +32,7 @@ DEFAULT_TTL_S: Final = 60
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class QueueEntry:
     """A caller's place in a queue. It is lost when the key is deleted, for instance at the end of the
     lease."""
 
@@ -60,16 +60,18 @@ class KeyQueues:
         reply = await self.unary.write(Kind.LEASE_GRANT, grant, call.deadline, call.user)
         return rpc_pb2.LeaseGrantResponse.FromString(reply).ID
 
-    async def enter(self, name: bytes, lease: int, value: bytes, call: Call) -> Place:
+    async def enter(self, name: bytes, lease: int, value: bytes, call: Call) -> QueueEntry:
         """Stand at the end of the queue. A caller that stands in it already keeps its place and value."""
         key = lock_recipe.key_of(name, lease)
         reply = await self.execute(lock_recipe.entry(key, lease, value), call.deadline, call.user)
         if reply.succeeded:
-            return Place(key, reply.header.revision, reply.header, value, lease)
+            return QueueEntry(key, reply.header.revision, reply.header, value, lease)
         found = reply.responses[0].response_range.kvs[0]
-        return Place(key, found.create_revision, reply.header, found.value, lease)
+        return QueueEntry(key, found.create_revision, reply.header, found.value, lease)
 
-    async def wait_for_turn(self, name: bytes, place: Place, call: Call) -> rpc_pb2.ResponseHeader | None:
+    async def wait_for_turn(
+        self, name: bytes, place: QueueEntry, call: Call
+    ) -> rpc_pb2.ResponseHeader | None:
         """Wait until nobody stands before the place, and return the header of the reply that shows it.
 
         Return None as soon as the place is lost: its lease may end while the caller waits. A caller that is

@@ -8,7 +8,7 @@ NO_END = b"\0"
 """etcd's `range_end` for all keys from `key` on."""
 
 
-class Area(NamedTuple):
+class KeyRange(NamedTuple):
     """Keys with start ≤ key < end; with `end` None, all keys from `start` on."""
 
     start: bytes
@@ -18,34 +18,34 @@ class Area(NamedTuple):
         return self.start <= key and (self.end is None or key < self.end)
 
 
-def area_of(key: bytes, range_end: bytes) -> Area:
+def range_of(key: bytes, range_end: bytes) -> KeyRange:
     """Return the keys that etcd's (key, range_end) means."""
     if not range_end:
-        return Area(key, key + b"\0")
-    return Area(key, None if range_end == NO_END else range_end)
+        return KeyRange(key, key + b"\0")
+    return KeyRange(key, None if range_end == NO_END else range_end)
 
 
-def joined(areas: Iterable[Area]) -> list[Area]:
+def joined(areas: Iterable[KeyRange]) -> list[KeyRange]:
     """Return the same keys in the fewest areas, in order."""
-    found: list[Area] = []
+    found: list[KeyRange] = []
     for area in sorted(areas, key=lambda area: area.start):
         last = found[-1] if found else None
         if last is None or (last.end is not None and last.end < area.start):
             found.append(area)
         elif last.end is not None and (area.end is None or area.end > last.end):
-            found[-1] = Area(last.start, area.end)
+            found[-1] = KeyRange(last.start, area.end)
     return found
 
 
-def area_with(areas: list[Area], key: bytes) -> Area | None:
+def range_with(areas: list[KeyRange], key: bytes) -> KeyRange | None:
     """Return the one of these areas, as `joined` returns them, that holds a key."""
     index = bisect_right(areas, key, key=lambda area: area.start) - 1
     return areas[index] if index >= 0 and areas[index].holds(key) else None
 
 
-def covers(areas: list[Area], asked: Area) -> bool:
+def covers(areas: list[KeyRange], asked: KeyRange) -> bool:
     """True if one of these areas, as `joined` returns them, holds all keys that are asked for."""
-    area = area_with(areas, asked.start)
+    area = range_with(areas, asked.start)
     if area is None or (asked.end is not None and asked.end <= asked.start):
         return False
     return area.end is None or (asked.end is not None and asked.end <= area.end)

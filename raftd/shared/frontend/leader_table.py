@@ -16,7 +16,7 @@ from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
 
 
-class TableFront(ABC):
+class TableFrontend(ABC):
     """Handlers of raftd.table.LeaderTable. `counters` returns the counters of this process by name."""
 
     def __init__(self, counters: Callable[[], dict[str, int]]) -> None:

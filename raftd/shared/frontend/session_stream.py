@@ -17,7 +17,7 @@ from raftd.shared.session_stream.replies import MemoryBudget, Replies
 from raftd.shared.transport.stream import ServedStream, StreamEnded
 
 
-class SessionFront(ABC):
+class SessionFrontend(ABC):
     """A subclass has commands and reads executed, and adds their results to `_replies`. It gets at most
     `commands_max` commands at a time."""
 

@@ -22,7 +22,7 @@ from raftd.shared.pb.rpc_pb2 import ResponseHeader, WatchCreateRequest, WatchReq
 from raftd.shared.transport.stream import ServedStream, StreamEnded, ends_its_call
 
 
-class WatchFront(ABC):
+class WatchFrontend(ABC):
     """A subclass keeps the watches, and puts their responses into an outbox that it has made with `_ring` and
     `_send_at_once`."""
 

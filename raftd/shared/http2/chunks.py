@@ -11,7 +11,7 @@ PARTS_FROM_BYTES: Final = 256 * 1024
 _HEADER_PIECES: Final = 4
 
 
-class Parts:
+class Chunks:
     """A serialized message. `len` and `bytes` mean the whole of it."""
 
     __slots__ = ("__weakref__", "_size_bytes", "pieces")
@@ -27,7 +27,7 @@ class Parts:
         return b"".join(self.pieces)
 
 
-Serialized = bytes | Parts
+Serialized = bytes | Chunks
 
 
 def beginning(message: Serialized) -> bytes:
@@ -37,4 +37,4 @@ def beginning(message: Serialized) -> bytes:
 
 def joined(pieces: Sequence[bytes]) -> Serialized:
     """Return a message whose parts these are."""
-    return b"".join(pieces) if sum(map(len, pieces)) < PARTS_FROM_BYTES else Parts(pieces)
+    return b"".join(pieces) if sum(map(len, pieces)) < PARTS_FROM_BYTES else Chunks(pieces)

@@ -12,7 +12,7 @@ from typing import Any, Final, Generic, TypeVar
 from raftd.shared.errors import INTERNAL, RESOURCE_EXHAUSTED, Status
 from raftd.shared.http2 import frames
 from raftd.shared.http2.chunks import Serialized
-from raftd.shared.http2.events import Broken, GoingAway, HasRoom, Ponged, Received, Refused, Reset
+from raftd.shared.http2.events import Broken, GoingAway, Ponged, Received, Refused, Reset, Writable
 from raftd.shared.http2.flow_control import Outgoing
 from raftd.shared.http2.flow_control import Stream as Stream
 from raftd.shared.http2.frames import ErrorCode, Setting
@@ -443,7 +443,7 @@ class Connection(Generic[T]):
             ending, stream.ending = stream.ending, None
             self._end(stream, ending)
         else:
-            self._events.append(HasRoom(stream))
+            self._events.append(Writable(stream))
 
     def _end(self, stream: Stream, ending: bytes) -> None:
         """Send the frame that ends our side of a stream, after its data."""

@@ -8,7 +8,7 @@ from raftd.shared.http2.frames import ErrorCode
 
 
 class Received:
-    """Messages of a stream, and True if they are the last. Each is bytes, or `Parts` on a stream that keeps
+    """Messages of a stream, and True if they are the last. Each is bytes, or `Chunks` on a stream that keeps
     them."""
 
     __slots__ = ("ended", "messages", "stream")
@@ -33,7 +33,7 @@ class Reset(NamedTuple):
     code: int
 
 
-class HasRoom(NamedTuple):
+class Writable(NamedTuple):
     """More of what waited on this stream could be sent."""
 
     stream: Stream

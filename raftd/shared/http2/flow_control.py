@@ -28,7 +28,7 @@ class Stream:
     untaken_bytes = 0
     """Those of them that belong to messages whose reader has not taken them."""
     keeps_parts = False
-    """True if large messages are received as `Parts`."""
+    """True if large messages are received as `Chunks`."""
     is_answered = False
     """True if headers have been sent (by a server) or received (by a client)."""
     is_refused = False

@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 from urllib.parse import quote, unquote_to_bytes
 
 from raftd.shared.errors import OK, UNKNOWN
-from raftd.shared.http2.chunks import PARTS_FROM_BYTES, Parts, Serialized
+from raftd.shared.http2.chunks import PARTS_FROM_BYTES, Chunks, Serialized
 from raftd.shared.http2.header_blocks import Headers, KnownBlocks, encoded
 
 Metadata = tuple[tuple[str, str | bytes], ...]
@@ -50,7 +50,7 @@ class MessageReader:
     __slots__ = ("_bytes_max", "_keeps_parts", "_missing", "_parts", "held_bytes")
 
     def __init__(self, bytes_max: int, *, keeps_parts: bool = False) -> None:
-        """With `keeps_parts` large messages come as `Parts`."""
+        """With `keeps_parts` large messages come as `Chunks`."""
         self._bytes_max = bytes_max
         self._keeps_parts = keeps_parts
         self._parts: list[bytes] = []
@@ -100,7 +100,7 @@ class MessageReader:
         first, *others, last = self._parts
         end = len(last) + self._missing
         self.drop()
-        return [Parts([first[5:], *others, last[:end]]), *self.feed(last[end:])]
+        return [Chunks([first[5:], *others, last[:end]]), *self.feed(last[end:])]
 
     def drop(self) -> None:
         """Forget the incomplete message. No more data follow."""

@@ -3,7 +3,7 @@
 from typing import Any, Final
 
 from raftd.shared.http2 import frames
-from raftd.shared.http2.chunks import Parts, Serialized
+from raftd.shared.http2.chunks import Chunks, Serialized
 from raftd.shared.http2.connection import PONG_HELD_BYTES, Connection, Failure, Stream
 from raftd.shared.http2.events import Received
 from raftd.shared.http2.frames import ErrorCode, Setting
@@ -65,7 +65,7 @@ class ServerConnection(Connection[Request]):
         size = len(message) + 5
         outgoing = self.outgoing
         if (
-            isinstance(message, Parts)
+            isinstance(message, Chunks)
             or stream.is_answered
             or not stream.has_ended_there
             or size > stream.window

@@ -54,7 +54,7 @@ _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 _C = TypeVar("_C", bound=Configuration)
 
 
-class Shell(ServiceManager):
+class Daemon(ServiceManager):
     """The process, as the program in it sees it."""
 
     def __init__(self, environ: Mapping[str, str]) -> None:
@@ -76,13 +76,13 @@ def run(
     kind: type[_C],
     program: str,
     about: str,
-    main: Callable[[_C, Shell], Awaitable[int]],
+    main: Callable[[_C, Daemon], Awaitable[int]],
     *,
     exit_statuses: Mapping[type[Exception], int] | None = None,
     arguments: Sequence[str] | None = None,
     environ: Mapping[str, str] = os.environ,
 ) -> int:
-    """Run `main(configuration, shell)` on Trio until it returns its exit status, and return that.
+    """Run `main(configuration, daemon)` on Trio until it returns its exit status, and return that.
 
     `exit_statuses` are the errors whose text alone explains them, and their exit status; `ConfigurationError`
     and OSError are among them already. Any other exception is logged with its traceback.
@@ -113,14 +113,14 @@ def run(
         structlog.get_logger().warning("an option has no effect", option=flag, reason=reason)
     known: dict[type[Exception], int] = {ConfigurationError: EXIT_USAGE, OSError: EXIT_FAILURE}
     known.update(exit_statuses or {})
-    shell = Shell(environ)
-    shell.on_reload.append(partial(_reload, load_again, configuration))
-    _ignore_signals_that_come_late(shell)
+    daemon = Daemon(environ)
+    daemon.on_reload.append(partial(_reload, load_again, configuration))
+    _ignore_signals_that_come_late(daemon)
     try:
-        status = trio.run(_supervise, main, configuration, shell)
+        status = trio.run(_supervise, main, configuration, daemon)
     except Exception as error:
         status = _explain(program, error, known)
-    if shell.shutdown_requested.is_set():
+    if daemon.shutdown_requested.is_set():
         # The interpreter's own end resets handlers that are functions.
         for number in _STOP_SIGNALS:
             signal.signal(number, signal.SIG_IGN)
@@ -128,12 +128,12 @@ def run(
     return status
 
 
-def _ignore_signals_that_come_late(shell: Shell) -> None:
+def _ignore_signals_that_come_late(daemon: Daemon) -> None:
     """Handle signals that arrive before Trio receives them, by the default, and after it has stopped: then an
     orderly end stays one."""
 
     def obey(number: int, frame: object) -> None:
-        if not shell.shutdown_requested.is_set():
+        if not daemon.shutdown_requested.is_set():
             signal.signal(number, signal.SIG_DFL)
             signal.raise_signal(number)
 
@@ -142,19 +142,21 @@ def _ignore_signals_that_come_late(shell: Shell) -> None:
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
 
 
-async def _supervise(main: Callable[[Any, Shell], Awaitable[int]], configuration: Any, shell: Shell) -> int:
+async def _supervise(
+    main: Callable[[Any, Daemon], Awaitable[int]], configuration: Any, daemon: Daemon
+) -> int:
     status, scope = EXIT_FAILURE, trio.CancelScope()
     async with trio.open_nursery() as nursery:
         # Outside the scope, so that signals are still obeyed when what it cancels does not end.
-        await nursery.start(_obey_signals, shell, scope)
-        await nursery.start(_reload_at_signals, shell)
-        nursery.start_soon(shell.show_life, lambda: shell.why_not_alive())
-        nursery.start_soon(shell.tell_late)
+        await nursery.start(_obey_signals, daemon, scope)
+        await nursery.start(_reload_at_signals, daemon)
+        nursery.start_soon(daemon.show_life, lambda: daemon.why_not_alive())
+        nursery.start_soon(daemon.tell_late)
         with scope:
-            status = await main(configuration, shell)
+            status = await main(configuration, daemon)
         nursery.cancel_scope.cancel()
     if scope.cancelled_caught:
-        after, bound_s = ("a second signal", HURRY_S) if shell.hurried else ("a signal", SHUTDOWN_S)
+        after, bound_s = ("a second signal", HURRY_S) if daemon.hurried else ("a signal", SHUTDOWN_S)
         structlog.get_logger().error(
             "cut off: what was under way is not finished", after=after, bound_s=bound_s
         )
@@ -162,21 +164,21 @@ async def _supervise(main: Callable[[Any, Shell], Awaitable[int]], configuration
 
 
 async def _obey_signals(
-    shell: Shell, scope: trio.CancelScope, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    daemon: Daemon, scope: trio.CancelScope, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
 ) -> None:
     """The first signal asks, the second hurries, the third kills."""
     with trio.open_signal_receiver(*_STOP_SIGNALS) as signals:
         task_status.started()
         async for number in signals:
             name = signal.Signals(number).name
-            if not shell.shutdown_requested.is_set():
+            if not daemon.shutdown_requested.is_set():
                 structlog.get_logger().info("stopping", signal=name)
-                shell.stopping()
+                daemon.stopping()
                 scope.deadline = trio.current_time() + SHUTDOWN_S
-                shell.shutdown_requested.set()
-            elif not shell.hurried:
+                daemon.shutdown_requested.set()
+            elif not daemon.hurried:
                 structlog.get_logger().warning("told again to stop", signal=name, bound_s=HURRY_S)
-                shell.hurried = True
+                daemon.hurried = True
                 scope.deadline = min(scope.deadline, trio.current_time() + HURRY_S)
             else:
                 structlog.get_logger().error("killed by a third signal", signal=name, status=EXIT_FAILURE)
@@ -184,13 +186,13 @@ async def _obey_signals(
 
 
 async def _reload_at_signals(
-    shell: Shell, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    daemon: Daemon, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
 ) -> None:
     with trio.open_signal_receiver(signal.SIGHUP) as signals:
         task_status.started()
         async for _ in signals:
-            with shell.reload():
-                for read_again in shell.on_reload:
+            with daemon.reload():
+                for read_again in daemon.on_reload:
                     await read_again()
 
 

@@ -8,7 +8,7 @@ from raftd.shared import limits
 from raftd.shared.log import get_logger
 
 
-async def kept_running(
+async def supervise(
     run: Callable[[], Awaitable[None]], ends_program: Callable[[Exception], bool] = lambda error: False
 ) -> None:
     """Run a task until cancelled, and begin it anew if it fails. Raises only errors that are to end the

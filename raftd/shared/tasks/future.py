@@ -8,7 +8,7 @@ import trio
 T = TypeVar("T")
 
 
-class Answer(Generic[T]):
+class Future(Generic[T]):
     """Whoever answers calls `set` once; the task that asked awaits `wait`."""
 
     __slots__ = ("_arrived", "value")

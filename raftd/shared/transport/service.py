@@ -13,7 +13,7 @@ from google.protobuf.descriptor import MethodDescriptor, ServiceDescriptor
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
-from raftd.shared.http2.chunks import Parts, Serialized
+from raftd.shared.http2.chunks import Chunks, Serialized
 
 Handler = Callable[..., Awaitable[Any]]
 """`async (request, call) -> response` for unary methods, `async (request, call) -> None` for server streams,
@@ -112,6 +112,6 @@ def _encoder(kind: type[Message]) -> Callable[[Any], bytes]:
 
 
 def _as_is(message: Any) -> Any:
-    if not isinstance(message, (bytes, Parts)):
+    if not isinstance(message, (bytes, Chunks)):
         raise TypeError(f"a raw method takes serialized bytes, not {type(message).__name__}")
     return message

@@ -23,7 +23,7 @@ from raftd.kv.schema.tables import COUNTED
 from raftd.shared.process.histogram import Histogram
 from raftd.store.errors import Damaged, StoreRefused
 from raftd.store.files.address_space import map_size_within
-from raftd.store.files.file_size import Extent
+from raftd.store.files.file_size import FileSize
 from raftd.store.files.storage_errors import DAMAGE
 from raftd.store.limits import (
     DATABASES_PER_MEMORY,
@@ -87,7 +87,7 @@ class Environment:
         self._writing: lmdb.Transaction[bytes] | None = None
         self._writing_thread = 0
         self._readers_check_due = 0.0
-        self._extent = Extent(directory, file)
+        self._file_size = FileSize(directory, file)
         try:
             self.lmdb = lmdb.open(
                 str(self.path),
@@ -104,10 +104,10 @@ class Environment:
                 lib_version=_LIB_VERSION_0_9,
             )
         except lmdb.Error as error:
-            self._extent.close()
+            self._file_size.close()
             refusal = Damaged if isinstance(error, DAMAGE) else StoreRefused
             raise refusal(f"cannot open {self.path}: {error}") from error
-        self._extent.cover((self.lmdb.info()["last_pgno"] + 1) * self.lmdb.stat()["psize"])
+        self._file_size.cover((self.lmdb.info()["last_pgno"] + 1) * self.lmdb.stat()["psize"])
         flags = self.lmdb.flags()
         assert flags["sync"], flags
         assert flags["metasync"], flags
@@ -127,7 +127,7 @@ class Environment:
     def open_tables(self, transaction: "lmdb.Transaction[bytes]") -> None:
         """Open all tables and create missing ones. They last if this write transaction is committed."""
         if transaction.stat()["entries"] and transaction.get(META.encode()) is None:
-            if self._extent.is_noted:
+            if self._file_size.is_noted:
                 raise Damaged(f"{self.path} has lost its table {META}")
             raise StoreRefused(f"{self.path} is a database of another program")
         self.handles = {
@@ -192,7 +192,7 @@ class Environment:
         with self.timed:
             transaction.commit()
         self._writing = None
-        self._extent.note()
+        self._file_size.note()
         if time.monotonic() >= self._readers_check_due:
             self._readers_check_due = time.monotonic() + READERS_CHECK_S
             self.lmdb.reader_check()
@@ -205,4 +205,4 @@ class Environment:
 
     def close(self) -> None:
         self.lmdb.close()
-        self._extent.close()
+        self._file_size.close()

@@ -22,7 +22,7 @@ from raftd.store.limits import ROOM_BYTES
 _WIDTH = 20
 
 
-class Extent:
+class FileSize:
     """The remembered length of one database file."""
 
     def __init__(self, directory: Path, file: str) -> None:

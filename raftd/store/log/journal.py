@@ -21,7 +21,7 @@ import google_crc32c
 
 from raftd.store.errors import CorruptRecord
 from raftd.store.files.directory import JOURNAL_FILE, refused_on_error, sync_data
-from raftd.store.files.file_size import Extent
+from raftd.store.files.file_size import FileSize
 
 BLOCK_BYTES = 4096
 _HEAD = Struct(">QQI")
@@ -36,7 +36,7 @@ class Journal:
     def __init__(self, directory: Path) -> None:
         """Open or create. Raises `StoreRefused` for a file that was cut short."""
         self._path = directory / JOURNAL_FILE
-        self._extent = Extent(directory, JOURNAL_FILE)
+        self._file_size = FileSize(directory, JOURNAL_FILE)
         with refused_on_error(directory):
             flags = os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC
             self._descriptor = os.open(self._path, flags, 0o600)
@@ -66,11 +66,11 @@ class Journal:
 
     def lacks_room(self) -> bool:
         """True if the next records might make the file longer."""
-        return self._extent.lacks_room(self.used_bytes)
+        return self._file_size.lacks_room(self.used_bytes)
 
     def make_room(self) -> None:
         """Extend the file, so that the next records need not make it longer. Raises OSError."""
-        self._extent.make_room(self.used_bytes)
+        self._file_size.make_room(self.used_bytes)
 
     def read(self, generation: int) -> list[bytes]:
         """Return the bodies of all records of this generation, in order. Raises `CorruptRecord`, also for a
@@ -100,7 +100,7 @@ class Journal:
 
     def close(self) -> None:
         os.close(self._descriptor)
-        self._extent.close()
+        self._file_size.close()
 
 
 def _generation_of(content: memoryview) -> int | None:

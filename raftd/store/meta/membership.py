@@ -20,7 +20,7 @@ MEMBERSHIP_FORMAT = 2
 MAX_REMOVED = 10_000
 
 
-class Part(IntEnum):
+class MemberRole(IntEnum):
     """The part that a member plays. The numbers stand on disk."""
 
     VOTER = 0
@@ -38,7 +38,7 @@ class Member:
     name: str
     peer_urls: tuple[str, ...]
     client_urls: tuple[str, ...]
-    part: Part = Part.VOTER
+    part: MemberRole = MemberRole.VOTER
     directory_id: int = 0
     """The random id of the data directory that has joined as this member; 0 if that has the member's id."""
 
@@ -63,11 +63,11 @@ class ClusterIdentity:
 
     @property
     def voters(self) -> tuple[int, ...]:
-        return tuple(member.id for member in self.members if member.part is Part.VOTER)
+        return tuple(member.id for member in self.members if member.part is MemberRole.VOTER)
 
     @property
     def learners(self) -> tuple[int, ...]:
-        return tuple(member.id for member in self.members if member.part is not Part.VOTER)
+        return tuple(member.id for member in self.members if member.part is not MemberRole.VOTER)
 
     def member(self, member_id: int) -> Member | None:
         return next((member for member in self.members if member.id == member_id), None)
@@ -120,4 +120,4 @@ def decode_membership(payload: bytes, table: str, index: int | str) -> ClusterId
 def _member(
     number: int, name: str, peer_urls: list[str], client_urls: list[str], part: int = 0, directory_id: int = 0
 ) -> Member:
-    return Member(number, name, tuple(peer_urls), tuple(client_urls), Part(part), directory_id)
+    return Member(number, name, tuple(peer_urls), tuple(client_urls), MemberRole(part), directory_id)

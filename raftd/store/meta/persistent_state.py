@@ -13,7 +13,7 @@ from raftd.store.errors import StoreRefused
 from raftd.store.files.environment import META
 from raftd.store.meta.membership import ClusterIdentity, decode_membership, encode_membership
 from raftd.store.meta.records import seal, unseal
-from raftd.store.tables.checksum import HASH_MODULUS, Tally
+from raftd.store.tables.checksum import HASH_MODULUS, TableChecksum
 
 IDENTITY_KEY = b"identity"
 CLUSTER_KEY = b"cluster"
@@ -24,7 +24,7 @@ SNAPSHOT_KEY = b"snapshot"
 
 
 @dataclass(frozen=True, slots=True)
-class Identity:
+class DirectoryIdentity:
     """The identity of a directory. `member_id` is random, made with the directory, never 0 and never changed;
     `name` and `token` are None until `Store.claim`, `cluster_id` until `Store.bootstrap`."""
 
@@ -34,13 +34,13 @@ class Identity:
     cluster_id: int | None = None
 
 
-def sealed_identity(identity: Identity) -> bytes:
+def sealed_identity(identity: DirectoryIdentity) -> bytes:
     return seal(IDENTITY_KEY, [identity.member_id, identity.name, identity.token])
 
 
-def read_identity(sealed: bytes | None) -> Identity:
+def read_identity(sealed: bytes | None) -> DirectoryIdentity:
     """Return the identity without the cluster id, which is in the cluster's record."""
-    return Identity(*unseal(IDENTITY_KEY, sealed, 3))
+    return DirectoryIdentity(*unseal(IDENTITY_KEY, sealed, 3))
 
 
 def sealed_cluster(cluster: ClusterIdentity) -> bytes:
@@ -79,7 +79,7 @@ class AppliedState:
 
     member_id: int
     applied_index: int
-    tallies: dict[str, Tally]
+    tallies: dict[str, TableChecksum]
 
     def sealed(self) -> bytes:
         tallies = [[table, tally.keys, tally.hash % HASH_MODULUS] for table, tally in self.tallies.items()]
@@ -87,7 +87,7 @@ class AppliedState:
 
 
 def empty_state(member_id: int, tables: Sequence[str]) -> AppliedState:
-    return AppliedState(member_id, 0, {table: Tally() for table in tables})
+    return AppliedState(member_id, 0, {table: TableChecksum() for table in tables})
 
 
 def read_state(sealed: bytes | None, tables: Sequence[str]) -> AppliedState:
@@ -99,7 +99,7 @@ def read_state(sealed: bytes | None, tables: Sequence[str]) -> AppliedState:
     for table, keys, total in stored:
         if table not in state.tallies:
             raise StoreRefused(f"the data has a table {table!r}, which this program does not know")
-        state.tallies[table] = Tally(keys, total)
+        state.tallies[table] = TableChecksum(keys, total)
     return state
 
 

@@ -11,7 +11,7 @@ HASH_MODULUS = 1 << 64
 
 
 @dataclass(slots=True)
-class Tally:
+class TableChecksum:
     """`hash` is the sum of the records' CRCs: a sum, because CRCs are linear under XOR and would not notice
     two values that have changed places. It is reduced modulo `HASH_MODULUS` where it is stored."""
 

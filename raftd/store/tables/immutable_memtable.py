@@ -13,7 +13,7 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from raftd.store.limits import KEYS_SORTED_AT_ONCE, MAX_CACHED_RECORD_BYTES, MAX_CACHED_RECORDS, ROWS_PER_CALL
-from raftd.store.tables.checksum import Tally
+from raftd.store.tables.checksum import TableChecksum
 from raftd.store.tables.row_counts import Blocks
 from raftd.store.tables.row_encoding import columns, crcs_of, sealed
 
@@ -27,7 +27,7 @@ _NOT_READ: Final = -1
 """Stands for a CRC."""
 
 
-class Frozen:
+class ImmutableMemtable:
     """`inserted` are rows that LMDB lacks, `changed` others, with None for one to be deleted. `crcs` are
     those of records that were read meanwhile, None for a missing one. `large` are the keys of rows that are
     not worth their memory once they are written."""
@@ -47,7 +47,7 @@ class Frozen:
         hold up all other threads."""
         self.inserted, self.changed, self.crcs = {}, {}, {}
 
-    def write(self, cursor: "lmdb.Cursor", tally: Tally, blocks: Blocks | None) -> None:
+    def write(self, cursor: "lmdb.Cursor", tally: TableChecksum, blocks: Blocks | None) -> None:
         """Write all rows through a cursor of the table, and update the table's tally and its blocks, if it is
         a counted one."""
         self._insert(cursor, tally, blocks)
@@ -85,7 +85,7 @@ class Frozen:
         """True if the tally is to keep the CRCs of the changed rows: of very many, few change again soon."""
         return len(self.changed) <= MAX_CACHED_RECORDS // 2
 
-    def _insert(self, cursor: "lmdb.Cursor", tally: Tally, blocks: Blocks | None) -> None:
+    def _insert(self, cursor: "lmdb.Cursor", tally: TableChecksum, blocks: Blocks | None) -> None:
         if not self.inserted:
             return
         rows = list(in_order(self.inserted.items()))
@@ -102,7 +102,9 @@ class Frozen:
                 blocks.add(keys, 1)
         tally.keys += len(rows)
 
-    def _crcs_before(self, cursor: "lmdb.Cursor", tally: Tally, keys: Sequence[bytes]) -> list[int | None]:
+    def _crcs_before(
+        self, cursor: "lmdb.Cursor", tally: TableChecksum, keys: Sequence[bytes]
+    ) -> list[int | None]:
         """Return the CRCs of the present records of these keys; None for a missing one."""
         crcs = list(map(self.crcs.get, keys, map(tally.crcs.get, keys, repeat(_NOT_READ))))
         if _NOT_READ not in crcs:
@@ -113,7 +115,7 @@ class Frozen:
         return [read.get(key) if crc == _NOT_READ else crc for key, crc in zip(keys, crcs, strict=True)]
 
     def _sealed(
-        self, tally: Tally, keys: Sequence[bytes], values: Sequence[Any]
+        self, tally: TableChecksum, keys: Sequence[bytes], values: Sequence[Any]
     ) -> Iterable[tuple[bytes, bytes]]:
         """Return the keys with their records, and add these to the tally."""
         records, crcs = sealed(keys, values)
@@ -125,7 +127,7 @@ class Frozen:
             self.large += [key for key, record in rows if len(record) > MAX_CACHED_RECORD_BYTES]
         return zip(keys, records, strict=True)
 
-    def _delete(self, cursor: "lmdb.Cursor", tally: Tally, keys: Sequence[bytes]) -> Sequence[bytes]:
+    def _delete(self, cursor: "lmdb.Cursor", tally: TableChecksum, keys: Sequence[bytes]) -> Sequence[bytes]:
         """Delete rows, and return the keys of those that were there: some have come and gone since the last
         commit."""
         if not tally.crcs.keys().isdisjoint(keys):
@@ -138,7 +140,7 @@ class Frozen:
         return gone
 
 
-TableChanges = Mapping[str, Frozen]
+TableChanges = Mapping[str, ImmutableMemtable]
 """Frozen rows by table."""
 
 

@@ -18,8 +18,8 @@ from raftd.store.limits import (
     MAX_CACHED_RECORDS,
     MAX_INSERTED_IN_ORDER,
 )
-from raftd.store.tables.immutable_memtable import Frozen
-from raftd.store.tables.sorted_overlay import FrozenRows, Overlays
+from raftd.store.tables.immutable_memtable import ImmutableMemtable
+from raftd.store.tables.sorted_overlay import ImmutableRows, Overlays
 
 NOT_KNOWN: Final = object()
 
@@ -55,8 +55,8 @@ class Memtable:
         self.crcs: dict[bytes, int | None] = {}
         """CRCs of LMDB's records of rows that were read since the last `freeze`, for the thread that writes
         them."""
-        self.frozen: list[Frozen] = []
-        self.frozen_rows: list[FrozenRows] = []
+        self.frozen: list[ImmutableMemtable] = []
+        self.frozen_rows: list[ImmutableRows] = []
         """The same for other threads: `take_up` empties the objects in `frozen`."""
         self.overlays = Overlays()
         self._forgotten = 0
@@ -148,7 +148,7 @@ class Memtable:
         tables = [self.inserted, *(frozen.inserted for frozen in self.frozen), *self.changes()]
         return {key for rows in tables for key in rows if start <= key and (end is None or key < end)}
 
-    def freeze(self, forget: bool = False) -> Frozen:
+    def freeze(self, forget: bool = False) -> ImmutableMemtable:
         """Return all changes since the last call. With `forget` their rows are no longer remembered, only
         found: `known` does not grow with what few will ask for."""
         if self._order is not None and self.changed_rows - sum(self._ordered) <= KEYS_SORTED_AT_ONCE:
@@ -157,7 +157,7 @@ class Memtable:
             self._order = None
         self._ordered = (0, 0)
         self._left_out = set()
-        frozen = Frozen(self.inserted, self.changed, self.crcs)
+        frozen = ImmutableMemtable(self.inserted, self.changed, self.crcs)
         self.frozen.append(frozen)
         self.frozen_rows.append((self.inserted, self.changed))
         self.inserted, self.changed, self.crcs = {}, {}, {}
@@ -165,7 +165,7 @@ class Memtable:
             self.known, self._forgotten = {}, len(self.frozen)
         return frozen
 
-    def take_up(self, frozen: Frozen) -> None:
+    def take_up(self, frozen: ImmutableMemtable) -> None:
         """Note that the oldest of `frozen` is committed."""
         assert self.frozen[0] is frozen
         del self.frozen[0], self.frozen_rows[0]

@@ -13,8 +13,8 @@ from typing import Any
 
 from raftd.store.tables.immutable_memtable import in_order
 
-FrozenRows = tuple[dict[bytes, Any], dict[bytes, Any]]
-"""`inserted` and `changed` of a `Frozen`."""
+ImmutableRows = tuple[dict[bytes, Any], dict[bytes, Any]]
+"""`inserted` and `changed` of a `ImmutableMemtable`."""
 LackedByCommit = Callable[[list[bytes]], list[bytes]]
 """Chooses among keys, which are in order."""
 
@@ -40,7 +40,7 @@ class Overlay:
         overlay._keys, overlay._lacked_by_commit = self._keys[:], self._lacked_by_commit[:]
         return overlay
 
-    def extend(self, frozen: Sequence[FrozenRows], lacked_by_commit: LackedByCommit) -> None:
+    def extend(self, frozen: Sequence[ImmutableRows], lacked_by_commit: LackedByCommit) -> None:
         """Take up the next frozen rows."""
         changes: dict[bytes, Any] = {}
         for inserted, changed in frozen:
@@ -80,7 +80,7 @@ class Overlays:
         self._latest: Overlay | None = None
         self._lock = threading.Lock()
 
-    def take(self, frozen: Sequence[FrozenRows], commit: int, lacked_by_commit: LackedByCommit) -> Overlay:
+    def take(self, frozen: Sequence[ImmutableRows], commit: int, lacked_by_commit: LackedByCommit) -> Overlay:
         """Return the overlay of these rows, which has to be given back."""
         with self._lock:
             # One that fails while it is extended is not kept.

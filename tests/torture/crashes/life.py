@@ -12,7 +12,7 @@ from random import Random
 from unittest import mock
 
 from raftd.core.messages import HardState
-from raftd.store import Logged, Store, Visible
+from raftd.store import Flushed, Logged, Store
 from raftd.store.files.directory import SNAPSHOT_PART_FILE, sync_data
 from raftd.store.snapshot import copy_tables, crc_of_file, make_ready
 from tests.store.directories import TABLES, WriterUnderTest, open_member, writing
@@ -81,7 +81,7 @@ class Life:
         count = self._random.randint(0, len(self._uncommitted))
         committed, self._uncommitted = self._uncommitted[:count], self._uncommitted[count:]
         self._committed_index += count
-        writer.submit(committed=committed, commit_now=True)
+        writer.submit(committed=committed, flush_now=True)
 
     def _await_reports(self, writer: WriterUnderTest) -> None:
         promises = self._promises
@@ -90,7 +90,7 @@ class Life:
                 match report:
                     case Logged():
                         promises.logs.pop(0)
-                    case Visible():
+                    case Flushed():
                         promises.applied_index = report.applied_index
                     case Exception():
                         raise report

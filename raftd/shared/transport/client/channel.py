@@ -170,7 +170,7 @@ class Channel:
         """Call a unary method and return its reply.
 
         `wait_for_ready`: wait for a connection, instead of failing when there is none. With `keeps_parts` a
-        large reply to a raw call comes as `Parts`.
+        large reply to a raw call comes as `Chunks`.
         """
         known = self._method(method, raw)
         encoded = known.encode_request(request)

@@ -10,7 +10,7 @@ import trio
 from raftd.shared.errors import CANCELLED, INTERNAL, NOT_DONE_OUTCOME, UNAVAILABLE, UNKNOWN_OUTCOME, Status
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.http2.client import ClientConnection, Ended, meaning_of_reset
-from raftd.shared.http2.events import Broken, GoingAway, HasRoom, Received, Refused, Reset
+from raftd.shared.http2.events import Broken, GoingAway, Received, Refused, Reset, Writable
 from raftd.shared.http2.flow_control import Stream
 from raftd.shared.http2.frames import ErrorCode
 from raftd.shared.http2.grpc import Metadata, request_block, timeout_header
@@ -205,7 +205,7 @@ class DialedConnection:
             elif kind is Ended:
                 failure = None if event.code == 0 else _status(event.code, event.text, event.metadata)
                 self._finish(event.stream, failure, event.metadata)
-            elif kind is HasRoom:
+            elif kind is Writable:
                 _tell_of_room(event.stream)
             elif kind is Reset:
                 self._finish(event.stream, _status_of_reset(event.code))

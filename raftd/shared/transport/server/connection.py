@@ -17,7 +17,7 @@ from raftd.shared.errors import (
 )
 from raftd.shared.http2 import grpc
 from raftd.shared.http2.chunks import Serialized
-from raftd.shared.http2.events import Broken, HasRoom, Ponged, Received, Refused, Reset
+from raftd.shared.http2.events import Broken, Ponged, Received, Refused, Reset, Writable
 from raftd.shared.http2.flow_control import Stream
 from raftd.shared.http2.frames import STREAM_MAX, ErrorCode
 from raftd.shared.http2.grpc import Request
@@ -193,7 +193,7 @@ class ServedConnection:
                 self._begin(event)
             elif isinstance(event, Received):
                 self._take_messages(event.stream, event.messages, event.ended)
-            elif kind is HasRoom:
+            elif kind is Writable:
                 _tell_of_room(event.stream)
             elif kind is Reset:
                 self._lose(event.stream)

@@ -22,7 +22,7 @@ from raftd.shared.transport.server.connection import ServedConnection
 from raftd.shared.transport.server.http1 import Http1Connection, answer_in_text, is_http1, may_become_http1
 from raftd.shared.transport.server.http2_asgi import page_method
 from raftd.shared.transport.server.listener import Listener, listen
-from raftd.shared.transport.server.send_buffers import Unsent
+from raftd.shared.transport.server.send_buffers import SendBuffers
 from raftd.shared.transport.service import Handler, Method, Service, Start
 from raftd.shared.transport.sockets import Socket, handshake, taken_over
 from raftd.shared.transport.tls.contexts import server_context
@@ -44,7 +44,7 @@ async def serve(
     guard: "Guard | None" = None,
     grace_s: float = 1.0,
     log_failure: LogFailure | None = None,
-    unsent: Unsent | None = None,
+    unsent: SendBuffers | None = None,
     receive_bytes: int = options.RECEIVE_BYTES,
     traffic: Traffic | None = None,
     task_status: trio.TaskStatus[list[int]] = trio.TASK_STATUS_IGNORED,

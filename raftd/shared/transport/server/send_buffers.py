@@ -17,7 +17,7 @@ class _Connection(Protocol):
     def close(self) -> None: ...
 
 
-class Unsent:
+class SendBuffers:
     """Those of all servers that `raftd.shared.transport.server.grpc_server.serve` was given this object
     for."""
 

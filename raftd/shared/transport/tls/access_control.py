@@ -34,7 +34,7 @@ from raftd.shared.transport.tls.loader import (
     why_untimely,
 )
 from raftd.shared.transport.tls.method_roles import RIGHTS, admin_needed
-from raftd.shared.transport.tls.refusal_log import Refusals
+from raftd.shared.transport.tls.refusal_log import RefusalLog
 from raftd.shared.transport.tls.reloader import Certificates
 
 log = get_logger()
@@ -67,7 +67,7 @@ class Guard:
         listener: str,
         certificates: Certificates | None,
         roles: Iterable[Role],
-        refusals: Refusals,
+        refusals: RefusalLog,
         *,
         cluster: str = "",
         names_users: bool = False,

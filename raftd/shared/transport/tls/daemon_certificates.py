@@ -2,17 +2,17 @@
 
 import trio
 
-from raftd.shared.transport.tls.refusal_log import Refusals
+from raftd.shared.transport.tls.refusal_log import RefusalLog
 from raftd.shared.transport.tls.reloader import Certificates
 
 
-class OwnCertificates:
+class DaemonCertificates:
     """Follows the files of the certificates that are given. Each has the name of the counter that tells when
     it expires. `refusals` is for the guards of the daemon's ports."""
 
     def __init__(self, **by_counter: Certificates | None) -> None:
         self._in_use = {counter: it for counter, it in by_counter.items() if it is not None}
-        self.refusals = Refusals()
+        self.refusals = RefusalLog()
 
     async def run(self) -> None:
         """Follow the files, until cancelled."""

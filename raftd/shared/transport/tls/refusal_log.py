@@ -8,7 +8,7 @@ from raftd.shared.transport.options import REFUSAL_LINES, REFUSAL_WINDOW_S
 log = get_logger()
 
 
-class Refusals:
+class RefusalLog:
     """The refusals of one process; `count` is their total. In a window of time no line is logged twice, and
     only so many different ones; the number of omitted lines is in the next one that is logged."""
 

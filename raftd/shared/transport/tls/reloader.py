@@ -17,7 +17,7 @@ from raftd.shared.transport.tls.credentials import TlsCredentials
 from raftd.shared.transport.tls.identity import Identity
 from raftd.shared.transport.tls.loader import CertificateRefused, Material, Usage, as_text, load
 from raftd.shared.transport.tls.options import CertificateFiles
-from raftd.shared.transport.tls.steady_clock import SteadyTime
+from raftd.shared.transport.tls.steady_clock import SteadyWallClock
 
 log = get_logger()
 
@@ -44,7 +44,7 @@ class Certificates:
         self._needs_identity = needs_identity
         self._stamps = stamps_of(files.all)
         self._warned_at_s = float("-inf")
-        self.steady_time = SteadyTime()
+        self.steady_time = SteadyWallClock()
         self.material = self._load()
         self.changed = trio.Event()
 

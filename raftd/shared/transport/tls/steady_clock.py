@@ -18,7 +18,7 @@ JUMP_BELIEVED_S: Final = 3600.0
 """After so long, a time that the clock has jumped to counts."""
 
 
-class SteadyTime:
+class SteadyWallClock:
     def __init__(self) -> None:
         self._booted_s = _booted_s()
         self._jumped_at_s: float | None = None
