@@ -29,7 +29,7 @@ from raftd.shared.process.ports import PortGuard
 _STAGES = {
     "store-log": "write the log",
     "store-apply": "apply",
-    "store-commit": "commit the tables",
+    "store-flush": "flush the tables",
     "": "receive, propose, replicate, answer",
 }
 """Names of the threads in raftd."""

@@ -18,7 +18,7 @@ def main(snapshot: Path, directory: Path, *, has_digest: bool = True, bump_revis
             raise StoreRefused(f"data directory {directory} has the data of a member: give an empty one")
         fill_from(store, snapshot, has_digest=has_digest, bump_revision=bump_revision)
     except BaseException:
-        store.give_up()
+        store.abandon()
         raise
     store.close()
 

@@ -41,7 +41,7 @@ class MemberChanges:
         """Promote members that were added to become voters, until cancelled."""
         while True:
             changed = self._membership.changed
-            joining = [member.id for member in self._membership.members if member.part is MemberRole.JOINING]
+            joining = [member.id for member in self._membership.members if member.role is MemberRole.JOINING]
             if not joining:
                 await changed.wait()
                 continue

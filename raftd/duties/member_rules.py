@@ -45,11 +45,11 @@ def changed(
             after = cluster.without(member.id)
             _check_majority(after, situation)
         case MemberChange.PROMOTE:
-            if member.part is MemberRole.VOTER:
+            if member.role is MemberRole.VOTER:
                 raise _refused(*errors.MEMBER_NOT_LEARNER)
             if member.id not in situation.caught_up:
                 raise _refused(*errors.LEARNER_NOT_READY)
-            after = cluster.with_member(replace(member, part=MemberRole.VOTER))
+            after = cluster.with_member(replace(member, role=MemberRole.VOTER))
         case _:
             after = _moved(cluster, member, change)
     return after, member.id
@@ -61,8 +61,8 @@ def _added(cluster: ClusterIdentity, change: MemberChange, new_id: int) -> tuple
             errors.FAILED_PRECONDITION, f"raftd: a cluster has at most {config.MAX_MEMBERS} members"
         )
     urls = _free_urls(cluster, new_id, change.peer_urls)
-    part = MemberRole.LEARNER if change.is_learner else MemberRole.JOINING
-    return cluster.with_member(Member(new_id, "", urls, (), part)), new_id
+    role = MemberRole.LEARNER if change.is_learner else MemberRole.JOINING
+    return cluster.with_member(Member(new_id, "", urls, (), role)), new_id
 
 
 def _joined(cluster: ClusterIdentity, change: MemberChange) -> tuple[ClusterIdentity, int]:
@@ -116,8 +116,8 @@ def _replaced(
     after = cluster.without(member.id)
     _check_majority(after, situation)
     new_urls = _free_urls(after, situation.new_id, change.peer_urls)
-    part = MemberRole.LEARNER if member.part is MemberRole.LEARNER else MemberRole.JOINING
-    added = Member(situation.new_id, "", new_urls, (), part)
+    role = MemberRole.LEARNER if member.role is MemberRole.LEARNER else MemberRole.JOINING
+    added = Member(situation.new_id, "", new_urls, (), role)
     return after.with_member(added), added.id
 
 

@@ -24,14 +24,14 @@ class SpaceAlarm:
         share = config.SPACE_REGAINED_SHARE if self._lacks_space else 1.0
         self._lacks_space = (
             space.used_bytes > share * self.quota_bytes
-            or share * space.room_bytes < spare_room
+            or share * space.available_bytes < spare_room
             or share * space.free_bytes < spare_disk
         )
 
     def check_after_s(self, space: Space) -> float:
         """Return when to look again: before a fast disk could take half of what is left."""
-        room_bytes = min(space.free_bytes, space.room_bytes)
-        soon_s = config.SPACE_CHECK_S * room_bytes / (2 * config.SPARE_ROOM_BYTES)
+        available_bytes = min(space.free_bytes, space.available_bytes)
+        soon_s = config.SPACE_CHECK_S * available_bytes / (2 * config.SPARE_ROOM_BYTES)
         return min(config.SPACE_CHECK_S, max(soon_s, config.SPACE_CHECK_MIN_S))
 
     def order(self, *, raised: bool) -> None:

@@ -11,7 +11,7 @@ from raftd.node.membership import Membership
 from raftd.peers.bootstrap import address_of
 from raftd.shared.log import get_logger
 from raftd.store import ClusterIdentity, Member, MemberRole, Store, StoreRefused
-from raftd.store.files.directory import ALONE_FILE, sync_directory
+from raftd.store.files.directory import FORCED_NEW_CLUSTER_FILE, sync_directory
 from raftd.store.meta.membership import encode_membership
 
 log = get_logger()
@@ -24,7 +24,7 @@ def force_new_cluster(store: Store) -> None:
 
     Does nothing if there are no others, or if it has been done before and the flag was left where it was.
     Raises StoreRefused if a majority can be reached."""
-    mark = store.directory / ALONE_FILE
+    mark = store.directory / FORCED_NEW_CLUSTER_FILE
     if mark.exists():
         log.warning(
             "--force-new-cluster has no effect any more: remove it; a start without it allows the next use"
@@ -42,7 +42,7 @@ def force_new_cluster(store: Store) -> None:
     lost = [member for member in cluster.members if member.id != member_id]
     for member in lost:
         cluster = cluster.without(member.id)
-    cluster = cluster.with_member(replace(me, part=MemberRole.VOTER))
+    cluster = cluster.with_member(replace(me, role=MemberRole.VOTER))
     term = recovered.hard_state.term + 1
     entry = Entry(store.position.last_index + 1, term, EntryKind.MEMBERSHIP, encode_membership(cluster))
     store.write_log([(HardState(term, None), [entry])])
@@ -59,13 +59,13 @@ def force_new_cluster(store: Store) -> None:
 
 def allow_next_use(store: Store) -> None:
     """Note that the node was started without the flag."""
-    (store.directory / ALONE_FILE).unlink(missing_ok=True)
+    (store.directory / FORCED_NEW_CLUSTER_FILE).unlink(missing_ok=True)
 
 
 def _check_that_majority_is_lost(cluster: ClusterIdentity, me: Member) -> None:
     others = [member for member in cluster.members if member.id in cluster.voters and member.id != me.id]
     there = [member.name for member in others if any(map(_answers, member.peer_urls))]
-    if len(there) + (me.part is MemberRole.VOTER) >= majority(len(cluster.voters)):
+    if len(there) + (me.role is MemberRole.VOTER) >= majority(len(cluster.voters)):
         raise StoreRefused(
             f"--force-new-cluster would lose data: {', '.join(there)} can be reached, so the majority is not "
             "lost; start this member without it"

@@ -16,7 +16,7 @@ from raftd.peers.bootstrap import Dial, address_of
 from raftd.peers.joining import ask_members
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
-from raftd.store.salvage import forget, member_id_of
+from raftd.store.salvage import member_id_of, schedule_wipe
 
 log = get_logger()
 
@@ -49,6 +49,6 @@ async def replaced(configuration: NodeConfiguration, dial: Dial, reason: str) ->
             EVENT, reason=f"run `clientctl member replace {configuration.name}`, or upgrade the leader"
         )
         await trio.sleep(config.JOIN_TIMEOUT_S)
-    await trio.to_thread.run_sync(forget, directory)
+    await trio.to_thread.run_sync(schedule_wipe, directory)
     log.warning("this member begins anew, without its old data", member=f"{reply.id:x}")
     return replace(configuration, initial_cluster_state="existing", restore=None)

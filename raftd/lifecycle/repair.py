@@ -61,5 +61,5 @@ def loss_in(error: BaseException) -> Damaged | None:
 def other_members(store: Store) -> tuple[Member, ...]:
     """Return the other members, as far as this node's data still tell. Raises CorruptRecord."""
     with store.read() as reader:
-        membership = Membership(store.first_cluster(), StateMachine(), reader)
+        membership = Membership(store.initial_cluster(), StateMachine(), reader)
     return tuple(member for member in membership.members if member.id != store.identity.member_id)

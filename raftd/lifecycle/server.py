@@ -65,7 +65,7 @@ from raftd.shared.transport.service import Service
 from raftd.snapshots.defragmenter import Defragmenter
 from raftd.snapshots.fetcher import SnapshotFetcher
 from raftd.snapshots.sender import CopySender
-from raftd.store import ClusterIdentity, Recovered, Store, StoreRefused, concerns_all_data
+from raftd.store import ClusterIdentity, Recovered, Store, StoreRefused, is_fatal_store_error
 from raftd.watch.publisher import Publisher
 
 log = get_logger()
@@ -173,7 +173,7 @@ class Server:
         )
 
     def _space_alarm(self) -> SpaceAlarm:
-        return SpaceAlarm(min(self._config.quota_bytes, self._store.most_bytes))
+        return SpaceAlarm(min(self._config.quota_bytes, self._store.capacity_bytes))
 
     async def run(self, daemon: Daemon, monitoring: Monitoring) -> None:
         """Serve until asked to stop, then stop in order."""
@@ -188,7 +188,7 @@ class Server:
                 *(*duties, self._renewals, self._questions, self._publisher, self._pacing),
                 *(self._copies, self._fetcher, self._defragmenter, self._token_renewals),
             ):
-                nursery.start_soon(supervise, part.run, concerns_all_data)
+                nursery.start_soon(supervise, part.run, is_fatal_store_error)
             self._peer_service.parts = MemberParts(
                 self._links,
                 self._writes,

@@ -124,7 +124,7 @@ def _open_store(configuration: NodeConfiguration) -> Store:
         elif store.has_log:
             force_new_cluster(store)
     except BaseException:
-        store.give_up()
+        store.abandon()
         raise
     return store
 

@@ -119,8 +119,8 @@ class NodeMetrics:
             yield counter(f"raftd_{name}_total", about, counted[name])
 
     def _data(self) -> Iterator[Metric]:
-        node, tallies = self._node, self._store.state.tallies
-        yield gauge("etcd_debugging_mvcc_keys_total", "Keys.", tallies["keys"].keys)
+        node, checksums = self._node, self._store.state.checksums
+        yield gauge("etcd_debugging_mvcc_keys_total", "Keys.", checksums["keys"].keys)
         yield gauge("etcd_debugging_mvcc_current_revision", "The store's revision.", node.revision)
         compacted = max(0, node.tables.compacted_revision)
         yield gauge("etcd_debugging_mvcc_compact_revision", "History goes back to this.", compacted)
@@ -130,8 +130,10 @@ class NodeMetrics:
         yield gauge("raftd_nospace", about, self._alarms.own.is_raised)
         about = "Whether this member has the alarm CORRUPT: its data differ from the others'."
         yield gauge("raftd_corrupt", about, self._alarms.own_data.is_raised)
-        yield gauge("raftd_leases", "Leases.", tallies["leases"].keys)
-        yield gauge("raftd_sessions", "Sessions of clients, kept for exactly-once.", tallies["sessions"].keys)
+        yield gauge("raftd_leases", "Leases.", checksums["leases"].keys)
+        yield gauge(
+            "raftd_sessions", "Sessions of clients, kept for exactly-once.", checksums["sessions"].keys
+        )
 
     def _clients(self) -> Iterator[Metric]:
         reads = self._node.reads

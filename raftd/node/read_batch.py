@@ -11,7 +11,7 @@ from raftd.node.read_queue import R, Read
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.http2.chunks import Chunks, Serialized
-from raftd.store import CONCERNS_ALL_DATA, AppliedView, CorruptRecord, ReadTransaction, WriteTransaction
+from raftd.store import FATAL_STORE_ERRORS, AppliedView, CorruptRecord, ReadTransaction, WriteTransaction
 
 T = TypeVar("T", ReadTransaction, WriteTransaction, AppliedView)
 
@@ -65,7 +65,7 @@ class ReadBatch:
         except CorruptRecord as damaged:
             self.damaged = damaged
             return Status(*errors.WRONG_DATA)
-        except CONCERNS_ALL_DATA:
+        except FATAL_STORE_ERRORS:
             raise
         except Exception as error:
             # Without an answer its client would ask the next node, and end that one too.

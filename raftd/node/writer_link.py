@@ -43,7 +43,7 @@ class WriterThread:
         go_on: Callable[[WriteTransaction], bool] = lambda _: False,
     ) -> None:
         """The arguments are those of `Writer`."""
-        self._writer = Writer(store, apply, done, go_on=go_on)
+        self._writer = Writer(store, apply, done, background_step=go_on)
         self.submit = self._writer.submit
 
     async def close(self) -> bool:

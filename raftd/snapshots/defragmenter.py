@@ -16,7 +16,7 @@ from raftd.snapshots.compact_copy import copy_into
 from raftd.snapshots.fetcher import SnapshotFetcher
 from raftd.store import ReadTransaction, Store
 from raftd.store.files.directory import SNAPSHOT_PART_FILE
-from raftd.store.snapshot import make_ready
+from raftd.store.snapshot import stage_snapshot
 
 log = get_logger()
 
@@ -56,7 +56,7 @@ class Defragmenter:
             if self._is_replacing():
                 raise Status(*_BUSY, outcome=errors.NOT_DONE_OUTCOME)
             async with self._fetcher.writing:
-                with trimming.pinned_unless_failed(self, trimming.committed_index):
+                with trimming.pinned_unless_failed(self, trimming.flushed_index):
                     index = await trio.to_thread.run_sync(self._write_copy)
         log.info("defragmented", size_bytes=space.size_bytes, used_bytes=space.used_bytes, index=index)
         self._is_done.set()
@@ -100,7 +100,7 @@ class Defragmenter:
             copy = copy_into(store, file)
         term = self._node.tables.term_at(copy.last_index)
         assert term is not None, f"entry {copy.last_index} was applied long ago"
-        check = partial(make_ready, store.directory, TABLES, store.identity.member_id)
+        check = partial(stage_snapshot, store.directory, TABLES, store.identity.member_id)
         check(copy.last_index, term, copy.crc)
         return copy.last_index
 

@@ -16,7 +16,7 @@ from raftd.shared.transport.stream import StreamEnded
 from raftd.snapshots.compact_copy import missing_bytes
 from raftd.store import Store, StoreRefused
 from raftd.store.files.directory import CORRUPT_FILE, SNAPSHOT_PART_FILE, sync_data
-from raftd.store.snapshot import make_ready
+from raftd.store.snapshot import stage_snapshot
 
 log = get_logger()
 
@@ -119,7 +119,7 @@ class SnapshotFetcher:
         head, store, trimming = self._head, self._store, self._store.trimming
         self._head, self.received_bytes = peer_pb2.SnapshotPart(), 0
         check = partial(
-            make_ready,
+            stage_snapshot,
             store.directory,
             TABLES,
             store.identity.member_id,

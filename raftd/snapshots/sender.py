@@ -114,7 +114,7 @@ class CopySender:
         read = Read(_nothing, linearizable=False, min_applied_index=self._node.tables.applied_index)
         await answered(self._node.read, read)
         trimming = self._store.trimming
-        with trimming.pinned_unless_failed(self, trimming.committed_index):
+        with trimming.pinned_unless_failed(self, trimming.flushed_index):
             copy = await trio.to_thread.run_sync(make_copy, self._store)
             last_term = self._node.tables.term_at(copy.last_index)
             if last_term is None:

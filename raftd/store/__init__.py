@@ -10,7 +10,7 @@ A tour, in the order in which a start meets the modules:
 `records`      the bytes: msgpack with a format version and a CRC; the log's CRCs form a chain.
 `membership`   who the members are, and the entry at index 1.
 `state`        the other records of `meta`: identity, term and vote, applied index with the tallies.
-`tally`        key count and additive hash per table, which notice what is missing.
+`checksum`        key count and additive hash per table, which notice what is missing.
 `memtable`     what has been applied to a table and LMDB does not have yet.
 `frozen`       the same on its way to LMDB.
 `journal`      changes that are durable after one sync.
@@ -36,7 +36,7 @@ newer format, `Damaged`) and `Fenced`.
 
 from raftd.store.errors import CorruptRecord, Damaged, Fenced, StoreRefused
 from raftd.store.files.disk_usage import Space
-from raftd.store.files.storage_errors import CONCERNS_ALL_DATA, concerns_all_data
+from raftd.store.files.storage_errors import FATAL_STORE_ERRORS, is_fatal_store_error
 from raftd.store.jobs import AppliedEntries, Flushed, Logged, WriteJob
 from raftd.store.log.entries import Trimmed
 from raftd.store.meta.membership import ClusterIdentity, Member, MemberRole, form_cluster
@@ -47,7 +47,7 @@ from raftd.store.verify import Verification, verify
 from raftd.store.writer import Writer
 
 __all__ = [
-    "CONCERNS_ALL_DATA",
+    "FATAL_STORE_ERRORS",
     "AppliedEntries",
     "AppliedView",
     "ClusterIdentity",
@@ -69,7 +69,7 @@ __all__ = [
     "WriteJob",
     "WriteTransaction",
     "Writer",
-    "concerns_all_data",
     "form_cluster",
+    "is_fatal_store_error",
     "verify",
 ]

@@ -20,18 +20,18 @@ from typing import Generic, TypeVar
 from raftd.core.messages import Entry
 from raftd.store.jobs import AppliedEntries, Flushed, Report, WriteJob, take
 from raftd.store.limits import (
-    APPLY_COMMIT_EARLIEST,
     APPLY_PAUSE_MS,
-    MAX_JOBS_PER_COMMIT,
+    BACKGROUND_FLUSH_ROWS,
+    BACKGROUND_FLUSH_ROWS_WITHOUT_READERS,
+    BACKGROUND_STEP_INTERVAL_S,
+    EARLY_WRITE_ROWS,
+    FLUSH_MIN_DELAY_FRACTION,
+    MAX_JOBS_PER_BATCH,
     MAX_QUEUED_JOBS,
-    MAX_UNCOMMITTED_BYTES,
-    MAX_UNCOMMITTED_ROWS,
-    MIN_UNCOMMITTED_BYTES,
-    ROWS_HANDED_OVER,
-    ROWS_OF_STEPS,
-    ROWS_OF_STEPS_UNREAD,
-    STEP_INTERVAL_S,
-    UNCOMMITTED_PART,
+    MAX_UNFLUSHED_BYTES,
+    MAX_UNFLUSHED_ROWS,
+    MIN_UNFLUSHED_BYTES,
+    UNFLUSHED_DISK_DIVISOR,
 )
 from raftd.store.reports import LogProgress, Reports
 from raftd.store.store import Store
@@ -74,16 +74,17 @@ class Applier(Generic[T]):
         reports: Reports[T],
         log_progress: LogProgress,
         commit_delay_s: float,
-        go_on: Callable[[WriteTransaction], bool],
+        background_step: Callable[[WriteTransaction], bool],
     ) -> None:
-        """`go_on` takes a step of what `apply` has left to do later. It returns True if there is more."""
+        """`background_step` takes a step of what `apply` has left to do later. It returns True if there is
+        more."""
         self._reports = reports
         reports.end_threads.append(partial(self.submit, None))
         self._log_progress = log_progress
         self._store = store
         self._apply = apply
         self._commit_delay_s = commit_delay_s
-        self._go_on = go_on
+        self._background_step = background_step
         self._is_unfinished = True
         """True if something is left to do; an earlier run may have left it."""
         self._step_rows = 0
@@ -100,14 +101,14 @@ class Applier(Generic[T]):
         self._applied_index = store.state.applied_index
         self._log_jobs_before = 0
         self._for_lmdb: queue.SimpleQueue[TableChanges | _Commit | None] = queue.SimpleQueue()
-        """Bounded like the uncommitted rows, by MAX_UNCOMMITTED_ROWS, which is checked between two jobs."""
+        """Bounded like the uncommitted rows, by MAX_UNFLUSHED_ROWS, which is checked between two jobs."""
         self._commit: _Commit | None = None
         """The commit that is under way."""
         # Changes that are applied and not part of it:
         self._handed_over: list[TableChanges] = []
         self._uncommitted_bytes = self._uncommitted_rows = 0
-        of_disk = max(store.space().disk_bytes // UNCOMMITTED_PART, MIN_UNCOMMITTED_BYTES)
-        self._max_uncommitted_bytes = min(of_disk, MAX_UNCOMMITTED_BYTES)
+        of_disk = max(store.space().disk_bytes // UNFLUSHED_DISK_DIVISOR, MIN_UNFLUSHED_BYTES)
+        self._max_uncommitted_bytes = min(of_disk, MAX_UNFLUSHED_BYTES)
         self._commit_due: float | None = None
         """A time of the monotonic clock; None while there is nothing to commit."""
         self._is_commit_wanted = False
@@ -144,7 +145,7 @@ class Applier(Generic[T]):
         """Take jobs as `take` does. If nobody waits for them, more may gather first, and whoever answers the
         clients has the processor for itself."""
         goes_on = take(self._jobs, jobs, self._wakes_at())
-        may_wait = jobs and len(jobs) < MAX_JOBS_PER_COMMIT and all(job.work.deferred for job in jobs)
+        may_wait = jobs and len(jobs) < MAX_JOBS_PER_BATCH and all(job.work.deferred for job in jobs)
         if goes_on and may_wait:
             self._awaited.wait(APPLY_PAUSE_MS / 1000)
             self._awaited.clear()
@@ -168,7 +169,7 @@ class Applier(Generic[T]):
                 if job.work.read is not None:
                     job.work.read(self._transaction)
                     self._hand_over_parts()
-                    self._transaction.forget_reads()
+                    self._transaction.trim_read_cache()
 
     def _is_step_due(self, is_busy: bool) -> bool:
         """Entries come first, but something is done in any case. An entry that was just applied may be the
@@ -186,22 +187,24 @@ class Applier(Generic[T]):
     def _has_taken_steps(self) -> bool:
         """True if what was left to do has changed so much that it is to be committed: a read, which waits for
         a commit too, would take long."""
-        return self._step_rows >= (ROWS_OF_STEPS if self._has_readers else ROWS_OF_STEPS_UNREAD)
+        return self._step_rows >= (
+            BACKGROUND_FLUSH_ROWS if self._has_readers else BACKGROUND_FLUSH_ROWS_WITHOUT_READERS
+        )
 
     def _continue(self) -> None:
         with self._store.storage_errors:
             self._transaction.begin_entry()
             before = self._transaction.changes
-            self._is_unfinished = self._go_on(self._transaction)
+            self._is_unfinished = self._background_step(self._transaction)
             self._step_rows += self._transaction.changes - before
-            self._next_step_at = time.monotonic() + STEP_INTERVAL_S
+            self._next_step_at = time.monotonic() + BACKGROUND_STEP_INTERVAL_S
             self._hand_over_parts()
         if self._transaction.changes:
             self._set_commit_due()
 
     def _set_commit_due(self) -> None:
         if self._commit_due is None:
-            delay_s = self._commit_delay_s * random.uniform(APPLY_COMMIT_EARLIEST, 1)
+            delay_s = self._commit_delay_s * random.uniform(FLUSH_MIN_DELAY_FRACTION, 1)
             self._commit_due = time.monotonic() + delay_s
 
     def _execute_entry(self, entry: Entry) -> tuple[Entry, T]:
@@ -213,8 +216,8 @@ class Applier(Generic[T]):
         self._uncommitted_bytes += len(entry.payload)
         if (
             self._has_readers
-            and self._transaction.changes >= ROWS_HANDED_OVER
-            and (many := self._transaction.freeze(ROWS_HANDED_OVER))
+            and self._transaction.changes >= EARLY_WRITE_ROWS
+            and (many := self._transaction.freeze(EARLY_WRITE_ROWS))
         ):
             self._hand_over(many)
         return entry, result
@@ -252,7 +255,7 @@ class Applier(Generic[T]):
     def _has_too_much(self) -> bool:
         return (
             self._uncommitted_bytes >= self._max_uncommitted_bytes
-            or self._uncommitted_rows + self._transaction.changes >= MAX_UNCOMMITTED_ROWS
+            or self._uncommitted_rows + self._transaction.changes >= MAX_UNFLUSHED_ROWS
         )
 
     def _is_commit_due(self) -> bool:
@@ -266,7 +269,7 @@ class Applier(Generic[T]):
     def _begin_commit(self) -> None:
         self._hand_over(self._transaction.freeze())
         self._commit = _Commit(self._handed_over, self._applied_index, self._log_jobs_before)
-        if self._uncommitted_rows >= ROWS_HANDED_OVER:
+        if self._uncommitted_rows >= EARLY_WRITE_ROWS:
             self._commit.is_awaited.set()  # the next job may be far off, and these rows take memory
         self._for_lmdb.put(self._commit)
         self._handed_over = []
@@ -279,7 +282,7 @@ class Applier(Generic[T]):
         commit.ended.wait()
         if not self._reports.has_failed:
             with self._store.storage_errors:
-                self._transaction.take_up(commit.changes)
+                self._transaction.mark_flushed(commit.changes)
             self._commit = None
 
     def _commit_rest(self) -> None:
@@ -290,7 +293,7 @@ class Applier(Generic[T]):
 
     # The commit thread.
 
-    def run_commits(self) -> None:
+    def run_flushes(self) -> None:
         while (work := self._for_lmdb.get()) is not None:
             try:
                 if isinstance(work, _Commit):
@@ -310,7 +313,7 @@ class Applier(Generic[T]):
     def _finish(self, commit: _Commit) -> None:
         if self._log_progress.wait(commit.log_jobs_before):
             with self._store.storage_errors:
-                self._store.commit(commit.applied_index)
+                self._store.flush(commit.applied_index)
             self._reports.report([Flushed(commit.applied_index)])
 
 

@@ -16,7 +16,7 @@ def fill(store: Store, rows: Iterable[Mapping[str, dict[bytes, Any]]]) -> None:
         with store.storage_errors:
             for tables in rows:
                 store.write({table: ImmutableMemtable(new, {}, {}) for table, new in tables.items()})
-            store.commit(store.state.applied_index)
+            store.flush(store.state.applied_index)
     except BaseException:
         store.abort()
         raise
@@ -41,5 +41,5 @@ def rewrite(store: Store, step: Callable[[WriteTransaction], int]) -> int:
 def _commit(store: Store, transaction: WriteTransaction) -> None:
     changes = transaction.freeze()
     store.write(changes)
-    store.commit(store.state.applied_index)
-    transaction.take_up([changes])
+    store.flush(store.state.applied_index)
+    transaction.mark_flushed([changes])

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
 from raftd.core.messages import Entry, HardState
-from raftd.store.limits import MAX_JOBS_PER_COMMIT
+from raftd.store.limits import MAX_JOBS_PER_BATCH
 from raftd.store.tables.transaction import WriteTransaction
 
 T = TypeVar("T")
@@ -69,7 +69,7 @@ def take(jobs: "queue.SimpleQueue[J | None]", taken: list[J], until: float | Non
         job = jobs.get(timeout=None if until is None else max(0.0, until - time.monotonic()))
         while job is not None:
             taken.append(job)
-            if len(taken) == MAX_JOBS_PER_COMMIT:
+            if len(taken) == MAX_JOBS_PER_BATCH:
                 return True
             job = jobs.get_nowait()
     except queue.Empty:

@@ -6,7 +6,7 @@ MAP_SIZE_BYTES: Final = 1 << 40
 """Address space for the database, reserved once and never changed (hazard 65). It costs neither memory nor
 disk; it lies far above any quota, so that the quota is met first."""
 
-LEAST_MAP_BYTES: Final = 1 << 30
+MIN_MAP_BYTES: Final = 1 << 30
 """Where a process has few addresses, the map is smaller, down to this."""
 
 LOG_MAP_PARTS: Final = 4
@@ -17,7 +17,7 @@ larger, and these leave room for a copy of another member's."""
 MAP_USED_SHARE: Final = 7 / 8
 """Of a smaller map the data may take this part: above it the member lacks space, and no write fails."""
 
-ROOM_BYTES: Final = 1 << 20
+PREALLOCATE_BYTES: Final = 1 << 20
 """The journal's file grows by so much at a time, until it has its full length: some 10 ms on a slow disk."""
 
 JOURNAL_BYTES: Final = 4 << 20
@@ -43,14 +43,14 @@ MAX_TABLES: Final = 32
 MAX_QUEUED_JOBS: Final = 65_536
 """The node bounds what it has outstanding far below this; reaching it is a programmer's mistake."""
 
-MAX_JOBS_PER_COMMIT: Final = 1024
+MAX_JOBS_PER_BATCH: Final = 1024
 """Jobs of one group commit of the log, however many more are waiting."""
 
-APPLY_COMMIT_DELAY_MS: Final = 10000
+FLUSH_DELAY_MS: Final = 10000
 """Applied entries may lie uncommitted for so long if no read or watch asks for them. The longer, the more
 puts share the pages that a commit writes, and the more a restart applies again."""
 
-APPLY_COMMIT_EARLIEST: Final = 0.6
+FLUSH_MIN_DELAY_FRACTION: Final = 0.6
 """The part of this delay after which a commit may come; when it does is left to chance. A commit writes many
 pages, for which the log's syncs have to wait, and the members of a cluster, which have the same load, must
 not do that at the same time: while a majority has no commit, writes go on."""
@@ -59,35 +59,35 @@ APPLY_PAUSE_MS: Final = 20
 """Entries for whose results nobody waits are gathered for so long before they are applied: many together cost
 a third of what they cost one by one. This bounds what a new leader has to catch up."""
 
-MAX_UNCOMMITTED_BYTES: Final = 32 << 20
-MAX_UNCOMMITTED_ROWS: Final = 262_144
+MAX_UNFLUSHED_BYTES: Final = 32 << 20
+MAX_UNFLUSHED_ROWS: Final = 262_144
 """Bounds for applied entries that are not committed: bytes of entries, and rows of tables. While so much is
 being committed, as much again may gather."""
-UNCOMMITTED_PART: Final = 64
-MIN_UNCOMMITTED_BYTES: Final = 4 << 20
+UNFLUSHED_DISK_DIVISOR: Final = 64
+MIN_UNFLUSHED_BYTES: Final = 4 << 20
 """On a small disk such a part of it, but no less than this, is the bound for bytes: the log has to keep those
 entries."""
 
-ROWS_HANDED_OVER: Final = 8192
+EARLY_WRITE_ROWS: Final = 8192
 """If somebody reads, so many changed rows of a table are given to LMDB without waiting for the commit,
 because that reader will wait for it. Otherwise all rows are given together, which costs half as much: sorted
 they lie closer, and rows that change again are written once."""
 
-ROWS_OF_STEPS: Final = 3072
-ROWS_OF_STEPS_UNREAD: Final = 49_152
+BACKGROUND_FLUSH_ROWS: Final = 3072
+BACKGROUND_FLUSH_ROWS_WITHOUT_READERS: Final = 49_152
 """What entries have left to do later is committed whenever it has changed so many rows: some 10 ms, for which
 a read may have to wait; or more if nobody reads, because commits cost other writes time."""
 
-STEP_INTERVAL_S: Final = 0.05
+BACKGROUND_STEP_INTERVAL_S: Final = 0.05
 """So often a step is taken of what is left to do later, however many entries come meanwhile."""
 
 ROWS_PER_PART: Final = 32_768
 """An entry that changes more rows hands them over in parts while it is being applied."""
 
-KEYS_SORTED_AT_ONCE: Final = 4096
+SORT_CHUNK_KEYS: Final = 4096
 """Sorting so many takes some 2 ms, during which no other thread can run."""
 
-LOOKS_WITHOUT_ORDER: Final = 4
+MAX_UNSORTED_SCANS: Final = 4
 """So often all uncommitted rows are gone through for those between two keys; to sort them takes some five
 times as long."""
 
@@ -109,10 +109,10 @@ MAX_CACHED_BLOCKS: Final = 128
 MAX_CACHED_ROWS: Final = 32_768
 """Decoded rows that gets share: some 10 MB with usual keys, 25 MB with the longest."""
 
-ROWS_OPENED_FIRST: Final = 128
+FIRST_DECODE_ROWS: Final = 128
 """Rows of a counted table, which are small, that a scan opens first. In other tables it begins with one."""
-ROWS_OPENED_TOGETHER: Final = 256
-BYTES_OPENED_TOGETHER: Final = 1 << 20
+MAX_DECODE_ROWS: Final = 256
+MAX_DECODE_BYTES: Final = 1 << 20
 """A scan opens ever more rows at a time, up to these bounds: together they cost a third of what they cost one
 by one, but its caller may want only the first. Rows that suddenly are larger may exceed the second bound
 once."""
@@ -128,13 +128,13 @@ snapshot."""
 MAX_LOG_BYTES: Final = 256 << 20
 """With more in the log, fewer entries stay."""
 
-ENTRIES_TRIMMED_TOGETHER: Final = 64
+TRIM_BATCH_ENTRIES: Final = 64
 """Some 0.2 ms of the thread that writes the log, between two writes."""
 
 READERS_CHECK_S: Final = 60.0
 """So often LMDB forgets readers whose process was killed: the pages that they saw could not be used again."""
 
-BYTES_READ_TOGETHER: Final = 1 << 20
+CRC_CHUNK_BYTES: Final = 1 << 20
 """Bytes of a file whose CRC is computed in one call."""
 
 MAX_ENTRIES_PER_LOAD: Final = 4096
@@ -145,7 +145,7 @@ ENTRY_OVERHEAD_BYTES: Final = 32
 MAX_PROBLEMS: Final = 100
 """Corrupt records that one scrub names before it gives up."""
 
-LITTLE_SPACE_BYTES: Final = 16 << 20
+LOW_SPACE_BYTES: Final = 16 << 20
 """With less than this free, a fenced member also says how much is free."""
 
 DATABASES_PER_MEMORY: Final = 4

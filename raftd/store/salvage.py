@@ -29,7 +29,7 @@ def member_id_of(directory: Path) -> int | None:
     return None
 
 
-def forget(directory: Path) -> None:
+def schedule_wipe(directory: Path) -> None:
     """Have the next start remove all data and begin with an empty directory."""
     (directory / FIRST_START_FILE).touch(mode=0o600)
     sync_directory(directory)

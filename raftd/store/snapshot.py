@@ -15,15 +15,15 @@ import lmdb
 from raftd.store.errors import CorruptRecord, StoreRefused
 from raftd.store.files.directory import (
     DATA_FILE,
-    EXTENT_SUFFIX,
     READERS_SUFFIX,
+    SIZE_SUFFIX,
     SNAPSHOT_FILE,
     SNAPSHOT_PART_FILE,
     refused_on_error,
     sync_directory,
 )
 from raftd.store.files.environment import Environment
-from raftd.store.limits import BYTES_READ_TOGETHER, MAP_SIZE_BYTES, ROWS_PER_CALL
+from raftd.store.limits import CRC_CHUNK_BYTES, MAP_SIZE_BYTES, ROWS_PER_CALL
 from raftd.store.meta.persistent_state import (
     SNAPSHOT_KEY,
     STATE_KEY,
@@ -34,7 +34,7 @@ from raftd.store.meta.persistent_state import (
 from raftd.store.tables.checksum import HASH_MODULUS, TableChecksum
 from raftd.store.tables.row_encoding import checked_crcs, columns
 
-_BESIDE = (READERS_SUFFIX, EXTENT_SUFFIX)
+_BESIDE = (READERS_SUFFIX, SIZE_SUFFIX)
 
 
 def copy_tables(environment: Environment, descriptor: int) -> int:
@@ -50,13 +50,13 @@ def crc_of_file(path: Path, checkpoint: Callable[[], None] = lambda: None) -> in
     """Return the CRC-32C of a file's content. `checkpoint` is called between blocks, and may raise."""
     crc = 0
     with path.open("rb") as file:
-        while data := file.read(BYTES_READ_TOGETHER):
+        while data := file.read(CRC_CHUNK_BYTES):
             checkpoint()
             crc = google_crc32c.extend(crc, data)
     return crc
 
 
-def make_ready(
+def stage_snapshot(
     directory: Path,
     tables: Sequence[str],
     member_id: int,
@@ -75,13 +75,13 @@ def make_ready(
         raise StoreRefused("the snapshot is not as it was sent")
     copy = Environment(directory, SNAPSHOT_PART_FILE, tables, MAP_SIZE_BYTES)
     try:
-        transaction = copy.begun()
+        transaction = copy.write_transaction()
         copy.open_tables(transaction)
         state = read_state(copy.get_meta(transaction, STATE_KEY), tables)
         if state.applied_index != index:
             raise StoreRefused(f"the snapshot goes up to entry {state.applied_index}, not {index}")
         for table in tables:
-            _check_table(copy, transaction, table, state.tallies[table], checkpoint)
+            _check_table(copy, transaction, table, state.checksums[table], checkpoint)
         state.member_id = member_id
         copy.put_meta(transaction, STATE_KEY, state.sealed())
         copy.put_meta(transaction, SNAPSHOT_KEY, sealed_snapshot(index, term))
@@ -122,7 +122,7 @@ def is_ready(directory: Path) -> bool:
     return (directory / SNAPSHOT_FILE).exists()
 
 
-def put_in_place(directory: Path) -> None:
+def install_staged(directory: Path) -> None:
     """Replace the tables by a snapshot that lies ready, if there is one. To be called while no database is
     open; the log is made to fit when it is loaded."""
     with refused_on_error(directory):

@@ -27,9 +27,9 @@ from raftd.store.files.directory import (
     begin_first_start,
     empty,
     end_first_start,
-    followed,
     prepare_directory,
     refused_on_error,
+    resolve_symlink,
     sync_directory,
 )
 from raftd.store.files.disk_usage import Space
@@ -41,10 +41,10 @@ from raftd.store.log.entries import (
     POSITION_KEY,
     LogPosition,
     append_entries,
-    begin_after,
     load_entries,
     read_entries,
     read_position,
+    reset_to_snapshot,
     trim_entries,
 )
 from raftd.store.log.journal import Journal
@@ -68,7 +68,7 @@ from raftd.store.meta.persistent_state import (
     sealed_hard_state,
     sealed_identity,
 )
-from raftd.store.snapshot import put_in_place
+from raftd.store.snapshot import install_staged
 from raftd.store.tables.immutable_memtable import TableChanges
 from raftd.store.tables.row_counts import Blocks
 from raftd.store.tables.transaction import ReadTransaction, WriteTransaction
@@ -142,7 +142,7 @@ class Store:
         does not take. Raises `StoreRefused` (with it `CorruptRecord`) or `Fenced`, each with one line of
         text.
         """
-        directory = followed(Path(directory))
+        directory = resolve_symlink(Path(directory))
         prepare_directory(directory)
         with ExitStack() as opened:
             lock = DirectoryLock(directory)
@@ -152,7 +152,7 @@ class Store:
                 mark.check()
             begin_first_start(directory)
             is_new = not (directory / LOG_FILE).exists()
-            put_in_place(directory)
+            install_staged(directory)
             log = Environment(directory, LOG_FILE, (LOG,), map_size, LOG_MAP_PARTS)
             opened.callback(log.close)
             journal = Journal(directory)
@@ -172,7 +172,7 @@ class Store:
         self._log_writes.close()
         self._lock.release()
 
-    def give_up(self) -> None:
+    def abandon(self) -> None:
         """Close after a start that has failed before anybody heard of this member. A directory that was empty
         is so again."""
         self.data.close()
@@ -254,7 +254,7 @@ class Store:
         """Record that the membership entry is applied. It changes no table."""
         if self.state.applied_index < BOOTSTRAP_INDEX and self.has_log:
             with self.storage_errors:
-                self.commit(BOOTSTRAP_INDEX)
+                self.flush(BOOTSTRAP_INDEX)
 
     def recover(self) -> Recovered:
         """Return term, vote and the log after the applied index, each record checked. Raises
@@ -279,7 +279,7 @@ class Store:
                 cluster=read_cluster(reader.get_record(META, CLUSTER_KEY)),
             )
 
-    def first_cluster(self) -> ClusterIdentity:
+    def initial_cluster(self) -> ClusterIdentity:
         """Return the members with which this directory began. Raises `CorruptRecord`."""
         with self.read_log() as reader:
             return read_cluster(reader.get_record(META, CLUSTER_KEY))
@@ -289,7 +289,7 @@ class Store:
         (hazard 75)."""
         with self.read_log() as log, self.read() as data:
             expected = [(log, LOG, self.position.last_index - self.position.base_index)]
-            expected += [(data, table, tally.keys) for table, tally in self.state.tallies.items()]
+            expected += [(data, table, checksum.keys) for table, checksum in self.state.checksums.items()]
             for reader, table, count in expected:
                 found = reader.count(table)
                 if found != count:
@@ -310,7 +310,7 @@ class Store:
             with ReadTransaction(environment) as transaction:
                 yield transaction
         except lmdb.Error as error:
-            raise self.storage_errors.verdict(error) from error
+            raise self.storage_errors.classify(error) from error
 
     def load_entries(self, first_index: int, max_bytes: int) -> tuple[int, list[Entry]]:
         """Return the term before `first_index`, and durable entries from there on: at least one if there is
@@ -326,7 +326,7 @@ class Store:
         return min((began_s for began_s in began if began_s is not None), default=None)
 
     @property
-    def most_bytes(self) -> int:
+    def capacity_bytes(self) -> int:
         """The most that the tables may take in this process, whatever the disk has."""
         map_bytes = self.data.map_bytes
         return map_bytes if map_bytes >= MAP_SIZE_BYTES else int(map_bytes * MAP_USED_SHARE)
@@ -352,11 +352,11 @@ class Store:
 
     @property
     def log_commit_due(self) -> float | None:
-        """The time on the monotonic clock when `tidy_log` has something to do, even if nothing more is
+        """The time on the monotonic clock when `maintain_log` has something to do, even if nothing more is
         written."""
         return self._log_writes.commit_due
 
-    def tidy_log(self) -> None:
+    def maintain_log(self) -> None:
         """Do work that the next writes would have to wait for, and trim the log, while nobody waits."""
         with self.storage_errors:
             if self.log_commit_due is not None:
@@ -391,23 +391,23 @@ class Store:
     def write(self, changes: TableChanges) -> None:
         """Give changes of the tables to LMDB; the next `commit` makes them durable. Both belong on one
         thread."""
-        transaction = self.data.begun()
+        transaction = self.data.write_transaction()
         for table, rows in changes.items():
             with transaction.cursor(self.data.handles[table]) as cursor:
-                rows.write(cursor, self.state.tallies[table], self._blocks.get(table))
+                rows.write(cursor, self.state.checksums[table], self._blocks.get(table))
 
-    def commit(self, applied_index: int) -> None:
+    def flush(self, applied_index: int) -> None:
         """Commit the changes that were written, and with them the fact that all entries up to this one are
         applied. The log must have these on disk."""
         assert applied_index <= self.position.last_index, (applied_index, self.position)
         self.state.applied_index = applied_index
-        transaction = self.data.begun()
+        transaction = self.data.write_transaction()
         for table, blocks in self._blocks.items():
             with self._cursors(transaction, table) as (rows, counts):
                 blocks.write(rows, counts)
         self.data.put_meta(transaction, STATE_KEY, self.state.sealed())
         self.data.commit()
-        self.trimming.committed_index = applied_index
+        self.trimming.flushed_index = applied_index
 
     @contextmanager
     def _cursors(
@@ -432,7 +432,7 @@ class Store:
             sync_directory(self.directory)
         with self.storage_errors, self.data.lmdb.begin(write=True) as transaction:
             self.data.open_tables(transaction)
-            filled = self.data.filled_tables(transaction)
+            filled = self.data.nonempty_tables(transaction)
             sealed = self.data.get_meta(transaction, STATE_KEY)
             snapshot = read_snapshot(self.data.get_meta(transaction, SNAPSHOT_KEY))
             for table in self.data.blocks:
@@ -442,16 +442,16 @@ class Store:
         with self.storage_errors:
             with self.log.lmdb.begin(write=True) as transaction:
                 self.log.open_tables(transaction)
-                log_filled = self.log.filled_tables(transaction)
+                log_filled = self.log.nonempty_tables(transaction)
             self._log_writes.recover()
             with self._log_writes.write_and_commit() as changes:
                 self._load_log(changes, [*log_filled, *filled])
-                if snapshot is not None and begin_after(changes, self.position, *snapshot):
+                if snapshot is not None and reset_to_snapshot(changes, self.position, *snapshot):
                     changes.put(META, POSITION_KEY, self.position.sealed())
         if self.position.last_index == 0 and not filled:
             self.state.member_id = self.identity.member_id
             with self.storage_errors:
-                self.commit(0)
+                self.flush(0)
         else:
             self._load_state(sealed)
 
@@ -487,6 +487,6 @@ class Store:
         if applied_index < position.base_index:
             what = f"the log begins after {position.base_index}, beyond the applied index {applied_index}"
             raise CorruptRecord(LOG, "", what)
-        self.trimming.committed_index = applied_index
+        self.trimming.flushed_index = applied_index
         if self.identity.cluster_id is not None:
             self._count_membership_as_applied()

@@ -26,7 +26,7 @@ from raftd.store.meta.persistent_state import (
 from raftd.store.meta.records import decode_entry, log_index, stored_crc
 from raftd.store.store import BOOTSTRAP_INDEX, Store
 from raftd.store.tables.checksum import HASH_MODULUS, TableChecksum
-from raftd.store.tables.row_encoding import crc_of, opened
+from raftd.store.tables.row_encoding import crc_of, decode_row
 from raftd.store.tables.transaction import ReadTransaction
 
 
@@ -55,14 +55,14 @@ class _Scrub:
         self.problems: list[StoreRefused] = []
         self._position: LogPosition | None = None
         self._cluster: ClusterIdentity | None = None
-        self._tallies: dict[str, TableChecksum] = {}
+        self._checksums: dict[str, TableChecksum] = {}
 
     def check_meta(self, log: ReadTransaction, data: ReadTransaction, tables: tuple[str, ...]) -> None:
         try:
             read_identity(log.get_record(META, IDENTITY_KEY))
             self._position = read_position(log.get_record(META, POSITION_KEY))
             state = read_state(data.get_record(META, STATE_KEY), tables)
-            self._tallies = state.tallies
+            self._checksums = state.checksums
             if not self._position.base_index <= state.applied_index <= self._position.last_index:
                 what = f"applied index {state.applied_index} lies outside the log, {self._position}"
                 self._add(CorruptRecord(META, STATE_KEY.decode(), what))
@@ -79,10 +79,10 @@ class _Scrub:
             found.keys += 1
             found.hash += crc_of(record)
             try:
-                opened(table, key, record)
+                decode_row(table, key, record)
             except CorruptRecord as problem:
                 self._add(problem)
-        expected = self._tallies.get(table)
+        expected = self._checksums.get(table)
         if expected is not None and found.keys != expected.keys:
             what = f"{found.keys} keys instead of {expected.keys}"
             self._add(CorruptRecord(table, "", what))

@@ -20,7 +20,7 @@ from typing import Generic, TypeVar
 from raftd.core.messages import Entry
 from raftd.store.applier import Applier, TablesJob
 from raftd.store.jobs import Logged, Report, WriteJob, take
-from raftd.store.limits import APPLY_COMMIT_DELAY_MS, MAX_QUEUED_JOBS
+from raftd.store.limits import FLUSH_DELAY_MS, MAX_QUEUED_JOBS
 from raftd.store.reports import LogProgress, Reports
 from raftd.store.store import Store
 from raftd.store.tables.transaction import WriteTransaction
@@ -38,19 +38,19 @@ class Writer(Generic[T]):
         apply: Callable[[WriteTransaction, Entry], T],
         done: Callable[[list[Report[T]]], None],
         *,
-        go_on: Callable[[WriteTransaction], bool] = lambda _: False,
-        apply_commit_delay_ms: float = APPLY_COMMIT_DELAY_MS,
+        background_step: Callable[[WriteTransaction], bool] = lambda _: False,
+        flush_delay_ms: float = FLUSH_DELAY_MS,
     ) -> None:
         """Start the threads. `apply` is called on one of them; `done` on each, but never on two at a time.
-        Both must not block. `go_on` is called on the thread of `apply` when there is time: it takes a step of
-        what has been left to do later, and returns True if there is more."""
+        Both must not block. `background_step` is called on the thread of `apply` when there is time: it takes
+        a step of what has been left to do later, and returns True if there is more."""
         self._store = store
         self._reports = Reports(done)
         self._log_jobs: queue.SimpleQueue[WriteJob | None] = queue.SimpleQueue()
         self._reports.end_threads.append(partial(self._log_jobs.put, None))
         self._log_progress = LogProgress(self._reports)
         self._applier = Applier(
-            store, apply, self._reports, self._log_progress, apply_commit_delay_ms / 1000, go_on
+            store, apply, self._reports, self._log_progress, flush_delay_ms / 1000, background_step
         )
         # Daemons, so that a sync that hangs for ever does not keep the process from ending (hazard 18).
         self._threads = [
@@ -58,7 +58,7 @@ class Writer(Generic[T]):
             for run, name in (
                 (self._run_log, "store-log"),
                 (self._applier.run, "store-apply"),
-                (self._applier.run_commits, "store-commit"),
+                (self._applier.run_flushes, "store-flush"),
             )
         ]
         for thread in self._threads:
@@ -91,7 +91,7 @@ class Writer(Generic[T]):
                 goes_on = take(self._log_jobs, jobs, self._store.log_commit_due)
                 if jobs:
                     self._write_log(jobs)
-                self._store.tidy_log()
+                self._store.maintain_log()
             if not self._reports.has_failed:
                 self._store.commit_log()
         except Exception as error:

@@ -17,7 +17,7 @@ from raftd.kv.schema.tables import Reader
 from raftd.shared.frontend.watch_rules import METHOD
 from raftd.shared.log import get_logger
 from raftd.shared.pb import rpc_pb2
-from raftd.store import CONCERNS_ALL_DATA
+from raftd.store import FATAL_STORE_ERRORS
 from raftd.watch.hub import Batch, Hub
 
 log = get_logger()
@@ -68,7 +68,7 @@ class EventBuffer:
             return
         try:
             self._add(transaction, applied)
-        except CONCERNS_ALL_DATA:
+        except FATAL_STORE_ERRORS:
             raise
         except Exception as error:  # the entry is applied, whoever watches
             log_failure(f"the events of revision {applied.revision} are read from the tables", error)
@@ -100,7 +100,7 @@ class EventBuffer:
             return
         try:
             self._keep_before(transaction, entry)
-        except CONCERNS_ALL_DATA:
+        except FATAL_STORE_ERRORS:
             raise
         except Exception as error:
             log_failure("who lacks the events that are being compacted is told", error)

@@ -18,7 +18,7 @@ from raftd.kv.schema.log_entry import Applied
 from raftd.node.apply_progress import ApplyProgress
 from raftd.shared import limits
 from raftd.shared.errors import unexpected
-from raftd.store import CONCERNS_ALL_DATA, Store, WriteTransaction
+from raftd.store import FATAL_STORE_ERRORS, Store, WriteTransaction
 from raftd.watch.event_buffer import EventBuffer, from_revision, log_failure, read_batch
 from raftd.watch.hub import Batch, Hub, Limits
 
@@ -100,7 +100,7 @@ class Publisher:
                 continue
             try:
                 batch = await self._next_events(first, last, limiter)
-            except CONCERNS_ALL_DATA:
+            except FATAL_STORE_ERRORS:
                 raise
             except Exception as error:
                 log_failure(BY_ITSELF, error)
@@ -147,7 +147,7 @@ class Publisher:
                             wanted.first, wanted.last, wanted.wants_prev, limiter, wanted.only
                         )
                     await _in_slices(hub.caught_up(wanted, batch))
-                except CONCERNS_ALL_DATA:
+                except FATAL_STORE_ERRORS:
                     raise
                 except Exception as error:
                     cancelled = hub.catch_up_failed(wanted, unexpected(error).text)

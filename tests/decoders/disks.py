@@ -12,7 +12,7 @@ from raftd.store.files.directory import SNAPSHOT_FILE, SNAPSHOT_PART_FILE
 from raftd.store.files.environment import Environment
 from raftd.store.log.journal import Journal
 from raftd.store.meta.records import decode_entry, encode_entry, log_key, seal, unseal
-from raftd.store.snapshot import copy_tables, crc_of_file, make_ready
+from raftd.store.snapshot import copy_tables, crc_of_file, stage_snapshot
 from raftd.store.tables import row_encoding
 from tests.decoders.trial import ClusterUnderTest
 from tests.kv.replica import Replica
@@ -45,7 +45,7 @@ client-transport-security:
 def subjects(folder: Path) -> list[ClusterUnderTest]:
     """`folder` is empty, and holds their files."""
     record, _ = encode_entry(77, ENTRY)
-    (row,), _ = row_encoding.sealed([b"key"], [[1, b"value", {b"a": 2}]])
+    (row,), _ = row_encoding.encode_rows([b"key"], [[1, b"value", {b"a": 2}]])
     return [
         ClusterUnderTest(
             "records of the log", [record], lambda data: decode_entry(300, 77, data), (StoreRefused,), True
@@ -53,7 +53,7 @@ def subjects(folder: Path) -> list[ClusterUnderTest]:
         ClusterUnderTest(
             "rows of tables",
             [row],
-            lambda data: row_encoding.opened("keys", b"key", data),
+            lambda data: row_encoding.decode_row("keys", b"key", data),
             (StoreRefused,),
             True,
         ),
@@ -137,7 +137,7 @@ def _tables_of_a_member(folder: Path) -> ClusterUnderTest:
 
     def take(data: bytes) -> None:
         (receiver / SNAPSHOT_PART_FILE).write_bytes(data)
-        make_ready(receiver, TABLES, 1, 29, 1, crc)
+        stage_snapshot(receiver, TABLES, 1, 29, 1, crc)
         (receiver / SNAPSHOT_FILE).unlink()
 
     return ClusterUnderTest(

@@ -8,15 +8,15 @@ from raftd.store import Store, Writer
 from tests.full_stack.system.seams import product_modules
 
 SHORT_LOG = {
-    "ENTRIES_TRIMMED_TOGETHER": (2, 8),
+    "TRIM_BATCH_ENTRIES": (2, 8),
     "log_cache_bytes": (0, 1000),
-    "apply_commit_delay_ms": (50, 500),
+    "flush_delay_ms": (50, 500),
 }
 """Together these make snapshots necessary."""
 OTHERS = {
     "MAX_PENDING_COMMANDS": (16,),
-    "MAX_UNCOMMITTED_ROWS": (20,),
-    "ROWS_HANDED_OVER": (4,),
+    "MAX_UNFLUSHED_ROWS": (20,),
+    "EARLY_WRITE_ROWS": (4,),
     "SNAPSHOT_MESSAGE_BYTES": (4096,),
     "WATCH_ENTRY_BYTES": (1, 500),
     "WATCH_READ_BYTES": (1, 1000),
@@ -32,7 +32,12 @@ OTHERS = {
     "max_sessions": (3,),
     "session_idle_ms": (2500,),
 }
-ALWAYS = {"ROOM_BYTES": 1 << 17, "JOURNAL_BYTES": 1 << 16, "DEFRAGMENT_GAIN_BYTES": 0, "OTHERS_WELL_S": 0.2}
+ALWAYS = {
+    "PREALLOCATE_BYTES": 1 << 17,
+    "JOURNAL_BYTES": 1 << 16,
+    "DEFRAGMENT_GAIN_BYTES": 0,
+    "OTHERS_WELL_S": 0.2,
+}
 """Small files are quicker, a short journal lets the log's database show its trimming soon, and every
 defragmentation rewrites the tables."""
 
@@ -56,11 +61,11 @@ def set_bound(name: str, value: int) -> None:
 def _commit_each_write() -> None:
     """Keep the journal empty, for it must hold less than the core's cache. The store trims its log only while
     the journal has records, so it is told to."""
-    tidy = Store.tidy_log
+    tidy = Store.maintain_log
 
     def trim_and_tidy(store: Store) -> None:
         store._trim_log()
         tidy(store)
 
     set_bound("MAX_JOURNAL_BYTES", 0)
-    Store.tidy_log = trim_and_tidy
+    Store.maintain_log = trim_and_tidy

@@ -28,7 +28,7 @@ BLANKS = {
     "ms": (5, 20, 60, 150, 400),
     "node": NODES,
     "others": ("all", "all", "nodes", "nodes", "nodes", "proxies", "clients", "leader", "follower"),
-    "thread": ("store-log", "store-apply", "store-apply", "store-commit", "worker"),
+    "thread": ("store-log", "store-apply", "store-apply", "store-flush", "worker"),
     "server": (*NODES, *PROXIES, *PROXIES),
     "user": USERS,
     "area": AREAS,

@@ -86,11 +86,11 @@ def write(
         if number % entries_per_commit == 0:
             changes = transaction.freeze()
             store.write(changes)
-            store.commit(entry.index)
-            transaction.take_up([changes])
+            store.flush(entry.index)
+            transaction.mark_flushed([changes])
         costs.append(Cost(logged - started, applied - logged, thread_time() - applied))
     store.write(transaction.freeze())
-    store.commit(entry.index)
+    store.flush(entry.index)
     transaction.close()
     return costs
 

@@ -57,7 +57,7 @@ class InlineWriter:
             job.read(transaction)
         applied_index = job.committed[-1].index if job.committed else store.state.applied_index
         store.write(transaction.freeze())
-        store.commit(applied_index)
+        store.flush(applied_index)
         transaction.close()
         self._done([AppliedEntries(tuple(results)), Flushed(applied_index)])
 

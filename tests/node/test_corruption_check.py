@@ -18,7 +18,7 @@ from raftd.shared import errors
 from raftd.shared.errors import NOT_DONE_OUTCOME, Status
 from raftd.shared.pb import peer_pb2, rpc_pb2
 from raftd.shared.pb.peer_pb2 import AGREES, DIFFERS, UNDECIDED
-from raftd.store.tables.row_encoding import opened, sealed
+from raftd.store.tables.row_encoding import decode_row, encode_rows
 from tests.node.serving import BOUND_S, KV, Member, Members, serving, until
 from tests.node.test_monitoring import metrics, pages
 from tests.node.test_repair import damage, read_until_served
@@ -52,8 +52,8 @@ def replace_value(directory: Path, old: bytes, new: bytes) -> None:
     """As a disk does that has lost a write: the record is another one, and whole."""
 
     def other(place: bytes, record: bytes) -> bytes:
-        row = opened(REVISIONS, place, record)
-        ((changed,), _) = sealed([place], [row.replace(old, new)])
+        row = decode_row(REVISIONS, place, record)
+        ((changed,), _) = encode_rows([place], [row.replace(old, new)])
         return changed
 
     change_version(directory, old, other)

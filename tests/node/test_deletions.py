@@ -104,7 +104,7 @@ async def test_the_keys_are_gone_at_once_and_for_good(tmp_path: Path, may_go_on:
 async def test_a_lease_ends_that_has_others_between_its_keys(
     tmp_path: Path, may_go_on: list[bool], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setitem(Writer.__init__.__kwdefaults__, "apply_commit_delay_ms", 1000)
+    monkeypatch.setitem(Writer.__init__.__kwdefaults__, "flush_delay_ms", 1000)
     left = len(KEYS) // 2
     async with serving(tmp_path, 3) as members:
         leader, (follower, _) = await members.leader(), await members.followers()

@@ -17,9 +17,9 @@ from tests.support.memory_transaction import MemoryTransaction
 NEW_ID = 77
 
 
-def member(number: int, part: MemberRole = MemberRole.VOTER, name: str | None = None) -> Member:
+def member(number: int, role: MemberRole = MemberRole.VOTER, name: str | None = None) -> Member:
     name = f"n{number}" if name is None else name
-    return Member(number, name, (f"http://10.0.0.{number}:2380",), (f"http://10.0.0.{number}:2379",), part)
+    return Member(number, name, (f"http://10.0.0.{number}:2380",), (f"http://10.0.0.{number}:2379",), role)
 
 
 CLUSTER = ClusterIdentity(1, (member(1), member(2), member(3)))
@@ -46,7 +46,7 @@ def test_a_new_member_is_a_learner_at_first() -> None:
     assert change("ADD", peer_urls=urls).member(NEW_ID) == Member(
         NEW_ID, "", tuple(urls), (), MemberRole.JOINING
     )
-    assert change("ADD", peer_urls=urls, is_learner=True).member(NEW_ID).part is MemberRole.LEARNER
+    assert change("ADD", peer_urls=urls, is_learner=True).member(NEW_ID).role is MemberRole.LEARNER
     assert change("ADD", peer_urls=urls).voters == (1, 2, 3)
 
 

@@ -111,7 +111,7 @@ async def test_a_learner_stays_one_until_it_is_promoted(tmp_path: Path) -> None:
         await second.process.is_ready.wait()
         await first.put(b"key", b"value")
         assert await second.get(b"key") == b"value"
-        assert second.server.membership.cluster.member(member_id).part is MemberRole.LEARNER
+        assert second.server.membership.cluster.member(member_id).role is MemberRole.LEARNER
         assert [await is_learner(member) for member in members.all] == [False, True]
         await until(lambda: first.node.raft.status().followers[0].match_index == first.node.raft.commit_index)
         await second.call(CLUSTER["MemberPromote"], promote)

@@ -175,7 +175,7 @@ async def until_voting_anew(members: Members, member: Member, former_id: int) ->
 
     def votes() -> bool:
         found = [it for it in member.server.membership.members if it.name == name]
-        return [it.part for it in found] == [MemberRole.VOTER] and found[0].id != former_id
+        return [it.role for it in found] == [MemberRole.VOTER] and found[0].id != former_id
 
     await until(votes)
     (await members.leader()).server.membership.cluster.removed.index(former_id)

@@ -26,7 +26,7 @@ from raftd.shared.process.ports import PortGuard
 from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.transport.server.listener import AddressInUse
 from raftd.store import Fenced, Store, StoreRefused
-from raftd.store.tables.row_encoding import sealed
+from raftd.store.tables.row_encoding import encode_rows
 from tests.node.serving import BOUND_S, Member, Process, configurations, serving, until
 
 
@@ -171,7 +171,7 @@ async def test_a_storage_error_while_writing_fences(
         def fail(*arguments: object) -> None:
             raise lmdb.DiskError("write error")
 
-        monkeypatch.setattr(member.node._store, "commit", fail)
+        monkeypatch.setattr(member.node._store, "flush", fail)
         propose(member, b"", EntryKind.NOOP)
     assert (tmp_path / "n1" / "FENCED").exists()
     with pytest.raises(Fenced, match="reboot"):
@@ -253,10 +253,10 @@ async def test_data_is_verified_on_request(tmp_path: Path, ports: PortGuard) -> 
         transaction = store.begin_write()
         transaction.put("history", b"key", b"newer")
         store.write(transaction.freeze())
-        store.commit(store.state.applied_index)
+        store.flush(store.state.applied_index)
         transaction.close()
     with lmdb.open(str(tmp_path / "n1" / "data.mdb"), subdir=False, max_dbs=32, lib_version=0) as raw:
-        ((older,), _) = sealed([b"key"], [b"older"])
+        ((older,), _) = encode_rows([b"key"], [b"older"])
         with raw.begin(write=True) as damaging:
             damaging.put(b"key", older, db=raw.open_db(b"history", damaging))
     with pytest.raises(StoreRefused, match="table history: the hash over all records does not match"):

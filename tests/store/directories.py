@@ -70,8 +70,8 @@ def commit(store: Store, transaction: WriteTransaction) -> None:
     """The rows that a job changed, without the log's."""
     changes = transaction.freeze()
     store.write(changes)
-    store.commit(store.state.applied_index)
-    transaction.take_up([changes])
+    store.flush(store.state.applied_index)
+    transaction.mark_flushed([changes])
 
 
 class WriterUnderTest:
@@ -84,7 +84,7 @@ class WriterUnderTest:
         **options: Any,
     ) -> None:
         self.reports: queue.SimpleQueue[list[Report]] = queue.SimpleQueue()
-        options = {"apply_commit_delay_ms": 3_600_000} | options
+        options = {"flush_delay_ms": 3_600_000} | options
         self.writer = Writer(store, apply, self.reports.put, **options)
 
     def submit(self, **job: object) -> WriteJob:

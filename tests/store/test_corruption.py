@@ -12,7 +12,7 @@ import pytest
 
 from raftd.store import CorruptRecord, Store, StoreRefused, verify
 from raftd.store.meta.records import encode_entry, log_key
-from raftd.store.tables.row_encoding import sealed
+from raftd.store.tables.row_encoding import encode_rows
 from tests.store.directories import entry, open_member, raw, write
 
 LAST = 6
@@ -247,7 +247,7 @@ def test_a_record_missing_in_the_applied_part_of_the_log_stops_the_recovery(dire
 
 
 def test_a_key_too_many_is_noticed_by_the_count(directory: Path) -> None:
-    damage(directory, b"results", replace(b"a", sealed([b"a"], [b""])[0][0]))
+    damage(directory, b"results", replace(b"a", encode_rows([b"a"], [b""])[0][0]))
     with open_member(directory) as store:
         assert problems(store) == ["table results: 1 keys instead of 0"]
 
@@ -271,7 +271,7 @@ def test_a_damaged_value_is_named_and_not_served(directory: Path, change: Damage
 
 def test_an_older_value_of_the_same_key_is_noticed_by_the_hash(directory: Path) -> None:
     """Its checksum is right; only the sum over all records tells."""
-    damage(directory, b"keys", replace(b"a", sealed([b"a"], [b"0"])[0][0]))
+    damage(directory, b"keys", replace(b"a", encode_rows([b"a"], [b"0"])[0][0]))
     with open_member(directory) as store:
         assert problems(store) == ["table keys: the hash over all records does not match"]
 

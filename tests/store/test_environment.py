@@ -127,7 +127,7 @@ from tests.store.directories import TABLES
 with Store.open(Path(sys.argv[1]) / "data", tables=TABLES, runtime=Path(sys.argv[1])) as store:
     (Path(sys.argv[1]) / "copy").mkdir()
     copy = Environment(Path(sys.argv[1]) / "copy", "data.mdb", TABLES, 1 << 40)
-    print(store.log.map_bytes, store.data.map_bytes, copy.map_bytes, store.most_bytes)
+    print(store.log.map_bytes, store.data.map_bytes, copy.map_bytes, store.capacity_bytes)
     copy.close()
 """
     ended = subprocess.run(

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from raftd.store import Damaged, StoreRefused, verify
-from raftd.store.limits import ROOM_BYTES
+from raftd.store.limits import PREALLOCATE_BYTES
 from tests.store.directories import entry, open_member, write
 from tests.store.injection import needs_strace, run_injected
 
@@ -93,7 +93,7 @@ def test_the_journal_has_room_ahead(tmp_path: Path) -> None:
             write(store, entry(index, b"key=" + b"x" * 300))
             lengths.append((tmp_path / "data" / "log.journal").stat().st_size)
         assert len(set(lengths)) == 1
-        assert lengths[0] > ROOM_BYTES
+        assert lengths[0] > PREALLOCATE_BYTES
 
 
 @needs_strace

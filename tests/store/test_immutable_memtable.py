@@ -14,5 +14,5 @@ def test_sorted_in_steps_is_sorted(rows: dict[bytes, int], at_once: int, begins_
     """A load comes in order, other writes do not."""
     given_rows = sorted(rows.items()) if begins_in_order else list(rows.items())
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(immutable_memtable, "KEYS_SORTED_AT_ONCE", at_once)
+        patch.setattr(immutable_memtable, "SORT_CHUNK_KEYS", at_once)
         assert list(immutable_memtable.in_order(given_rows)) == sorted(rows.items())

@@ -115,7 +115,7 @@ def test_it_begins_anew_when_it_is_full(directory: Path) -> None:
     ):
         for written in entries:
             log(store, written)
-            store.tidy_log()
+            store.maintain_log()
         store.abort_log()
     assert recovered(directory) == entries
     assert recovered(directory) == entries

@@ -6,7 +6,7 @@ import pytest
 
 from raftd.store import CorruptRecord, Damaged
 from raftd.store.tables.row_counts import Blocks
-from raftd.store.tables.row_encoding import sealed
+from raftd.store.tables.row_encoding import encode_rows
 from tests.store.directories import open_member, raw
 
 
@@ -23,6 +23,6 @@ def test_a_database_of_ours_without_its_tables_is_damaged(tmp_path: Path, file: 
 
 def test_a_page_of_another_table_among_the_blocks_is_damage() -> None:
     """Its rows have valid checksums, but are no counts."""
-    (record,), _ = sealed([b"key"], [(1, 2)])
+    (record,), _ = encode_rows([b"key"], [(1, 2)])
     with pytest.raises(CorruptRecord, match="not a count"):
         Blocks.load("keys", None, [(b"key", record)], 1)

@@ -20,7 +20,7 @@ def commit(store, change):
     transaction = store.begin_write()
     change(transaction)
     store.write(transaction.freeze())
-    store.commit(store.state.applied_index)
+    store.flush(store.state.applied_index)
     transaction.close()
 
 

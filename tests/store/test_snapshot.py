@@ -10,7 +10,7 @@ import pytest
 from raftd.core.messages import Entry, HardState
 from raftd.store import CorruptRecord, Store, StoreRefused, verify
 from raftd.store.files.directory import SNAPSHOT_FILE, SNAPSHOT_PART_FILE
-from raftd.store.snapshot import copy_tables, crc_of_file, make_ready
+from raftd.store.snapshot import copy_tables, crc_of_file, stage_snapshot
 from tests.store.directories import ROOT, TABLES, child_command, entry, open_member, raw, write
 from tests.store.injection import needs_strace
 
@@ -34,7 +34,7 @@ def history(last: int, term: int = 2) -> list[Entry]:
 
 def lay_ready(directory: Path, sent: Path, member_id: int) -> None:
     shutil.copy(sent, directory / SNAPSHOT_PART_FILE)
-    make_ready(directory, TABLES, member_id, SENT_INDEX, 2, crc_of_file(sent))
+    stage_snapshot(directory, TABLES, member_id, SENT_INDEX, 2, crc_of_file(sent))
 
 
 def rows(store: Store) -> dict[bytes, bytes]:
@@ -111,7 +111,7 @@ def test_what_is_damaged_is_not_taken_up(tmp_path: Path, sent: Path, change: obj
         part = directory / SNAPSHOT_PART_FILE
         part.write_bytes(change(sent.read_bytes()))
         with pytest.raises(StoreRefused) as refused:
-            make_ready(directory, TABLES, store.identity.member_id, SENT_INDEX, 2, crc_of_file(part))
+            stage_snapshot(directory, TABLES, store.identity.member_id, SENT_INDEX, 2, crc_of_file(part))
         assert reason in refused.value.text
         assert "\n" not in refused.value.text
     with open_member(directory) as store:
@@ -132,7 +132,7 @@ def test_a_copy_that_lacks_a_row_is_not_taken_up(tmp_path: Path, sent: Path) -> 
         with pytest.raises(
             CorruptRecord, match=f"{SENT_INDEX - 2} records, which are not the {SENT_INDEX - 1} "
         ):
-            make_ready(store.directory, TABLES, 1, SENT_INDEX, 2, crc_of_file(part))
+            stage_snapshot(store.directory, TABLES, 1, SENT_INDEX, 2, crc_of_file(part))
         assert not (store.directory / SNAPSHOT_FILE).exists()
 
 
@@ -141,7 +141,7 @@ def test_what_is_not_as_it_was_sent_is_not_taken_up(tmp_path: Path, sent: Path, 
     with open_member(tmp_path / "data") as store:
         (store.directory / SNAPSHOT_PART_FILE).write_bytes(change(sent.read_bytes()))
         with pytest.raises(StoreRefused, match="the snapshot is not as it was sent"):
-            make_ready(store.directory, TABLES, 1, SENT_INDEX, 2, crc_of_file(sent))
+            stage_snapshot(store.directory, TABLES, 1, SENT_INDEX, 2, crc_of_file(sent))
 
 
 @pytest.mark.processes

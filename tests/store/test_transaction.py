@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from raftd.kv.schema.tables import Reader, Transaction
 from raftd.store import Store, WriteTransaction, verify
-from raftd.store.limits import LOOKS_WITHOUT_ORDER, MAX_CACHED_RECORD_BYTES
+from raftd.store.limits import MAX_CACHED_RECORD_BYTES, MAX_UNSORTED_SCANS
 from raftd.store.tables import immutable_memtable, memtable
 from raftd.store.tables import transaction as transactions
 from raftd.store.tables.immutable_memtable import TableChanges
@@ -19,11 +19,11 @@ from tests.store.directories import TABLES, commit, open_store
 from tests.support.memory_transaction import MemoryTransaction
 
 
-@pytest.fixture(scope="module", autouse=True, params=[0, LOOKS_WITHOUT_ORDER])
+@pytest.fixture(scope="module", autouse=True, params=[0, MAX_UNSORTED_SCANS])
 def looks_without_order(request: pytest.FixtureRequest) -> Iterator[None]:
     """Uncommitted rows are found in two ways."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(memtable, "LOOKS_WITHOUT_ORDER", request.param)
+        patch.setattr(memtable, "MAX_UNSORTED_SCANS", request.param)
         yield
 
 
@@ -192,8 +192,8 @@ def test_a_key_that_was_once_not_there_may_be_inserted_later(
         else:
             assert writing.delete("keys", b"a")
         store.write(changes)
-        store.commit(store.state.applied_index)
-        writing.take_up([changes])
+        store.flush(store.state.applied_index)
+        writing.mark_flushed([changes])
         commit(store, writing)
         with store.read() as reader:
             assert reader.get("keys", b"a") == (b"2" if change == "put" else None)
@@ -227,7 +227,7 @@ def test_few_small_rows_are_remembered(tmp_path: Path, monkeypatch: pytest.Monke
         assert known.keys() == {b"a", b"b", b"c"}
         commit(store, writing)
         assert not writing.memtables["keys"].known
-        assert not store.state.tallies["keys"].crcs
+        assert not store.state.checksums["keys"].crcs
         for key in (b"a", b"b", b"c", b"a"):
             assert writing.get("keys", key) == key
         writing.put("keys", b"a", bytes(1000))
@@ -250,7 +250,7 @@ STEPS = st.lists(
         st.tuples(st.sampled_from(RANGES), st.binary(max_size=3), st.none() | KEYS),
         st.tuples(st.just("scan"), st.binary(max_size=3), st.none() | KEYS),
         st.tuples(st.just("reverse"), st.binary(max_size=3), st.none() | KEYS),
-        st.tuples(st.sampled_from(("write", "commit", "take_up", "view")), st.just(b""), st.none()),
+        st.tuples(st.sampled_from(("write", "flush", "mark_flushed", "view")), st.just(b""), st.none()),
     ),
     max_size=40,
 )
@@ -274,12 +274,12 @@ class Committing:
                     self._store.write(changes)
                     self._written.append(changes)
                 self._parts.clear()
-            case "commit":
-                self._store.commit(self._store.state.applied_index)
+            case "flush":
+                self._store.flush(self._store.state.applied_index)
                 self._committed += self._written
                 self._written = []
-            case "take_up":
-                self._transaction.take_up(self._committed)
+            case "mark_flushed":
+                self._transaction.mark_flushed(self._committed)
                 self._committed = []
 
 
@@ -294,7 +294,7 @@ def test_both_answer_the_same(
             patch.setattr(module, "MAX_CACHED_RECORDS", cached)
         patch.setattr(transactions, "ROWS_PER_PART", part)
         patch.setattr(memtable, "MAX_INSERTED_IN_ORDER", 2)
-        patch.setattr(memtable, "KEYS_SORTED_AT_ONCE", 4)
+        patch.setattr(memtable, "SORT_CHUNK_KEYS", 4)
         for key in scanned(ours):
             ours.delete("keys", key)
         committing = Committing(store, ours)
@@ -305,7 +305,7 @@ def test_both_answer_the_same(
                 if len(views) % 2:
                     views[-1][0].get("keys", b"none")  # it is being read while later ones are made
                 _check_view(ours.view(), views[-1][1])  # later views build on what this one has sorted
-            elif what in ("write", "commit", "take_up"):
+            elif what in ("write", "flush", "mark_flushed"):
                 committing.step(what)
             elif what == "insert":
                 if memory.get("keys", key) is None:  # ours has perhaps never been asked
@@ -315,7 +315,7 @@ def test_both_answer_the_same(
                 assert _answer(ours, what, key, other) == _answer(memory, what, key, other)
         for view, rows in views:
             _check_view(view, rows)
-        for what in ("write", "commit", "take_up"):
+        for what in ("write", "flush", "mark_flushed"):
             committing.step(what)
     with store.read() as reader:
         assert list(reader.scan("keys", b"")) == list(memory.scan("keys", b"", None))
@@ -430,9 +430,9 @@ def _check_tallies(store: Store) -> None:
     """The bookkeeping of puts and deletes equals what counting anew gives."""
     with store.read() as reader:
         records = list(reader.scan_records("keys", b"", None))
-    tally = store.state.tallies["keys"]
-    assert tally.keys == len(records)
-    assert tally.hash == sum(crc_of(record) for _, record in records)
+    checksum = store.state.checksums["keys"]
+    assert checksum.keys == len(records)
+    assert checksum.hash == sum(crc_of(record) for _, record in records)
 
 
 @pytest.mark.parametrize("new", [1, 1000])
@@ -453,7 +453,7 @@ def test_a_compaction_of_new_rows_does_not_sort_all_others_again(store: Store) -
     keys = [b"new/%05d" % number for number in range(1500)]
     with changing(store) as writing:
         writing.insert_all("keys", dict.fromkeys(keys[:1000], b""))
-        for _ in range(LOOKS_WITHOUT_ORDER + 1):
+        for _ in range(MAX_UNSORTED_SCANS + 1):
             assert scanned(writing, b"new/", b"new0") == keys[:1000]
         ordered = writing.memtables["keys"]._order
         for number in range(500):

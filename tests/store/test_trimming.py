@@ -7,7 +7,7 @@ from unittest import mock
 import pytest
 
 from raftd.store import Store, Trimmed, WriteJob, verify
-from raftd.store.limits import ENTRIES_TRIMMED_TOGETHER
+from raftd.store.limits import TRIM_BATCH_ENTRIES
 from tests.store.directories import WriterUnderTest, entry, open_member, writing
 
 
@@ -34,7 +34,7 @@ def wait_for(writer: WriterUnderTest, reports: int) -> None:
 def test_the_newest_entries_stay(store: Store) -> None:
     store.trimming.kept_entries = 50
     write_entries(store, 2, 400)
-    assert 50 <= store.position.last_index - store.position.base_index < 50 + 2 * ENTRIES_TRIMMED_TOGETHER
+    assert 50 <= store.position.last_index - store.position.base_index < 50 + 2 * TRIM_BATCH_ENTRIES
     assert verify(store).problems == ()
     assert store.recover().applied_index == 400
 
@@ -101,7 +101,7 @@ def test_a_crash_undoes_trimming_or_keeps_it_whole(tmp_path: Path, writes_after:
         store.trimming.kept_entries = 0
         first = entry(151)
         store.write_log([(None, [first])])
-        store.tidy_log()
+        store.maintain_log()
         trimmed_to = store.position.base_index
         assert trimmed_to > 0
         for index in range(152, 152 + writes_after):

@@ -165,7 +165,7 @@ def test_group_commit_takes_all_that_arrived_meanwhile(
 def test_a_commit_of_the_tables_comes_by_itself(tmp_path: Path) -> None:
     with open_member(tmp_path / "data") as store:
         write(store, entry(2, b"a=1"), applied=False)
-        with writing(store, apply_commit_delay_ms=0) as under_test:
+        with writing(store, flush_delay_ms=0) as under_test:
             under_test.submit(committed=[entry(2, b"a=1")])
             assert under_test.next_completion() == applied(entry(2, b"a=1"))
             assert under_test.next_visible() == 2
@@ -174,7 +174,7 @@ def test_a_commit_of_the_tables_comes_by_itself(tmp_path: Path) -> None:
 def test_what_is_applied_and_not_committed_is_bounded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(applier, "MAX_UNCOMMITTED_BYTES", 6)
+    monkeypatch.setattr(applier, "MAX_UNFLUSHED_BYTES", 6)
     entries = [entry(2, b"a=1"), entry(3, b"b=2")]
     with open_member(tmp_path / "data") as store:
         write(store, *entries, applied=False)
@@ -216,7 +216,7 @@ def test_one_thread_writes_each_database_whoever_submits(
     """Hazard 68: an LMDB write transaction that changes threads corrupts its mutex."""
     seen: set[str] = set()
     with open_member(tmp_path / "data") as store:
-        for name in ("write_log", "commit"):
+        for name in ("write_log", "flush"):
             method = getattr(store, name)
 
             def look(*arguments: object, name: str = name, method: Callable[..., None] = method) -> None:
@@ -232,20 +232,20 @@ def test_one_thread_writes_each_database_whoever_submits(
                 thread.join()
                 for _ in range(3):
                     under_test.next_reports()
-    assert seen == {"store-log: write_log", "store-commit: commit"}
+    assert seen == {"store-log: write_log", "store-flush: flush"}
 
 
 class HeldCommit:
-    """The tables' thread stands still in its commits until `go_on`."""
+    """The tables' thread stands still in its commits until `resume`."""
 
     def __init__(self, store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.entered, self.go_on = threading.Event(), threading.Event()
-        self._commit = store.commit
-        monkeypatch.setattr(store, "commit", self._held_back)
+        self.entered, self.resume = threading.Event(), threading.Event()
+        self._commit = store.flush
+        monkeypatch.setattr(store, "flush", self._held_back)
 
     def _held_back(self, applied_index: int) -> None:
         self.entered.set()
-        assert self.go_on.wait(REPORT_TIMEOUT_S)
+        assert self.resume.wait(REPORT_TIMEOUT_S)
         self._commit(applied_index)
 
     def begin(self, under_test: WriterUnderTest, first: Entry) -> None:
@@ -268,7 +268,7 @@ def test_entries_are_applied_while_the_tables_are_committed(
             for later in entries[1:]:
                 under_test.submit(committed=[later], flush_now=True)
                 assert under_test.next_completion() == applied(later)
-            held.go_on.set()
+            held.resume.set()
             assert under_test.next_visible() == 2
             assert under_test.next_visible() == 4
             with store.read() as reader:
@@ -294,7 +294,7 @@ def test_a_read_does_not_wait_for_what_the_log_writes_meanwhile(
 
 def test_what_is_committed_takes_no_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Though nothing more comes: an idle node gives back what a busy one has used."""
-    monkeypatch.setattr(applier, "ROWS_HANDED_OVER", 2)
+    monkeypatch.setattr(applier, "EARLY_WRITE_ROWS", 2)
     freed = threading.Semaphore(0)
 
     class Value(bytes):
@@ -319,7 +319,7 @@ def test_too_much_that_is_not_committed_waits_for_the_commit_under_way(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Memory is bounded though the disk be slow (hazard 88)."""
-    monkeypatch.setattr(applier, "MAX_UNCOMMITTED_BYTES", 6)
+    monkeypatch.setattr(applier, "MAX_UNFLUSHED_BYTES", 6)
     entries = [entry(index, b"a=%d" % index) for index in range(2, 6)]
     with open_member(tmp_path / "data") as store:
         write(store, *entries, applied=False)
@@ -331,7 +331,7 @@ def test_too_much_that_is_not_committed_waits_for_the_commit_under_way(
                 assert under_test.next_completion() == applied(later)
             under_test.submit(committed=entries[3:])
             assert under_test.reports.empty()
-            held.go_on.set()
+            held.resume.set()
             assert under_test.next_visible() == 2
             reports = [*under_test.next_reports(), *under_test.next_reports()]
             assert Flushed(4) in reports
@@ -383,12 +383,12 @@ def test_what_is_left_to_do_later_is_done_without_further_entries(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Also what an earlier run has left, and never so much at a time that a read would wait for long."""
-    monkeypatch.setattr(applier, "ROWS_OF_STEPS", 3)
-    monkeypatch.setattr(applier, "ROWS_OF_STEPS_UNREAD", 3)
+    monkeypatch.setattr(applier, "BACKGROUND_FLUSH_ROWS", 3)
+    monkeypatch.setattr(applier, "BACKGROUND_FLUSH_ROWS_WITHOUT_READERS", 3)
     is_done = threading.Event()
 
     def steps_up_to(last: int) -> Callable[[WriteTransaction], bool]:
-        def go_on(transaction: WriteTransaction) -> bool:
+        def background_step(transaction: WriteTransaction) -> bool:
             step = 1 + (transaction.get("results", b"step") or 0)
             transaction.put("results", b"step", step)
             transaction.insert("results", b"%02d" % step, b"")
@@ -397,13 +397,13 @@ def test_what_is_left_to_do_later_is_done_without_further_entries(
                 is_done.set()
             return step < last
 
-        return go_on
+        return background_step
 
     with open_member(tmp_path / "data") as store:
         write(store, entry(2, b"a=1"), applied=False)
         for last in (10, 30):
             is_done.clear()
-            with writing(store, go_on=steps_up_to(last)) as under_test:
+            with writing(store, background_step=steps_up_to(last)) as under_test:
                 if last == 10:
                     under_test.submit(committed=[entry(2, b"a=1")])
                 assert is_done.wait(REPORT_TIMEOUT_S)

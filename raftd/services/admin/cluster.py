@@ -157,5 +157,5 @@ def _shown(member: Member) -> rpc_pb2.Member:
         name=member.name,
         peerURLs=member.peer_urls,
         clientURLs=member.client_urls,
-        isLearner=member.part is not MemberRole.VOTER,
+        isLearner=member.role is not MemberRole.VOTER,
     )

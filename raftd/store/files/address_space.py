@@ -6,14 +6,14 @@ A process has 128 TiB of addresses, but 512 GiB on some 64-bit systems for small
 
 import mmap
 
-from raftd.store.limits import LEAST_MAP_BYTES
+from raftd.store.limits import MIN_MAP_BYTES
 
 
 def map_size_within(wanted_bytes: int, parts: int) -> int:
     """Return the largest map, up to the wanted one, of which `parts` have room beside what is mapped
     already."""
     size_bytes = wanted_bytes
-    while size_bytes > LEAST_MAP_BYTES and not _is_free(parts * size_bytes):
+    while size_bytes > MIN_MAP_BYTES and not _is_free(parts * size_bytes):
         size_bytes //= 2
     return size_bytes
 

@@ -26,10 +26,10 @@ SNAPSHOT_FILE = "snapshot.mdb"
 SNAPSHOT_PART_FILE = "snapshot.part"
 READERS_SUFFIX = "-lock"
 """LMDB adds this to the name of a database file for its table of readers."""
-EXTENT_SUFFIX = "-size"
+SIZE_SUFFIX = "-size"
 LOCK_FILE = "LOCK"
 FENCE_FILE = "FENCED"
-ALONE_FILE = "ALONE"
+FORCED_NEW_CLUSTER_FILE = "ALONE"
 """This file exists after --force-new-cluster, until a start without that flag."""
 CORRUPT_FILE = "CORRUPT"
 """This file exists while the member has the alarm CORRUPT: its data differ from the others'."""
@@ -40,10 +40,10 @@ FIRST_START_FILE = "FIRST-START"
 
 _DATABASE_FILES = (LOG_FILE, DATA_FILE)
 _OWN_FILES = (
-    *(file + suffix for file in _DATABASE_FILES for suffix in ("", READERS_SUFFIX, EXTENT_SUFFIX)),
-    *(JOURNAL_FILE, JOURNAL_FILE + EXTENT_SUFFIX, LOCK_FILE, FENCE_FILE, FIRST_START_FILE),
-    *(SNAPSHOT_FILE, SNAPSHOT_PART_FILE, ALONE_FILE, CORRUPT_FILE, REPLACED_FILE),
-    *(SNAPSHOT_PART_FILE + suffix for suffix in (READERS_SUFFIX, EXTENT_SUFFIX)),
+    *(file + suffix for file in _DATABASE_FILES for suffix in ("", READERS_SUFFIX, SIZE_SUFFIX)),
+    *(JOURNAL_FILE, JOURNAL_FILE + SIZE_SUFFIX, LOCK_FILE, FENCE_FILE, FIRST_START_FILE),
+    *(SNAPSHOT_FILE, SNAPSHOT_PART_FILE, FORCED_NEW_CLUSTER_FILE, CORRUPT_FILE, REPLACED_FILE),
+    *(SNAPSHOT_PART_FILE + suffix for suffix in (READERS_SUFFIX, SIZE_SUFFIX)),
 )
 _IGNORED = ("lost+found",)
 """Names that the root of a file system contains by itself."""
@@ -51,7 +51,7 @@ _IGNORED = ("lost+found",)
 _PRIVATE = 0o077
 
 
-def followed(directory: Path) -> Path:
+def resolve_symlink(directory: Path) -> Path:
     """Return the absolute path of the directory, or of the one to which it is a link. Raises
     `StoreRefused`."""
     directory = directory.absolute()

@@ -15,6 +15,6 @@ class Space:
     """The size of the file system."""
 
     @property
-    def room_bytes(self) -> int:
+    def available_bytes(self) -> int:
         """What new data can take: the free disk, and the pages that deleted data have left."""
         return self.free_bytes + self.size_bytes - self.used_bytes

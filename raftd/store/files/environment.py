@@ -139,7 +139,7 @@ class Environment:
             if table in COUNTED
         }
 
-    def filled_tables(self, transaction: "lmdb.Transaction[bytes]") -> list[str]:
+    def nonempty_tables(self, transaction: "lmdb.Transaction[bytes]") -> list[str]:
         """Return the tables that hold anything."""
         return [table for table, handle in self.handles.items() if transaction.stat(handle)["entries"]]
 
@@ -167,7 +167,7 @@ class Environment:
 
     def table_bytes(self, table: str) -> int:
         """Return the size of a table's pages, as the open write transaction sees it."""
-        return _bytes_of(self.begun().stat(self.handles[table]))
+        return _bytes_of(self.write_transaction().stat(self.handles[table]))
 
     def put_meta(self, transaction: "lmdb.Transaction[bytes]", key: bytes, sealed: bytes) -> None:
         transaction.put(key, sealed, db=self.handles[META])
@@ -175,7 +175,7 @@ class Environment:
     def get_meta(self, transaction: "lmdb.Transaction[bytes]", key: bytes) -> bytes | None:
         return transaction.get(key, db=self.handles[META])
 
-    def begun(self) -> "lmdb.Transaction[bytes]":
+    def write_transaction(self) -> "lmdb.Transaction[bytes]":
         """Return the open write transaction. If there is none, begin one, which then belongs to this
         thread."""
         if self._writing is None:
@@ -188,7 +188,7 @@ class Environment:
 
     def commit(self) -> None:
         """Commit the open write transaction, on the thread that began it."""
-        transaction = self.begun()
+        transaction = self.write_transaction()
         with self.timed:
             transaction.commit()
         self._writing = None

@@ -16,8 +16,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from raftd.store.errors import Damaged
-from raftd.store.files.directory import EXTENT_SUFFIX, refused_on_error, sync_data
-from raftd.store.limits import ROOM_BYTES
+from raftd.store.files.directory import SIZE_SUFFIX, refused_on_error, sync_data
+from raftd.store.limits import PREALLOCATE_BYTES
 
 _WIDTH = 20
 
@@ -31,7 +31,7 @@ class FileSize:
         self._database = directory / file
         with refused_on_error(directory):
             flags = os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC
-            self._descriptor = os.open(directory / (file + EXTENT_SUFFIX), flags, 0o600)
+            self._descriptor = os.open(directory / (file + SIZE_SUFFIX), flags, 0o600)
             text = os.pread(self._descriptor, _WIDTH, 0)
             # A text that is not a number says nothing; the database has its own checksums.
             self._known_bytes = int(text) if text.strip().isdigit() else 0
@@ -63,20 +63,20 @@ class FileSize:
             os.pwrite(self._descriptor, f"{found_bytes:<{_WIDTH}}\n".encode(), 0)
             self._known_bytes = found_bytes
 
-    def lacks_room(self, used_bytes: int) -> bool:
+    def needs_preallocation(self, used_bytes: int) -> bool:
         """True if little room is left beyond `used_bytes`."""
-        return self._known_bytes - used_bytes < ROOM_BYTES // 4
+        return self._known_bytes - used_bytes < PREALLOCATE_BYTES // 4
 
-    def make_room(self, used_bytes: int) -> None:
+    def preallocate(self, used_bytes: int) -> None:
         """Extend the file if little room is left beyond `used_bytes`, between two transactions of the thread
         that writes. Raises OSError, except for a full disk: the commit that needs the room will report
         that."""
-        if not self.lacks_room(used_bytes):
+        if not self.needs_preallocation(used_bytes):
             return
         with open(self._database, "r+b", buffering=0) as database:
             database.seek(0, os.SEEK_END)
             try:
-                database.write(bytes(ROOM_BYTES))
+                database.write(bytes(PREALLOCATE_BYTES))
             except OSError as error:
                 if error.errno not in (errno.ENOSPC, errno.EDQUOT):
                     raise

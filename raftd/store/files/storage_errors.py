@@ -8,17 +8,17 @@ import lmdb
 
 from raftd.store.errors import Damaged, Fenced, StoreRefused
 from raftd.store.files.fence import FenceMark
-from raftd.store.limits import LITTLE_SPACE_BYTES
+from raftd.store.limits import LOW_SPACE_BYTES
 
-CONCERNS_ALL_DATA = (lmdb.Error, OSError, StoreRefused, Fenced)
+FATAL_STORE_ERRORS = (lmdb.Error, OSError, StoreRefused, Fenced)
 """Errors of the store that end the node. Any other one concerns the call that is being served."""
 
 
-def concerns_all_data(error: BaseException) -> bool:
+def is_fatal_store_error(error: BaseException) -> bool:
     """True for such an error, and for a group that has one."""
     if isinstance(error, BaseExceptionGroup):
-        return any(map(concerns_all_data, error.exceptions))
-    return isinstance(error, CONCERNS_ALL_DATA)
+        return any(map(is_fatal_store_error, error.exceptions))
+    return isinstance(error, FATAL_STORE_ERRORS)
 
 
 DAMAGE = (lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.InvalidError, lmdb.VersionMismatchError)
@@ -38,9 +38,9 @@ class StorageErrors:
 
     def __exit__(self, _: object, error: BaseException | None, trace: object) -> None:
         if isinstance(error, lmdb.Error | OSError):
-            raise self.verdict(error) from error
+            raise self.classify(error) from error
 
-    def verdict(self, error: lmdb.Error | OSError) -> Exception:
+    def classify(self, error: lmdb.Error | OSError) -> Exception:
         """Return `Fenced`, after leaving the mark; `Damaged` for damaged pages, which a reboot does not
         mend; and a programmer's mistake as it is."""
         if isinstance(error, (lmdb.BadValsizeError, lmdb.ReadersFullError)):
@@ -66,4 +66,4 @@ def _lack_of_space(directory: Path) -> str:
     except OSError:
         return ""  # a disk that is dead rather than full; the error that led here is reported
     free_bytes = found.f_bavail * found.f_frsize
-    return f", {free_bytes} bytes free on its file system" if free_bytes < LITTLE_SPACE_BYTES else ""
+    return f", {free_bytes} bytes free on its file system" if free_bytes < LOW_SPACE_BYTES else ""

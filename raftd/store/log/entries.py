@@ -78,7 +78,7 @@ def trim_entries(changes: "Changes", position: LogPosition, last: int) -> None:
     position.base_index, position.base_term, position.base_crc = last, newest.term, crc
 
 
-def begin_after(changes: "Changes", position: LogPosition, index: int, term: int) -> bool:
+def reset_to_snapshot(changes: "Changes", position: LogPosition, index: int, term: int) -> bool:
     """Make the log fit to tables that a snapshot has brought to this entry. A log that has the entry stays,
     with all that follows it; any other becomes empty and goes on from there. Return True if it did. Updates
     `position`, which the caller stores."""

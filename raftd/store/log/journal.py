@@ -64,13 +64,13 @@ class Journal:
         """Make durable what another process has written. Raises OSError."""
         sync_data(self._descriptor)
 
-    def lacks_room(self) -> bool:
+    def needs_preallocation(self) -> bool:
         """True if the next records might make the file longer."""
-        return self._file_size.lacks_room(self.used_bytes)
+        return self._file_size.needs_preallocation(self.used_bytes)
 
-    def make_room(self) -> None:
+    def preallocate(self) -> None:
         """Extend the file, so that the next records need not make it longer. Raises OSError."""
-        self._file_size.make_room(self.used_bytes)
+        self._file_size.preallocate(self.used_bytes)
 
     def read(self, generation: int) -> list[bytes]:
         """Return the bodies of all records of this generation, in order. Raises `CorruptRecord`, also for a

@@ -104,7 +104,7 @@ class JournaledEnvironment:
         # generations ahead of it.
         self._environment.lmdb.sync(True)
         self._journal.sync()
-        changes = Changes(self._environment, self._begun())
+        changes = Changes(self._environment, self._write_transaction())
         sealed = changes.get(META, GENERATION_KEY)
         if sealed is None:
             if self._journal.first_size_bytes() > len(_NO_CHANGES):
@@ -128,17 +128,17 @@ class JournaledEnvironment:
 
     def write(self) -> Writing:
         """Make the changes of the block durable when it ends, all of them or none."""
-        return Writing(self._environment, self._begun(), self._append, self.abort)
+        return Writing(self._environment, self._write_transaction(), self._append, self.abort)
 
     def write_later(self) -> Writing:
         """Make the changes of the block durable together with the next ones: a crash before that undoes
         them."""
-        return Writing(self._environment, self._begun(), self._postpone, self.abort)
+        return Writing(self._environment, self._write_transaction(), self._postpone, self.abort)
 
     def write_and_commit(self) -> Writing:
         """Do the same for rare changes, by a commit instead of the journal: readers of the database see them
         at once."""
-        return Writing(self._environment, self._begun(), lambda _: self.commit(), self.abort)
+        return Writing(self._environment, self._write_transaction(), lambda _: self.commit(), self.abort)
 
     def _postpone(self, changes: Changes) -> None:
         self._postponed += changes.made
@@ -156,9 +156,9 @@ class JournaledEnvironment:
             self._journal.used_bytes >= JOURNAL_BYTES or time.monotonic() >= self.commit_due
         ):
             self.commit()
-        if self._journal.lacks_room():
+        if self._journal.needs_preallocation():
             with self._environment.timed:
-                self._journal.make_room()
+                self._journal.preallocate()
 
     def commit(self) -> None:
         """Commit by LMDB, which frees the journal."""
@@ -177,15 +177,15 @@ class JournaledEnvironment:
         self._environment.close()
         self._journal.close()
 
-    def _begun(self) -> "lmdb.Transaction[bytes]":
+    def _write_transaction(self) -> "lmdb.Transaction[bytes]":
         if self.commit_due is None:
             self.commit_due = time.monotonic() + JOURNAL_COMMIT_DELAY_S
-        return self._environment.begun()
+        return self._environment.write_transaction()
 
     def _commit_as_next(self) -> None:
         self._generation += 1
         record = seal(GENERATION_KEY, [self._generation])
-        self._environment.put_meta(self._begun(), GENERATION_KEY, record)
+        self._environment.put_meta(self._write_transaction(), GENERATION_KEY, record)
         self._end()
         self._journal.begin(self._generation)
 

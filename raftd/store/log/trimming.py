@@ -6,7 +6,7 @@ A follower that lacks entries which are gone needs a snapshot instead.
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 
-from raftd.store.limits import ENTRIES_TRIMMED_TOGETHER, KEPT_ENTRIES, MAX_LOG_BYTES
+from raftd.store.limits import KEPT_ENTRIES, MAX_LOG_BYTES, TRIM_BATCH_ENTRIES
 from raftd.store.log.entries import LogPosition
 
 
@@ -16,7 +16,7 @@ class Trimming:
     def __init__(self) -> None:
         self.kept_entries = KEPT_ENTRIES
         """So many of the entries that the tables have stay, unless they are large."""
-        self.committed_index = 0
+        self.flushed_index = 0
         """The entry up to which the tables are on disk. What is applied and not committed must stay: after a
         crash it is applied again."""
         self._pins: Mapping[object, int] = {}
@@ -44,9 +44,9 @@ class Trimming:
 
     def due(self, position: LogPosition, log_bytes: Callable[[], int]) -> int | None:
         """Return the entry up to which the log is to be trimmed now; None if not enough may go."""
-        last = position.base_index + ENTRIES_TRIMMED_TOGETHER
-        may_go = min([self.committed_index, *self._pins.values()])
-        if last <= min(self.committed_index - self.kept_entries, may_go):
+        last = position.base_index + TRIM_BATCH_ENTRIES
+        may_go = min([self.flushed_index, *self._pins.values()])
+        if last <= min(self.flushed_index - self.kept_entries, may_go):
             return last
         if last <= may_go and log_bytes() > MAX_LOG_BYTES:
             return last

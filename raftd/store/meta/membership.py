@@ -38,7 +38,7 @@ class Member:
     name: str
     peer_urls: tuple[str, ...]
     client_urls: tuple[str, ...]
-    part: MemberRole = MemberRole.VOTER
+    role: MemberRole = MemberRole.VOTER
     directory_id: int = 0
     """The random id of the data directory that has joined as this member; 0 if that has the member's id."""
 
@@ -63,11 +63,11 @@ class ClusterIdentity:
 
     @property
     def voters(self) -> tuple[int, ...]:
-        return tuple(member.id for member in self.members if member.part is MemberRole.VOTER)
+        return tuple(member.id for member in self.members if member.role is MemberRole.VOTER)
 
     @property
     def learners(self) -> tuple[int, ...]:
-        return tuple(member.id for member in self.members if member.part is not MemberRole.VOTER)
+        return tuple(member.id for member in self.members if member.role is not MemberRole.VOTER)
 
     def member(self, member_id: int) -> Member | None:
         return next((member for member in self.members if member.id == member_id), None)
@@ -96,9 +96,9 @@ def encode_membership(cluster: ClusterIdentity) -> bytes:
     with, has neither former members nor the last two fields."""
     members = [[m.id, m.name, list(m.peer_urls), list(m.client_urls)] for m in cluster.members]
     document: list[Any] = [1, cluster.cluster_id, members]
-    if cluster.removed or any(member.part or member.directory_id for member in cluster.members):
+    if cluster.removed or any(member.role or member.directory_id for member in cluster.members):
         for fields, member in zip(members, cluster.members, strict=True):
-            fields += [int(member.part), member.directory_id]
+            fields += [int(member.role), member.directory_id]
         document = [MEMBERSHIP_FORMAT, cluster.cluster_id, members, list(cluster.removed)]
     encoded: bytes = msgpack.packb(document)
     return encoded
@@ -118,6 +118,6 @@ def decode_membership(payload: bytes, table: str, index: int | str) -> ClusterId
 
 
 def _member(
-    number: int, name: str, peer_urls: list[str], client_urls: list[str], part: int = 0, directory_id: int = 0
+    number: int, name: str, peer_urls: list[str], client_urls: list[str], role: int = 0, directory_id: int = 0
 ) -> Member:
-    return Member(number, name, tuple(peer_urls), tuple(client_urls), MemberRole(part), directory_id)
+    return Member(number, name, tuple(peer_urls), tuple(client_urls), MemberRole(role), directory_id)

@@ -79,11 +79,13 @@ class AppliedState:
 
     member_id: int
     applied_index: int
-    tallies: dict[str, TableChecksum]
+    checksums: dict[str, TableChecksum]
 
     def sealed(self) -> bytes:
-        tallies = [[table, tally.keys, tally.hash % HASH_MODULUS] for table, tally in self.tallies.items()]
-        return seal(STATE_KEY, [self.member_id, self.applied_index, tallies])
+        checksums = [
+            [table, checksum.keys, checksum.hash % HASH_MODULUS] for table, checksum in self.checksums.items()
+        ]
+        return seal(STATE_KEY, [self.member_id, self.applied_index, checksums])
 
 
 def empty_state(member_id: int, tables: Sequence[str]) -> AppliedState:
@@ -97,9 +99,9 @@ def read_state(sealed: bytes | None, tables: Sequence[str]) -> AppliedState:
     state = empty_state(member_id, tables)
     state.applied_index = applied_index
     for table, keys, total in stored:
-        if table not in state.tallies:
+        if table not in state.checksums:
             raise StoreRefused(f"the data has a table {table!r}, which this program does not know")
-        state.tallies[table] = TableChecksum(keys, total)
+        state.checksums[table] = TableChecksum(keys, total)
     return state
 
 

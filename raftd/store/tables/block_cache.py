@@ -40,7 +40,7 @@ class BlockCache:
         self.rows: dict[bytes, Any] = {}
         """Those that gets have found. A get decodes no block: in a large table nobody would use the rest."""
 
-    def make_room(self) -> None:
+    def evict(self) -> None:
         """Forget the oldest blocks, or all counts or rows, if there are too many."""
         for start in list(self.blocks)[:-MAX_CACHED_BLOCKS]:
             self.blocks.pop(start, None)

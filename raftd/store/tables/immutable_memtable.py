@@ -12,10 +12,10 @@ from math import isqrt
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from raftd.store.limits import KEYS_SORTED_AT_ONCE, MAX_CACHED_RECORD_BYTES, MAX_CACHED_RECORDS, ROWS_PER_CALL
+from raftd.store.limits import MAX_CACHED_RECORD_BYTES, MAX_CACHED_RECORDS, ROWS_PER_CALL, SORT_CHUNK_KEYS
 from raftd.store.tables.checksum import TableChecksum
 from raftd.store.tables.row_counts import Blocks
-from raftd.store.tables.row_encoding import columns, crcs_of, sealed
+from raftd.store.tables.row_encoding import columns, crcs_of, encode_rows
 
 if TYPE_CHECKING:
     import lmdb
@@ -47,10 +47,10 @@ class ImmutableMemtable:
         hold up all other threads."""
         self.inserted, self.changed, self.crcs = {}, {}, {}
 
-    def write(self, cursor: "lmdb.Cursor", tally: TableChecksum, blocks: Blocks | None) -> None:
+    def write(self, cursor: "lmdb.Cursor", checksum: TableChecksum, blocks: Blocks | None) -> None:
         """Write all rows through a cursor of the table, and update the table's tally and its blocks, if it is
         a counted one."""
-        self._insert(cursor, tally, blocks)
+        self._insert(cursor, checksum, blocks)
         # Records are made in the order of the changes, in which the objects lie in memory, and then sorted.
         rows: list[tuple[bytes, bytes]] = []
         new: list[tuple[bytes, None]] = []
@@ -62,21 +62,21 @@ class ImmutableMemtable:
                 deleted += [(key, None) for key, value in zip(keys, values, strict=True) if value is None]
                 keys = [key for key, value in zip(keys, values, strict=True) if value is not None]
                 values = [value for value in values if value is not None]
-            before = self._crcs_before(cursor, tally, keys)
+            before = self._crcs_before(cursor, checksum, keys)
             if not all(before):
                 new += [(key, None) for key, crc in zip(keys, before, strict=True) if crc is None]
-            tally.hash -= sum(filter(None, before))
-            rows += self._sealed(tally, keys, values)
-        if not self._is_remembered or len(tally.crcs) > MAX_CACHED_RECORDS:
-            tally.crcs.clear()
+            checksum.hash -= sum(filter(None, before))
+            rows += self._sealed(checksum, keys, values)
+        if not self._is_remembered or len(checksum.crcs) > MAX_CACHED_RECORDS:
+            checksum.crcs.clear()
         for ordered in _parts(in_order(rows)):
             cursor.putmulti(ordered)
         for part in _parts(in_order(new)):
-            tally.keys += len(part)
+            checksum.keys += len(part)
             if blocks is not None:
                 blocks.add(columns(part)[0], 1)
         for part in _parts(in_order(deleted)):
-            gone = self._delete(cursor, tally, columns(part)[0])
+            gone = self._delete(cursor, checksum, columns(part)[0])
             if blocks is not None:
                 blocks.add(gone, -1)
 
@@ -85,7 +85,7 @@ class ImmutableMemtable:
         """True if the tally is to keep the CRCs of the changed rows: of very many, few change again soon."""
         return len(self.changed) <= MAX_CACHED_RECORDS // 2
 
-    def _insert(self, cursor: "lmdb.Cursor", tally: TableChecksum, blocks: Blocks | None) -> None:
+    def _insert(self, cursor: "lmdb.Cursor", checksum: TableChecksum, blocks: Blocks | None) -> None:
         if not self.inserted:
             return
         rows = list(in_order(self.inserted.items()))
@@ -93,20 +93,20 @@ class ImmutableMemtable:
         at_end = not cursor.last() or bytes(cursor.key()) < rows[0][0]
         for part in _parts(rows):
             keys, values = columns(part)
-            records, crcs = sealed(keys, values)
+            records, crcs = encode_rows(keys, values)
             new = zip(keys, records, strict=True)
             consumed, added = cursor.putmulti(new, overwrite=False, append=at_end)
             assert added == consumed == len(keys), f"{consumed - added} of {len(keys)} new rows were there"
-            tally.hash += sum(crcs)
+            checksum.hash += sum(crcs)
             if blocks is not None:
                 blocks.add(keys, 1)
-        tally.keys += len(rows)
+        checksum.keys += len(rows)
 
     def _crcs_before(
-        self, cursor: "lmdb.Cursor", tally: TableChecksum, keys: Sequence[bytes]
+        self, cursor: "lmdb.Cursor", checksum: TableChecksum, keys: Sequence[bytes]
     ) -> list[int | None]:
         """Return the CRCs of the present records of these keys; None for a missing one."""
-        crcs = list(map(self.crcs.get, keys, map(tally.crcs.get, keys, repeat(_NOT_READ))))
+        crcs = list(map(self.crcs.get, keys, map(checksum.crcs.get, keys, repeat(_NOT_READ))))
         if _NOT_READ not in crcs:
             return crcs
         not_read = sorted(key for key, crc in zip(keys, crcs, strict=True) if crc == _NOT_READ)
@@ -115,28 +115,30 @@ class ImmutableMemtable:
         return [read.get(key) if crc == _NOT_READ else crc for key, crc in zip(keys, crcs, strict=True)]
 
     def _sealed(
-        self, tally: TableChecksum, keys: Sequence[bytes], values: Sequence[Any]
+        self, checksum: TableChecksum, keys: Sequence[bytes], values: Sequence[Any]
     ) -> Iterable[tuple[bytes, bytes]]:
         """Return the keys with their records, and add these to the tally."""
-        records, crcs = sealed(keys, values)
-        tally.hash += sum(crcs)
+        records, crcs = encode_rows(keys, values)
+        checksum.hash += sum(crcs)
         if self._is_remembered:
-            tally.crcs.update(zip(keys, crcs, strict=True))
+            checksum.crcs.update(zip(keys, crcs, strict=True))
         if max(map(len, records), default=0) > MAX_CACHED_RECORD_BYTES:
             rows = zip(keys, records, strict=True)
             self.large += [key for key, record in rows if len(record) > MAX_CACHED_RECORD_BYTES]
         return zip(keys, records, strict=True)
 
-    def _delete(self, cursor: "lmdb.Cursor", tally: TableChecksum, keys: Sequence[bytes]) -> Sequence[bytes]:
+    def _delete(
+        self, cursor: "lmdb.Cursor", checksum: TableChecksum, keys: Sequence[bytes]
+    ) -> Sequence[bytes]:
         """Delete rows, and return the keys of those that were there: some have come and gone since the last
         commit."""
-        if not tally.crcs.keys().isdisjoint(keys):
+        if not checksum.crcs.keys().isdisjoint(keys):
             for key in keys:
-                tally.crcs.pop(key, None)
+                checksum.crcs.pop(key, None)
         there = zip(keys, map(cursor.pop, keys), strict=True)
         gone, records = columns([(key, bytes(record)) for key, record in there if record is not None])
-        tally.hash -= sum(crcs_of(records))
-        tally.keys -= len(gone)
+        checksum.hash -= sum(crcs_of(records))
+        checksum.keys -= len(gone)
         return gone
 
 
@@ -147,11 +149,11 @@ TableChanges = Mapping[str, ImmutableMemtable]
 def in_order(rows: Iterable[tuple[bytes, _T]]) -> Iterator[tuple[bytes, _T]]:
     """Sort rows by their keys, of which no two are equal, in calls that hold the GIL only briefly."""
     unsorted = iter(rows)
-    parts = list(iter(lambda: sorted(islice(unsorted, KEYS_SORTED_AT_ONCE), key=_key_of), []))
+    parts = list(iter(lambda: sorted(islice(unsorted, SORT_CHUNK_KEYS), key=_key_of), []))
     if all(part[-1][0] < following[0][0] for part, following in pairwise(parts)):
         return chain.from_iterable(parts)
     # Between two borders a part has at most so many rows as the sample takes steps there, times the step.
-    step = isqrt(KEYS_SORTED_AT_ONCE)
+    step = isqrt(SORT_CHUNK_KEYS)
     sample = sorted(key for part in parts for key, _ in part[::step])
     cuts = []
     for part in parts:

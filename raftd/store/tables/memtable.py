@@ -13,10 +13,10 @@ from itertools import islice, repeat
 from typing import Any, Final
 
 from raftd.store.limits import (
-    KEYS_SORTED_AT_ONCE,
-    LOOKS_WITHOUT_ORDER,
     MAX_CACHED_RECORDS,
     MAX_INSERTED_IN_ORDER,
+    MAX_UNSORTED_SCANS,
+    SORT_CHUNK_KEYS,
 )
 from raftd.store.tables.immutable_memtable import ImmutableMemtable
 from raftd.store.tables.sorted_overlay import ImmutableRows, Overlays
@@ -57,7 +57,7 @@ class Memtable:
         them."""
         self.frozen: list[ImmutableMemtable] = []
         self.frozen_rows: list[ImmutableRows] = []
-        """The same for other threads: `take_up` empties the objects in `frozen`."""
+        """The same for other threads: `mark_flushed` empties the objects in `frozen`."""
         self.overlays = Overlays()
         self._forgotten = 0
         """So many of `frozen`, from the oldest on, have changed rows that `known` may lack."""
@@ -134,15 +134,15 @@ class Memtable:
     def keys_between(self, start: bytes, end: bytes | None) -> Sequence[bytes]:
         """Return the keys of uncommitted rows in order. Some may be there twice, or may have been deleted
         again; those of deleted rows of the last commit may be missing."""
-        if self._order is None and self._looks < LOOKS_WITHOUT_ORDER:
+        if self._order is None and self._looks < MAX_UNSORTED_SCANS:
             self._looks += 1
-            found = self.uncommitted_keys(start, end)
-            if len(found) <= KEYS_SORTED_AT_ONCE:
+            found = self.unflushed_keys(start, end)
+            if len(found) <= SORT_CHUNK_KEYS:
                 return sorted(found)
         order = self._in_order()
         return order[bisect_left(order, start) : len(order) if end is None else bisect_left(order, end)]
 
-    def uncommitted_keys(self, start: bytes, end: bytes | None) -> set[bytes]:
+    def unflushed_keys(self, start: bytes, end: bytes | None) -> set[bytes]:
         """Return the keys of all rows between these two that may have come, gone or changed since the last
         commit."""
         tables = [self.inserted, *(frozen.inserted for frozen in self.frozen), *self.changes()]
@@ -151,7 +151,7 @@ class Memtable:
     def freeze(self, forget: bool = False) -> ImmutableMemtable:
         """Return all changes since the last call. With `forget` their rows are no longer remembered, only
         found: `known` does not grow with what few will ask for."""
-        if self._order is not None and self.changed_rows - sum(self._ordered) <= KEYS_SORTED_AT_ONCE:
+        if self._order is not None and self.changed_rows - sum(self._ordered) <= SORT_CHUNK_KEYS:
             self._in_order()
         else:
             self._order = None
@@ -165,7 +165,7 @@ class Memtable:
             self.known, self._forgotten = {}, len(self.frozen)
         return frozen
 
-    def take_up(self, frozen: ImmutableMemtable) -> None:
+    def mark_flushed(self, frozen: ImmutableMemtable) -> None:
         """Note that the oldest of `frozen` is committed."""
         assert self.frozen[0] is frozen
         del self.frozen[0], self.frozen_rows[0]

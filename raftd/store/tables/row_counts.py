@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 from raftd.store.errors import CorruptRecord
 from raftd.store.limits import MAX_ROWS_PER_BLOCK, ROWS_PER_CALL
-from raftd.store.tables.row_encoding import all_opened, columns, opened, sealed
+from raftd.store.tables.row_encoding import columns, decode_row, decode_rows, encode_rows
 
 if TYPE_CHECKING:
     import lmdb
@@ -33,7 +33,7 @@ class Blocks:
     def load(cls, table: str, rows: "lmdb.Cursor", blocks: "lmdb.Cursor", total: int) -> "Blocks":
         """Load the blocks. Count the rows if these have others: an earlier release has written them."""
         found = [(bytes(key), bytes(record)) for key, record in blocks]
-        counts = {key: opened(f"blocks of {table}", key, record) for key, record in found}
+        counts = {key: decode_row(f"blocks of {table}", key, record) for key, record in found}
         # A disk that loses synced writes may leave another table's page here, with valid checksums.
         if not all(isinstance(count, int) for count in counts.values()):
             raise CorruptRecord(f"blocks of {table}", "", "a record is not a count")
@@ -74,7 +74,7 @@ class Blocks:
         changed = sorted(self._changed)
         self._changed.clear()
         there = [start for start in changed if start in self._counts]
-        records, _ = sealed(there, [self._counts[start] for start in there])
+        records, _ = encode_rows(there, [self._counts[start] for start in there])
         blocks.putmulti(zip(there, records, strict=True))
         for start in changed:
             if start not in self._counts and blocks.set_key(start):
@@ -105,7 +105,7 @@ def count_between(rows: "lmdb.Cursor", blocks: "lmdb.Cursor", start: bytes, end:
     if not between:
         return count_by_one(rows, start, end)
     keys, records = columns(between)
-    counts = all_opened("blocks", keys, records)
+    counts = decode_rows("blocks", keys, records)
     if end is not None:
         counts[-1] = count_by_one(rows, keys[-1], end)
     return sum(counts) + count_by_one(rows, start, keys[0])

@@ -15,7 +15,7 @@ from raftd.shared.encoding.msgpack_packer import packer, unpack
 from raftd.store.errors import CorruptRecord
 
 _T = TypeVar("_T")
-BYTES_UNPACKED_TOGETHER: Final = 1 << 20
+MAX_UNPACK_BYTES: Final = 1 << 20
 """More in one call would hold up other threads."""
 _CRC: Final = struct.Struct(">I")
 _ARRAY: Final = struct.Struct(">BI")
@@ -23,7 +23,7 @@ _without_crc = itemgetter(slice(0, -_CRC.size))
 _crc_bytes = itemgetter(slice(-_CRC.size, None))
 
 
-def sealed(keys: Sequence[bytes], values: Sequence[Any]) -> tuple[list[bytes], list[int]]:
+def encode_rows(keys: Sequence[bytes], values: Sequence[Any]) -> tuple[list[bytes], list[int]]:
     """Return the records of many rows, and their CRCs. Computed column by column, which leaves little of it
     to Python."""
     packed = list(map(packer(), values))
@@ -31,7 +31,7 @@ def sealed(keys: Sequence[bytes], values: Sequence[Any]) -> tuple[list[bytes], l
     return list(map(add, packed, map(_CRC.pack, crcs))), crcs
 
 
-def opened(table: str, key: bytes, record: bytes) -> Any:
+def decode_row(table: str, key: bytes, record: bytes) -> Any:
     """Return the value in a record. Raises CorruptRecord."""
     packed = record[: -_CRC.size]
     if len(record) <= _CRC.size or google_crc32c.value(packed + key) != crc_of(record):
@@ -39,18 +39,18 @@ def opened(table: str, key: bytes, record: bytes) -> Any:
     return unpack(packed)
 
 
-def all_opened(table: str, keys: Sequence[bytes], records: Sequence[bytes]) -> list[Any]:
+def decode_rows(table: str, keys: Sequence[bytes], records: Sequence[bytes]) -> list[Any]:
     """Return the values in many records, column by column. Raises CorruptRecord."""
-    return opened_and_crcs(table, keys, records)[0]
+    return decode_rows_with_crcs(table, keys, records)[0]
 
 
-def opened_and_crcs(
+def decode_rows_with_crcs(
     table: str, keys: Sequence[bytes], records: Sequence[bytes]
 ) -> tuple[list[Any], Sequence[int]]:
     """Return the values in many records, and `crc_of` each record. Raises CorruptRecord."""
     packed = list(map(_without_crc, records))
     crcs = _checked_crcs(table, keys, packed, records)
-    if sum(map(len, packed)) > BYTES_UNPACKED_TOGETHER:
+    if sum(map(len, packed)) > MAX_UNPACK_BYTES:
         return list(map(unpack, packed)), crcs
     # One array of msgpack has all of them: its elements simply follow one another.
     return list(unpack(_ARRAY.pack(0xDD, len(packed)) + b"".join(packed))), crcs
@@ -67,7 +67,7 @@ def _checked_crcs(
     crcs = list(map(google_crc32c.value, map(add, packed, keys)))
     if struct.pack(f">{len(keys)}I", *crcs) != b"".join(map(_crc_bytes, records)):
         for key, record in zip(keys, records, strict=True):
-            opened(table, key, record)
+            decode_row(table, key, record)
     return crcs
 
 

@@ -15,7 +15,7 @@ from raftd.store.tables.immutable_memtable import in_order
 
 ImmutableRows = tuple[dict[bytes, Any], dict[bytes, Any]]
 """`inserted` and `changed` of a `ImmutableMemtable`."""
-LackedByCommit = Callable[[list[bytes]], list[bytes]]
+MissingInLmdb = Callable[[list[bytes]], list[bytes]]
 """Chooses among keys, which are in order."""
 
 
@@ -30,17 +30,17 @@ class Overlay:
         """None stands for a row that is deleted."""
         self._keys: list[bytes] = []
         """Those of `rows`, in order, as are the next two."""
-        self._lacked_by_commit: list[bytes] = []
+        self._missing_in_lmdb: list[bytes] = []
         self._deleted: list[bytes] = []
 
     def copied(self) -> "Overlay":
         """Return an overlay of the same rows, without readers."""
         overlay = copy(self)
         overlay.readers, overlay.rows = 0, self.rows.copy()
-        overlay._keys, overlay._lacked_by_commit = self._keys[:], self._lacked_by_commit[:]
+        overlay._keys, overlay._missing_in_lmdb = self._keys[:], self._missing_in_lmdb[:]
         return overlay
 
-    def extend(self, frozen: Sequence[ImmutableRows], lacked_by_commit: LackedByCommit) -> None:
+    def extend(self, frozen: Sequence[ImmutableRows], missing_in_lmdb: MissingInLmdb) -> None:
         """Take up the next frozen rows."""
         changes: dict[bytes, Any] = {}
         for inserted, changed in frozen:
@@ -51,7 +51,7 @@ class Overlay:
         self.parts += len(frozen)
         self.rows.update(changes)
         self._keys = _merged(self._keys, new)
-        self._lacked_by_commit = _merged(self._lacked_by_commit, lacked_by_commit(new))
+        self._missing_in_lmdb = _merged(self._missing_in_lmdb, missing_in_lmdb(new))
         self._deleted = _merged(
             list(filterfalse(changes.__contains__, self._deleted)),
             [key for key, value in changes.items() if value is None],
@@ -63,13 +63,13 @@ class Overlay:
 
     def growth_between(self, start: bytes, end: bytes | None) -> int:
         """Return how many more rows there are than in the commit; negative if there are fewer."""
-        return len(_between(self._lacked_by_commit, start, end)) - len(_between(self._deleted, start, end))
+        return len(_between(self._missing_in_lmdb, start, end)) - len(_between(self._deleted, start, end))
 
-    def has_keys_of_commit(self, first: bytes, last: bytes) -> bool:
+    def has_same_keys_as_flushed(self, first: bytes, last: bytes) -> bool:
         """True if no row with first ≤ key ≤ last has come or gone since the commit."""
         return all(
             bisect_left(keys, first) == bisect_right(keys, last)
-            for keys in (self._lacked_by_commit, self._deleted)
+            for keys in (self._missing_in_lmdb, self._deleted)
         )
 
 
@@ -80,7 +80,7 @@ class Overlays:
         self._latest: Overlay | None = None
         self._lock = threading.Lock()
 
-    def take(self, frozen: Sequence[ImmutableRows], commit: int, lacked_by_commit: LackedByCommit) -> Overlay:
+    def take(self, frozen: Sequence[ImmutableRows], commit: int, missing_in_lmdb: MissingInLmdb) -> Overlay:
         """Return the overlay of these rows, which has to be given back."""
         with self._lock:
             # One that fails while it is extended is not kept.
@@ -89,12 +89,12 @@ class Overlays:
                 overlay = Overlay(commit)
             if overlay.parts < len(frozen):
                 overlay = overlay.copied() if overlay.readers else overlay
-                overlay.extend(frozen[overlay.parts :], lacked_by_commit)
+                overlay.extend(frozen[overlay.parts :], missing_in_lmdb)
             overlay.readers += 1
             self._latest = overlay
         return overlay
 
-    def give_back(self, overlay: Overlay) -> None:
+    def release(self, overlay: Overlay) -> None:
         with self._lock:
             overlay.readers -= 1
 

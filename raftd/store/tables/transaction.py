@@ -18,11 +18,11 @@ import lmdb
 from raftd.kv.schema.tables import COUNTED, MAX_KEY_BYTES, in_columns, next_rows
 from raftd.store.files.environment import META, Environment
 from raftd.store.limits import (
-    BYTES_OPENED_TOGETHER,
+    FIRST_DECODE_ROWS,
     MAX_CACHED_RECORD_BYTES,
+    MAX_DECODE_BYTES,
+    MAX_DECODE_ROWS,
     MAX_ROWS_PER_BLOCK,
-    ROWS_OPENED_FIRST,
-    ROWS_OPENED_TOGETHER,
     ROWS_PER_PART,
 )
 from raftd.store.meta.persistent_state import STATE_KEY, applied_index_of
@@ -30,7 +30,7 @@ from raftd.store.tables.block_cache import Block
 from raftd.store.tables.immutable_memtable import TableChanges
 from raftd.store.tables.memtable import NOT_KNOWN, Memtable
 from raftd.store.tables.row_counts import bounds_around, count_between, count_by_one, starts_between
-from raftd.store.tables.row_encoding import all_opened, columns, crc_of, opened, opened_and_crcs
+from raftd.store.tables.row_encoding import columns, crc_of, decode_row, decode_rows, decode_rows_with_crcs
 from raftd.store.tables.sorted_overlay import Overlay
 
 
@@ -51,13 +51,13 @@ class _Tables:
     def get(self, table: str, key: bytes) -> Any:
         """Raises CorruptRecord."""
         record = self.get_record(table, key)
-        return None if record is None else opened(table, key, record)
+        return None if record is None else decode_row(table, key, record)
 
     def get_all(self, table: str, keys: Sequence[bytes]) -> list[Any]:
         """Raises CorruptRecord."""
         with self.lmdb.cursor(self._handles[table]) as cursor:
             found = cursor.getmulti(keys)
-        values = all_opened(table, *columns(found))
+        values = decode_rows(table, *columns(found))
         if len(found) == len(keys):
             return values
         there = dict(zip(columns(found)[0], values, strict=True))
@@ -83,11 +83,11 @@ class _Tables:
                 if key >= end:
                     return
                 if not cursor.next() or cursor.key() >= end:
-                    yield (key,), (opened(table, key, record),)
+                    yield (key,), (decode_row(table, key, record),)
                     return
                 cursor.prev()
             records = cursor.iterprev() if reverse else cursor.iternext()
-            most = ROWS_OPENED_FIRST if table in COUNTED else 1
+            most = FIRST_DECODE_ROWS if table in COUNTED else 1
             while rows := list(islice(records, most)):
                 keys, found = columns(rows)
                 if reverse and keys[-1] < start:
@@ -95,18 +95,18 @@ class _Tables:
                 elif not reverse and end is not None and keys[-1] >= end:
                     keys = keys[: bisect_left(keys, end)]
                 if keys:
-                    yield keys, all_opened(table, keys, found[: len(keys)])
+                    yield keys, decode_rows(table, keys, found[: len(keys)])
                 if len(keys) < len(found):
                     return
                 row_bytes = sum(map(len, found)) // len(found) + 1
-                most = min(4 * most, ROWS_OPENED_TOGETHER, BYTES_OPENED_TOGETHER // row_bytes + 1)
+                most = min(4 * most, MAX_DECODE_ROWS, MAX_DECODE_BYTES // row_bytes + 1)
 
     def count(self, table: str) -> int:
         """Return the number of records in the table."""
         entries: int = self.lmdb.stat(self._handles[table])["entries"]
         return entries
 
-    def _count_committed(self, table: str, start: bytes, end: bytes | None) -> int:
+    def _count_flushed(self, table: str, start: bytes, end: bytes | None) -> int:
         """Count the rows of the last commit, by blocks if the table has them."""
         its_blocks = self._environment.blocks.get(table)
         with self.lmdb.cursor(self._handles[table]) as rows:
@@ -143,7 +143,7 @@ class _Snapshot(_Tables):
         if unknown := [key for key, value in zip(keys, values, strict=True) if value is None]:
             rows = dict(zip(unknown, super().get_all(table, unknown), strict=True))
             cache.rows.update(rows)
-            cache.make_room()
+            cache.evict()
             values = list(map(rows.get, keys, values))
         return values
 
@@ -164,7 +164,7 @@ class _Snapshot(_Tables):
     def count_between(self, table: str, start: bytes, end: bytes | None) -> int:
         block = self._block_of(table, start)
         if block is None:
-            return self._count_committed(table, start, end)
+            return self._count_flushed(table, start, end)
         count = max(0, block.rows_before(end) - block.rows_before(start))
         next_start = block.next_start(end)
         if next_start is None:
@@ -172,8 +172,8 @@ class _Snapshot(_Tables):
         cache = self._environment.block_cache(table, self.lmdb.id())
         behind = cache.counts.get((next_start, end))
         if behind is None:
-            behind = cache.counts[next_start, end] = self._count_committed(table, next_start, end)
-            cache.make_room()
+            behind = cache.counts[next_start, end] = self._count_flushed(table, next_start, end)
+            cache.evict()
         return count + behind
 
     def block_starts(self, table: str, start: bytes, end: bytes | None) -> Sequence[bytes]:
@@ -198,7 +198,7 @@ class _Snapshot(_Tables):
         if block is None:
             keys, values = next_rows(self._columns(table, start, end), sys.maxsize)
             block = cache.blocks[start] = Block(keys, values, end)
-            cache.make_room()
+            cache.evict()
         return block
 
 
@@ -212,7 +212,7 @@ class ReadTransaction(_Snapshot):
 
     def count_in_blocks(self, table: str) -> int:
         """Return the number of rows that the blocks of a counted table claim. Raises CorruptRecord."""
-        return self._count_committed(table, b"", None)
+        return self._count_flushed(table, b"", None)
 
     @property
     def applied_index(self) -> int:
@@ -242,16 +242,16 @@ class AppliedView(_Snapshot):
     def close(self) -> None:
         while self._made:
             table, overlay = self._made.popitem()
-            self._overlays[table].give_back(overlay)
+            self._overlays[table].release(overlay)
         super().close()
 
     def _overlay(self, table: str) -> Overlay:
         if table not in self._made:
-            lacked = partial(self._lacked_by_commit, table)
+            lacked = partial(self._missing_in_lmdb, table)
             self._made[table] = self._overlays[table].take(self._frozen[table], self.lmdb.id(), lacked)
         return self._made[table]
 
-    def _lacked_by_commit(self, table: str, keys: list[bytes]) -> list[bytes]:
+    def _missing_in_lmdb(self, table: str, keys: list[bytes]) -> list[bytes]:
         """Return those of the keys, which are in order, that the last commit does not have."""
         with self.lmdb.cursor(self._handles[table]) as cursor:
             if not keys or not cursor.set_range(keys[0]):
@@ -265,8 +265,8 @@ class AppliedView(_Snapshot):
     def get_all(self, table: str, keys: Sequence[bytes]) -> list[Any]:
         rows = self._overlay(table).rows
         others = list(filterfalse(rows.__contains__, keys))
-        committed = dict(zip(others, super().get_all(table, others), strict=True))
-        return list(map(rows.get, keys, map(committed.get, keys)))
+        flushed = dict(zip(others, super().get_all(table, others), strict=True))
+        return list(map(rows.get, keys, map(flushed.get, keys)))
 
     def count_between(self, table: str, start: bytes, end: bytes | None) -> int:
         return super().count_between(table, start, end) + self._overlay(table).growth_between(start, end)
@@ -274,14 +274,14 @@ class AppliedView(_Snapshot):
     def scan(
         self, table: str, start: bytes, end: bytes | None = None, reverse: bool = False
     ) -> Iterator[tuple[bytes, Any]]:
-        overlay, committed = self._overlay(table), super().scan(table, start, end, reverse)
-        return _with_uncommitted(committed, overlay.keys_between(start, end), overlay.rows.get, reverse)
+        overlay, flushed = self._overlay(table), super().scan(table, start, end, reverse)
+        return _with_unflushed(flushed, overlay.keys_between(start, end), overlay.rows.get, reverse)
 
     def scan_columns(
         self, table: str, start: bytes, end: bytes | None
     ) -> Iterator[tuple[Sequence[bytes], Sequence[Any]]]:
-        overlay, committed = self._overlay(table), super().scan_columns(table, start, end)
-        return _overlaid(committed, overlay.keys_between(start, end), overlay)
+        overlay, flushed = self._overlay(table), super().scan_columns(table, start, end)
+        return _overlaid(flushed, overlay.keys_between(start, end), overlay)
 
 
 class WriteTransaction(_Tables):
@@ -310,7 +310,7 @@ class WriteTransaction(_Tables):
         if value is NOT_KNOWN:
             assert 0 < len(key) <= MAX_KEY_BYTES, _bad_key(table, key)
             record = self.get_record(table, key)
-            value = None if record is None else opened(table, key, record)
+            value = None if record is None else decode_row(table, key, record)
             if record is None or len(record) <= MAX_CACHED_RECORD_BYTES:
                 memtable.known[key] = value
                 memtable.crcs[key] = None if record is None else crc_of(record)
@@ -321,8 +321,8 @@ class WriteTransaction(_Tables):
     ) -> Iterator[tuple[bytes, Any]]:
         """Raises CorruptRecord."""
         memtable = self.memtables[table]
-        committed = super().scan(table, start, end, reverse)
-        return _merged(committed, memtable, memtable.keys_between(start, end), reverse)
+        flushed = super().scan(table, start, end, reverse)
+        return _merged(flushed, memtable, memtable.keys_between(start, end), reverse)
 
     def scan_columns(
         self, table: str, start: bytes, end: bytes | None
@@ -330,16 +330,16 @@ class WriteTransaction(_Tables):
         """Raises CorruptRecord."""
         memtable = self.memtables[table]
         # What changes from here on are rows that the caller has got.
-        uncommitted, changes, merged = memtable.keys_between(start, end), memtable.changes(), 0
+        unflushed, changes, merged = memtable.keys_between(start, end), memtable.changes(), 0
         for keys, values in self._columns(table, start, end):
-            up_to = bisect_right(uncommitted, keys[-1], merged)
+            up_to = bisect_right(unflushed, keys[-1], merged)
             if up_to == merged and all(rows.keys().isdisjoint(keys) for rows in changes):
                 yield keys, values
             else:
-                rows = _merged(zip(keys, values, strict=True), memtable, uncommitted[merged:up_to])
+                rows = _merged(zip(keys, values, strict=True), memtable, unflushed[merged:up_to])
                 yield from in_columns(rows)
             merged = up_to
-        yield from in_columns(_merged(iter(()), memtable, uncommitted[merged:]))
+        yield from in_columns(_merged(iter(()), memtable, unflushed[merged:]))
 
     def count_between(self, table: str, start: bytes, end: bytes | None) -> int:
         """Raises CorruptRecord."""
@@ -349,11 +349,11 @@ class WriteTransaction(_Tables):
     def _count_many(self, table: str, start: bytes, end: bytes | None) -> int:
         """Count the rows of the last commit, and then those that have come and gone since."""
         memtable = self.memtables[table]
-        committed = self._count_committed(table, start, end)
+        flushed = self._count_flushed(table, start, end)
         with self.lmdb.cursor(self._handles[table]) as rows:
-            changed = sorted(memtable.uncommitted_keys(start, end))
+            changed = sorted(memtable.unflushed_keys(start, end))
             before = sum(1 for _ in rows.getmulti(changed))
-        return committed - before + sum(memtable.value(key) is not None for key in changed)
+        return flushed - before + sum(memtable.value(key) is not None for key in changed)
 
     def get_all(self, table: str, keys: Sequence[bytes]) -> list[Any]:
         memtable = self.memtables[table]
@@ -361,8 +361,8 @@ class WriteTransaction(_Tables):
         if NOT_KNOWN not in values:
             return values
         not_known = list(dict.fromkeys(compress(keys, map(is_, values, repeat(NOT_KNOWN)))))
-        found, records = self._committed(table, not_known)
-        read, crcs = opened_and_crcs(table, found, records)
+        found, records = self._flushed_records(table, not_known)
+        read, crcs = decode_rows_with_crcs(table, found, records)
         rows = dict(zip(found, read, strict=True))
         # Missing rows are not remembered: mostly they are inserted next.
         if max(map(len, records), default=0) <= MAX_CACHED_RECORD_BYTES:
@@ -370,7 +370,7 @@ class WriteTransaction(_Tables):
             memtable.crcs.update(zip(found, crcs, strict=True))
         return [None if it is NOT_KNOWN else it for it in map(rows.get, keys, values)]
 
-    def _committed(self, table: str, keys: Sequence[bytes]) -> tuple[Sequence[bytes], Sequence[bytes]]:
+    def _flushed_records(self, table: str, keys: Sequence[bytes]) -> tuple[Sequence[bytes], Sequence[bytes]]:
         """Return those of the keys that the last commit has, and their records."""
         handle = self._handles[table]
         with self.lmdb.cursor(handle) as cursor:
@@ -409,17 +409,17 @@ class WriteTransaction(_Tables):
             self.hand_over(self.freeze(forget=True))
             self._handed_over = self.changes
 
-    def take_up(self, committed: Iterable[TableChanges]) -> None:
+    def mark_flushed(self, flushed: Iterable[TableChanges]) -> None:
         """Note that the oldest frozen changes are committed, and read from that commit from now on."""
         self.close()
         self.lmdb = self._environment.lmdb.begin()
         self._get = self.lmdb.get
-        for changes in committed:
+        for changes in flushed:
             for table, frozen in changes.items():
-                self.memtables[table].take_up(frozen)
-        self.forget_reads()
+                self.memtables[table].mark_flushed(frozen)
+        self.trim_read_cache()
 
-    def forget_reads(self) -> None:
+    def trim_read_cache(self) -> None:
         """Forget rows that were only read, if there are many."""
         for memtable in self.memtables.values():
             memtable.trim()
@@ -490,24 +490,24 @@ class WriteTransaction(_Tables):
 
 
 def _overlaid(
-    committed: Iterator[tuple[Sequence[bytes], Sequence[Any]]],
-    uncommitted: Sequence[bytes],
+    flushed: Iterator[tuple[Sequence[bytes], Sequence[Any]]],
+    unflushed: Sequence[bytes],
     overlay: Overlay,
 ) -> Iterator[tuple[Sequence[bytes], Sequence[Any]]]:
-    """Yield columns of the last commit with those rows of the overlay whose keys are `uncommitted`."""
+    """Yield columns of the last commit with those rows of the overlay whose keys are `unflushed`."""
     changes, merged = overlay.rows, 0
-    for keys, values in committed:
-        up_to = bisect_right(uncommitted, keys[-1], merged)
+    for keys, values in flushed:
+        up_to = bisect_right(unflushed, keys[-1], merged)
         if up_to == merged:
             yield keys, values
-        elif overlay.has_keys_of_commit(uncommitted[merged], keys[-1]):
+        elif overlay.has_same_keys_as_flushed(unflushed[merged], keys[-1]):
             yield keys, list(map(changes.get, keys, values))
         else:
-            rows, changed = dict(zip(keys, values, strict=True)), uncommitted[merged:up_to]
+            rows, changed = dict(zip(keys, values, strict=True)), unflushed[merged:up_to]
             rows.update(zip(changed, map(changes.get, changed), strict=True))
             yield from _living(rows, sorted(rows))
         merged = up_to
-    while rest := uncommitted[merged : merged + ROWS_OPENED_TOGETHER]:
+    while rest := unflushed[merged : merged + MAX_DECODE_ROWS]:
         yield from _living(changes, rest)
         merged += len(rest)
 
@@ -532,33 +532,33 @@ def _at_first(cursor: "lmdb.Cursor", start: bytes, end: bytes | None, reverse: b
 
 
 def _merged(
-    committed: Iterator[tuple[bytes, Any]],
+    flushed: Iterator[tuple[bytes, Any]],
     memtable: Memtable,
-    uncommitted: Sequence[bytes],
+    unflushed: Sequence[bytes],
     reverse: bool = False,
 ) -> Iterator[tuple[bytes, Any]]:
-    """Yield rows of the last commit as they are now, and between them those with the keys `uncommitted`."""
+    """Yield rows of the last commit as they are now, and between them those with the keys `unflushed`."""
     if memtable.has_changed_rows:
-        committed = _with_changes(committed, memtable)
-    return _with_uncommitted(committed, uncommitted, memtable.value, reverse)
+        flushed = _with_changes(flushed, memtable)
+    return _with_unflushed(flushed, unflushed, memtable.value, reverse)
 
 
-def _with_uncommitted(
-    committed: Iterator[tuple[bytes, Any]],
-    uncommitted: Sequence[bytes],
+def _with_unflushed(
+    flushed: Iterator[tuple[bytes, Any]],
+    unflushed: Sequence[bytes],
     value_of: Callable[[bytes], Any],
     reverse: bool,
 ) -> Iterator[tuple[bytes, Any]]:
-    if not uncommitted:
-        return committed
-    keys = uncommitted[::-1] if reverse else uncommitted
+    if not unflushed:
+        return flushed
+    keys = unflushed[::-1] if reverse else unflushed
     changed = zip(keys, map(value_of, keys), strict=True)
-    return _latest(merge(changed, committed, key=itemgetter(0), reverse=reverse))
+    return _latest(merge(changed, flushed, key=itemgetter(0), reverse=reverse))
 
 
-def _with_changes(committed: Iterator[tuple[bytes, Any]], memtable: Memtable) -> Iterator[tuple[bytes, Any]]:
+def _with_changes(flushed: Iterator[tuple[bytes, Any]], memtable: Memtable) -> Iterator[tuple[bytes, Any]]:
     """Yield the rows of the last commit that are still there, as they are now."""
-    for key, value in committed:
+    for key, value in flushed:
         present = memtable.value(key)
         if present is not None:
             yield key, value if present is NOT_KNOWN else present

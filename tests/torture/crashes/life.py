@@ -14,7 +14,7 @@ from unittest import mock
 from raftd.core.messages import HardState
 from raftd.store import Flushed, Logged, Store
 from raftd.store.files.directory import SNAPSHOT_PART_FILE, sync_data
-from raftd.store.snapshot import copy_tables, crc_of_file, make_ready
+from raftd.store.snapshot import copy_tables, crc_of_file, stage_snapshot
 from tests.store.directories import TABLES, WriterUnderTest, open_member, writing
 from tests.torture.crashes.contents import FIRST_INDEX, apply, entry_at
 from tests.torture.crashes.promises import LogState, Promises
@@ -22,8 +22,8 @@ from tests.torture.trace import Kind, Record
 
 SMALL_BOUNDS = {
     "raftd.store.log.journaled_database.JOURNAL_BYTES": 48 << 10,
-    "raftd.store.files.file_size.ROOM_BYTES": 32 << 10,
-    "raftd.store.log.trimming.ENTRIES_TRIMMED_TOGETHER": 4,
+    "raftd.store.files.file_size.PREALLOCATE_BYTES": 32 << 10,
+    "raftd.store.log.trimming.TRIM_BATCH_ENTRIES": 4,
     "raftd.store.log.trimming.KEPT_ENTRIES": 4,
 }
 """With these a few writes do what otherwise takes thousands."""
@@ -62,7 +62,7 @@ class Life:
                 copy_tables(sender.data, file.fileno())
                 sync_data(file.fileno())
         self._intend(replace(self._log, last_index=index, terms=(term,)))
-        make_ready(part.parent, TABLES, self._promises.member_id, index, term, crc_of_file(part))
+        stage_snapshot(part.parent, TABLES, self._promises.member_id, index, term, crc_of_file(part))
 
     def _append(self, writer: WriterUnderTest) -> None:
         vote, count = None, self._random.randint(1, ENTRIES_PER_JOB_MAX)

@@ -10,7 +10,7 @@ from tests.torture.faults.processes import die_in_sync, let_die
 from tests.torture.machine import stop
 
 SLOW_SYNC_US = (20_000, 600_000)
-LITTLE_SPACE_BYTES = 1 << 20
+LOW_SPACE_BYTES = 1 << 20
 LIE_S = (0.5, 7.0)
 
 
@@ -25,7 +25,7 @@ async def hung_disk(scene: Scene):
 
 
 async def nearly_full_disk(scene: Scene):
-    with scene.control("free_bytes", LITTLE_SPACE_BYTES):
+    with scene.control("free_bytes", LOW_SPACE_BYTES):
         yield
 
 
