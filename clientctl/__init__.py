@@ -1,6 +1,7 @@
-"""The client library and the command line.
+"""The client library and the command line tool.
 
-`Client` is for Trio; `clientctl.sync` and `clientctl.aio` have the same for other programs.
+`Client` runs on Trio. `clientctl.sync` and `clientctl.aio` offer the same API to blocking and asyncio
+programs.
 """
 
 import _thread
@@ -10,13 +11,13 @@ if TYPE_CHECKING:
     from clientctl.client import Client as Client
 
 
-# gevent or eventlet have put functions of their own there.
+# True if gevent or eventlet has monkey-patched threading.
 if not isinstance(_thread.start_new_thread, type(len)):
     from raftd.shared.tasks import greenlets as greenlets
 
 
 def __getattr__(name: str) -> Any:
-    """Import the client when it is used: the command line often does without it, and starts sooner."""
+    """Import the client lazily: many commands do not need it, and start faster without it."""
     if name == "Client":
         from clientctl.client import Client
 

@@ -44,14 +44,14 @@ _T = TypeVar("_T")
 
 
 async def _wait(thread: TrioThread, function: Callable[[], Awaitable[_R]]) -> _R:
-    """Return what an async function returns on the client's thread. When this is cancelled, so is that."""
+    """Run an async function on the client's thread and return its result. Cancellation propagates to it."""
     return await asyncio.wrap_future(thread.start(function))
 
 
-def _awaited(
+def _wrap_call(
     method: Callable[Concatenate[trio_client.Client, _P], Awaitable[_R]],
 ) -> Callable[Concatenate["Client", _P], Coroutine[Any, Any, _R]]:
-    """Return a method for asyncio that does what the client's own method does."""
+    """Wrap a method of the Trio client as an asyncio coroutine method."""
 
     @documented_as(method)
     async def call(client: "Client", /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
@@ -60,19 +60,19 @@ def _awaited(
     return call
 
 
-def _iterating(
+def _wrap_iterator(
     method: Callable[Concatenate[trio_client.Client, _P], AsyncIterator[_R]],
 ) -> Callable[Concatenate["Client", _P], AsyncIterator[_R]]:
-    """The same for an iterator."""
+    """Wrap a method of the Trio client that returns an async iterator."""
 
     @documented_as(method, returns="AsyncIterator")
     def iterate(client: "Client", /, *args: _P.args, **kwargs: _P.kwargs) -> AsyncIterator[_R]:
-        return _Each(client.thread, partial(method, client.on_trio, *args, **kwargs))
+        return _ThreadIterator(client.thread, partial(method, client.on_trio, *args, **kwargs))
 
     return iterate
 
 
-def _watching(
+def _wrap_watch(
     method: Callable[Concatenate[trio_client.Client, _P], WatchOnTrio],
 ) -> Callable[Concatenate["Client", _P], "Watch"]:
     @documented_as(method, returns="Watch")
@@ -82,9 +82,9 @@ def _watching(
     return watch
 
 
-class _Each(AsyncGenerator[_R, None]):
-    """An iterator of the client's thread. Unlike a generator it survives a cancelled step, as by
-    `wait_for`."""
+class _ThreadIterator(AsyncGenerator[_R, None]):
+    """Proxies an iterator that runs on the client's thread. Unlike a generator, it survives a cancelled step,
+    for example by `asyncio.wait_for`."""
 
     def __init__(self, thread: TrioThread, make: Callable[[], AsyncIterator[_R]]) -> None:
         self._thread = thread
@@ -108,10 +108,10 @@ class _Each(AsyncGenerator[_R, None]):
 
 
 @asynccontextmanager
-async def _inside(
+async def _enter_on_thread(
     thread: TrioThread, manager: Callable[[], AbstractAsyncContextManager[_T]]
 ) -> AsyncIterator[tuple[_T, Entered[_T]]]:
-    """Be in a context manager of the client while the block runs. If that ends early, cancel the block."""
+    """Hold a context manager of the Trio client for the block, and cancel the block if it exits early."""
     entered = Entered(thread, manager)
     try:
         value = await asyncio.wrap_future(entered.value)
@@ -123,7 +123,7 @@ async def _inside(
     cancellations = task.cancelling()
     is_in_block, is_lost = True, False
 
-    def end_block() -> None:
+    def cancel_block() -> None:
         nonlocal is_lost
         if is_in_block:
             is_lost = True
@@ -131,7 +131,7 @@ async def _inside(
 
     def ended(_: object) -> None:
         with suppress(RuntimeError):  # the loop is closed
-            loop.call_soon_threadsafe(end_block)
+            loop.call_soon_threadsafe(cancel_block)
 
     entered.over.add_done_callback(ended)
     try:
@@ -148,9 +148,9 @@ async def _inside(
 
 
 class Client:
-    """A client of proxyd, of raftd nodes, or of etcd, for asyncio. Use it as an async context manager, from
-    any number of tasks. In a forked child it reconnects by itself; the parent's leases, locks and watches
-    stay the parent's."""
+    """An asyncio client for proxyd, raftd nodes or etcd. Use it as an async context manager, from any number
+    of tasks. A forked child reconnects automatically, but does not inherit the parent's leases, locks and
+    watches."""
 
     def __init__(
         self,
@@ -174,7 +174,7 @@ class Client:
         )
         self._background: Background | None = None
 
-    def _in_use(self) -> Background:
+    def _require_background(self) -> Background:
         if self._background is None:
             raise RuntimeError(NOT_ENTERED)
         return self._background
@@ -182,12 +182,12 @@ class Client:
     @property
     def thread(self) -> TrioThread:
         """The thread on which `on_trio` runs."""
-        return self._in_use().thread
+        return self._require_background().thread
 
     @property
     def on_trio(self) -> trio_client.Client:
-        """The client for Trio that does the work."""
-        return self._in_use().opened.result()
+        """The underlying Trio client."""
+        return self._require_background().opened.result()
 
     async def __aenter__(self) -> Self:
         background = self._background = Background(self, self._make)
@@ -199,53 +199,54 @@ class Client:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        await asyncio.shield(asyncio.to_thread(self._in_use().close))
+        await asyncio.shield(asyncio.to_thread(self._require_background().close))
 
-    put = _awaited(trio_client.Client.put)
-    get = _awaited(trio_client.Client.get)
-    delete = _awaited(trio_client.Client.delete)
-    get_pages = _iterating(trio_client.Client.get_pages)
-    every = _iterating(trio_client.Client.every)
-    txn = _awaited(trio_client.Client.txn)
-    watch = _watching(trio_client.Client.watch)
-    compact = _awaited(trio_client.Client.compact)
+    put = _wrap_call(trio_client.Client.put)
+    get = _wrap_call(trio_client.Client.get)
+    delete = _wrap_call(trio_client.Client.delete)
+    get_pages = _wrap_iterator(trio_client.Client.get_pages)
+    every = _wrap_iterator(trio_client.Client.every)
+    txn = _wrap_call(trio_client.Client.txn)
+    watch = _wrap_watch(trio_client.Client.watch)
+    compact = _wrap_call(trio_client.Client.compact)
 
-    lease_grant = _awaited(trio_client.Client.lease_grant)
-    lease_revoke = _awaited(trio_client.Client.lease_revoke)
-    lease_keep_alive = _awaited(trio_client.Client.lease_keep_alive)
-    lease_time_to_live = _awaited(trio_client.Client.lease_time_to_live)
-    leases = _awaited(trio_client.Client.leases)
+    lease_grant = _wrap_call(trio_client.Client.lease_grant)
+    lease_revoke = _wrap_call(trio_client.Client.lease_revoke)
+    lease_keep_alive = _wrap_call(trio_client.Client.lease_keep_alive)
+    lease_time_to_live = _wrap_call(trio_client.Client.lease_time_to_live)
+    leases = _wrap_call(trio_client.Client.leases)
 
     @asynccontextmanager
     async def lease(self, ttl: int, *, lease_id: int = 0) -> AsyncIterator[Lease]:
         """Grant a lease, keep it alive while the block runs, and revoke it afterwards."""
         grant = partial(self.on_trio.lease, ttl, lease_id=lease_id)
-        async with _inside(self.thread, grant) as (lease, entered):
+        async with _enter_on_thread(self.thread, grant) as (lease, entered):
             yield Lease(lease, entered)
 
     @asynccontextmanager
     async def lock(
         self, name: Data, *, ttl: int = LOCK_TTL_S, lease: Lease | None = None, timeout: float | None = None
     ) -> AsyncIterator[Lock]:
-        """Hold the lock `name` while the block runs. If this client crashes, the lock ends `ttl` seconds
-        later. It has a lease of its own, or uses `lease`; callers that share a lease also share the lock.
+        """Hold the lock `name` while the block runs. If this client crashes, the lock is released after `ttl`
+        seconds. The lock gets its own lease unless `lease` is given; callers that share a lease share the
+        lock.
 
         Raises `WaitTimeout` if another client still holds it after `timeout` seconds; with `timeout=0` this
         is a try-lock.
         """
         hold = partial(self.on_trio.lock, name, ttl=ttl, lease=usable(lease), timeout=timeout)
-        async with _inside(self.thread, hold) as (lock, entered):
+        async with _enter_on_thread(self.thread, hold) as (lock, entered):
             yield Lock.of(lock, entered)
 
     @asynccontextmanager
     async def cache(self, prefix: Data, *, stale_after: float = STALE_AFTER_S) -> AsyncIterator["Cache"]:
-        """Keep the keys under `prefix` in a read-only mapping while the block runs.
+        """Cache the keys under `prefix` in a read-only mapping while the block runs.
 
-        It survives failovers and compactions. `wait(revision)` waits until it shows a write, and `is_stale`
-        is true while no server has confirmed it for `stale_after` seconds.
+        The cache survives failovers and compactions. `wait(revision)` waits until it reflects a write.
+        `is_stale` is true if no server has confirmed its contents in the last `stale_after` seconds.
         """
         thread = self.thread
-        async with _inside(thread, partial(self.on_trio.cache, prefix, stale_after=stale_after)) as (
+        async with _enter_on_thread(thread, partial(self.on_trio.cache, prefix, stale_after=stale_after)) as (
             opened,
             _,
         ):
@@ -255,35 +256,35 @@ class Client:
         """Return the election `name`: `async with client.election("name").campaign("me"):`."""
         return Election(self.thread, self.on_trio.election(name, ttl=ttl), self)
 
-    execute_put = _awaited(trio_client.Client.execute_put)
-    execute_range = _awaited(trio_client.Client.execute_range)
-    execute_delete = _awaited(trio_client.Client.execute_delete)
-    execute_txn = _awaited(trio_client.Client.execute_txn)
-    call_once = _awaited(trio_client.Client.call_once)
+    execute_put = _wrap_call(trio_client.Client.execute_put)
+    execute_range = _wrap_call(trio_client.Client.execute_range)
+    execute_delete = _wrap_call(trio_client.Client.execute_delete)
+    execute_txn = _wrap_call(trio_client.Client.execute_txn)
+    call_once = _wrap_call(trio_client.Client.call_once)
 
-    status = _awaited(trio_client.Client.status)
-    counters = _awaited(trio_client.Client.counters)
-    health = _awaited(trio_client.Client.health)
-    hash_kv = _awaited(trio_client.Client.hash_kv)
-    defragment = _awaited(trio_client.Client.defragment)
-    save_snapshot = _awaited(trio_client.Client.save_snapshot)
-    alarm_list = _awaited(trio_client.Client.alarm_list)
-    alarm_disarm = _awaited(trio_client.Client.alarm_disarm)
-    member_list = _awaited(trio_client.Client.member_list)
-    member_add = _awaited(trio_client.Client.member_add)
-    member_remove = _awaited(trio_client.Client.member_remove)
-    member_update = _awaited(trio_client.Client.member_update)
-    member_promote = _awaited(trio_client.Client.member_promote)
+    status = _wrap_call(trio_client.Client.status)
+    counters = _wrap_call(trio_client.Client.counters)
+    health = _wrap_call(trio_client.Client.health)
+    hash_kv = _wrap_call(trio_client.Client.hash_kv)
+    defragment = _wrap_call(trio_client.Client.defragment)
+    save_snapshot = _wrap_call(trio_client.Client.save_snapshot)
+    alarm_list = _wrap_call(trio_client.Client.alarm_list)
+    alarm_disarm = _wrap_call(trio_client.Client.alarm_disarm)
+    member_list = _wrap_call(trio_client.Client.member_list)
+    member_add = _wrap_call(trio_client.Client.member_add)
+    member_remove = _wrap_call(trio_client.Client.member_remove)
+    member_update = _wrap_call(trio_client.Client.member_update)
+    member_promote = _wrap_call(trio_client.Client.member_promote)
 
 
 Client.__doc__ = with_arguments(Client.__doc__)
 
 
 class Watch:
-    """An iterator over events, and a context manager that waits until a server has opened the watch.
+    """An iterator over events. As a context manager, it waits until a server has created the watch.
 
-    Reading raises `Compacted`, `WatchCanceled` or `NotDone`, after all events that came before. An iteration
-    ends when another task closes the watch.
+    Reading raises `Compacted`, `WatchCanceled` or `NotDone` once all earlier events are delivered. Iteration
+    stops when another task closes the watch.
     """
 
     def __init__(self, thread: TrioThread, make: Callable[[], WatchOnTrio]) -> None:
@@ -302,7 +303,7 @@ class Watch:
         self.close()
 
     def _on_trio(self) -> WatchOnTrio:
-        """Return the watch, which is made on the client's thread."""
+        """Return the Trio watch, creating it on first use. Must run on the client's thread."""
         if self._watch is None:
             self._watch = self._make()
         return self._watch
@@ -319,9 +320,9 @@ class Watch:
         return self._events.popleft()
 
     async def receive(self, *, timeout: float | None = None) -> WatchResponse:
-        """Return the next answer, with the events of one or more whole revisions.
+        """Return the next response, which holds the events of one or more complete revisions.
 
-        Raises `WaitTimeout` if none comes within `timeout` seconds; the watch stays open.
+        Raises `WaitTimeout` if none arrives within `timeout` seconds; the watch stays open.
         """
         while not self._responses:
             await _wait(self._thread, partial(self._fill, timeout))
@@ -331,16 +332,16 @@ class Watch:
         self._responses.extend(await self._on_trio().receive_all(timeout=timeout))
 
     def request_progress(self) -> None:
-        """Ask for the server's revision, which comes as an answer without events."""
+        """Request a progress notification: a response without events that carries the server's revision."""
         self._thread.call_soon(lambda: self._on_trio().request_progress())
 
     def close(self) -> None:
-        """End the watch, and drop unread events."""
+        """Cancel the watch and discard unread events."""
         self._thread.call_soon(lambda: self._on_trio().close())
 
 
 class Cache(OpenCache):
-    """A read-only mapping that follows a prefix."""
+    """A read-only mapping of the keys under a prefix, kept current by a watch."""
 
     def __init__(self, thread: TrioThread, opened: cache.Cache) -> None:
         self._thread = thread
@@ -353,7 +354,8 @@ class Cache(OpenCache):
         return self._opened
 
     async def wait(self, revision: int, *, timeout: float | None = None) -> cache.Snapshot:
-        """Return a snapshot at `revision` or later, such as that of a write's reply, to any key.
+        """Wait until the cache reaches `revision`, and return a snapshot. The revision may come from a write
+        to any key.
 
         Raises `WaitTimeout` after `timeout` seconds.
         """
@@ -361,18 +363,18 @@ class Cache(OpenCache):
 
 
 class Election(OpenElection):
-    """An election by name: one candidate leads at a time, in the order in which they came."""
+    """A named election. Candidates lead one at a time, in order of arrival."""
 
     @asynccontextmanager
     async def campaign(
         self, value: Data = b"", *, lease: Lease | None = None, timeout: float | None = None
     ) -> AsyncIterator["Leadership"]:
-        """Stand for election: the block begins once the election is won, and leaving it resigns.
+        """Campaign for leadership. The block runs once the election is won, and leaving it resigns.
 
         Raises `WaitTimeout` if another candidate still leads after `timeout` seconds.
         """
         campaign = partial(self._election.campaign, value, lease=usable(lease), timeout=timeout)
-        async with _inside(self._thread, campaign) as (leadership, entered):
+        async with _enter_on_thread(self._thread, campaign) as (leadership, entered):
             yield Leadership(self._thread, leadership, Lease(leadership.lease, entered))
 
     async def leader(self) -> KeyValue | None:
@@ -380,13 +382,13 @@ class Election(OpenElection):
         return await _wait(self._thread, self._election.leader)
 
     def observe(self) -> AsyncIterator[KeyValue]:
-        """Iterate over the leaders' keys and values, from the present one on."""
-        return _Each(self._thread, self._election.observe)
+        """Iterate over the key and value of each leader, starting with the current one."""
+        return _ThreadIterator(self._thread, self._election.observe)
 
 
 class Leadership:
-    """An election that is won. `revision` is a fencing token; `held` is a condition for `Client.txn`: do this
-    only while this client leads."""
+    """Leadership of an election. `revision` is a fencing token. `held` is a condition for `Client.txn` that
+    is true only while this client leads."""
 
     def __init__(self, thread: TrioThread, leadership: election.Leadership, lease: Lease) -> None:
         self.key = leadership.key
@@ -397,7 +399,7 @@ class Leadership:
         self._leadership = leadership
 
     async def proclaim(self, value: Data) -> TxnResponse:
-        """Show another value to observers."""
+        """Publish a new value to observers."""
         return await _wait(self._thread, partial(self._leadership.proclaim, value))
 
     async def resign(self) -> None:

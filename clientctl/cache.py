@@ -1,7 +1,7 @@
-"""A live dictionary: the keys under a prefix, read once and then kept current by a watch.
+"""A live dictionary: the keys under a prefix, loaded once and then kept current by a watch.
 
-Each batch of events makes a new immutable `Snapshot`, so readers on any thread see whole revisions. A watch
-says nothing while nothing changes, so the cache also confirms now and then that it has missed nothing.
+Each batch of events produces a new immutable `Snapshot`, so readers on any thread see complete revisions. An
+idle watch is silent, so the cache also checks periodically that it has missed no change.
 """
 
 import math
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class Snapshot(Mapping[bytes, bytes]):
-    """The keys and values at one `revision`; it never changes. Keys may be looked up as bytes or text."""
+    """An immutable view of the keys and values at one `revision`. Keys may be looked up as bytes or str."""
 
     def __init__(self, values: dict[bytes, bytes], revision: int) -> None:
         self.revision = revision
@@ -40,7 +40,7 @@ class Snapshot(Mapping[bytes, bytes]):
         return f"Snapshot({self._values!r}, revision={self.revision})"
 
     def after(self, responses: Sequence[WatchResponse]) -> "Snapshot":
-        """Return the snapshot with these events applied. Those that it has already are skipped."""
+        """Return a snapshot with these events applied, skipping those that this one already reflects."""
         events = [event for it in responses for event in it.events if event.kv.mod_revision > self.revision]
         if not events:
             return self
@@ -53,18 +53,18 @@ class Snapshot(Mapping[bytes, bytes]):
         return Snapshot(values, events[-1].kv.mod_revision)
 
     def at(self, revision: int) -> "Snapshot":
-        """Return the same keys and values as those of a later revision."""
+        """Return the same keys and values, labelled with a later revision."""
         return Snapshot(self._values, revision)
 
 
 class CacheView(Mapping[bytes, bytes]):
-    """A read-only mapping that follows a prefix. Each lookup or iteration sees one revision, and waits for no
-    server. Keys are whole, with their prefix, and may be looked up as bytes or text. `dict(cache)` makes a
-    lookup for each key, so copy a snapshot instead: `dict(cache.snapshot())`."""
+    """A read-only mapping of the keys under a prefix. Each lookup or iteration sees one revision and never
+    waits for a server. Keys include the prefix, and may be looked up as bytes or str. `dict(cache)` looks up
+    each key separately, so copy a snapshot instead: `dict(cache.snapshot())`."""
 
     @abstractmethod
     def snapshot(self) -> Snapshot:
-        """Return the present keys and values, for several lookups at the same revision."""
+        """Return the current keys and values, for several lookups at the same revision."""
 
     @property
     def revision(self) -> int:
@@ -88,7 +88,7 @@ class CacheView(Mapping[bytes, bytes]):
 
 
 class Cache(CacheView):
-    """Made by `Client.cache`, and used as an async context manager."""
+    """The cache that `Client.cache` returns. Use it as an async context manager."""
 
     def __init__(self, client: "Client", nursery: trio.Nursery, prefix: bytes, stale_after: float) -> None:
         if not stale_after > 0:
@@ -96,16 +96,16 @@ class Cache(CacheView):
         self.error: KeyValueError | None = None
         """Why the last attempt to reach a server failed; None after a success."""
         self.fallback: Snapshot | None = None
-        """What the cache starts from, stale, if no server answers when it is entered."""
+        """Stale contents to start from if no server answers when the cache is entered."""
         self._client = client
         self._nursery = nursery
         self._prefix = prefix
         self._stale_after = stale_after
-        self._now = trio.lowlevel.current_clock().current_time  # other threads may call this one
+        self._now = trio.lowlevel.current_clock().current_time  # callable from other threads
         self._confirmed_at = -math.inf
-        self._unproven = 0, -math.inf
-        """The cluster's revision at a time: once the cache has reached the one, it is confirmed for the
-        other."""
+        self._pending_confirmation = 0, -math.inf
+        """A revision of the cluster, and the time it was requested. Once the cache reaches that revision, it
+        is confirmed as of that time."""
         self._snapshot: Snapshot | None = None
         self._changed = trio.Event()
         self._is_closed = False
@@ -135,11 +135,12 @@ class Cache(CacheView):
 
     @property
     def is_stale(self) -> bool:
-        """True unless the cache surely has every change that is older than `stale_after` seconds."""
+        """False only if the cache is known to reflect every change older than `stale_after` seconds."""
         return self._is_closed or self._now() - self._confirmed_at > self._stale_after
 
     async def wait(self, revision: int, *, timeout: float | None = None) -> Snapshot:
-        """Return a snapshot at `revision` or later, such as that of a write's reply, to any key.
+        """Wait until the cache reaches `revision`, and return a snapshot. The revision may come from a write
+        to any key.
 
         Raises `WaitTimeout` after `timeout` seconds, and `InvalidRequest` if the user may no longer read the
         prefix.
@@ -167,14 +168,14 @@ class Cache(CacheView):
                     await self._confirm()
 
     async def _load(self) -> None:
-        asked_at = self._now()
+        requested_at = self._now()
         pages = [page async for page in self._client.get_pages(self._prefix, prefix=True)]
         values = {kv.key: kv.value for page in pages for kv in page.kvs}
-        self._show(Snapshot(values, pages[0].header.revision))
-        self._confirmed_at, self.error = asked_at, None
+        self._publish(Snapshot(values, pages[0].header.revision))
+        self._confirmed_at, self.error = requested_at, None
 
     async def _follow(self) -> None:
-        """Apply events. Reload if some are compacted, or the cluster has gone back to a backup."""
+        """Apply watch events. Reload if events were compacted or the cluster was restored from a backup."""
         is_loaded = True
         while True:
             try:
@@ -193,12 +194,12 @@ class Cache(CacheView):
         async with self._client.watch(self._prefix, prefix=True, start_revision=self.revision + 1) as watch:
             while True:
                 responses = await watch.receive_all()
-                self._show(self.snapshot().after(responses))
+                self._publish(self.snapshot().after(responses))
 
     async def _confirm(self) -> None:
-        """Ask a server, linearizably, whether the prefix has changed since the snapshot. If it has not, the
-        snapshot is also that of the server's revision; otherwise the watch brings the change."""
-        asked_at, snapshot = self._now(), self.snapshot()
+        """Check with a linearizable read whether the prefix has changed since the snapshot. If not, advance
+        the snapshot to the server's revision; otherwise the watch will deliver the change."""
+        requested_at, snapshot = self._now(), self.snapshot()
         try:
             changed = await self._client.get(
                 self._prefix, prefix=True, min_mod_revision=snapshot.revision + 1, keys_only=True, limit=1
@@ -210,15 +211,15 @@ class Cache(CacheView):
         if revision < snapshot.revision:
             self._watching.cancel()
             return
-        # `count` ignores the filter, so it shows deletions.
+        # `count` ignores the filter, so it reveals deletions.
         is_unchanged = not changed.kvs and changed.count == len(snapshot)
-        self._unproven = revision, asked_at
-        self._show(snapshot.at(revision) if is_unchanged and self.revision < revision else self.snapshot())
+        self._pending_confirmation = revision, requested_at
+        self._publish(snapshot.at(revision) if is_unchanged and self.revision < revision else self.snapshot())
 
-    def _show(self, snapshot: Snapshot) -> None:
+    def _publish(self, snapshot: Snapshot) -> None:
         self._snapshot = snapshot
-        revision, asked_at = self._unproven
+        revision, requested_at = self._pending_confirmation
         if snapshot.revision >= revision:
-            self._confirmed_at = max(self._confirmed_at, asked_at)
+            self._confirmed_at = max(self._confirmed_at, requested_at)
         changed, self._changed = self._changed, trio.Event()
         changed.set()

@@ -1,14 +1,14 @@
-"""Makes, renews and revokes the certificates of one cluster, in a directory.
+"""Issues, renews and revokes the certificates of one cluster, in a directory.
 
-There are three authorities, and each certifies one right: to serve clients (`server`), to call servers
-(`client`), and to be a member (`peer`). Each machine or person has a folder with exactly the files it needs:
+There are three certificate authorities, one per purpose: serving clients (`server`), calling servers
+(`client`), and being a member (`peer`). Each machine or person gets a folder with just the files it needs:
 
     authorities/{server,client,peer}-ca.{crt,key}   the keys stay here
     n1/      server.crt .key   peer.crt .key     client-ca.crt client.crl   peer-ca.crt peer.crl
     p1/      server.crt .key   client.crt .key   client-ca.crt client.crl   server-ca.crt
     alice/   client.crt .key                                                server-ca.crt
 
-Called by `clientctl certs` and by `bench cluster --tls`.
+Used by `clientctl certs` and `bench cluster --tls`.
 """
 
 import fcntl
@@ -37,7 +37,7 @@ AUTHORITY_DAYS: Final = 5 * 365
 SERVER, CLIENT, PEER = "server", "client", "peer"
 AUTHORITIES: Final = (SERVER, CLIENT, PEER)
 REVOCABLE: Final = (CLIENT, PEER)
-"""The authorities with revocation lists: servers check their certificates at each call."""
+"""The authorities that have revocation lists. Servers check these lists on every call."""
 
 _PURPOSES: Final[Mapping[str, Sequence[x509.ObjectIdentifier]]] = {
     SERVER: (ExtendedKeyUsageOID.SERVER_AUTH,),
@@ -51,7 +51,7 @@ HOLDINGS: Final[Mapping[Role, Sequence[str]]] = {
     Role.CLIENT: (CLIENT,),
     Role.ADMIN: (CLIENT,),
 }
-"""The authorities that certify each role."""
+"""The authorities that issue certificates to each role."""
 
 _TRUSTS: Final[Mapping[Role, Sequence[str]]] = {
     Role.NODE: (CLIENT, PEER),
@@ -63,8 +63,7 @@ _TRUSTS: Final[Mapping[Role, Sequence[str]]] = {
 
 @dataclass(frozen=True, slots=True)
 class Holder:
-    """A machine or a person that has certificates. `hosts` are the names and addresses at which clients dial
-    it."""
+    """A machine or person that holds certificates. `hosts` are the names and addresses that clients dial."""
 
     name: str
     role: Role
@@ -74,7 +73,7 @@ class Holder:
 class CertificateDirectory:
     """The directory with all certificates of a cluster.
 
-    Every method raises CertificatesRefused, and OSError for errors of the disk.
+    Every method may raise CertificatesRefused, or OSError for disk errors.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -84,29 +83,29 @@ class CertificateDirectory:
     def init(
         self, cluster: str, holders: Sequence[Holder], days: float, authority_days: float = AUTHORITY_DAYS
     ) -> None:
-        """Make the authorities, and a certificate for each holder."""
+        """Create the authorities, and issue certificates to each holder."""
         if self._register.exists():
             raise CertificatesRefused(f"{self.directory} has authorities already; use certs issue, or renew")
         _check(holders)
         if not cluster:
             raise CertificatesRefused("the cluster needs a name; give the nodes' --initial-cluster-token")
         period = Period.from_now(authority_days)
-        Period.from_now(days)  # so that bad days are refused before any file is made
+        Period.from_now(days)  # validates `days` before any file is created
         _private_directory(self.directory)
         _private_directory(self.directory / "authorities")
         for name in AUTHORITIES:
-            # The kind comes first, because the end of a long common name is cut off.
+            # The kind comes first, because a long common name is truncated.
             authority = Authority.make(f"{name} authority of {cluster}", period)
             write_output(self._authority_path(name, "crt"), _certificate_pem(authority.certificate), 0o644)
             write_output(self._authority_path(name, "key"), _key_pem(authority.key), 0o600)
             if name in REVOCABLE:
-                self._write_list(name, authority, ())
+                self._write_crl(name, authority, ())
         self._save({"cluster": cluster, "holders": {}, "revoked": {name: [] for name in REVOCABLE}})
         for holder in holders:
             self.issue(holder, days)
 
     def issue(self, holder: Holder, days: float) -> None:
-        """Make all files that `holder` needs, in its folder. They replace the ones that it had."""
+        """Write all files that `holder` needs to its folder, replacing any existing ones."""
         _check([holder])
         register = self._load()
         known = register["holders"].get(holder.name)
@@ -127,28 +126,24 @@ class CertificateDirectory:
             "serials": serials,
             "revoked": False,
         }
-        # The register is written before the certificates, because only certificates in it can be revoked.
+        # Save the register first: only certificates that are recorded in it can be revoked.
         self._save(register)
         folder = self.directory / holder.name
         _private_directory(folder)
         for name, (certificate, key) in made.items():
-            # The key is written first. A program that reads the files in between finds a key that does not
-            # match the old certificate, and tries again.
+            # Write the key first. A program that reads between the two writes sees that the key does not
+            # match the old certificate, and retries.
             write_output(folder / f"{name}.key", _key_pem(key), 0o600)
             write_output(folder / f"{name}.crt", _certificate_pem(certificate), 0o644)
         self._distribute(holder.name, holder.role)
 
     def renew(self, names: Sequence[str], days: float, *, all_of_them: bool = False) -> list[str]:
-        """Make new certificates for `names`, or for all holders whose certificates are due.
-
-        Returns the names of the holders.
-        """
+        """Renew the certificates of `names`, or of all holders that are due. Returns the renewed holders'
+        names."""
         register = self._load()
         for name in names:
             if self._holder(register, name)["revoked"]:
-                raise CertificatesRefused(
-                    f"{name} is revoked; certs issue gives new certificates all the same"
-                )
+                raise CertificatesRefused(f"{name} is revoked; use certs issue to give it new certificates")
         renewed = []
         for name, known in register["holders"].items():
             if known["revoked"] or (names and name not in names):
@@ -164,16 +159,17 @@ class CertificateDirectory:
         known = self._holder(register, name)
         revoked = register["revoked"]
         for kind in HOLDINGS[Role(known["role"])]:
-            # The register loses the serials here, so that they stay revoked when the holder gets new ones.
+            # Move the serials to the revoked list, so that they stay revoked if the holder gets new
+            # certificates.
             serials = known["serials"].pop(kind, [])
             if kind in REVOCABLE:
                 revoked[kind] += serials
         known["revoked"] = True
-        # The register is written before the lists. After a crash in between, the next revocation would else
-        # write lists without this one.
+        # Save the register before the lists. Otherwise, after a crash in between, the next revocation would
+        # write lists that omit this one.
         self._save(register)
         changed = [
-            self._write_list(kind, self.authority(kind), revoked[kind])
+            self._write_crl(kind, self.authority(kind), revoked[kind])
             for kind in HOLDINGS[Role(known["role"])]
             if kind in REVOCABLE
         ]
@@ -182,7 +178,7 @@ class CertificateDirectory:
         return changed
 
     def show(self) -> list[tuple[str, str, Identity, datetime, str]]:
-        """Return folder, kind, identity, end and state of every certificate."""
+        """Return the folder, kind, identity, expiry and state of every certificate."""
         register = self._load()
         rows = []
         for name, known in register["holders"].items():
@@ -211,33 +207,37 @@ class CertificateDirectory:
         return Authority(certificate, key)
 
     def authorities(self) -> list[tuple[str, datetime, str]]:
-        """Return kind, end and state of each authority. None is ever due, because authorities are not
+        """Return the kind, expiry and state of each authority. The state is never "due": authorities are not
         renewed."""
         self._load()
         rows = []
         for kind in AUTHORITIES:
-            end = _read_certificate(self._authority_path(kind, "crt"), "put back a copy").not_valid_after_utc
+            end = _read_certificate(
+                self._authority_path(kind, "crt"), "restore it from a backup"
+            ).not_valid_after_utc
             rows.append((kind, end, "valid" if datetime.now(UTC) <= end else "expired"))
         return rows
 
     @contextmanager
     def alone(self) -> Iterator[None]:
-        """Lock the directory while the block runs. Raises CertificatesRefused if another program has it
-        locked.
+        """Lock the directory while the block runs. Raises CertificatesRefused if another process holds the
+        lock.
 
-        Two programs that change the register at once would each write it without the other's serials.
+        Without it, concurrent updates of the register would lose each other's serials.
         """
         try:
             descriptor = os.open(self.directory, os.O_RDONLY | os.O_DIRECTORY)
         except FileNotFoundError:
-            # `init` makes the directory. Without it, all other commands find nothing to change.
+            # Only `init` creates the directory. Until then, other commands have nothing to change.
             yield
             return
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             os.close(descriptor)
-            raise CertificatesRefused(f"another certs is at work in {self.directory}; try again") from None
+            raise CertificatesRefused(
+                f"another certs command is running in {self.directory}; try again"
+            ) from None
         try:
             yield
         finally:
@@ -249,7 +249,7 @@ class CertificateDirectory:
         return any(_state(self._certificate(name, kind)) != "valid" for kind in HOLDINGS[role])
 
     def _certificate(self, name: str, kind: str) -> x509.Certificate:
-        return _read_certificate(self.directory / name / f"{kind}.crt", f"certs renew {name} makes it anew")
+        return _read_certificate(self.directory / name / f"{kind}.crt", f"certs renew {name} recreates it")
 
     @staticmethod
     def _holder(register: dict[str, Any], name: str) -> dict[str, Any]:
@@ -259,23 +259,24 @@ class CertificateDirectory:
         return holder
 
     def _distribute(self, name: str, role: Role) -> None:
-        """Copy the certificates and revocation lists by which a holder checks others into its folder."""
+        """Copy the CA certificates and revocation lists that a holder needs to verify others into its
+        folder."""
         for authority in _TRUSTS[role]:
             pem = self._authority_path(authority, "crt").read_bytes()
             write_output(self.directory / name / f"{authority}-ca.crt", pem, 0o644)
-            # Only servers check callers, and so need the lists.
+            # Only servers verify callers, so only they need the lists.
             if authority in REVOCABLE and role in (Role.NODE, Role.PROXY):
                 listed = self._authority_path(authority, "crl").read_bytes()
                 write_output(self.directory / name / f"{authority}.crl", listed, 0o644)
 
-    def _write_list(self, name: str, authority: Authority, serials: Iterable[int]) -> Path:
+    def _write_crl(self, name: str, authority: Authority, serials: Iterable[int]) -> Path:
         path = self._authority_path(name, "crl")
         listed = authority.revoke(serials, datetime.now(UTC).replace(microsecond=0))
         write_output(path, listed.public_bytes(serialization.Encoding.PEM), 0o644)
         return path
 
-    def _authority_path(self, name: str, ending: str) -> Path:
-        file = f"{name}.crl" if ending == "crl" else f"{name}-ca.{ending}"
+    def _authority_path(self, name: str, extension: str) -> Path:
+        file = f"{name}.crl" if extension == "crl" else f"{name}-ca.{extension}"
         return self.directory / "authorities" / file
 
     def _load(self) -> dict[str, Any]:
@@ -286,7 +287,7 @@ class CertificateDirectory:
         except ValueError:
             register = None
         if not isinstance(register, dict) or not {"cluster", "holders", "revoked"} <= register.keys():
-            raise CertificatesRefused(f"{self._register} is damaged; put back a copy")
+            raise CertificatesRefused(f"{self._register} is damaged; restore it from a backup")
         return register
 
     def _save(self, register: dict[str, Any]) -> None:
@@ -324,7 +325,7 @@ def _state(certificate: x509.Certificate) -> str:
 
 
 def _read_certificate(path: Path, remedy: str) -> x509.Certificate:
-    """Read a certificate. Raises CertificatesRefused with `remedy`."""
+    """Read a certificate. If it is missing or damaged, raise CertificatesRefused and suggest `remedy`."""
     try:
         return x509.load_pem_x509_certificate(path.read_bytes())
     except FileNotFoundError:

@@ -1,7 +1,7 @@
-"""The client library: `async with Client(endpoints) as client: await client.put(b"k", b"v")`, on Trio.
+"""The Trio client: `async with Client(endpoints) as client: await client.put(b"k", b"v")`.
 
-The operations of all tasks share one session and one stream, and are sent in batches. Replies are etcd's
-protobuf messages (`raftd.shared.pb.rpc_pb2`: PutResponse, RangeResponse, …), typed by their stubs.
+All tasks share one session and one stream, and their operations are sent in batches. Replies are etcd's
+protobuf messages (`raftd.shared.pb.rpc_pb2`: PutResponse, RangeResponse, …), with type stubs.
 """
 
 import math
@@ -32,7 +32,7 @@ from clientctl.connection import unary
 from clientctl.connection.administration import Administration
 from clientctl.connection.endpoints import parse_endpoints
 from clientctl.connection.lifetime import CLOSED, Lifetime
-from clientctl.connection.operations import Begun, Operations
+from clientctl.connection.operations import CallbackRequest, Operations
 from clientctl.connection.pipeline_driver import PipelineDriver
 from clientctl.connection.shared_link import SharedLink
 from clientctl.connection.watch_stream import WatchStreams
@@ -93,25 +93,27 @@ _Reply = TypeVar("_Reply", bound=Message)
 
 
 class Client(Administration, Keys):
-    """A client of proxyd, of raftd nodes, or of etcd, for Trio. Use it as an async context manager, from any
-    number of tasks.
+    """A Trio client for proxyd, raftd nodes or etcd. Use it as an async context manager, from any number of
+    tasks.
 
     `endpoints` are "host:port", "http://host:port" or "https://host:port". The client uses the first one that
-    works, and the next one when that fails. Among raftd nodes it moves to the leader by itself.
-    `tls` is needed for all but loopback addresses. Its files are read here, and again when they have changed.
-    `user` and `password` sign in where authentication is enabled, again and again if need be.
-    `timeout` is the seconds for each operation that has no timeout of its own.
-    `dial_timeout` is the seconds without any connection after which pending operations fail. Without it they
-    wait until their own timeouts.
+    works, and fails over to the next. Among raftd nodes it follows the leader automatically.
+    `tls` is required except for loopback addresses. Its files are read here, and reloaded when they change.
+    `user` and `password` are used to sign in if authentication is enabled; tokens are renewed as needed.
+    `timeout` is the default timeout of each operation, in seconds.
+    `dial_timeout` fails pending operations after that many seconds without any connection. By default they
+    wait for their own timeouts.
+
     Invalid arguments, here and in every operation, raise ValueError or TypeError.
 
-    A write is executed exactly once, over any change of connection or leader, while the client lives. etcd
-    has no sessions, so there a write is sent once.
+    While the client lives, a write is executed exactly once, across reconnects and leader changes. etcd has
+    no sessions, so writes to etcd are sent once and not retried.
 
-    Every operation raises `clientctl.errors.NotDone` when nothing has changed for certain; `InvalidRequest`,
-    which is one, says that the server refuses the request as it is. A write also raises `OutcomeUnknown`. The
-    outcome of a cancelled write is unknown too. It may take effect late, while older writes of this client
-    are pending. Once they have ended, the next successful write rules that out (not with etcd).
+    Any operation may raise `clientctl.errors.NotDone`, which guarantees that nothing changed. Its subclass
+    `InvalidRequest` means that a retry would be rejected too. A write may also raise `OutcomeUnknown`, and
+    the outcome of a cancelled write is unknown as well. Such a write may still take effect while older writes
+    of this client are pending. Once those have finished, the next successful write rules that out (except
+    with etcd).
     """
 
     def __init__(
@@ -133,7 +135,7 @@ class Client(Administration, Keys):
         addresses = parse_endpoints(endpoints)
         signed_in = None
         if user:
-            # Imported here, because most clients have none, and a command should start fast.
+            # Imported lazily: most clients have no user, and commands should start fast.
             from clientctl.user import User
 
             signed_in = User(user, password)
@@ -176,7 +178,7 @@ class Client(Administration, Keys):
         traceback: TracebackType | None,
     ) -> bool | None:
         if isinstance(error, trio.Cancelled | BaseExceptionGroup):
-            # It may come from the client's own nursery, which then has to see it.
+            # The exception may come from the client's own nursery, which must then see it.
             return await self._stack.__aexit__(kind, error, traceback)
         # The nursery would wrap the caller's exception in a group.
         await self._stack.__aexit__(None, None, None)
@@ -187,13 +189,13 @@ class Client(Administration, Keys):
             await self._session.close(trio.current_time() + self._limits.close_timeout_s)
 
     def _close(self) -> None:
-        """End the operations that other tasks still wait for."""
+        """Fail the operations that other tasks are still waiting for."""
         self._lifetime.end()
         self._pipeline.shut(errors.UNAVAILABLE, CLOSED)
 
     def continue_session(self, session: int) -> None:
-        """Continue a session of which nobody knows the result of the first command. This client's first write
-        has to be the same command. Call this before the client is entered."""
+        """Resume a session whose first command has an unknown outcome. This client's first write must be that
+        same command. Call this before entering the client."""
         self._session.resume(session)
 
     # Keys
@@ -210,10 +212,11 @@ class Client(Administration, Keys):
         ttl: int = 0,
         timeout: float | None = None,
     ) -> PutResponse:
-        """Set `key` to `value`. With `prev_kv` the reply has the previous key and value.
+        """Set `key` to `value`. With `prev_kv`, the reply includes the previous key and value.
 
-        `ignore_value` makes a new version of an existing key with the same value. The key is deleted at the
-        end of `lease`, or after `ttl` seconds by a lease of its own. `ignore_lease` keeps the present lease.
+        `ignore_value` writes a new version of an existing key with its current value. The key is deleted when
+        `lease` ends; `ttl` attaches it to a new lease of that many seconds instead. `ignore_lease` keeps the
+        current lease.
         """
         if id_of(lease) and ttl:
             raise ValueError("lease and ttl exclude each other")
@@ -245,13 +248,15 @@ class Client(Administration, Keys):
         min_revision: int = 0,
         timeout: float | None = None,
     ) -> RangeResponse:
-        """Read one key, or a range of keys: from `key` up to but without `range_end`, all that start with
-        `key` (`prefix`), or all from `key` on (`from_key`).
+        """Read one key or a range: from `key` up to but excluding `range_end`, all keys that start with `key`
+        (`prefix`), or all keys from `key` onwards (`from_key`).
 
-        `limit` 0 or below means no limit, as in etcd. `revision` 0 reads the present, another one the past.
-        A "linearizable" read sees every write that was acknowledged before it. A "serializable" one returns
-        the present state of one node at once. `min_revision` waits until the node has reached that revision,
-        so that a client reads its own writes; etcd ignores it.
+        A `limit` of 0 or less means no limit, as in etcd. `revision` reads at a past revision; 0 is the
+        latest.
+
+        A "linearizable" read sees every write acknowledged before it began. A "serializable" read returns one
+        node's current state immediately. `min_revision` waits until the node has reached that revision, which
+        gives read-your-writes; etcd ignores it.
         """
         request = range_request(
             key,
@@ -282,9 +287,9 @@ class Client(Administration, Keys):
         prev_kv: bool = False,
         timeout: float | None = None,
     ) -> DeleteRangeResponse:
-        """Delete one key or a range of keys, given as in `get`.
+        """Delete one key or a range, specified as in `get`.
 
-        The reply has their count, and with `prev_kv` also the deleted keys and values.
+        The reply has the number of deleted keys and, with `prev_kv`, the deleted keys and values.
         """
         request = delete_request(key, range_end, prefix=prefix, from_key=from_key, prev_kv=prev_kv)
         return await self.execute_delete(request, timeout=timeout)
@@ -297,10 +302,11 @@ class Client(Administration, Keys):
         *,
         timeout: float | None = None,
     ) -> TxnResponse:
-        """Do all operations of `success` if every comparison holds, else those of `failure`, atomically.
+        """Atomically run the `success` operations if every comparison holds, otherwise the `failure`
+        operations.
 
-        `clientctl.requests` builds the parts: `compare`, `put_request`, `range_request`, `delete_request` and
-        `txn_request`. `succeeded` in the reply is true if `success` was done.
+        Build the parts with `clientctl.requests`: `compare`, `put_request`, `range_request`, `delete_request`
+        and `txn_request`. The reply's `succeeded` is true if `success` ran.
         """
         return await self.execute_txn(txn_request(compare, success, failure), timeout=timeout)
 
@@ -320,16 +326,16 @@ class Client(Administration, Keys):
         fragment: bool = False,
         timeout: float | None = None,
     ) -> Watch:
-        """Watch one key or a range of keys, given as in `get`. The result is an iterator of events
-        (`raftd.shared.pb.kv_pb2`), and a context manager.
+        """Watch one key or a range, specified as in `get`. The result is both an iterator of events
+        (`raftd.shared.pb.kv_pb2`) and a context manager.
 
-        The watch begins now, or at `start_revision`. Events come complete and in order, whatever happens to
-        servers and connections. `clientctl.errors.Compacted` ends the watch if the next events are compacted,
-        and `NotDone` if no server opens it within `timeout` seconds, by default the client's.
+        The watch starts now, or at `start_revision`. Events arrive in order and without gaps, even if servers
+        or connections fail. The watch raises `clientctl.errors.Compacted` if its next events were compacted,
+        and `NotDone` if no server creates it within `timeout` seconds (by default the client's timeout).
 
-        `prev_kv` adds the previous key and value. `filters` leaves puts or deletes out. `progress_notify`
-        asks for answers without events while nothing happens; `Watch.receive` returns them. `fragment` lets
-        the server send large answers in pieces.
+        `prev_kv` adds the previous key and value. `filters` omits puts or deletes. `progress_notify` requests
+        empty responses while the watch is idle; `Watch.receive` returns them. `fragment` lets the server
+        split large responses.
         """
         request = watch_request(
             key,
@@ -346,15 +352,15 @@ class Client(Administration, Keys):
         return self._watches.make(request, self._timeout if timeout is None else timeout)
 
     def watch_request(self, request: WatchCreateRequest) -> Watch:
-        """Begin a watch, as `watch`, from a request. It waits for a server without a time limit."""
+        """Like `watch`, but takes a request message and waits for a server without a timeout."""
         self._lifetime.check()
         return self._watches.make(request)
 
     def cache(self, prefix: Data, *, stale_after: float = STALE_AFTER_S) -> Cache:
-        """Keep the keys under `prefix` in a read-only mapping while the block runs.
+        """Cache the keys under `prefix` in a read-only mapping while the block runs.
 
-        It survives failovers and compactions. `wait(revision)` waits until it shows a write, and `is_stale`
-        is true while no server has confirmed it for `stale_after` seconds.
+        The cache survives failovers and compactions. `wait(revision)` waits until it reflects a write.
+        `is_stale` is true if no server has confirmed its contents in the last `stale_after` seconds.
         """
         self._lifetime.check()
         return Cache(self, self._nursery, to_bytes(prefix), stale_after)
@@ -373,13 +379,13 @@ class Client(Administration, Keys):
     ) -> LeaseGrantResponse:
         """Grant a lease of `ttl` seconds, to which keys can be attached.
 
-        The server may grant a longer time. It chooses the id if `lease_id` is 0.
+        The server may grant a longer TTL. It chooses the id if `lease_id` is 0.
         """
         request = LeaseGrantRequest(TTL=ttl, ID=lease_id)
         return await self._write(Kind.LEASE_GRANT, request, LeaseGrantResponse(), timeout)
 
     async def lease_revoke(self, lease_id: LeaseId, *, timeout: float | None = None) -> LeaseRevokeResponse:
-        """End a lease, and delete the keys that are attached to it."""
+        """Revoke a lease and delete the keys attached to it."""
         request = LeaseRevokeRequest(ID=id_of(lease_id))
         return await self._write(Kind.LEASE_REVOKE, request, LeaseRevokeResponse(), timeout)
 
@@ -398,7 +404,7 @@ class Client(Administration, Keys):
     async def lease_time_to_live(
         self, lease_id: LeaseId, *, keys: bool = False, timeout: float | None = None
     ) -> LeaseTimeToLiveResponse:
-        """Return the time that a lease has left, and with `keys` the keys that are attached to it.
+        """Return a lease's remaining TTL and, with `keys`, the keys attached to it.
 
         A TTL of -1 in the reply means that there is no such lease.
         """
@@ -417,23 +423,24 @@ class Client(Administration, Keys):
 
         If the lease is lost, the block is cancelled, and leaving it raises `LeaseLost`.
         """
-        asked_at = trio.current_time()
+        requested_at = trio.current_time()
         grant = await self.lease_grant(ttl, lease_id=lease_id)
         try:
-            async with self.keep_lease(grant.ID, grant.TTL, granted_at=asked_at) as lease:
+            async with self.keep_lease(grant.ID, grant.TTL, granted_at=requested_at) as lease:
                 yield lease
         finally:
             timeout_s = self._lease_limits.release_timeout_s
-            # When the server cannot be told in time, the lease expires by itself.
+            # If the revocation does not reach a server in time, the lease simply expires.
             with trio.CancelScope(shield=True), suppress(KeyValueError):
                 await self.lease_revoke(grant.ID, timeout=timeout_s)
 
     def keep_lease(
         self, lease_id: int, ttl: int, *, granted_at: float | None = None
     ) -> AbstractAsyncContextManager[Lease]:
-        """Keep an existing lease alive while the block runs, as `lease` does, but do not revoke it.
+        """Keep an existing lease alive while the block runs, like `lease`, but do not revoke it afterwards.
 
-        It was granted or renewed for `ttl` seconds at `granted_at` (Trio's clock), or just now.
+        `granted_at` is when it was last granted or renewed for `ttl` seconds, on Trio's clock; the default is
+        now.
         """
         self._lifetime.check()
         at = trio.current_time() if granted_at is None else granted_at
@@ -446,17 +453,17 @@ class Client(Administration, Keys):
     ) -> AbstractAsyncContextManager[locks.Lock]:
         """Hold the lock `name` while the block runs: `async with client.lock("name"):`.
 
-        If this client crashes, the lock ends `ttl` seconds later. If no server answers for so long, the lock
-        is lost: the block is cancelled, and leaving it raises `LeaseLost`. The lock has a lease of its own,
-        or uses `lease`. Raises `WaitTimeout` if another client still holds it after `timeout` seconds; with
-        `timeout=0` this is a try-lock.
+        If this client crashes, the lock is released after `ttl` seconds. If no server answers for that long,
+        the lock is lost: the block is cancelled, and leaving it raises `LeaseLost`. The lock gets its own
+        lease unless `lease` is given. Raises `WaitTimeout` if another client still holds it after `timeout`
+        seconds; with `timeout=0` this is a try-lock.
         """
         return locks.hold(self, to_bytes(name), ttl, lease, self._lease_limits, timeout)
 
     def election(self, name: Data, *, ttl: int = ELECTION_TTL_S) -> Election:
         """Return the election `name`: `async with client.election("name").campaign("me"):`.
 
-        One candidate leads at a time, in the order in which they came. `ttl` is as in `lock`.
+        Candidates lead one at a time, in order of arrival. `ttl` is as in `lock`.
         """
         return Election(self, to_bytes(name), ttl, self._lease_limits)
 
@@ -469,56 +476,58 @@ class Client(Administration, Keys):
         timezone: tzinfo = UTC,
         skip_missed: bool = False,
     ) -> Schedule:
-        """Iterate over the ticks of a schedule that this worker claims. Each goes to exactly one of all the
-        workers that use `name`, which is the key that stores the last run.
+        """Iterate over the ticks of a shared schedule that this worker claims. Each tick goes to exactly one
+        of the workers that use `name`, the key that records the last run.
 
-        Ticks are due at multiples of `seconds` since 1970, or by a `cron` expression in `timezone`. Ticks
-        that were due while no worker was waiting come at once, oldest first; with `skip_missed` only the
-        latest does. A tick is not repeated if its worker dies. Each is a `clientctl.schedule.Tick`, with a
-        fencing token. The first step raises `NotDone` if no server answers; later outages are waited out.
+        Ticks are due at multiples of `seconds` since 1970, or according to a `cron` expression in `timezone`.
+        Missed ticks are delivered immediately, oldest first; with `skip_missed`, only the latest is. A tick
+        is not redelivered if its worker dies. Each is a `clientctl.schedule.Tick` with a fencing token. The
+        first iteration raises `NotDone` if no server answers; later ones wait out an outage.
         """
         times = Times(seconds, cron, timezone)
         return Schedule(self, to_bytes(name), times, self._lease_limits, skip_missed=skip_missed)
 
-    # The same operations, from requests
+    # The same operations, taking request messages
 
     async def execute_put(self, request: PutRequest, *, timeout: float | None = None) -> PutResponse:
-        """Do a put."""
+        """Execute a put request."""
         return await self._write(Kind.PUT, request, PutResponse(), timeout)
 
     async def execute_range(
         self, request: RangeRequest, *, min_revision: int = 0, timeout: float | None = None
     ) -> RangeResponse:
-        """Do a read. `min_revision` is as in `get`."""
+        """Execute a range request. `min_revision` is as in `get`."""
         return await self._read(request, RangeResponse(), timeout, min_revision)
 
     async def execute_delete(
         self, request: DeleteRangeRequest, *, timeout: float | None = None
     ) -> DeleteRangeResponse:
-        """Do a delete."""
+        """Execute a delete request."""
         return await self._write(Kind.DELETE_RANGE, request, DeleteRangeResponse(), timeout)
 
     async def execute_txn(self, request: TxnRequest, *, timeout: float | None = None) -> TxnResponse:
-        """Do a transaction."""
+        """Execute a transaction request."""
         check_nesting(request)
         if is_read_only(request):
             return await self._read(request, TxnResponse(), timeout)
         return await self._write(Kind.TXN, request, TxnResponse(), timeout)
 
-    # Operations that no task waits for
+    # Callback-based operations
 
-    def begin_writes(self, kind: Kind, writes: Sequence[Begun], *, timeout: float | None = None) -> int:
-        """Begin commands from serialized requests, for callers with thousands of them under way at once.
+    def begin_writes(
+        self, kind: Kind, writes: Sequence[CallbackRequest], *, timeout: float | None = None
+    ) -> int:
+        """Start writes from serialized requests without waiting, for callers that keep thousands in flight.
 
-        Returns the count of commands that were begun, from the first on. Each one's callback gets the
-        serialized reply, or the exception that a waiting method would raise. A callback must not wait, and
-        may begin further operations. The callbacks of the other commands are never called: they would have
-        had to wait for room. No command is begun before the client's first write, or against etcd.
+        Starts as many as there is capacity for, in order, and returns their number. Each one's callback
+        receives the serialized reply, or the exception that the awaitable method would raise. Callbacks must
+        not block, but may start more operations. The callbacks of the remaining writes are never called.
+        Nothing is started before the client's first write has registered a session, or against etcd.
         """
         return self._operations.begin_writes(kind, writes, self._deadline(timeout))
 
-    def begin_reads(self, reads: Sequence[Begun], *, timeout: float | None = None) -> int:
-        """Begin reads from serialized RangeRequests, as `begin_writes` begins commands."""
+    def begin_reads(self, reads: Sequence[CallbackRequest], *, timeout: float | None = None) -> int:
+        """Like `begin_writes`, for serialized RangeRequests."""
         return self._operations.begin_reads(reads, self._deadline(timeout))
 
     def _deadline(self, timeout: float | None) -> float:

@@ -1,6 +1,6 @@
-"""All bounds of the client library and of the command line. Sizes are in bytes, times in seconds.
+"""Limits and defaults of the client library and the command line. Sizes are in bytes, times in seconds.
 
-proxyd uses `Pipeline` and `Session` too, with limits of its own.
+proxyd also uses `Pipeline` and `Session`, with its own limits.
 """
 
 import math
@@ -13,127 +13,126 @@ from clientctl.internal.call_limits import TIMEOUT_S as TIMEOUT_S
 
 @dataclass(frozen=True, slots=True)
 class PipelineLimits:
-    """The pending operations of one `Pipeline`, the size of its messages, and its pauses."""
+    """Limits of one `Pipeline`: pending operations, message size and retry backoff."""
 
     operations_max: int = 8192
     bytes_max: int = 32 << 20
-    # The size of a message. A larger command gets a message of its own. Both servers receive up to 4 MiB.
+    # A larger command is sent in a message of its own. Nodes and proxies accept up to 4 MiB.
     message_bytes_max: int = 256 << 10
-    # With a bound on the operations of a message, the server begins on the first ones while this program
-    # still encodes the others.
+    # Capping the operations per message lets the server start on the first ones while the client is still
+    # encoding the rest.
     message_operations_max: int = 512
-    # Fewer unsent commands than these wait for more, as long as a larger number is sent and unanswered.
+    # A batch smaller than this waits for more commands, as long as a larger number are in flight.
     message_operations_worth: int = 64
-    # The pause in sending after an answer UNAVAILABLE. It is doubled each time, then jittered (hazard 95).
+    # Backoff after an UNAVAILABLE response: exponential, with jitter, to avoid retry storms.
     pause_min_s: float = 0.02
     pause_max_s: float = 0.32
 
 
 @dataclass(frozen=True, slots=True)
 class SessionLimits:
-    """The window of one session, the commands without a known result, and the session's registration."""
+    """Limits of one session: its window (the commands without a known result) and its registration."""
 
-    # The replicated session takes numbers up to 4096 beyond the first outstanding one.
+    # The server accepts sequence numbers up to 4096 beyond the first outstanding one.
     window_operations_max: int = 4096
     window_bytes_max: int = 8 << 20
-    # How many sessions are tried for one command, when each expires before the command can run.
+    # How many sessions to try for one command, if each expires before the command can run.
     registrations_max: int = 3
-    # One registration serves all callers. It may take as long as the caller that began it can wait, so that
-    # the server can say in time why it fails. The minimum is for callers with very short timeouts: each would
-    # else leave an unused session at the server.
+    # All callers share one registration. Its timeout is that of the caller that started it, so that the
+    # server can report a failure in time. The minimum keeps callers with very short timeouts from each
+    # leaving an unused session on the server.
     registration_timeout_min_s: float = 1.0
     registration_timeout_max_s: float = 5.0
 
 
 @dataclass(frozen=True, slots=True)
 class ClientLimits:
-    """The connections of one `Client`."""
+    """Connection limits of one `Client`."""
 
-    # The pause after all endpoints have failed in turn. It is doubled each time, then jittered (hazard 95).
+    # Backoff after all endpoints have failed in turn: exponential, with jitter, to avoid retry storms.
     redial_pause_min_s: float = 0.02
     redial_pause_max_s: float = 0.5
-    # How many times in a row the client goes to the leader that a node names, without an answer in between.
+    # How many consecutive leader redirects the client follows without getting a request served.
     leader_hints_max: int = 8
-    # The time for telling the server at the end that the session is over, so that it can forget it at once.
+    # Timeout for closing the session on exit, which lets the server drop it right away.
     close_timeout_s: float = 0.1
 
 
 @dataclass(frozen=True, slots=True)
 class WatchLimits:
-    """The watches of one client."""
+    """Limits on the watches of one client."""
 
     watches_max: int = 100_000
-    # The unread events of one watch, and their bytes. With more, the watch is cancelled at the server, and
-    # created again once its reader has caught up. So a slow reader holds up neither other watches nor the
-    # server.
+    # Unread events per watch, and their size. Beyond these, the watch is cancelled on the server and
+    # recreated once its reader has caught up, so a slow reader stalls neither other watches nor the server.
     waiting_events_max: int = 4096
     waiting_bytes_max: int = 16 << 20
-    # Creations that are sent and unanswered.
+    # Create requests in flight.
     creations_max: int = 256
-    # How many times the server may cancel a watch without sending it an event in between.
+    # How many consecutive times the server may cancel a watch without delivering an event.
     cancellations_max: int = 8
 
 
 @dataclass(frozen=True, slots=True)
 class LeaseLimits:
-    """The leases of one client, and its locks and elections."""
+    """Limits on the leases, locks and elections of one client."""
 
     leases_max: int = 100_000
-    # Renewals that are sent together.
+    # Renewals per batch.
     renewals_max: int = 256
-    # A lease is renewed when a third of its time has passed, as by etcd's clients, but at most this often.
+    # As in etcd's clients, a lease is renewed after a third of its TTL, but no more often than this.
     renewal_pause_min_s: float = 0.5
-    # After this time without an answer, a renewal is repeated at another server.
+    # A renewal that is unanswered for this long is retried on another server.
     answer_timeout_s: float = 5.0
-    # The time for releasing a lock, an election or a lease. After it the lease expires by itself.
+    # Timeout for releasing a lock, an election or a lease. After that, the lease is left to expire.
     release_timeout_s: float = 2.0
 
 
 TXN_OPERATIONS: Final = 128
-"""etcd's limit for a transaction, unless a server is started with another one."""
+"""etcd's default limit on the operations in a transaction."""
 
 
 @dataclass(frozen=True, slots=True)
 class MirrorLimits:
-    """What a `clientctl.mirror.Mirror` writes at once, and its pauses."""
+    """Batch size and retry limits of a `clientctl.mirror.Mirror`."""
 
     operations_max: int = TXN_OPERATIONS
-    # Keys and values of one transaction, unless one alone is larger. etcd takes 1.5 MiB.
+    # Keys and values per transaction, unless a single change is larger. etcd accepts 1.5 MiB.
     bytes_max: int = 1 << 20
-    # The pause after a call has failed, doubled each time. It is repeated for as long as the mirror runs.
+    # Exponential backoff after a failed call. Calls are retried for as long as the mirror runs.
     pause_min_s: float = 0.1
     pause_max_s: float = 5.0
-    # How many times in a row the destination may find that somebody else has changed the same key.
+    # How many consecutive conflicts with another writer of the same destination key are tolerated.
     rivals_max: int = 100
 
 
 HISTORY_CHANGES: Final = 1000
-"""The newest changes that `clientctl.history` returns, unless it is asked for more."""
-TAKEN_BACK_MAX: Final = (TXN_OPERATIONS // 2) ** 2
-"""Keys that `clientctl.history` takes back at once."""
-TAKEN_BACK_BYTES_MAX: Final = 64 << 20
-"""The values of these keys, past and present, that it holds."""
-VALUES_AT_ONCE: Final = 16
-"""Keys of which it reads the past and the present value by one call."""
+"""How many of the newest changes `clientctl.history` returns by default."""
+REVERT_KEYS_MAX: Final = (TXN_OPERATIONS // 2) ** 2
+"""The most keys that `clientctl.history` reverts in one transaction."""
+REVERT_BYTES_MAX: Final = 64 << 20
+"""The total size of those keys' past and current values, which are held in memory."""
+HISTORY_KEYS_PER_READ: Final = 16
+"""Keys per call when `clientctl.history` reads past and current values."""
 
 FOLDER_ENTRIES: Final = 100
-"""Folders and keys that `clientctl.folders` returns at once."""
+"""Folders and keys per page of `clientctl.folders`."""
 FOLDER_KEYS: Final = 200
-"""Keys that it reads at once."""
+"""Keys per call when searching for folders."""
 FOLDER_DISTANCES: Final = (*range(1, 13), *(12 << doubled for doubled in range(1, 9)))
-"""Where it looks for the next folders, all at once: so many times as far ahead as the last two are apart."""
+"""How far ahead to probe for the next folders, in multiples of the distance between the last two."""
 FOLDERS_COUNTED: Final = 25
-"""Folders whose keys it has counted by one call."""
+"""Folders per call when counting their keys."""
 FOLDER_S: Final = 0.4
-"""After this time it looks for nothing more, unless the first read took longer. It also counts no longer."""
+"""Time budget for finding a page's entries (more if the first read took longer), and again for counting."""
 
 MIRROR_REPORT_S: Final = 30.0
-"""`make-mirror` shows the count of mirrored keys this often, as etcdctl."""
+"""How often `make-mirror` prints the number of mirrored keys; the same as etcdctl."""
 
 
 @dataclass(frozen=True, slots=True)
 class Load:
-    """What `check` writes: as many puts at once as there are clients, until the time or the keys are up."""
+    """A workload for `check`: `clients` concurrent writers, until `seconds` or `keys` is reached."""
 
     clients: int
     writes_per_s: float = math.inf
@@ -147,7 +146,7 @@ PERF_LOADS: Final = {
     "l": Load(clients=500, writes_per_s=8000, seconds=60),
     "xl": Load(clients=1000, writes_per_s=15_000, seconds=60),
 }
-"""The loads of `check perf`, which are etcdctl's."""
+"""The workloads of `check perf`; the same as etcdctl's."""
 
 DATASCALE_LOADS: Final = {
     "s": Load(clients=50, keys=10_000),
@@ -155,105 +154,105 @@ DATASCALE_LOADS: Final = {
     "l": Load(clients=500, keys=1_000_000),
     "xl": Load(clients=1000, keys=3_000_000),
 }
-"""The loads of `check datascale`, which are etcdctl's."""
+"""The workloads of `check datascale`; the same as etcdctl's."""
 
 PERF_SHARE_MIN: Final = 0.9
-"""`check perf` fails below this share of the writes that the load has each second."""
+"""`check perf` fails below this fraction of the workload's target write rate."""
 
 PERF_SLOWEST_MAX_S: Final = 0.5
 """`check perf` fails if one write takes longer."""
 
 PERF_DEVIATION_MAX_S: Final = 0.1
-"""`check perf` fails if the standard deviation of the times is larger."""
+"""`check perf` fails if the standard deviation of the latency is larger."""
 
-CHECK_CLEANING_S: Final = 30.0
-"""The time for each step after a check: deleting a part of its keys, compacting, defragmenting a server."""
+CHECK_CLEANUP_S: Final = 30.0
+"""Timeout for each cleanup step after a check: deleting a batch of keys, compacting, defragmenting."""
 
 CHECK_DELETED_KEYS: Final = 2000
-"""A check deletes so many of its keys at once."""
+"""Keys per delete when a check cleans up."""
 
 CHECK_PROGRESS_S: Final = 1.0
 """A check shows its progress on a terminal this often."""
 
 METRICS_TIMEOUT_S: Final = 5.0
-"""The time in which a server has to send its metrics."""
+"""Timeout for fetching a server's metrics."""
 
 METRICS_BYTES_MAX: Final = 16 << 20
-"""The metrics of one server."""
+"""The largest metrics response that is read."""
 
 COMMAND_BYTES_OVERHEAD: Final = 32
-"""The size of a command in a message without its request: tags, numbers and lengths (at most 29 bytes)."""
+"""Encoding overhead per command in a message: tags, numbers and lengths (at most 29 bytes)."""
 
-READS_WORTH_A_MESSAGE: Final = 12
-"""Fewer reads wait for those of other tasks, until the end of Trio's turn."""
+READ_BATCH_MIN: Final = 12
+"""Smaller batches of reads wait until the end of the event loop's turn, to be merged with other tasks'
+reads."""
 
 DEADLINE_GRAIN_S: Final = 0.005
-"""Deadlines within this time are handled together, so that one timer serves all operations."""
+"""Deadlines are rounded up to a multiple of this, so that one timer serves all operations."""
 
 REMAINING_MS_MAX: Final = 1 << 40
-"""The longest time that is sent, 35 years, because the number has to fit the field of the message."""
+"""The longest timeout that is sent (35 years); it must fit the message's field."""
 
-LAST_WORD_S: Final = 0.03
-"""If an answer UNAVAILABLE comes this near to the deadline, it is the result. Servers send it 20 ms before
-the deadline. A command that is sent again then would hardly be answered, and so be unknown instead of not
-done."""
+RETRY_CUTOFF_S: Final = 0.03
+"""An UNAVAILABLE response this close to the deadline is final. Servers send it 20 ms before the deadline. A
+retry that late would rarely be answered, which would turn "not done" into "unknown"."""
 
 PAGE_BYTES: Final = 1 << 20
-"""The size that the pages of a large range are to have."""
+"""The target size of a page of a large range."""
 
 PAGE_KEYS_FIRST: Final = 100
-"""The keys of the first page, when nothing is known of their sizes. With the largest values it is more than a
-server reads at once; then the page is made smaller."""
+"""Keys in the first page, before their sizes are known. If very large values make the page exceed the
+server's limit, it is retried with fewer keys."""
 
 PAGE_KEYS_MAX: Final = 10_000
-"""The keys of any page."""
+"""The most keys in a page."""
 
 PAGE_GROWTH_MAX: Final = 10
-"""How many times the keys of the last page the next one may have. A page that is too much for the server to
-read at once gets smaller by as much."""
+"""The largest factor by which the key count grows from one page to the next. A page that exceeds the server's
+limit shrinks by the same factor."""
 
-PAGE_REACH_GROWTH_MAX: Final = 16
-"""How much further than the last request the next one may reach, where there are few keys."""
+PAGE_SPAN_GROWTH_MAX: Final = 16
+"""The largest factor by which a request's key span grows over the previous one's, where keys are sparse."""
 
 VALUE_BYTES_MAX: Final = 64 << 20
 """The largest value that `put` reads from standard input. Servers have lower limits of their own."""
 
 PASSWORD_BYTES_MAX: Final = 4096
-"""The longest line with a password on standard input."""
+"""The longest password line read from standard input."""
 
 TXN_NESTING_MAX: Final = 40
-"""Transactions within one another. protobuf decodes messages up to 100 deep, which excludes a request with 50
-nested transactions, and the reply to one with 49."""
+"""The deepest nesting of transactions. protobuf decodes messages up to 100 levels deep, which rules out a
+request with 50 nested transactions, and the reply to one with 49."""
 
 TXN_LINE_BYTES_MAX: Final = 64 << 20
-"""The longest line of a transaction."""
+"""The longest input line of `txn`."""
 
 LOCK_TTL_S: Final = 10
-"""The time after which the lock of a crashed holder ends; etcdctl's default."""
+"""Seconds until a crashed holder's lock is released; etcdctl's default."""
 
 ELECTION_TTL_S: Final = 60
-"""The time after which the leadership of a crashed leader ends; etcdctl's default."""
+"""Seconds until a crashed leader loses its leadership; etcdctl's default."""
 
 WATCH_LINE_BYTES_MAX: Final = 1 << 20
-"""The longest line of an interactive watch."""
+"""The longest input line of an interactive watch."""
 
 ETCDCTL_VERSION: Final = "3.5"
-"""The etcdctl that clientctl is under that name."""
+"""The etcdctl version that clientctl emulates when invoked under that name."""
 
-CATCH_UP_ASK_S: Final = 1.0
+CATCH_UP_REQUEST_S: Final = 1.0
 """The timeout of one request of `endpoint caught-up`."""
 
 CATCH_UP_RETRY_S: Final = 0.1
-"""The pause of `endpoint caught-up` before it asks all servers again."""
+"""The pause between polling rounds of `endpoint caught-up`."""
 
 ROUND_PAUSE_S: Final = 0.1
-"""The pause after no endpoint could be asked for a member list, an alarm or a change of members."""
+"""The pause before an administrative call is retried after all endpoints have failed."""
 
 STALE_AFTER_S: Final = 10.0
-"""A cache that no server has confirmed for this long is stale. It asks three times within that."""
+"""A cache is stale if no server has confirmed it for this long. It checks three times per period."""
 
 CACHE_RETRY_S: Final = 0.1
-"""The pause of a cache after a failure, and before it asks again whether its watch has caught up."""
+"""How long a cache waits after a failure, and between checks of whether its watch has caught up."""
 
 SCHEDULE_CHECK_S: Final = 60.0
 """A waiting scheduler rereads the clock and the last run at least this often: either may have been reset."""

@@ -1,6 +1,5 @@
-"""Elections by name, by etcd's recipe: the client whose key is the first in the queue leads, and the key's
-value is what it proclaims.
-"""
+"""Named elections, using etcd's recipe: the client with the oldest key in the queue leads, and publishes that
+key's value."""
 
 from collections import deque
 from collections.abc import AsyncIterator
@@ -9,7 +8,7 @@ from typing import Self
 
 from clientctl.config import LeaseLimits
 from clientctl.errors import Compacted, LeaseLost
-from clientctl.internal.wait_queue import KeyQueue, QueueClient, QueueEntry, leave, repeat
+from clientctl.internal.wait_queue import KeyQueue, QueueClient, QueueEntry, leave, retry
 from clientctl.leases import Lease
 from clientctl.requests import Data, put_request, to_bytes, txn_request, watch_request
 from clientctl.watch import Watch
@@ -19,9 +18,8 @@ from raftd.shared.pb.rpc_pb2 import RangeResponse, TxnResponse
 
 
 class Leadership:
-    """An election that is won. `key` is the leader's key; `revision` is a fencing token, as that of a lock;
-    `held` is a condition for `Client.txn`: do this only while this client leads.
-    """
+    """Leadership of an election. `key` is the leader's key, and `revision` is a fencing token, as for a lock.
+    `held` is a condition for `Client.txn` that is true only while this client leads."""
 
     def __init__(self, client: QueueClient, place: QueueEntry, lease: Lease, limits: LeaseLimits) -> None:
         self.key = place.key
@@ -32,20 +30,20 @@ class Leadership:
         self._limits = limits
 
     async def proclaim(self, value: Data) -> TxnResponse:
-        """Show another value to observers. Raises `LeaseLost` when another client leads by now."""
+        """Publish a new value to observers. Raises `LeaseLost` if this client no longer leads."""
         request = txn_request([self.held], [put_request(self.key, value, lease=self.lease.id)])
-        reply = await repeat(lambda: self._client.execute_txn(request), self._limits)
+        reply = await retry(lambda: self._client.execute_txn(request), self._limits)
         if not reply.succeeded:
             raise LeaseLost(errors.NOT_FOUND, "no longer the leader of the election")
         return reply
 
     async def resign(self) -> None:
-        """Let the next candidate lead. Leaving the campaign does so too."""
+        """Let the next candidate lead. Leaving the `campaign` block also resigns."""
         await leave(self._client, self.key, self._limits)
 
 
 class Election:
-    """Made by `Client.election`: `campaign` to lead, `leader` and `observe` to see which client does."""
+    """Returned by `Client.election`. Use `campaign` to lead, and `leader` or `observe` to see who leads."""
 
     def __init__(self, client: QueueClient, name: bytes, ttl: int, limits: LeaseLimits) -> None:
         self._client = client
@@ -58,13 +56,13 @@ class Election:
     async def campaign(
         self, value: Data = b"", *, lease: Lease | None = None, timeout: float | None = None
     ) -> AsyncIterator[Leadership]:
-        """Stand for election: the block begins once the election is won, and leaving it resigns.
+        """Campaign for leadership. The block runs once the election is won, and leaving it resigns.
 
-        When the lease is lost, the block is cancelled, and leaving it raises `LeaseLost`. The candidacy ends
-        with `lease`, or with a lease of its own. Raises `WaitTimeout` if another candidate still leads after
-        `timeout` seconds.
+        The candidacy is tied to `lease`, or to a new lease. If the lease is lost, the block is cancelled, and
+        leaving it raises `LeaseLost`. Raises `WaitTimeout` if another candidate still leads after `timeout`
+        seconds.
         """
-        async with self._queue.first_place(to_bytes(value), self.ttl, lease, timeout) as (place, held_by):
+        async with self._queue.acquire(to_bytes(value), self.ttl, lease, timeout) as (place, held_by):
             yield Leadership(self._client, place, held_by, self._limits)
 
     async def leader(self) -> KeyValue | None:
@@ -73,20 +71,20 @@ class Election:
         return reply.kvs[0] if reply.kvs else None
 
     async def first(self) -> RangeResponse:
-        """Return the same as `leader`, as the server's reply with its header."""
+        """Like `leader`, but return the server's full reply, including its header."""
         return await self._queue.first()
 
     def observe(self) -> "Observation":
-        """Return an async iterator over the leaders' keys and values, from the present one on.
+        """Return an async iterator over the key and value of each leader, starting with the current one.
 
-        It shows everything that a leader proclaims, but may miss a leader who resigns at once. It does not
-        end by itself: `close` it, or use it as a context manager.
+        It yields every value that a leader proclaims, but may miss a leader that resigns immediately. It
+        never ends on its own: `close` it, or use it as a context manager.
         """
         return Observation(self._client, self, self._queue.prefix, self._limits)
 
 
 class Observation:
-    """Made by `Election.observe`."""
+    """The iterator that `Election.observe` returns."""
 
     def __init__(self, client: QueueClient, election: Election, prefix: bytes, limits: LeaseLimits) -> None:
         self._client = client
@@ -94,7 +92,7 @@ class Observation:
         self._prefix = prefix
         self._limits = limits
         self._watch: Watch | None = None
-        # True while nobody leads: then the watch is for any new key of the queue, and not for the leader's.
+        # True while there is no leader. The watch then covers the whole queue instead of the leader's key.
         self._is_vacant = False
         self._replies: deque[RangeResponse] = deque()
 
@@ -111,7 +109,7 @@ class Observation:
         return (await self.receive()).kvs[0]
 
     async def receive(self) -> RangeResponse:
-        """Return the next step of the iteration, with the header of the server's answer."""
+        """Return the next leader or proclaimed value, with the header of the server's response."""
         while not self._replies:
             if self._watch is None:
                 await self._find_leader()
@@ -120,14 +118,14 @@ class Observation:
         return self._replies.popleft()
 
     def close(self) -> None:
-        """End the observation."""
+        """Stop observing."""
         if self._watch is not None:
             self._watch.close()
         self._watch = None
 
     async def _find_leader(self) -> None:
-        """Read which client leads, and watch its key, or the whole queue when nobody leads."""
-        reply = await repeat(self._election.first, self._limits)
+        """Read the current leader and watch its key, or watch the whole queue if there is no leader."""
+        reply = await retry(self._election.first, self._limits)
         start = reply.header.revision + 1
         self._is_vacant = not reply.kvs
         if reply.kvs:

@@ -1,14 +1,14 @@
-"""The exceptions of the client library. They say if a failed operation can have changed anything.
+"""The exceptions of the client library. Their type says whether a failed operation may have had an effect.
 
-After `NotDone` the operation has not changed the store, and will not change it later. After `OutcomeUnknown`
-a write may have happened, or may still happen for a short while. Reads fail with `NotDone` only.
+After `NotDone`, the operation has not changed the store and never will. After `OutcomeUnknown`, a write may
+have happened, or may still happen for a short while. Reads only fail with `NotDone`.
 """
 
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.session_stream.messages import Outcome, ReadResult, Result
 
-# With these codes a server refuses a request as it is, so that sending it again would not help.
+# These codes reject the request itself, so a retry would not help.
 _INVALID = frozenset(
     {
         errors.INVALID_ARGUMENT,
@@ -21,14 +21,13 @@ _INVALID = frozenset(
     }
 )
 
-# Answers that a server gives only before it proposes a write, or instead of applying it.
-_EARLY = (errors.NO_SPACE, errors.CORRUPT, errors.TOO_MANY_REQUESTS, errors.NO_LEADER)
+# Errors that a server returns only before proposing a write, or instead of applying it.
+_REJECTED_BEFORE_EXECUTION = (errors.NO_SPACE, errors.CORRUPT, errors.TOO_MANY_REQUESTS, errors.NO_LEADER)
 
 
 class KeyValueError(Exception):
-    """An operation failed. `code` is the number of a gRPC status code. `text` is the message; a server's is
-    etcd's.
-    """
+    """An operation failed. `code` is the numeric gRPC status code, and `text` is the message. Servers use
+    etcd's texts."""
 
     def __init__(self, code: int, text: str) -> None:
         super().__init__(code, text)
@@ -40,18 +39,18 @@ class KeyValueError(Exception):
 
 
 class NotDone(KeyValueError):
-    """The operation has changed nothing. It may be tried again."""
+    """The operation had no effect. It is safe to retry."""
 
 
 class InvalidRequest(NotDone):
-    """The operation has changed nothing, because the server refuses the request as it is."""
+    """The operation had no effect, because the server rejects the request itself. A retry would fail too."""
 
 
 class Compacted(InvalidRequest):
-    """The next events of a watch are compacted, so it cannot go on without a gap.
+    """The watch's next events were compacted, so it cannot continue without a gap.
 
-    `compact_revision` is the oldest revision that is left. To go on, read the keys at a revision not below
-    it, and watch from the next one.
+    `compact_revision` is the oldest remaining revision. To recover, read the keys at that revision or a later
+    one, and watch from the revision after it.
     """
 
     def __init__(self, compact_revision: int) -> None:
@@ -64,7 +63,7 @@ class Compacted(InvalidRequest):
 
 
 class WatchCanceled(NotDone):
-    """The server has ended the watch. The text is its reason."""
+    """The server cancelled the watch. The text gives its reason."""
 
 
 class LeaseLost(NotDone):
@@ -72,7 +71,7 @@ class LeaseLost(NotDone):
 
 
 class WaitTimeout(NotDone, TimeoutError):
-    """A lock, an election, an event or a revision did not come within the caller's `timeout`."""
+    """A wait for a lock, an election, an event or a revision exceeded the caller's `timeout`."""
 
     @classmethod
     def of(cls, what: str, timeout: float | None) -> "WaitTimeout":
@@ -85,7 +84,7 @@ class ClientClosed(RuntimeError):
 
 
 class OutcomeUnknown(KeyValueError):
-    """The write may or may not have happened. Repeating it may do it twice."""
+    """The write may or may not have happened. A retry may execute it twice."""
 
     def __str__(self) -> str:
         return f"{self.text} (outcome unknown: the write may or may not have happened)"
@@ -106,33 +105,33 @@ def error_of_read(result: ReadResult) -> KeyValueError | None:
 
 
 def error_of_unary_write(status: Status) -> KeyValueError:
-    """Return the exception for a write that failed by a unary call.
+    """Return the exception for a failed unary write.
 
-    raftd and proxyd state the outcome. etcd does not, and then the code and text have to tell it.
+    raftd and proxyd report the outcome explicitly. For etcd it is inferred from the code and text.
     """
-    surely_not = status.outcome == errors.NOT_DONE_OUTCOME or (
-        status.outcome is None and (status.code in _INVALID or _refused_early(status))
+    is_not_done = status.outcome == errors.NOT_DONE_OUTCOME or (
+        status.outcome is None and (status.code in _INVALID or _rejected_before_execution(status))
     )
-    if surely_not:
+    if is_not_done:
         return not_done(status.code, status.text)
     return OutcomeUnknown(status.code, status.text)
 
 
 def not_done(code: int, text: str) -> NotDone:
-    """Return the exception for an operation that has changed nothing."""
+    """Return the exception for an operation that had no effect."""
     return InvalidRequest(code, text) if code in _INVALID else NotDone(code, text)
 
 
 def never_sent(status: Status) -> bool:
-    """True if the call failed because there was no connection, so that no server has seen it.
+    """True if the call failed for lack of a connection, so that no server saw it.
 
-    The text alone does not prove it, because a server may pass on the error of another one. So the transport
+    The text alone is no proof, because a server may forward another server's error. The transport therefore
     marks its own errors with an outcome.
     """
     unavailable = status.code == errors.UNAVAILABLE and status.outcome == errors.NOT_DONE_OUTCOME
     return unavailable and status.text.startswith("failed to connect")
 
 
-def _refused_early(status: Status) -> bool:
-    """True if this answer says that a write was not done."""
-    return (status.code, status.text) in _EARLY or never_sent(status)
+def _rejected_before_execution(status: Status) -> bool:
+    """True if this status proves that a write was not executed."""
+    return (status.code, status.text) in _REJECTED_BEFORE_EXECUTION or never_sent(status)

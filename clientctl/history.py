@@ -1,10 +1,10 @@
-"""What keys were at earlier revisions, and the way back to that.
+"""Reads the past versions of keys, and reverts keys to them.
 
     changes = await history(client, "config/", prefix=True, deletions_only=True)
     lost = await differences(client, "config/", prefix=True, revision=changes.newest_deletion - 1)
     await take_back(client, lost.deleted())
 
-Everything is there back to the last compaction.
+History reaches back to the last compaction.
 """
 
 import re
@@ -17,11 +17,11 @@ import trio
 from clientctl.client import Client
 from clientctl.config import (
     HISTORY_CHANGES,
-    TAKEN_BACK_BYTES_MAX,
-    TAKEN_BACK_MAX,
+    HISTORY_KEYS_PER_READ,
+    REVERT_BYTES_MAX,
+    REVERT_KEYS_MAX,
     TIMEOUT_S,
     TXN_OPERATIONS,
-    VALUES_AT_ONCE,
 )
 from clientctl.errors import Compacted, InvalidRequest, NotDone
 from clientctl.internal.key_ranges import Data, key_range
@@ -40,21 +40,23 @@ from raftd.shared.pb.kv_pb2 import Event, KeyValue
 from raftd.shared.pb.rpc_pb2 import Compare
 
 _COMPACTIONS_MAX = 10
-"""So often a compaction may overtake the reading before it is given up."""
+"""How many times a read may be overtaken by a compaction before it fails."""
 _PROGRESS_S = 0.5
-"""A server that is busy with a watch does not say how far it is, and is asked again."""
+"""The interval between progress requests. A server ignores them while a watch is catching up."""
 QUIET_S = 0.25
-"""Some etcds say so too early. They show the past in steps of 0.1 s."""
-_SAY_TOO_EARLY = (((3, 4, 0), (3, 4, 25)), ((3, 5, 0), (3, 5, 8)))
-"""Their versions: from, and up to but without."""
+"""How long to wait for more events if the server may report progress too early. etcd sends past events every
+0.1 s."""
+_EARLY_PROGRESS_VERSIONS = (((3, 4, 0), (3, 4, 25)), ((3, 5, 0), (3, 5, 8)))
+"""The etcd versions that report progress too early, as half-open ranges."""
 
-_TOGETHER = TXN_OPERATIONS // 2
-"""Servers count the operations of a transaction and of a single one within it together."""
+_NESTED_OPERATIONS = TXN_OPERATIONS // 2
+"""Operations per nested transaction. Servers add a nested transaction's operations to its parent's when they
+check the limit."""
 
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """A key as a revision left it. `value` is None if that deleted it."""
+    """The state of a key after a revision. `value` is None if the revision deleted the key."""
 
     revision: int
     key: bytes
@@ -65,8 +67,8 @@ class Change:
 
 @dataclass(frozen=True, slots=True)
 class History:
-    """The newest changes, in their order, up to `revision`. What was before `oldest_revision` is compacted,
-    but for the versions that were the newest then."""
+    """The newest changes up to `revision`, oldest first. History before `oldest_revision` is compacted,
+    except for the versions that were current at that revision."""
 
     changes: Sequence[Change]
     revision: int
@@ -89,17 +91,17 @@ async def history(
     deletions_only: bool = False,
     timeout: float = TIMEOUT_S,
 ) -> History:
-    """Return the last `limit` changes of one key, or of a range of keys, given as in `Client.get`; with
-    `deletions_only` the last deletions. `timeout` is for each answer. Raises `NotDone`."""
+    """Return the last `limit` changes of one key or a range, specified as in `Client.get`. With
+    `deletions_only`, return only deletions. `timeout` applies to each response. Raises `NotDone`."""
     start, end = key_range(key, range_end, prefix=prefix, from_key=from_key)
     present = await client.get(start, end, count_only=True, timeout=timeout)
     revision, oldest = present.header.revision, 1
-    quiet_s = QUIET_S if await _says_too_early(client, timeout) else 0
+    quiet_s = QUIET_S if await _reports_progress_early(client, timeout) else 0
     for _ in range(_COMPACTIONS_MAX):
         changes = deque[Change](maxlen=limit)
         try:
             if oldest > 1 and not deletions_only:
-                # What was the newest version then is all that is left of the time before.
+                # The versions current at the compaction are all that remains of earlier history.
                 left = await client.get(
                     *(start, end),
                     revision=oldest,
@@ -132,13 +134,13 @@ async def _replay(
     quiet_s: float,
     timeout: float,
 ) -> None:
-    """Add the changes from one revision until another. The last one is not sure before `quiet_s` have passed.
-    Raises `Compacted`."""
+    """Append the changes from revision `since` through `until`. A progress notification is trusted only after
+    `quiet_s` without events. Raises `Compacted`."""
     if since > until:
         return
     async with client.watch(*keys, start_revision=since, filters=filters) as watch:
-        heard_at = event_at = trio.current_time()
-        while trio.current_time() < heard_at + timeout:
+        received_at = event_at = trio.current_time()
+        while trio.current_time() < received_at + timeout:
             await trio.sleep(quiet_s)
             watch.request_progress()
             with trio.move_on_after(_PROGRESS_S):
@@ -148,22 +150,22 @@ async def _replay(
                         if event.kv.mod_revision > until:
                             return
                         changes.append(_deleted(event) if event.type == Event.DELETE else _put(event.kv))
-                    heard_at = event_at = trio.current_time()
+                    received_at = event_at = trio.current_time()
                     response = await watch.receive()
-                heard_at = trio.current_time()
-                if response.header.revision >= until and heard_at >= event_at + quiet_s:
+                received_at = trio.current_time()
+                if response.header.revision >= until and received_at >= event_at + quiet_s:
                     return
     raise NotDone(errors.DEADLINE_EXCEEDED, f"no answer within {timeout:g} s")
 
 
-async def _says_too_early(client: Client, timeout: float) -> bool:
-    """True if the server may tell a watch that it has all, when it has not."""
+async def _reports_progress_early(client: Client, timeout: float) -> bool:
+    """True if the server may send a progress notification before the events that it covers."""
     try:
         version = (await client.status(client.endpoints[0], timeout=timeout)).version
     except NotDone:
-        return True  # not known
+        return True  # the version is unknown
     numbers = tuple(int(number) for number in re.findall(r"\d+", version)[:3])
-    return any(first <= numbers < end for first, end in _SAY_TOO_EARLY)
+    return any(first <= numbers < end for first, end in _EARLY_PROGRESS_VERSIONS)
 
 
 def _put(pair: KeyValue) -> Change:
@@ -176,7 +178,7 @@ def _deleted(event: Event) -> Change:
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """A key that is not what it was. A value is None where the key is not there."""
+    """A key whose value differs between two revisions. None means that the key does not exist."""
 
     key: bytes
     past: bytes | None
@@ -194,7 +196,7 @@ class Differences:
     keys: Sequence[Difference]
 
     def deleted(self) -> "Differences":
-        """Return those keys alone that are not there any more."""
+        """Return only the keys that no longer exist."""
         return replace(self, keys=[key for key in self.keys if key.present is None])
 
 
@@ -209,22 +211,22 @@ async def differences(
     from_key: bool = False,
     timeout: float = TIMEOUT_S,
 ) -> Differences:
-    """Return how one key, or a range of keys, given as in `Client.get`, differs from what it was at
-    `revision`. `present_revision` stands for the present, if it is not 0. Leases do not count. Raises
-    `NotDone`, and ValueError if more than `TAKEN_BACK_MAX` keys or `TAKEN_BACK_BYTES_MAX` differ."""
+    """Compare one key or a range, specified as in `Client.get`, between `revision` and `present_revision` (0
+    for the latest). Leases are ignored. Raises `NotDone`, or ValueError if the differences exceed
+    `REVERT_KEYS_MAX` keys or `REVERT_BYTES_MAX` bytes."""
     start, end = key_range(key, range_end, prefix=prefix, from_key=from_key)
     present_revision = present_revision or await _revision(client, start, end, timeout)
     revisions = (revision, present_revision)
     changed = await _changed_keys(client, (start, end), revisions, timeout)
     found: list[Difference] = []
     size_bytes = 0
-    for at in range(0, len(changed), VALUES_AT_ONCE):
-        names = changed[at : at + VALUES_AT_ONCE]
+    for at in range(0, len(changed), HISTORY_KEYS_PER_READ):
+        names = changed[at : at + HISTORY_KEYS_PER_READ]
         reads = [range_request(name, revision=then) for name in names for then in revisions]
         reply = await client.execute_txn(txn_request((), reads), timeout=timeout)
         size_bytes += reply.ByteSize()
-        if size_bytes > TAKEN_BACK_BYTES_MAX:
-            raise ValueError(f"more than {TAKEN_BACK_BYTES_MAX >> 20} MiB have changed: take a smaller range")
+        if size_bytes > REVERT_BYTES_MAX:
+            raise ValueError(f"more than {REVERT_BYTES_MAX >> 20} MiB have changed: take a smaller range")
         values = [it.response_range.kvs[0].value if it.response_range.kvs else None for it in reply.responses]
         pairs = zip(names, values[::2], values[1::2], strict=True)
         found += [Difference(name, then, now) for name, then, now in pairs if then != now]
@@ -242,8 +244,8 @@ async def deletion(
     from_key: bool = False,
     timeout: float = TIMEOUT_S,
 ) -> Differences:
-    """Return the keys that were deleted at `revision`, and are not there again, for `take_back`. All else is
-    as for `differences`."""
+    """Return the keys that were deleted at `revision` and have not been recreated, to pass to `take_back`.
+    Arguments and errors are as for `differences`."""
     lost = await differences(
         client,
         key,
@@ -266,7 +268,7 @@ async def deletion(
 
 
 async def _revision(client: Keys, key: bytes, range_end: bytes, timeout: float) -> int:
-    """Return the present revision, as whoever may read these keys can learn it."""
+    """Return the current revision. Needs only read permission for these keys."""
     count = range_request(key, range_end, count_only=True)
     return (await client.execute_range(count, timeout=timeout)).header.revision
 
@@ -274,9 +276,10 @@ async def _revision(client: Keys, key: bytes, range_end: bytes, timeout: float) 
 async def _changed_keys(
     client: Keys, keys: tuple[bytes, bytes], revisions: tuple[int, int], timeout: float
 ) -> list[bytes]:
-    """Return the keys whose versions differ between two revisions. Raises ValueError if there are many."""
+    """Return the keys whose versions differ between two revisions. Raises ValueError if there are too
+    many."""
     then, now = (
-        _Pairs(client.get_pages(*keys, revision=at, keys_only=True, timeout=timeout)) for at in revisions
+        _PairReader(client.get_pages(*keys, revision=at, keys_only=True, timeout=timeout)) for at in revisions
     )
     found: list[bytes] = []
     past, present = await then.next(), await now.next()
@@ -286,8 +289,8 @@ async def _changed_keys(
         is_now = present if present is not None and present.key == name else None
         if was is None or is_now is None or was.mod_revision != is_now.mod_revision:
             found.append(name)
-        if len(found) > TAKEN_BACK_MAX:
-            raise ValueError(f"more than {TAKEN_BACK_MAX} keys have changed: take a smaller range")
+        if len(found) > REVERT_KEYS_MAX:
+            raise ValueError(f"more than {REVERT_KEYS_MAX} keys have changed: take a smaller range")
         if was is not None:
             past = await then.next()
         if is_now is not None:
@@ -295,15 +298,15 @@ async def _changed_keys(
     return found
 
 
-class _Pairs:
-    """The keys of a range, in their order."""
+class _PairReader:
+    """Reads the key-value pairs of a paginated range one by one."""
 
     def __init__(self, pages: Pages) -> None:
         self._pages = pages
         self._read = deque[KeyValue]()
 
     async def next(self) -> KeyValue | None:
-        """Return the next one, or None after the last. Raises `NotDone`."""
+        """Return the next pair, or None at the end. Raises `NotDone`."""
         while not self._read:
             page = await anext(self._pages, None)
             if page is None:
@@ -313,23 +316,24 @@ class _Pairs:
 
 
 async def take_back(client: Keys, changes: Differences, *, timeout: float | None = None) -> bool:
-    """Make these keys what they were, by one transaction, and without leases. Return False, and change
-    nothing, if one of them was written after `changes.revision`. Raises what `Client.txn` raises."""
+    """Revert these keys to their past values in one transaction, without leases. If any of them was written
+    after `changes.revision`, change nothing and return False. Raises the same errors as `Client.txn`."""
     operations: list[Operation] = [
         delete_request(each.key) if each.past is None else put_request(each.key, each.past)
         for each in changes.keys
     ]
     if len(operations) > TXN_OPERATIONS:
-        size = _TOGETHER
+        size = _NESTED_OPERATIONS
         operations = [txn_request((), operations[at : at + size]) for at in range(0, len(operations), size)]
-    request = txn_request(_are_unchanged(changes), operations)
+    request = txn_request(_unchanged_conditions(changes), operations)
     return (await client.execute_txn(request, timeout=timeout)).succeeded
 
 
-def _are_unchanged(changes: Differences) -> Sequence[Compare]:
-    """Many keys are compared as ranges, in which keys between them count as well."""
+def _unchanged_conditions(changes: Differences) -> Sequence[Compare]:
+    """Return conditions that the keys are unchanged. Many keys are grouped into ranges, which also cover the
+    keys in between."""
     names = [each.key for each in changes.keys]
-    size = -(-len(names) // _TOGETHER) or 1
+    size = -(-len(names) // _NESTED_OPERATIONS) or 1
     return [
         Compare(
             result=Compare.LESS,

@@ -1,8 +1,8 @@
-"""Keeps the leases of a client alive, all on one stream, and cancels the holder of a lease that is lost.
+"""Keeps a client's leases alive on one shared stream, and cancels the holder of a lost lease.
 
-A lease is lost when the server says so, or when its time has passed since the last successful renewal was
-sent, because the server may have ended it then. Client and server each measure a span on their own clock, so
-the clocks need not agree.
+A lease is lost when the server says so, or when its TTL has elapsed since the last successful renewal was
+sent, because the server may have expired it by then. Client and server each measure durations on their own
+clock, so the clocks need not agree.
 """
 
 import heapq
@@ -13,7 +13,7 @@ from contextlib import asynccontextmanager
 import trio
 
 from clientctl.config import LeaseLimits
-from clientctl.connection.link import LEADER_WANTED, LEASE, REFUSALS, Link
+from clientctl.connection.link import LEASE, REFUSALS, REQUIRE_LEADER, Link
 from clientctl.connection.shared_link import SharedLink
 from clientctl.errors import LeaseLost, not_done
 from raftd.shared import errors
@@ -23,13 +23,13 @@ from raftd.shared.transport.stream import MessageStream, StreamEnded
 
 
 class Lease:
-    """A lease that is kept alive. `id` is its number, `ttl` its time in seconds as the server granted it."""
+    """A lease that is being kept alive. `ttl` is the TTL in seconds that the server granted."""
 
     def __init__(self, lease_id: int, ttl: int, scope: trio.CancelScope) -> None:
         self.id = lease_id
         self.ttl = ttl
         self._scope = scope
-        # For the keeper: the times at which unanswered renewals were sent, and the time for the next one.
+        # Used by `LeaseKeeper`: the send times of the renewals in flight, and when the next renewal is due.
         self.sent: deque[float] = deque()
         self.due_at = 0.0
 
@@ -43,10 +43,10 @@ class Lease:
         if self.lost:
             raise LeaseLost(errors.NOT_FOUND, f"lease {self.id:016x} expired or revoked")
 
-    # For the keeper
+    # Called by `LeaseKeeper`
 
     def renewed(self, response: LeaseKeepAliveResponse, pause_min_s: float) -> None:
-        """Take the server's answer to a renewal."""
+        """Handle the server's response to a renewal."""
         sent_at = self.sent.popleft()
         if response.TTL <= 0:
             self._scope.cancel()
@@ -56,19 +56,19 @@ class Lease:
             self.due_at = sent_at + max(response.TTL / 3, pause_min_s)
 
     def refused(self) -> None:
-        """Give the lease up, because no server will renew it."""
+        """Mark the lease as lost, because no server will renew it."""
         self._scope.cancel()
 
 
 class LeaseKeeper:
-    """`run` is its one task. Holders of leases use `kept`."""
+    """Renews all leases of a client from one task, `run`. Lease holders use `kept`."""
 
     def __init__(self, link: SharedLink, limits: LeaseLimits) -> None:
         self._link = link
         self._limits = limits
         self._leases: dict[int, Lease] = {}
-        # A heap of renewals: time, a number that orders equal times, lease. An entry whose time is not the
-        # lease's `due_at` any more is ignored.
+        # A heap of (due time, tie-breaker, lease). An entry is stale, and ignored, if its time differs from
+        # the lease's `due_at`.
         self._due: list[tuple[float, int, Lease]] = []
         self._entries = 0
         # The ids of the renewals in flight, oldest first; an ordered set.
@@ -77,10 +77,10 @@ class LeaseKeeper:
 
     @asynccontextmanager
     async def kept(self, lease_id: int, ttl: int, granted_at: float) -> AsyncIterator[Lease]:
-        """Keep a lease alive while the block runs, and cancel the block when the lease is lost.
+        """Keep a lease alive while the block runs, and cancel the block if the lease is lost.
 
         Leaving the cancelled block raises `LeaseLost`, unless the block raises something else. `granted_at`
-        is a time on Trio's clock, at or before the one at which the server granted or renewed the lease.
+        is on Trio's clock, and must not be later than the server's grant or last renewal.
         """
         if lease_id in self._leases:
             raise ValueError(f"lease {lease_id:016x} is kept already")
@@ -104,30 +104,30 @@ class LeaseKeeper:
                 await self._work.wait()
             link = await self._link.get()
             try:
-                error = await self._use(link)
+                error = await self._run_stream(link)
                 refused = self._refused_by(error)
             finally:
-                self._lost()
+                self._on_stream_lost()
             self._link.failed(link, error)
             if error.code in REFUSALS:
                 for lease in refused:
                     lease.refused()
-                # Their holders leave when their tasks run next. Until then no renewal is worth sending.
+                # Let the holders exit first, so that no more renewals are sent for these leases.
                 await trio.lowlevel.checkpoint()
 
     def _refused_by(self, error: Status) -> list[Lease]:
-        """Return the leases that a refusal is about. Servers answer in order, up to one that the user may not
-        renew."""
+        """Return the leases that a refusal applies to. Servers respond in order, and stop at the first lease
+        that the user may not renew."""
         if (error.code, error.text) == errors.PERMISSION_DENIED_ERROR and self._unanswered:
             first = self._leases.get(next(iter(self._unanswered)))
             return [] if first is None else [first]
         return list(self._leases.values())
 
-    async def _use(self, link: Link) -> Status:
+    async def _run_stream(self, link: Link) -> Status:
         """Renew leases on one stream, and return why it ended."""
         try:
             async with (
-                link.stream(LEASE["LeaseKeepAlive"], metadata=LEADER_WANTED) as stream,
+                link.stream(LEASE["LeaseKeepAlive"], metadata=REQUIRE_LEADER) as stream,
                 trio.open_nursery() as tasks,
             ):
                 ends: list[Status] = []
@@ -153,7 +153,7 @@ class LeaseKeeper:
                 with trio.CancelScope(deadline=self._due[0][0] if self._due else float("inf")):
                     await self._work.wait()
         except (StreamEnded, Status):
-            # `_receive` ends for the same reason, and returns it.
+            # `_receive` fails with the same error, and returns it.
             return None
 
     async def _renew_due(self, stream: MessageStream) -> bool:
@@ -195,8 +195,8 @@ class LeaseKeeper:
         heapq.heappush(self._due, (lease.due_at, self._entries, lease))
         self._work.set()
 
-    def _lost(self) -> None:
-        """Have unanswered renewals sent again at once, because the stream is lost."""
+    def _on_stream_lost(self) -> None:
+        """After the stream is lost, schedule unanswered renewals to be resent immediately."""
         self._due.clear()
         self._unanswered.clear()
         for lease in self._leases.values():
@@ -208,7 +208,7 @@ class LeaseKeeper:
 
 async def renew_once(link: Link, lease_id: int) -> LeaseKeepAliveResponse:
     """Renew a lease once, on a stream of its own. Raises `Status`."""
-    async with link.stream(LEASE["LeaseKeepAlive"], metadata=LEADER_WANTED) as stream:
+    async with link.stream(LEASE["LeaseKeepAlive"], metadata=REQUIRE_LEADER) as stream:
         try:
             await stream.send(LeaseKeepAliveRequest(ID=lease_id))
             response = (await stream.receive_all())[0]

@@ -1,4 +1,4 @@
-"""Locks by name, by etcd's recipe: the client whose key is the first in the queue holds the lock."""
+"""Named locks, using etcd's recipe: the client with the oldest key in the queue holds the lock."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -10,22 +10,22 @@ from raftd.shared.pb.rpc_pb2 import Compare
 
 
 class Lock:
-    """A lock that is held. `key` is the holder's key.
+    """A held lock. `key` is the holder's key.
 
-    `revision` grows from holder to holder. It is a fencing token: a resource that the lock guards can refuse
-    requests with a lower one, because they come from earlier holders.
+    `revision` is a fencing token: it increases with each new holder, so a resource guarded by the lock can
+    reject requests from earlier holders.
     """
 
     def __init__(self, place: QueueEntry, lease: Lease) -> None:
         self.key = place.key
         self.revision = place.revision
         self.lease = lease
-        self._place = place
+        self._entry = place
 
     @property
     def held(self) -> Compare:
-        """A condition for `Client.txn`: do this only while the lock is held."""
-        return self._place.held
+        """A condition for `Client.txn` that is true only while the lock is held."""
+        return self._entry.held
 
 
 @asynccontextmanager
@@ -37,6 +37,6 @@ async def hold(
     limits: LeaseLimits,
     timeout: float | None = None,
 ) -> AsyncIterator[Lock]:
-    """Hold a lock while the block runs. `Client.lock` describes it."""
-    async with KeyQueue(client, name, limits).first_place(b"", ttl, lease, timeout) as (place, held_by):
+    """Hold a lock while the block runs. See `Client.lock`."""
+    async with KeyQueue(client, name, limits).acquire(b"", ttl, lease, timeout) as (place, held_by):
         yield Lock(place, held_by)

@@ -1,12 +1,13 @@
-"""The command `clientctl`: etcdctl's verbs for a raftd cluster, a proxyd or an etcd.
+"""The `clientctl` entry point: etcdctl's commands for a raftd cluster, proxyd or etcd.
 
-Exit status: 0 done (also for an empty range, and a delete without any key), 1 a single key is absent, a
-transaction's condition is false or a check has failed, 2 wrong usage, 3 not done or a server is unhealthy, 4
-outcome unknown, 5 done, but the output could not be written, 130 interrupted. `lock` with a command has that
-command's exit status.
+Exit status: 0 success (also for an empty range, or a delete that matches no key); 1 a single key is missing,
+a transaction's condition is false, or a check failed; 2 usage error; 3 not done, or a server is unhealthy; 4
+outcome unknown; 5 done, but the output could not be written; 130 interrupted. `lock` with a command exits
+with that command's status.
 
-Under the name etcdctl (a symbolic link, or `clientctl etcdctl …`) it has etcdctl's exit statuses and
-messages."""
+Invoked as etcdctl (through a symbolic link, or as `clientctl etcdctl …`), it uses etcdctl's exit statuses and
+messages.
+"""
 
 import os
 import sys
@@ -57,10 +58,7 @@ def run(arguments: Sequence[str]) -> int:
 
 
 def _with_one_endpoints_flag(arguments: Sequence[str]) -> list[str]:
-    """Return the arguments with all endpoints in the first `--endpoints`, because etcdctl uses all of them.
-
-    For clientctl the last flag takes precedence.
-    """
+    """Merge repeated `--endpoints` flags into one. etcdctl combines them, whereas clientctl uses the last."""
     endpoints: list[str] = []
     others: list[str] = []
     remaining = iter(arguments)
@@ -77,10 +75,10 @@ def _with_one_endpoints_flag(arguments: Sequence[str]) -> list[str]:
 
 
 def _start_fast(arguments: Sequence[str]) -> tuple[int | None, int]:
-    """Run a command by `clientctl.cli.fast_start`, if it is one for that.
+    """Run the command through `clientctl.cli.fast_start` if it is eligible.
 
-    Returns the exit status, or None if the application is to run the command. The second value is the session
-    of the same write, if it is unanswered.
+    Returns the exit status, or None if the full application must run the command. The second value is the
+    session of a write that was sent but not answered, so that the retry can be deduplicated; otherwise 0.
     """
     status = None
     if "get" in arguments:
@@ -106,7 +104,7 @@ def main() -> None:
 
 
 def __getattr__(name: str) -> Any:
-    """Return `root`, the click application, which is loaded when it is asked for."""
+    """Import `root`, the click application, lazily."""
     if name == "root":
         from clientctl.cli.application import root
 

@@ -1,4 +1,4 @@
-"""Copies the keys of one cluster to another, and then makes each change there too."""
+"""Copies the keys of one cluster to another, and then replicates every change."""
 
 import math
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
@@ -20,20 +20,20 @@ from raftd.shared.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, TxnResponse,
 
 _Value = TypeVar("_Value")
 Change = PutRequest | DeleteRangeRequest
-"""Of one key."""
+"""A change to a single key."""
 
-_WRAPPING_BYTES = 64
-"""What a server may add to a request before it compares its size with the limit."""
+_REQUEST_OVERHEAD_BYTES = 64
+"""The overhead that a server may add to a request before checking it against the size limit."""
 
 
 class Mirror:
-    """Mirrors the keys with `prefix`, which is replaced by `new_prefix`. `run` is its one task.
+    """Mirrors the keys under `prefix`, replacing it with `new_prefix`. Start it with `run`.
 
-    Each change is made once and in order at the destination, where several that wait may become one
-    transaction. Leases are not mirrored: when one ends, its keys are deleted here too. With `start_revision`
-    the keys are not copied first; the changes from that revision on are made.
+    Each change is applied at the destination once and in order; queued changes may be batched into one
+    transaction. Leases are not mirrored, but the deletions caused by their expiry are. With `start_revision`,
+    the initial copy is skipped and changes are replayed from that revision.
 
-    `say` gets a line when one of the clusters begins to fail, and one when it works again.
+    `say` is called with a message when a cluster starts failing, and again when it recovers.
     """
 
     def __init__(
@@ -48,8 +48,8 @@ class Mirror:
         say: Callable[[str], None] = lambda text: None,
     ) -> None:
         self.count = 0
-        """The changes that were made, copied keys among them."""
-        # Revision 1 is that of an empty store, so all changes since then are all keys.
+        """The number of changes applied, including the keys of the initial copy."""
+        # Revision 1 is the empty store, so starting there is the same as copying all keys.
         self.next_revision = start_revision if start_revision > 1 else 0
         """The first revision of the source that is not mirrored yet; 0 until all keys are copied."""
         self._source = source
@@ -59,34 +59,35 @@ class Mirror:
         self._limits = limits or MirrorLimits()
         self._say = say
         self._watch: Watch | None = None
-        self._has_begun = False
+        self._has_started = False
         # The destination's revision after the last transaction.
-        self._written = 0
+        self._written_revision = 0
 
     async def run(self) -> Never:
-        """Mirror until cancelled, whatever happens to connections and servers.
+        """Mirror until cancelled, retrying through connection and server failures.
 
-        Raises `NotDone` if one of the clusters does not answer at the start, `InvalidRequest` if one refuses
-        a request as it is, and `Compacted` if the source no longer has the next changes.
+        Raises `NotDone` if a cluster does not answer at startup, `InvalidRequest` if a cluster rejects a
+        request, and `Compacted` if the source no longer has the next changes.
         """
-        self._written = (await self._destination.get(self._new_prefix or b"\0")).header.revision
+        self._written_revision = (await self._destination.get(self._new_prefix or b"\0")).header.revision
         if not self.next_revision:
             await self._copy()
         while True:
-            await self._follow(await self._again("source", self._receive))
+            await self._follow(await self._retry("source", self._receive))
 
     async def _copy(self) -> None:
         pages = self._source.get_pages(self._prefix, prefix=True)
         revision = 0
-        while page := await self._again("source", lambda: anext(pages, None)):
+        while page := await self._retry("source", lambda: anext(pages, None)):
             revision = revision or page.header.revision
-            await self._make([self._put(pair)] for pair in page.kvs)
+            await self._apply([self._put(pair)] for pair in page.kvs)
         self.next_revision = revision + 1
 
     async def _receive(self) -> Sequence[WatchResponse]:
-        """Return the next answers of the watch. If a server has ended it, it begins again."""
+        """Return the next watch responses, recreating the watch if it has failed."""
         if self._watch is None:
-            # Progress moves the watch past revisions without changes here, before the source compacts them.
+            # Progress notifications advance an idle watch, so that compactions of the source do not overtake
+            # it.
             self._watch = self._source.watch(
                 self._prefix,
                 prefix=True,
@@ -102,9 +103,9 @@ class Mirror:
 
     async def _follow(self, responses: Sequence[WatchResponse]) -> None:
         events = [event for response in responses for event in response.events]
-        await self._make(
-            [self._change(event) for event in together]
-            for _, together in groupby(events, lambda event: event.kv.mod_revision)
+        await self._apply(
+            [self._change(event) for event in same_revision]
+            for _, same_revision in groupby(events, lambda event: event.kv.mod_revision)
         )
         last = responses[-1]
         seen = last.events[-1].kv.mod_revision if last.events else last.header.revision
@@ -112,36 +113,36 @@ class Mirror:
 
     # At the destination
 
-    async def _make(self, revisions: Iterable[Sequence[Change]]) -> None:
+    async def _apply(self, revisions: Iterable[Sequence[Change]]) -> None:
         for changes in combined(revisions, self._limits):
             await self._write(changes)
             self.count += len(changes)
 
     async def _write(self, changes: Sequence[Change]) -> None:
-        """Make changes in one transaction, once, also if the answer to it is lost.
+        """Apply changes in one transaction, exactly once even if its response is lost.
 
-        It has the condition that the key is not written since the last one. So of two attempts only one has
-        an effect, in whichever order they arrive. An etcd may still execute the first one after the key's
-        next deletion; our sessions rule that out.
+        The transaction requires that its key was not written since the previous transaction, so only one of
+        two attempts takes effect, whichever arrives first. etcd may still execute a delayed attempt after the
+        key is next deleted; raftd's sessions rule that out.
         """
         puts = [change for change in changes if isinstance(change, PutRequest)]
         watched = [put.key for put in puts[:1]] or [change.key for change in changes]
         for _ in range(self._limits.rivals_max):
             request = txn_request(
-                [compare(key, "mod", "<", self._written + 1) for key in watched],
+                [compare(key, "mod", "<", self._written_revision + 1) for key in watched],
                 changes,
                 [range_request(put.key) for put in puts[:1]],
             )
-            if request.ByteSize() + _WRAPPING_BYTES > REQUEST_BYTES_MAX and puts:
-                # It is the only change then, and the request fits without a condition.
-                reply = await self._again("destination", partial(self._destination.execute_put, puts[0]))
-                self._written = reply.header.revision
+            if request.ByteSize() + _REQUEST_OVERHEAD_BYTES > REQUEST_BYTES_MAX and puts:
+                # A put this large is alone in its batch, and fits only without the condition.
+                reply = await self._retry("destination", partial(self._destination.execute_put, puts[0]))
+                self._written_revision = reply.header.revision
                 return
-            answer = await self._again("destination", partial(self._destination.execute_txn, request))
-            self._written = answer.header.revision
-            if answer.succeeded or (puts and _has(answer, puts[0])):
+            answer = await self._retry("destination", partial(self._destination.execute_txn, request))
+            self._written_revision = answer.header.revision
+            if answer.succeeded or (puts and _has_value(answer, puts[0])):
                 return
-        text = f"another program keeps writing {_shown(watched[0])} at the destination"
+        text = f"another program keeps writing {_printable(watched[0])} at the destination"
         raise InvalidRequest(errors.FAILED_PRECONDITION, text)
 
     def _put(self, pair: KeyValue) -> PutRequest:
@@ -155,14 +156,17 @@ class Mirror:
     def _renamed(self, key: bytes) -> bytes:
         renamed = self._new_prefix + key[len(self._prefix) :]
         if not renamed:
-            text = f"the key {_shown(key)} is the prefix itself, and would have no name at the destination"
+            text = (
+                f"the key {_printable(key)} is the prefix itself, and would have no name at the destination"
+            )
             raise InvalidRequest(errors.INVALID_ARGUMENT, text)
         return renamed
 
     # Failures
 
-    async def _again(self, whose: str, operate: Callable[[], Awaitable[_Value]]) -> _Value:
-        """Do something until it succeeds or is refused. At the start it has to succeed at once."""
+    async def _retry(self, side: str, operate: Callable[[], Awaitable[_Value]]) -> _Value:
+        """Retry an operation until it succeeds or is rejected. The mirror's first operation is not
+        retried."""
         pause_s = self._limits.pause_min_s
         failed = False
         while True:
@@ -171,25 +175,25 @@ class Mirror:
             except InvalidRequest:
                 raise
             except KeyValueError as error:
-                if not self._has_begun:
+                if not self._has_started:
                     raise
                 if not failed:
-                    self._say(f"the {whose} fails, trying again: {error.text}")
+                    self._say(f"the {side} fails, trying again: {error.text}")
                 failed = True
                 await trio.sleep(pause_s)
                 pause_s = min(pause_s * 2, self._limits.pause_max_s)
             else:
                 if failed:
-                    self._say(f"the {whose} works again")
-                self._has_begun = True
+                    self._say(f"the {side} works again")
+                self._has_started = True
                 return value
 
 
 def combined(revisions: Iterable[Sequence[Change]], limits: MirrorLimits) -> Iterator[list[Change]]:
-    """Return transactions that make the changes of successive revisions.
+    """Group the changes of successive revisions into transactions.
 
-    A revision stays whole if the limits allow it. No key is changed twice in a transaction, so readers of the
-    destination can see each version.
+    A revision is not split unless it exceeds the limits. No transaction changes a key twice, so readers of
+    the destination can see every version.
     """
     batch: list[Change] = []
     keys: set[bytes] = set()
@@ -213,14 +217,14 @@ def combined(revisions: Iterable[Sequence[Change]], limits: MirrorLimits) -> Ite
 
 
 def _size(change: Change) -> int:
-    """The bytes of a change and of its condition."""
+    """The size of a change plus its condition."""
     return change.ByteSize() + len(change.key)
 
 
-def _has(answer: TxnResponse, put: PutRequest) -> bool:
-    """True if the key has the value already, because an attempt whose answer was lost had its effect."""
+def _has_value(answer: TxnResponse, put: PutRequest) -> bool:
+    """True if the key already has the value, because an attempt whose response was lost took effect."""
     return any(pair.value == put.value for pair in answer.responses[0].response_range.kvs)
 
 
-def _shown(key: bytes) -> str:
+def _printable(key: bytes) -> str:
     return key.decode("utf-8", "backslashreplace")

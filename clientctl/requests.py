@@ -1,7 +1,7 @@
 """Builds etcd requests from Python values, for the client library and the command line.
 
-Keys and values are bytes; a str stands for its UTF-8 encoding. Values that no request can hold raise
-ValueError or TypeError. All other checks are the server's.
+Keys and values are bytes; a str is encoded as UTF-8. Values that cannot be encoded in a request raise
+ValueError or TypeError. All other validation is left to the server.
 """
 
 from collections.abc import Iterable, Mapping
@@ -61,7 +61,7 @@ class _HasId(Protocol):
 
 
 LeaseId = int | _HasId | LeaseGrantResponse
-"""A lease: its id, what `Client.lease` yields, or what `Client.lease_grant` returns."""
+"""A lease id, a `Lease` from `Client.lease`, or the reply of `Client.lease_grant`."""
 
 
 def id_of(lease: LeaseId | None) -> int:
@@ -199,7 +199,7 @@ def txn_request(
 ) -> TxnRequest:
     """Return the request for a transaction: `success` if all `conditions` hold, else `failure`.
 
-    Operations may be transactions themselves, up to TXN_NESTING_MAX within one another.
+    Operations may themselves be transactions, nested up to TXN_NESTING_MAX deep.
     """
     return TxnRequest(
         compare=conditions,
@@ -209,7 +209,7 @@ def txn_request(
 
 
 def check_nesting(request: TxnRequest, above: int = 0) -> None:
-    """Raise ValueError if transactions are nested too deep. `request` is within `above` others itself."""
+    """Raise ValueError if transactions are nested too deeply. `above` is the depth of `request` itself."""
     if above > TXN_NESTING_MAX:
         raise ValueError(f"more than {TXN_NESTING_MAX} transactions within one another")
     for operation in (*request.success, *request.failure):

@@ -1,6 +1,6 @@
-"""One scheduler among many workers: all wait for the next tick, and one claims it by a transaction.
+"""A distributed scheduler: all workers wait for the next tick, and one claims it with a transaction.
 
-The schedule's key holds the last claimed tick, as "TIME CLAIM": its due time in ISO 8601, and a random word
+The schedule's key holds the last claimed tick as "TIME CLAIM": its due time in ISO 8601, and a random token
 by which a worker recognizes its own claim. A claim succeeds only if the key is unchanged since the worker
 read it.
 """
@@ -14,7 +14,7 @@ import trio
 
 from clientctl.config import SCHEDULE_CHECK_S, LeaseLimits
 from clientctl.errors import Compacted, OutcomeUnknown
-from clientctl.internal.wait_queue import repeat
+from clientctl.internal.wait_queue import retry
 from clientctl.requests import compare, put_request
 from raftd.shared.pb.kv_pb2 import KeyValue
 from raftd.shared.pb.rpc_pb2 import Compare
@@ -27,10 +27,10 @@ _EPOCH: Final = datetime.fromtimestamp(0, UTC)
 
 @dataclass(frozen=True, slots=True)
 class Tick:
-    """A tick that this worker has claimed, and no other.
+    """A tick claimed by this worker alone.
 
-    `revision` is a fencing token: it grows from tick to tick. `held` is a condition for `Client.txn`: do this
-    only if no later tick has been claimed.
+    `revision` is a fencing token: it increases with each tick. `held` is a condition for `Client.txn` that is
+    true until a later tick is claimed.
     """
 
     due: datetime
@@ -43,8 +43,8 @@ def now() -> datetime:
 
 
 class Times:
-    """When ticks are due: at multiples of `seconds` since 1970, or by a cron expression in `timezone`. Raises
-    ValueError."""
+    """The due times of a schedule: multiples of `seconds` since 1970, or a cron expression in `timezone`.
+    Raises ValueError."""
 
     def __init__(self, seconds: float | None, cron: str | None, timezone: tzinfo) -> None:
         if (seconds is None) == (cron is None):
@@ -66,7 +66,7 @@ class Times:
         return self._by_cron(self._cron, moment, reverse=False)
 
     def latest(self, moment: datetime) -> datetime:
-        """Return the last due time up to `moment`."""
+        """Return the last due time at or before `moment`."""
         if self._cron is None:
             return moment - (moment - _EPOCH) % self._period
         return self._by_cron(self._cron, moment.replace(microsecond=0) + timedelta(seconds=1), reverse=True)
@@ -76,15 +76,15 @@ class Times:
 
         try:
             times = (it.astimezone(UTC) for it in CronSim(cron, moment.astimezone(self._timezone), reverse))
-            # In the hour that repeats when summer time ends, local time may lead to the wrong side of
-            # `moment`.
+            # In the repeated hour at the end of daylight saving time, a local time may fall on the wrong side
+            # of `moment`.
             return next(it for it in times if (it < moment if reverse else it > moment))
         except (CronSimError, StopIteration) as error:
             raise ValueError(f"cron expression {cron!r}: {str(error) or 'it is never due'}") from None
 
 
 class Schedule:
-    """Made by `Client.every`: an async iterator over the ticks that this worker claims."""
+    """Returned by `Client.every`: an async iterator over the ticks that this worker claims."""
 
     def __init__(
         self, client: "Client", key: bytes, times: Times, limits: LeaseLimits, *, skip_missed: bool
@@ -104,7 +104,7 @@ class Schedule:
             await self._client.get(self._key)
             self._has_connected = True
         while True:
-            last = await repeat(self._last_claim, self._limits)
+            last = await retry(self._last_claim, self._limits)
             due = self._times.after(self._time_of(last))
             if (wait_s := (due - now()).total_seconds()) > 0:
                 await trio.sleep(min(wait_s, SCHEDULE_CHECK_S))
@@ -116,7 +116,8 @@ class Schedule:
                 return Tick(due, revision, compare(self._key, "mod", "=", revision))
 
     async def _last_claim(self) -> KeyValue:
-        """Return the schedule's key. The first worker creates it, so the first tick is the next one."""
+        """Read the schedule's key. The first worker creates it with the current time, so past ticks never
+        run."""
         while not (found := (await self._client.get(self._key)).kvs):
             await self._client.txn(
                 [compare(self._key, "version", "=", 0)], [put_request(self._key, _claim_of(now()))]
@@ -125,7 +126,7 @@ class Schedule:
 
     def _time_of(self, claim: KeyValue) -> datetime:
         try:
-            # Other data, such as the number 20240101, must not pass for a time.
+            # Other data, such as the number 20240101, must not be mistaken for a time.
             day, time = claim.value.partition(b" ")[0].decode().split("T")
             moment = datetime.fromisoformat(f"{day}T{time}")
         except ValueError:
@@ -151,7 +152,7 @@ class Schedule:
                 return reply.header.revision
             return await self._own_claim_after(last, claim) if is_uncertain else 0
 
-        return await repeat(attempt, self._limits)
+        return await retry(attempt, self._limits)
 
     async def _own_claim_after(self, last: KeyValue, claim: bytes) -> int:
         """Return the revision of the write that followed `last` if it was `claim`, else 0. Later claims may

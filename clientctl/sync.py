@@ -1,5 +1,5 @@
-"""The client for programs without an event loop: `clientctl.client.Client`, with the same names and
-arguments, but each method waits for its result.
+"""The blocking client, for programs without an event loop. It has the same methods and arguments as
+`clientctl.client.Client`.
 
     from clientctl.sync import Client
 
@@ -11,8 +11,8 @@ arguments, but each method waits for its result.
             for event in events:
                 ...
 
-Several threads may use one client. Ctrl-C ends what it waits for. A lost lease cannot interrupt a block here:
-leaving the block raises `LeaseLost`, and `Lease.lost` tells earlier.
+Threads may share a client. Ctrl-C cancels the current operation. A lost lease cannot interrupt blocking code:
+leaving the block raises `LeaseLost`, and `Lease.lost` can be polled before that.
 """
 
 import math
@@ -42,10 +42,10 @@ _R = TypeVar("_R")
 _T = TypeVar("_T")
 
 
-def _waiting(
+def _wrap_call(
     method: Callable[Concatenate[trio_client.Client, _P], Awaitable[_R]],
 ) -> Callable[Concatenate["Client", _P], _R]:
-    """Return a method that waits for what the client's own method returns."""
+    """Wrap a method of the Trio client as a blocking method."""
 
     @documented_as(method)
     def wait(client: "Client", /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
@@ -54,19 +54,19 @@ def _waiting(
     return wait
 
 
-def _iterating(
+def _wrap_iterator(
     method: Callable[Concatenate[trio_client.Client, _P], AsyncIterator[_R]],
 ) -> Callable[Concatenate["Client", _P], Iterator[_R]]:
-    """The same for an iterator."""
+    """Wrap a method of the Trio client that returns an async iterator."""
 
     @documented_as(method, returns="Iterator")
     def iterate(client: "Client", /, *args: _P.args, **kwargs: _P.kwargs) -> Iterator[_R]:
-        return _each(client.thread, client, partial(method, client.on_trio, *args, **kwargs))
+        return _blocking_iterator(client.thread, client, partial(method, client.on_trio, *args, **kwargs))
 
     return iterate
 
 
-def _watching(
+def _wrap_watch(
     method: Callable[Concatenate[trio_client.Client, _P], WatchOnTrio],
 ) -> Callable[Concatenate["Client", _P], "Watch"]:
     @documented_as(method, returns="Watch")
@@ -76,10 +76,12 @@ def _watching(
     return watch
 
 
-def _each(thread: TrioThread, owner: object, make: Callable[[], AsyncIterator[_R]]) -> Iterator[_R]:
-    """Return an iterator, made now so that bad arguments raise now. It keeps `owner`, and so the client,
-    from being collected."""
-    iterator = thread.wait(_made(make))
+def _blocking_iterator(
+    thread: TrioThread, owner: object, make: Callable[[], AsyncIterator[_R]]
+) -> Iterator[_R]:
+    """Return a blocking iterator. It is created eagerly, so that bad arguments raise here, and it references
+    `owner` to keep the client from being garbage collected."""
+    iterator = thread.wait(_as_async(make))
 
     def each(_: object) -> Iterator[_R]:
         while True:
@@ -91,7 +93,7 @@ def _each(thread: TrioThread, owner: object, make: Callable[[], AsyncIterator[_R
     return each(owner)
 
 
-def _made(make: Callable[[], _T]) -> Callable[[], Awaitable[_T]]:
+def _as_async(make: Callable[[], _T]) -> Callable[[], Awaitable[_T]]:
     """Return an async function that calls `make`."""
 
     async def call() -> _T:
@@ -101,7 +103,7 @@ def _made(make: Callable[[], _T]) -> Callable[[], Awaitable[_T]]:
 
 
 def _value_of(entered: Entered[_T]) -> _T:
-    """Wait until a context manager is entered. Ctrl-C gives that up."""
+    """Wait until a context manager is entered, and return its value. Ctrl-C cancels the attempt."""
     try:
         return entered.value.result()
     except BaseException:
@@ -110,7 +112,7 @@ def _value_of(entered: Entered[_T]) -> _T:
 
 
 @contextmanager
-def _inside(
+def _enter_on_thread(
     thread: TrioThread, manager: Callable[[], AbstractAsyncContextManager[_T]]
 ) -> Iterator[tuple[_T, Entered[_T]]]:
     entered = Entered(thread, manager)
@@ -125,9 +127,9 @@ def _inside(
 
 
 class Client:
-    """A blocking client of proxyd, of raftd nodes, or of etcd. Use it in a `with` block, or `close` it. Any
-    number of threads may share it. In a forked child it reconnects by itself; the parent's leases, locks and
-    watches stay the parent's."""
+    """A blocking client for proxyd, raftd nodes or etcd. Use it in a `with` block, or `close` it. Any number
+    of threads may share it. A forked child reconnects automatically, but does not inherit the parent's
+    leases, locks and watches."""
 
     def __init__(
         self,
@@ -162,11 +164,11 @@ class Client:
 
     @property
     def on_trio(self) -> trio_client.Client:
-        """The client for Trio that does the work."""
+        """The underlying Trio client."""
         return self._background.opened.result()
 
     def close(self) -> None:
-        """End the client, and the operations that other threads still wait for. Idempotent."""
+        """Close the client, failing any operations that other threads are waiting for. Idempotent."""
         self._background.close()
 
     def __enter__(self) -> Self:
@@ -175,48 +177,49 @@ class Client:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    put = _waiting(trio_client.Client.put)
-    get = _waiting(trio_client.Client.get)
-    delete = _waiting(trio_client.Client.delete)
-    get_pages = _iterating(trio_client.Client.get_pages)
-    every = _iterating(trio_client.Client.every)
-    txn = _waiting(trio_client.Client.txn)
-    watch = _watching(trio_client.Client.watch)
-    compact = _waiting(trio_client.Client.compact)
+    put = _wrap_call(trio_client.Client.put)
+    get = _wrap_call(trio_client.Client.get)
+    delete = _wrap_call(trio_client.Client.delete)
+    get_pages = _wrap_iterator(trio_client.Client.get_pages)
+    every = _wrap_iterator(trio_client.Client.every)
+    txn = _wrap_call(trio_client.Client.txn)
+    watch = _wrap_watch(trio_client.Client.watch)
+    compact = _wrap_call(trio_client.Client.compact)
 
-    lease_grant = _waiting(trio_client.Client.lease_grant)
-    lease_revoke = _waiting(trio_client.Client.lease_revoke)
-    lease_keep_alive = _waiting(trio_client.Client.lease_keep_alive)
-    lease_time_to_live = _waiting(trio_client.Client.lease_time_to_live)
-    leases = _waiting(trio_client.Client.leases)
+    lease_grant = _wrap_call(trio_client.Client.lease_grant)
+    lease_revoke = _wrap_call(trio_client.Client.lease_revoke)
+    lease_keep_alive = _wrap_call(trio_client.Client.lease_keep_alive)
+    lease_time_to_live = _wrap_call(trio_client.Client.lease_time_to_live)
+    leases = _wrap_call(trio_client.Client.leases)
 
     @contextmanager
     def lease(self, ttl: int, *, lease_id: int = 0) -> Iterator[Lease]:
         """Grant a lease, keep it alive while the block runs, and revoke it afterwards."""
         grant = partial(self.on_trio.lease, ttl, lease_id=lease_id)
-        with _inside(self.thread, grant) as (lease, entered):
+        with _enter_on_thread(self.thread, grant) as (lease, entered):
             yield Lease(lease, entered)
 
     @contextmanager
     def lock(
         self, name: Data, *, ttl: int = LOCK_TTL_S, lease: Lease | None = None, timeout: float | None = None
     ) -> Iterator[Lock]:
-        """Hold the lock `name` while the block runs. If this client crashes, the lock ends `ttl` seconds
-        later. It has a lease of its own, or uses `lease`; callers that share a lease also share the lock.
+        """Hold the lock `name` while the block runs. If this client crashes, the lock is released after `ttl`
+        seconds. The lock gets its own lease unless `lease` is given; callers that share a lease share the
+        lock.
 
         Raises `WaitTimeout` if another client still holds it after `timeout` seconds; with `timeout=0` this
         is a try-lock.
         """
         hold = partial(self.on_trio.lock, name, ttl=ttl, lease=usable(lease), timeout=timeout)
-        with _inside(self.thread, hold) as (lock, entered):
+        with _enter_on_thread(self.thread, hold) as (lock, entered):
             yield Lock.of(lock, entered)
 
     def cache(self, prefix: Data, *, stale_after: float = STALE_AFTER_S) -> "Cache":
-        """Return a read-only mapping that follows the keys under `prefix`, until its `with` block ends or it
-        is closed.
+        """Return a read-only mapping of the keys under `prefix`, kept current until it is closed or its
+        `with` block ends.
 
-        It survives failovers and compactions. `wait(revision)` waits until it shows a write, and `is_stale`
-        is true while no server has confirmed it for `stale_after` seconds.
+        The cache survives failovers and compactions. `wait(revision)` waits until it reflects a write.
+        `is_stale` is true if no server has confirmed its contents in the last `stale_after` seconds.
         """
         return Cache(self, prefix, stale_after)
 
@@ -224,43 +227,43 @@ class Client:
         """Return the election `name`: `with client.election("name").campaign("me"):`."""
         return Election(self.thread, self.on_trio.election(name, ttl=ttl), self)
 
-    execute_put = _waiting(trio_client.Client.execute_put)
-    execute_range = _waiting(trio_client.Client.execute_range)
-    execute_delete = _waiting(trio_client.Client.execute_delete)
-    execute_txn = _waiting(trio_client.Client.execute_txn)
-    call_once = _waiting(trio_client.Client.call_once)
+    execute_put = _wrap_call(trio_client.Client.execute_put)
+    execute_range = _wrap_call(trio_client.Client.execute_range)
+    execute_delete = _wrap_call(trio_client.Client.execute_delete)
+    execute_txn = _wrap_call(trio_client.Client.execute_txn)
+    call_once = _wrap_call(trio_client.Client.call_once)
 
-    status = _waiting(trio_client.Client.status)
-    counters = _waiting(trio_client.Client.counters)
-    health = _waiting(trio_client.Client.health)
-    hash_kv = _waiting(trio_client.Client.hash_kv)
-    defragment = _waiting(trio_client.Client.defragment)
-    save_snapshot = _waiting(trio_client.Client.save_snapshot)
-    alarm_list = _waiting(trio_client.Client.alarm_list)
-    alarm_disarm = _waiting(trio_client.Client.alarm_disarm)
-    member_list = _waiting(trio_client.Client.member_list)
-    member_add = _waiting(trio_client.Client.member_add)
-    member_remove = _waiting(trio_client.Client.member_remove)
-    member_update = _waiting(trio_client.Client.member_update)
-    member_promote = _waiting(trio_client.Client.member_promote)
+    status = _wrap_call(trio_client.Client.status)
+    counters = _wrap_call(trio_client.Client.counters)
+    health = _wrap_call(trio_client.Client.health)
+    hash_kv = _wrap_call(trio_client.Client.hash_kv)
+    defragment = _wrap_call(trio_client.Client.defragment)
+    save_snapshot = _wrap_call(trio_client.Client.save_snapshot)
+    alarm_list = _wrap_call(trio_client.Client.alarm_list)
+    alarm_disarm = _wrap_call(trio_client.Client.alarm_disarm)
+    member_list = _wrap_call(trio_client.Client.member_list)
+    member_add = _wrap_call(trio_client.Client.member_add)
+    member_remove = _wrap_call(trio_client.Client.member_remove)
+    member_update = _wrap_call(trio_client.Client.member_update)
+    member_promote = _wrap_call(trio_client.Client.member_promote)
 
 
 Client.__doc__ = with_arguments(Client.__doc__)
 
 
 class Watch:
-    """An iterator over events, and a context manager that waits until a server has opened the watch.
+    """An iterator over events. As a context manager, it waits until a server has created the watch.
 
-    Reading raises `Compacted`, `WatchCanceled` or `NotDone`, after all events that came before. An iteration
-    ends when another thread closes the watch.
+    Reading raises `Compacted`, `WatchCanceled` or `NotDone` once all earlier events are delivered. Iteration
+    stops when another thread closes the watch.
     """
 
     def __init__(
         self, thread: TrioThread, make: Callable[[], WatchOnTrio], client: Client | None = None
     ) -> None:
-        self._client = client  # it must not be collected before its watch
+        self._client = client  # keeps the client alive as long as the watch
         self._thread = thread
-        self._watch = thread.wait(_made(make))
+        self._watch = thread.wait(_as_async(make))
         self._events: deque[Event] = deque()
 
     def __enter__(self) -> Self:
@@ -283,29 +286,29 @@ class Watch:
         return self._events.popleft()
 
     def receive(self, *, timeout: float | None = None) -> WatchResponse:
-        """Return the next answer, with the events of one or more whole revisions.
+        """Return the next response, which holds the events of one or more complete revisions.
 
-        Raises `WaitTimeout` if none comes within `timeout` seconds; the watch stays open.
+        Raises `WaitTimeout` if none arrives within `timeout` seconds; the watch stays open.
         """
         return self._thread.wait(partial(self._watch.receive, timeout=timeout))
 
     def request_progress(self) -> None:
-        """Ask for the server's revision, which comes as an answer without events."""
-        self._thread.wait(_made(self._watch.request_progress))
+        """Request a progress notification: a response without events that carries the server's revision."""
+        self._thread.wait(_as_async(self._watch.request_progress))
 
     def close(self) -> None:
-        """End the watch, and drop unread events."""
+        """Cancel the watch and discard unread events."""
         self._thread.call_soon(self._watch.close)
 
 
 class Cache(OpenCache):
-    """A read-only mapping that follows a prefix. A forked child reads the prefix again on first use;
-    if no server answers, it starts from its parent's values."""
+    """A read-only mapping of the keys under a prefix, kept current by a watch. A forked child reloads the
+    prefix on first use; if no server answers, it starts from its parent's values."""
 
     def __init__(self, client: Client, prefix: Data, stale_after: float) -> None:
         self._client = client
         self._latest: cache.Cache | None = None
-        """In a forked child this is the parent's, until the child has its own."""
+        """In a forked child, this is the parent's cache until the child has created its own."""
         self._is_closed = False
 
         def enter() -> Entered[cache.Cache]:
@@ -336,14 +339,15 @@ class Cache(OpenCache):
         return self._latest
 
     def wait(self, revision: int, *, timeout: float | None = None) -> cache.Snapshot:
-        """Return a snapshot at `revision` or later, such as that of a write's reply, to any key.
+        """Wait until the cache reaches `revision`, and return a snapshot. The revision may come from a write
+        to any key.
 
         Raises `WaitTimeout` after `timeout` seconds.
         """
         return self._client.thread.wait(partial(self.on_trio.wait, revision, timeout=timeout))
 
     def close(self) -> None:
-        """Stop following the prefix, as leaving the block does."""
+        """Stop updating the cache. Leaving the `with` block does the same."""
         self._is_closed = True
         if (entered := self._entered.peek()) is not None:
             with suppress(ClientClosed):
@@ -351,18 +355,18 @@ class Cache(OpenCache):
 
 
 class Election(OpenElection):
-    """An election by name: one candidate leads at a time, in the order in which they came."""
+    """A named election. Candidates lead one at a time, in order of arrival."""
 
     @contextmanager
     def campaign(
         self, value: Data = b"", *, lease: Lease | None = None, timeout: float | None = None
     ) -> Iterator["Leadership"]:
-        """Stand for election: the block begins once the election is won, and leaving it resigns.
+        """Campaign for leadership. The block runs once the election is won, and leaving it resigns.
 
         Raises `WaitTimeout` if another candidate still leads after `timeout` seconds.
         """
         campaign = partial(self._election.campaign, value, lease=usable(lease), timeout=timeout)
-        with _inside(self._thread, campaign) as (leadership, entered):
+        with _enter_on_thread(self._thread, campaign) as (leadership, entered):
             yield Leadership(self._thread, leadership, Lease(leadership.lease, entered))
 
     def leader(self) -> KeyValue | None:
@@ -370,13 +374,13 @@ class Election(OpenElection):
         return self._thread.wait(self._election.leader)
 
     def observe(self) -> Iterator[KeyValue]:
-        """Iterate over the leaders' keys and values, from the present one on."""
-        return _each(self._thread, self, self._election.observe)
+        """Iterate over the key and value of each leader, starting with the current one."""
+        return _blocking_iterator(self._thread, self, self._election.observe)
 
 
 class Leadership:
-    """An election that is won. `revision` is a fencing token; `held` is a condition for `Client.txn`: do this
-    only while this client leads."""
+    """Leadership of an election. `revision` is a fencing token. `held` is a condition for `Client.txn` that
+    is true only while this client leads."""
 
     def __init__(self, thread: TrioThread, leadership: election.Leadership, lease: Lease) -> None:
         self.key = leadership.key
@@ -387,7 +391,7 @@ class Leadership:
         self._leadership = leadership
 
     def proclaim(self, value: Data) -> TxnResponse:
-        """Show another value to observers."""
+        """Publish a new value to observers."""
         return self._thread.wait(partial(self._leadership.proclaim, value))
 
     def resign(self) -> None:

@@ -1,7 +1,7 @@
-"""The certificates of a client: the authorities that it trusts, and its own certificate.
+"""A client's TLS settings: the certificate authorities that it trusts, and its own certificate.
 
-Files are read again when they have changed, so that a client can run longer than its certificate is valid.
-Without TLS a client talks to loopback addresses only.
+The files are reloaded when they change, so a client can outlive its certificate. Without TLS, a client
+connects to loopback addresses only.
 """
 
 from collections.abc import Sequence
@@ -15,14 +15,13 @@ from clientctl.connection.endpoints import host_of, scheme_of
 if TYPE_CHECKING:
     from raftd.shared.transport.tls.credentials import TlsCredentials
 
-_GIVE = "give --cacert, --cert and --key; in Python tls=Tls(cacert, cert, key)"
+_TLS_HINT = "give --cacert, --cert and --key; in Python tls=Tls(cacert, cert, key)"
 _Stamp = tuple[int, int, int]
 
 
 @dataclass(frozen=True, slots=True)
 class Tls:
-    """Paths of PEM files: the authorities of the servers' certificates, and the client's certificate and
-    key."""
+    """Paths of PEM files: the CA bundle for verifying servers, and the client's certificate and key."""
 
     cacert: str = ""
     cert: str = ""
@@ -33,7 +32,8 @@ class Tls:
 
 
 def check_transport(endpoints: Sequence[str], tls: Tls | None) -> None:
-    """Raise ValueError if an endpoint does not fit `tls`: its scheme, or plaintext to another machine."""
+    """Raise ValueError if an endpoint's scheme contradicts `tls`, or if plaintext would leave this
+    machine."""
     from raftd.shared.transport.tls.options import is_loopback
 
     for endpoint in endpoints:
@@ -43,40 +43,39 @@ def check_transport(endpoints: Sequence[str], tls: Tls | None) -> None:
                 f"endpoint {endpoint!r} is plaintext, but certificates are given: write https://"
             )
         if not tls and scheme == "https":
-            raise ValueError(f"endpoint {endpoint!r} needs certificates: {_GIVE}")
+            raise ValueError(f"endpoint {endpoint!r} needs certificates: {_TLS_HINT}")
         if not tls and not is_loopback(host_of(endpoint)):
-            raise ValueError(f"endpoint {endpoint!r}: plaintext is for loopback addresses only: {_GIVE}")
+            raise ValueError(f"endpoint {endpoint!r}: plaintext is for loopback addresses only: {_TLS_HINT}")
 
 
 class Credentials:
-    """The present content of the files of `tls`. The constructor raises ValueError with a message for the
-    user.
-    """
+    """The credentials loaded from the files of `tls`. The constructor raises ValueError with a user-facing
+    message."""
 
     def __init__(self, tls: Tls) -> None:
         self._tls = tls
-        self._stamps = self._look()
+        self._stamps = self._file_stamps()
         self._credentials = self._read()
 
     async def present(self) -> "TlsCredentials":
-        """Return the credentials, read again if the files have changed.
+        """Return the current credentials, reloading them if the files have changed.
 
-        Unusable new files are ignored. The old credentials stay in use until servers refuse them.
+        Invalid new files are ignored: the old credentials stay in use until servers reject them.
         """
-        # Imported late, because it takes long to load, and --help does not need it.
+        # Imported lazily: it is slow to load, and --help does not need it.
         import trio
 
         with suppress(ValueError):
-            await trio.to_thread.run_sync(self._renew)
+            await trio.to_thread.run_sync(self._reload)
         return self._credentials
 
-    def _renew(self) -> None:
-        stamps = self._look()
+    def _reload(self) -> None:
+        stamps = self._file_stamps()
         if stamps != self._stamps:
             self._credentials = self._read()
             self._stamps = stamps
 
-    def _look(self) -> tuple[_Stamp | None, ...]:
+    def _file_stamps(self) -> tuple[_Stamp | None, ...]:
         from raftd.shared.transport.tls.reloader import stamps_of
 
         return stamps_of(Path(path) for path in (self._tls.cacert, self._tls.cert, self._tls.key) if path)

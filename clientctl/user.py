@@ -1,4 +1,4 @@
-"""A user who signs in by a password, and whose token stands in the metadata of each call."""
+"""Password authentication: signs in, and attaches the user's token to the metadata of each call."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
@@ -20,35 +20,35 @@ if TYPE_CHECKING:
 AUTH: Final[Mapping[str, MethodDescriptor]] = DESCRIPTOR.services_by_name["Auth"].methods_by_name
 
 SIGN_IN_S: Final = 30.0
-"""Servers check passwords one after the other, so many clients that sign in together have to wait."""
+"""Timeout for signing in. Servers check passwords one at a time, so a burst of clients has to queue."""
 
 _Received = TypeVar("_Received")
 
 _NOT_ENABLED: Final = "authentication is not enabled"
-_TOKENS_TRIED: Final = 3
-"""By one call: an outdated token, the placeholder, and none."""
+_TOKEN_ATTEMPTS: Final = 3
+"""Attempts per call: with an expired token, with the placeholder, and without a token."""
 _PLACEHOLDER: Final = {"token": "none"}
-"""Sent while authentication is off. Once it is on, servers refuse this, and the user signs in. Without any
-token they would take the call for nobody's, or for that of the user in the certificate."""
+"""Sent while authentication is disabled. Once it is enabled, servers reject this token, and the client signs
+in. Without any token they would treat the call as anonymous, or as coming from the certificate's user."""
 
 
 class SignInFailed(InvalidRequest):
-    """The server does not know the user, or not this password."""
+    """The user name or the password is wrong."""
 
 
 class User:
-    """Signs in before the first call, and again when the server has forgotten the token."""
+    """Holds a user's token. Signs in before the first call, and again when the server rejects the token."""
 
     def __init__(self, name: str, password: str) -> None:
         self._request = AuthenticateRequest(name=name, password=password)
         self._token: Mapping[str, str] | None = None
         self._signing_in = trio.Lock()
         self.placeholder: Mapping[str, str] = _PLACEHOLDER
-        """The metadata of calls while the server wants no token."""
+        """The metadata to send while authentication is disabled."""
         self._is_placeholder_refused = False
 
     def dialling(self, dial: Dial) -> Dial:
-        """Return a function that dials as `dial` does, for connections whose calls are this user's."""
+        """Wrap `dial` so that calls on its connections are authenticated as this user."""
 
         @asynccontextmanager
         async def dial_as_user(address: str) -> AsyncIterator[Link]:
@@ -69,9 +69,9 @@ class User:
     async def metadata(
         self, authenticate: Callable[[AuthenticateRequest], Awaitable[Any]]
     ) -> Mapping[str, str]:
-        """Return the metadata with the token, which `authenticate` asks for if there is none.
+        """Return metadata that carries the token, calling `authenticate` first if there is no token yet.
 
-        It is empty if the server wants no token.
+        The metadata is empty if authentication is disabled.
         """
         async with self._signing_in:
             if self._token is None:
@@ -81,33 +81,33 @@ class User:
                 except (Status, KeyValueError) as error:
                     if _NOT_ENABLED not in error.text:
                         raise
-                    # etcd 3.4 refuses unknown tokens while authentication is off, too.
+                    # etcd 3.4 rejects unknown tokens even while authentication is disabled.
                     self._token, self.placeholder = {}, {} if self._is_placeholder_refused else _PLACEHOLDER
             return self._token
 
     def refused(self, token: Mapping[str, str]) -> None:
-        """Forget metadata that the server has refused."""
+        """Discard metadata that the server has rejected."""
         self._is_placeholder_refused |= not token and self._token is token
         self.forget(token)
 
     def forget(self, token: Mapping[str, str]) -> None:
-        """Have the next call sign in again, because the server does not know this token any more."""
+        """Discard `token` if it is still the current one, so that the next call signs in again."""
         if self._token is token:
             self._token = None
 
 
-def _wants_token(status: Status) -> bool:
-    """True if the server does not know this token any more, or wants one since authentication is enabled."""
+def _needs_token(status: Status) -> bool:
+    """True if the call needs a new token: the old one is invalid, or authentication has been enabled."""
     return status.code == errors.UNAUTHENTICATED or (status.code, status.text) in errors.SIGN_IN_NEEDED
 
 
-def _again(status: Status) -> Status:
-    """Return the status for whoever begins a stream again after a failure, but not after a refusal."""
-    return Status(errors.UNAVAILABLE, status.text) if _wants_token(status) else status
+def _as_retryable(status: Status) -> Status:
+    """Map a token error to UNAVAILABLE, so that callers reopen the stream instead of giving up."""
+    return Status(errors.UNAVAILABLE, status.text) if _needs_token(status) else status
 
 
 class _UserStream:
-    """A stream that tells `ended` why the server has ended it."""
+    """Wraps a stream, and calls `ended` with the status when the server ends it."""
 
     def __init__(self, stream: MessageStream, ended: Callable[[Status | None], None]) -> None:
         self._stream = stream
@@ -117,14 +117,14 @@ class _UserStream:
         return getattr(self._stream, name)
 
     async def receive_all(self) -> list[Any]:
-        """As `MessageStream.receive_all`."""
-        return await self._told(self._stream.receive_all())
+        """See `MessageStream.receive_all`."""
+        return await self._report_end(self._stream.receive_all())
 
     async def pass_all(self, take: Callable[[list[Any]], Any]) -> Any:
-        """As `MessageStream.pass_all`."""
-        return await self._told(self._stream.pass_all(take))
+        """See `MessageStream.pass_all`."""
+        return await self._report_end(self._stream.pass_all(take))
 
-    async def _told(self, receiving: Awaitable[_Received]) -> _Received:
+    async def _report_end(self, receiving: Awaitable[_Received]) -> _Received:
         try:
             return await receiving
         except StreamEnded:
@@ -132,11 +132,11 @@ class _UserStream:
             raise
         except Status as status:
             self._ended(status)
-            raise _again(status) from status
+            raise _as_retryable(status) from status
 
 
 class _UserLink:
-    """A connection whose calls are a user's."""
+    """A connection that authenticates each call as a user."""
 
     def __init__(self, link: Link, user: User) -> None:
         self._link = link
@@ -150,15 +150,15 @@ class _UserLink:
         timeout: float | None = None,
         metadata: Mapping[str, str] | None = None,
     ) -> Any:
-        """As `Link.unary`. A call that was refused for its token is made again, with another one."""
+        """Like `Link.unary`, but retries with a new token if the token is rejected."""
         if isinstance(request, AuthenticateRequest):
             return await self._link.unary(method, request, timeout=timeout)
-        for _ in range(_TOKENS_TRIED - 1):
+        for _ in range(_TOKEN_ATTEMPTS - 1):
             token = await self._token()
             try:
                 return await self._unary(method, request, timeout, metadata, token)
             except Status as status:
-                if not _wants_token(status):
+                if not _needs_token(status):
                     raise
             self._user.refused(token)
             if await self._token():
@@ -173,29 +173,29 @@ class _UserLink:
         metadata: Mapping[str, str] | None,
         token: Mapping[str, str],
     ) -> Any:
-        together = {**(metadata or {}), **(token or self._user.placeholder)}
-        return await self._link.unary(method, request, timeout=timeout, metadata=together)
+        merged = {**(metadata or {}), **(token or self._user.placeholder)}
+        return await self._link.unary(method, request, timeout=timeout, metadata=merged)
 
     @asynccontextmanager
     async def stream(
         self, method: MethodDescriptor, request: Any = None, *, metadata: Mapping[str, str] | None = None
     ) -> AsyncIterator[MessageStream]:
-        """As `Link.stream`. The next stream signs in again if this one was refused for its token."""
+        """Like `Link.stream`. If the token is rejected, the next stream signs in again."""
         token = await self._token()
 
         def ended(status: Status | None) -> None:
-            if status is not None and _wants_token(status):
+            if status is not None and _needs_token(status):
                 self._user.refused(token)
             elif not token:  # authentication may have been enabled meanwhile
                 self._user.forget(token)
 
-        together = {**(metadata or {}), **(token or self._user.placeholder)}
+        merged = {**(metadata or {}), **(token or self._user.placeholder)}
         try:
-            async with self._link.stream(method, request, metadata=together) as stream:
+            async with self._link.stream(method, request, metadata=merged) as stream:
                 yield cast("MessageStream", _UserStream(stream, ended))
         except Status as status:
             ended(status)
-            raise _again(status) from status
+            raise _as_retryable(status) from status
 
     async def _token(self) -> Mapping[str, str]:
         return await self._user.metadata(
@@ -204,7 +204,7 @@ class _UserLink:
 
 
 def explained(error: KeyValueError) -> str:
-    """Return the text of an error of the Auth service. Many servers have none."""
+    """Return the message for an error from the Auth service, which some servers do not implement."""
     if error.code == errors.UNIMPLEMENTED:
         return f"the server has no users, roles and permissions ({error.text})"
     return error.text

@@ -1,6 +1,6 @@
-"""A watch as its reader sees it: an async iterator over events that goes on when a server is lost.
+"""The reader's side of a watch: an async iterator over events that survives server failures.
 
-It keeps a bounded number of unread answers. `clientctl.connection.watch_stream` delivers them.
+It buffers a bounded number of unread responses, which `clientctl.connection.watch_stream` delivers.
 """
 
 import math
@@ -19,58 +19,59 @@ from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchResponse
 
 
 class Stage(Enum):
-    """The stages in the life of a watch."""
+    """The lifecycle states of a watch."""
 
     NEW = auto()
-    # To be created on the present stream, or on the next one.
+    # Waiting to be created on the current stream or the next one.
     WANTED = auto()
     CREATING = auto()
     LIVE = auto()
-    # Cancelled at the server because its reader is slow. It is created again once the reader has caught up.
+    # Cancelled on the server because its reader is slow. It is recreated once the reader has caught up.
     RESTING = auto()
     OVER = auto()
 
 
 class WatchStream(Protocol):
-    """The functions of `WatchStreams` that a watch uses."""
+    """The methods of `WatchStreams` that a watch calls."""
 
     def add(self, watch: "Watch") -> None:
-        """Create the watch at a server, and again whenever the stream is lost."""
+        """Create the watch on a server, and recreate it whenever the stream is lost."""
 
     def resume(self, watch: "Watch") -> None:
-        """Create the watch again, because its reader has caught up."""
+        """Recreate the watch, because its reader has caught up."""
 
     def drop(self, watch: "Watch") -> None:
         """Cancel the watch, because its reader has closed it."""
 
     def give_up(self, watch: "Watch") -> None:
-        """End the watch, because no server has created it in time."""
+        """Fail the watch, because no server created it in time."""
 
     def ask_progress(self) -> None:
-        """Ask the server for its revision. The request is not repeated if the stream is lost."""
+        """Request a progress notification. The request is not retried if the stream is lost."""
 
 
 class Watch:
-    """Made by `Client.watch`. Iterate over it for events, or call `receive` for whole answers, from one task.
+    """Returned by `Client.watch`. From a single task, iterate over its events or call `receive` for whole
+    responses.
 
-    `async with` waits until the server has begun the watch, and ends it when left. Without `async with`, the
-    first step of the iteration begins the watch, and `close` or the end of the client ends it.
+    `async with` waits until a server has created the watch, and cancels it on exit. Without `async with`, the
+    first read starts the watch, and it runs until it or the client is closed.
 
-    Reading raises `Compacted`, `WatchCanceled` or `NotDone`, after all events that came before.
+    Reading raises `Compacted`, `WatchCanceled` or `NotDone` once all earlier events are delivered.
     """
 
     def __init__(
         self, stream: WatchStream, request: WatchCreateRequest, limits: WatchLimits, timeout: float = math.inf
     ) -> None:
         self._timeout = timeout
-        self._created_by = math.inf
-        # The id on the present stream. Each creation has a new one.
+        self._creation_deadline = math.inf
+        # The watch id on the current stream. It changes each time the watch is recreated.
         self.id = 0
         self.stage = Stage.NEW
         self.position = WatchPosition(request)
-        # The count of cancellations by the server since the last event.
+        # How many times the server has cancelled the watch since the last event.
         self.cancellations = 0
-        # The revision at which a server first began the watch; 0 before.
+        # The revision at which a server first created the watch; 0 until then.
         self.created_revision = 0
         self._stream = stream
         self._limits = limits
@@ -82,7 +83,7 @@ class Watch:
         self._arrival = trio.Event()
 
     async def __aenter__(self) -> Self:
-        self._begin()
+        self._start()
         try:
             while not self.created_revision and self._error is None:
                 await self._wait()
@@ -110,12 +111,12 @@ class Watch:
         return self._events.popleft()
 
     async def receive(self, *, timeout: float | None = None) -> WatchResponse:
-        """Return the next answer. It has the events of one or more whole revisions. An answer without events
-        means that there were none up to the revision in its header.
+        """Return the next response, which holds the events of one or more complete revisions. An empty
+        response is a progress notification: there were no events up to the revision in its header.
 
-        Raises `WaitTimeout` if none comes within `timeout` seconds; the watch stays open.
+        Raises `WaitTimeout` if none arrives within `timeout` seconds; the watch stays open.
         """
-        self._begin()
+        self._start()
         await trio.lowlevel.checkpoint()
         deadline = math.inf if timeout is None else trio.current_time() + timeout
         while not self._responses:
@@ -129,46 +130,47 @@ class Watch:
         return self._next()
 
     async def receive_all(self, *, timeout: float | None = None) -> list[WatchResponse]:
-        """Return the next answer, as `receive`, and all others that have arrived."""
+        """Like `receive`, but also return all other buffered responses."""
         responses = [await self.receive(timeout=timeout)]
         while self._responses:
             responses.append(self._next())
         return responses
 
     def request_progress(self) -> None:
-        """Ask for the server's revision. `receive` will return it as an answer without events.
+        """Request a progress notification: a response without events that carries the server's revision.
 
-        All watches of the client get that answer. It does not come if the connection is lost before.
+        `receive` returns it on every watch of this client. It never arrives if the connection is lost first.
         """
-        self._begin()
+        self._start()
         self._stream.ask_progress()
 
     def close(self) -> None:
-        """End the watch, and drop unread events."""
+        """Cancel the watch and discard unread events."""
         if self.stage is not Stage.OVER:
             self._stream.drop(self)
         self._responses.clear()
         self._events.clear()
         self.end(trio.ClosedResourceError())
 
-    # For `WatchStreams`
+    # Called by `WatchStreams`
 
     def take(self, response: WatchResponse) -> bool:
-        """Take an answer from the server. False if there are now more unread events than the limits allow."""
-        news = self.position.take(response)
-        if news is not None:
+        """Buffer a response from the server. Returns False if the buffer now exceeds its limits."""
+        fresh = self.position.take(response)
+        if fresh is not None:
             self.cancellations = 0
-            self._responses.append(news)
-            self._waiting_events += len(news.events)
-            self._waiting_bytes += news.ByteSize()
+            self._responses.append(fresh)
+            self._waiting_events += len(fresh.events)
+            self._waiting_bytes += fresh.ByteSize()
             self._arrival.set()
         limits = self._limits
-        # An answer without events counts as one event, because a reader may ask for progress and never read.
+        # An empty response counts as one event, because a reader may keep requesting progress without
+        # reading.
         waiting = max(self._waiting_events, len(self._responses))
         return waiting <= limits.waiting_events_max and self._waiting_bytes <= limits.waiting_bytes_max
 
     def created(self, revision: int) -> None:
-        """Note that a server has begun the watch while at `revision`."""
+        """Record that a server created the watch at `revision`."""
         self.position.created(revision)
         self.stage = Stage.LIVE
         self.created_revision = self.created_revision or max(revision, 1)
@@ -186,16 +188,20 @@ class Watch:
         self._waiting_bytes -= response.ByteSize()
         return response
 
-    def _begin(self) -> None:
+    def _start(self) -> None:
         if self.stage is Stage.NEW:
-            self._created_by = trio.current_time() + self._timeout
+            self._creation_deadline = trio.current_time() + self._timeout
             self._stream.add(self)
 
     async def _wait(self, deadline: float = math.inf) -> None:
         with trio.CancelScope(
-            deadline=deadline if self.created_revision else min(deadline, self._created_by)
+            deadline=deadline if self.created_revision else min(deadline, self._creation_deadline)
         ):
             await self._arrival.wait()
         self._arrival = trio.Event()
-        if not self.created_revision and self._error is None and trio.current_time() >= self._created_by:
+        if (
+            not self.created_revision
+            and self._error is None
+            and trio.current_time() >= self._creation_deadline
+        ):
             self._stream.give_up(self)

@@ -9,7 +9,7 @@ import click
 from clientctl.cli.output.streams import say
 from clientctl.cli.settings import FLAGS, Settings
 from clientctl.client import Client
-from clientctl.config import CATCH_UP_ASK_S
+from clientctl.config import CATCH_UP_REQUEST_S
 from clientctl.connection import link as links
 from clientctl.connection.endpoints import scheme_of
 from clientctl.errors import KeyValueError
@@ -76,7 +76,7 @@ class VerbClient(Client):
     async def _any_table_instead(self, error: KeyValueError) -> TableUpdate:
         for endpoint in self.endpoints:
             with suppress(KeyValueError):
-                return await self._table_instead(error, endpoint, CATCH_UP_ASK_S)
+                return await self._table_instead(error, endpoint, CATCH_UP_REQUEST_S)
         raise error
 
     async def _table_instead(self, error: KeyValueError, endpoint: str, timeout: float) -> TableUpdate:

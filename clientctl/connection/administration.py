@@ -1,4 +1,4 @@
-"""What an operator asks of the servers: status, health, members, alarms, snapshots."""
+"""Administrative operations: status, health, membership, alarms and snapshots."""
 
 import hashlib
 import math
@@ -56,7 +56,7 @@ _DIGEST_BYTES = 32
 
 
 class Administration:
-    """The part of `clientctl.client.Client` that needs neither the session nor the shared connections."""
+    """The methods of `clientctl.client.Client` that need neither the session nor the shared connections."""
 
     def __init__(
         self,
@@ -78,17 +78,17 @@ class Administration:
 
     async def status(self, endpoint: str, *, timeout: float | None = None) -> StatusResponse:
         """Return the status of the server at `endpoint`: version, size, leader, term, indexes."""
-        reply = await self._ask(endpoint, links.MAINTENANCE["Status"], StatusRequest(), timeout)
+        reply = await self._call(endpoint, links.MAINTENANCE["Status"], StatusRequest(), timeout)
         assert isinstance(reply, StatusResponse)
         return reply
 
     async def counters(self, endpoint: str, *, timeout: float | None = None) -> dict[str, int]:
-        """Return the counters of the server at `endpoint` since its start, by name.
+        """Return the counters of the server at `endpoint` since it started, by name.
 
-        The result is empty for a server without counters, as etcd.
+        The result is empty for servers without counters, such as etcd.
         """
         try:
-            reply = await self._ask(endpoint, links.LEADER_TABLE["Counters"], CountersRequest(), timeout)
+            reply = await self._call(endpoint, links.LEADER_TABLE["Counters"], CountersRequest(), timeout)
         except KeyValueError as error:
             if error.code == errors.UNIMPLEMENTED:
                 return {}
@@ -97,19 +97,20 @@ class Administration:
         return dict(reply.counters)
 
     async def health(self, endpoint: str, *, timeout: float | None = None) -> None:
-        """Do a linearizable read at the server at `endpoint`. Raises `NotDone` if it cannot serve that."""
+        """Check the server at `endpoint` with a linearizable read. Raises `NotDone` if it cannot serve
+        one."""
         try:
-            await self._ask(endpoint, links.KV["Range"], RangeRequest(key=b"health"), timeout)
+            await self._call(endpoint, links.KV["Range"], RangeRequest(key=b"health"), timeout)
         except KeyValueError as error:
             if error.code != errors.PERMISSION_DENIED:
                 raise
-            # A node may refuse the caller without consulting the leader, so the refusal proves nothing.
+            # A node may deny permission without consulting the leader, so the denial does not prove health.
             table = await self.leader_table(endpoint, timeout=timeout)
             if table is not None and not table.leader:
                 raise not_done(*errors.NO_LEADER) from None
 
     async def leader_table(self, endpoint: str, *, timeout: float | None = None) -> TableUpdate | None:
-        """Return a server's view of the cluster, for which callers need no user; None from an etcd."""
+        """Return a server's view of the cluster, or None for etcd. Needs no authentication."""
         try:
             with trio.move_on_after(self._timeout if timeout is None else timeout):
                 async with (
@@ -127,22 +128,22 @@ class Administration:
     async def hash_kv(
         self, endpoint: str, *, revision: int = 0, timeout: float | None = None
     ) -> HashKVResponse:
-        """Return the checksum of the history up to `revision` (0: the present) at the server at `endpoint`.
+        """Return the hash of the history up to `revision` (0 for the latest) on the server at `endpoint`.
 
-        Servers with equal histories have equal checksums, those of etcd too.
+        Servers with equal histories return equal hashes, whether raftd or etcd.
         """
-        reply = await self._ask(
+        reply = await self._call(
             endpoint, links.MAINTENANCE["HashKV"], HashKVRequest(revision=revision), timeout
         )
         assert isinstance(reply, HashKVResponse)
         return reply
 
     async def defragment(self, endpoint: str, *, timeout: float | None = None) -> None:
-        """Have the server at `endpoint` give back the disk space that deleted data left in its database.
+        """Make the server at `endpoint` release the disk space left by deleted data.
 
-        An etcd serves nobody while it does so. It may take long: pass `timeout`.
+        etcd serves no requests meanwhile. This can take a long time, so pass a `timeout`.
         """
-        await self._ask(endpoint, links.MAINTENANCE["Defragment"], DefragmentRequest(), timeout)
+        await self._call(endpoint, links.MAINTENANCE["Defragment"], DefragmentRequest(), timeout)
 
     async def member_list(
         self,
@@ -151,20 +152,20 @@ class Administration:
         timeout: float | None = None,
         consistency: Consistency = "linearizable",
     ) -> MemberListResponse:
-        """Return the cluster's members. Without `endpoint`, the endpoints are asked until one answers. A
-        "serializable" list is what one server knows; it needs no majority."""
-        tried = self.endpoints if endpoint is None else (endpoint,)
+        """Return the cluster's members. Without `endpoint`, the endpoints are tried until one answers. A
+        "serializable" list is one server's local view, and needs no quorum."""
+        candidates = self.endpoints if endpoint is None else (endpoint,)
         request = MemberListRequest(linearizable=consistency == "linearizable")
-        reply = await self._ask_one_of(tried, links.CLUSTER["MemberList"], request, timeout)
+        reply = await self._call_any(candidates, links.CLUSTER["MemberList"], request, timeout)
         assert isinstance(reply, MemberListResponse)
         return reply
 
     async def alarm_list(self, *, timeout: float | None = None) -> AlarmResponse:
-        """Return the alarms of the cluster. While there is one of type NOSPACE, it takes no new data."""
+        """Return the cluster's alarms. While a NOSPACE alarm is active, the cluster accepts no new data."""
         return await self._alarm(AlarmRequest(action=AlarmRequest.GET), timeout)
 
     async def alarm_disarm(self, *, timeout: float | None = None) -> AlarmResponse:
-        """Clear all alarms, and return those that were cleared. `timeout` is for each call."""
+        """Clear all alarms, and return those that were cleared. `timeout` applies to each call."""
         cleared = AlarmResponse()
         for alarm in (await self.alarm_list(timeout=timeout)).alarms:
             request = AlarmRequest(action=AlarmRequest.DEACTIVATE, memberID=alarm.memberID, alarm=alarm.alarm)
@@ -172,39 +173,42 @@ class Administration:
         return cleared
 
     async def _alarm(self, request: AlarmRequest, timeout: float | None) -> AlarmResponse:
-        reply = await self._ask_one_of(self.endpoints, links.MAINTENANCE["Alarm"], request, timeout)
+        reply = await self._call_any(self.endpoints, links.MAINTENANCE["Alarm"], request, timeout)
         assert isinstance(reply, AlarmResponse)
         return reply
 
     async def member_add(
         self, peer_urls: Sequence[str], *, learner: bool = False, timeout: float | None = None
     ) -> MemberAddResponse:
-        """Add a member that the others will reach under `peer_urls`; then start its node.
+        """Add a member that its peers will reach at `peer_urls`. Start its node afterwards.
 
-        It becomes a voter by itself when it has all data; a `learner` only by `member_promote`.
+        It becomes a voter automatically once it has caught up. A `learner` does so only through
+        `member_promote`.
         """
         request = MemberAddRequest(peerURLs=peer_urls, isLearner=learner)
-        return await self._change("MemberAdd", request, MemberAddResponse, timeout)
+        return await self._change_membership("MemberAdd", request, MemberAddResponse, timeout)
 
     async def member_remove(self, member_id: int, *, timeout: float | None = None) -> MemberRemoveResponse:
         """Remove a member; its node stops."""
-        return await self._change(
+        return await self._change_membership(
             "MemberRemove", MemberRemoveRequest(ID=member_id), MemberRemoveResponse, timeout
         )
 
     async def member_update(
         self, member_id: int, peer_urls: Sequence[str], *, timeout: float | None = None
     ) -> MemberUpdateResponse:
-        """Change the addresses under which the others reach a member."""
+        """Change a member's peer URLs."""
         request = MemberUpdateRequest(ID=member_id, peerURLs=peer_urls)
-        return await self._change("MemberUpdate", request, MemberUpdateResponse, timeout)
+        return await self._change_membership("MemberUpdate", request, MemberUpdateResponse, timeout)
 
     async def member_promote(self, member_id: int, *, timeout: float | None = None) -> MemberPromoteResponse:
-        """Make a voter of a learner that has all data."""
+        """Promote a learner that has caught up to a voter."""
         request = MemberPromoteRequest(ID=member_id)
-        return await self._change("MemberPromote", request, MemberPromoteResponse, timeout)
+        return await self._change_membership("MemberPromote", request, MemberPromoteResponse, timeout)
 
-    async def _change(self, method: str, request: Any, kind: type[_Reply], timeout: float | None) -> _Reply:
+    async def _change_membership(
+        self, method: str, request: Any, kind: type[_Reply], timeout: float | None
+    ) -> _Reply:
         reply = await self.call_once(links.CLUSTER[method], request, timeout=timeout)
         assert isinstance(reply, kind)
         return reply
@@ -217,22 +221,24 @@ class Administration:
         endpoint: str | None = None,
         timeout: float | None = None,
     ) -> Any:
-        """Call any unary method, and return its reply. Without `endpoint`, the first one that can be reached
-        gets the call.
+        """Call any unary method at most once, and return its reply. Without `endpoint`, the first reachable
+        endpoint is used.
 
-        Raises `OutcomeUnknown` when the connection is lost, and `NotDone` for a refusal.
+        Raises `OutcomeUnknown` if the connection is lost, and `NotDone` if the call is rejected.
         """
-        tried = self.endpoints if endpoint is None else (endpoint,)
+        candidates = self.endpoints if endpoint is None else (endpoint,)
         try:
-            return await self._at_one_of(tried, partial(call_on, method, request), timeout, never_sent)
+            return await self._try_endpoints(
+                candidates, partial(call_on, method, request), timeout, never_sent
+            )
         except Status as status:
             raise error_of_unary_write(status) from None
 
     async def save_snapshot(self, path: str | PathLike[str], *, endpoint: str | None = None) -> None:
-        """Save the whole database of the server at `endpoint`, or else of the first that can be reached, in
-        etcd's format.
+        """Save a snapshot in etcd's format, from the server at `endpoint` or the first reachable one.
 
-        A plain file appears when it is whole. `-` is standard output. Raises OSError if it cannot be written.
+        A regular file appears only once it is complete. `-` means standard output. Raises OSError if writing
+        fails.
         """
         file = OutputFile(path, 0o600)
 
@@ -240,13 +246,13 @@ class Administration:
             await _in_thread(file.start_over)
             await _receive(link, file)
 
-        def may_go_on(status: Status) -> bool:
+        def is_retryable(status: Status) -> bool:
             return _is_unavailable(status) and file.may_start_over
 
-        tried = self.endpoints if endpoint is None else (endpoint,)
+        candidates = self.endpoints if endpoint is None else (endpoint,)
         await _in_thread(file.open)
         try:
-            await self._at_one_of(tried, receive, None, may_go_on)
+            await self._try_endpoints(candidates, receive, None, is_retryable)
             await _in_thread(file.finish)
         except Status as status:
             raise not_done(status.code, status.text) from None
@@ -254,46 +260,48 @@ class Administration:
             with trio.CancelScope(shield=True):
                 await trio.to_thread.run_sync(file.discard)
 
-    async def _ask_one_of(
+    async def _call_any(
         self, endpoints: Sequence[str], method: MethodDescriptor, request: Any, timeout: float | None
     ) -> Any:
-        """Make a unary call that changes nothing and so may be repeated."""
+        """Make a unary call that is safe to retry, failing over between endpoints."""
         try:
-            return await self._at_one_of(
+            return await self._try_endpoints(
                 endpoints, partial(call_on, method, request), timeout, _is_unavailable
             )
         except Status as status:
             raise not_done(status.code, status.text) from None
 
-    async def _at_one_of(
+    async def _try_endpoints(
         self,
         endpoints: Sequence[str],
         operate: Callable[[links.Link, float], Awaitable[_Value]],
         timeout: float | None,
-        may_go_on: Callable[[Status], bool],
+        is_retryable: Callable[[Status], bool],
     ) -> _Value:
-        """Call `operate` with a connection and the seconds left, for one endpoint after the other until one
-        answers, and begin again as long as there is time.
+        """Call `operate` with a connection and the remaining seconds, cycling through the endpoints until one
+        succeeds or time runs out.
 
-        Raises the first `Status` after which it may not go on, or else the last one.
+        Raises the first `Status` that is not retryable, or else the last one.
         """
-        begun = trio.current_time()
-        deadline = begun + (self._timeout if timeout is None else timeout)
+        started = trio.current_time()
+        deadline = started + (self._timeout if timeout is None else timeout)
         while True:
             for endpoint in endpoints:
                 try:
                     async with self._dial(parse_endpoint(endpoint)) as link:
                         return await operate(link, max(0.0, deadline - trio.current_time()))
                 except Status as status:
-                    if not may_go_on(status):
+                    if not is_retryable(status):
                         raise
                     failure = status
-            if trio.current_time() + ROUND_PAUSE_S >= min(deadline, begun + self._dial_timeout):
+            if trio.current_time() + ROUND_PAUSE_S >= min(deadline, started + self._dial_timeout):
                 raise failure
             await trio.sleep(ROUND_PAUSE_S)
 
-    async def _ask(self, endpoint: str, method: MethodDescriptor, request: Any, timeout: float | None) -> Any:
-        """Make a unary call that changes nothing, on a connection of its own."""
+    async def _call(
+        self, endpoint: str, method: MethodDescriptor, request: Any, timeout: float | None
+    ) -> Any:
+        """Make a unary call that changes no data, on a new connection to `endpoint`."""
         timeout_s = self._timeout if timeout is None else timeout
         try:
             async with self._dial(parse_endpoint(endpoint)) as link:
@@ -307,12 +315,12 @@ def _is_unavailable(status: Status) -> bool:
 
 
 async def _in_thread(function: Callable[..., None], *arguments: object) -> None:
-    """Call a method of a file that may wait for its reader, which must not hold up Ctrl-C."""
+    """Run a file operation in a thread. It may block on a pipe's reader, which must not delay Ctrl-C."""
     await trio.to_thread.run_sync(function, *arguments, abandon_on_cancel=True)
 
 
 async def _receive(link: links.Link, file: OutputFile) -> None:
-    """Write a snapshot to a file, and compare it with its digest. Raises Status."""
+    """Write a snapshot to a file and verify its digest. Raises Status."""
     digest, end = hashlib.sha256(), b""
     async with link.stream(links.MAINTENANCE["Snapshot"], SnapshotRequest()) as stream:
         with suppress(StreamEnded):

@@ -20,7 +20,7 @@ def parse_endpoint(text: str) -> str:
         if scheme not in ("http", "https"):
             raise ValueError(f"endpoint {text!r}: Unix sockets are not supported; write HOST:PORT")
         address = rest.rstrip("/")
-    if "@" in address:  # what stands before it may be a password, which is not to be shown
+    if "@" in address:  # the part before it may be a password, which must not be printed
         raise ValueError(
             f"endpoint {address.rpartition('@')[2]!r}: it has no user; give --user NAME:PASSWORD"
         )
@@ -30,7 +30,7 @@ def parse_endpoint(text: str) -> str:
 
 
 def _problem_of(address: str) -> str:
-    """Return what keeps an address from being HOST:PORT, or "" if nothing does."""
+    """Return why an address is not a valid HOST:PORT, or "" if it is valid."""
     host, _, port = address.rpartition(":")
     if len(address.split()) > 1:
         return "expected HOST:PORT; separate several by commas"
@@ -53,7 +53,7 @@ def scheme_of(text: str) -> str:
 
 
 def host_of(text: str) -> str:
-    """Return the host of an endpoint, an IPv6 address without brackets. Raises ValueError."""
+    """Return the host of an endpoint, without the brackets of an IPv6 address. Raises ValueError."""
     return parse_endpoint(text).rpartition(":")[0].strip("[]")
 
 
@@ -67,10 +67,11 @@ def parse_endpoints(endpoints: Sequence[str]) -> list[str]:
 
 
 class EndpointSelector:
-    """Chooses the address to dial next: the endpoints in turn, or the leader that a node has named.
+    """Chooses the next address to dial: the endpoints in round-robin order, or the leader that a node
+    redirects to.
 
-    When a connection has ended, the caller calls `on_failure` or `on_not_leader`. Both set `current` to the
-    next address, and return the seconds to wait before dialling it. `jitter` returns a factor in [0.5, 1].
+    When a connection ends, call `on_failure` or `on_not_leader`. Both set `current` to the next address, and
+    return the seconds to wait before dialling it. `jitter` returns a factor in [0.5, 1].
     """
 
     def __init__(self, addresses: Sequence[str], limits: "ClientLimits", jitter: Callable[[], float]) -> None:
@@ -81,29 +82,29 @@ class EndpointSelector:
         self._position = 0
         self._failures = 0
         self._hints = 0
-        self._pause_s = 0.0
+        self._backoff_s = 0.0
         self.current = self._addresses[0]
 
     def on_served(self) -> None:
-        """Forget earlier failures, because the present connection has answered a call."""
+        """Reset the backoff, because the current connection has served a call."""
         self._failures = self._hints = 0
-        self._pause_s = 0.0
+        self._backoff_s = 0.0
 
     def on_failure(self) -> float:
-        """Choose the next endpoint, because the connection failed or its server cannot serve.
+        """Advance to the next endpoint, because the connection failed or its server is unavailable.
 
-        There is a pause only after all endpoints have failed in turn.
+        Backs off only after all endpoints have failed in turn.
         """
         self._failures += 1
         self._position = (self._position + 1) % len(self._addresses)
         self.current = self._addresses[self._position]
         if self._failures % len(self._addresses):
             return 0.0
-        return self._pause()
+        return self._backoff()
 
     def on_not_leader(self, client_urls: Sequence[str]) -> float:
-        """Choose the leader, because a node does not lead. `client_urls` are the leader's, if the node knows
-        it."""
+        """Follow a redirect to the leader. `client_urls` are the leader's URLs, or empty if the node knows no
+        leader."""
         for url in client_urls:
             try:
                 address = parse_endpoint(url)
@@ -112,13 +113,13 @@ class EndpointSelector:
             self._hints += 1
             if self._hints > self._limits.leader_hints_max:
                 break
-            # Two nodes may name each other as the leader for a while. Pauses slow the circle down.
-            pause = 0.0 if self._hints <= 2 else self._pause()
+            # Two nodes may redirect to each other for a while, so back off.
+            pause = 0.0 if self._hints <= 2 else self._backoff()
             self.current = address
             return pause
         return self.on_failure()
 
-    def _pause(self) -> float:
+    def _backoff(self) -> float:
         low, high = self._limits.redial_pause_min_s, self._limits.redial_pause_max_s
-        self._pause_s = min(max(self._pause_s * 2, low), high)
-        return self._pause_s * self._jitter()
+        self._backoff_s = min(max(self._backoff_s * 2, low), high)
+        return self._backoff_s * self._jitter()

@@ -1,6 +1,6 @@
-"""Checks that a client is used between its entry and its exit.
+"""Checks that a client is used only inside its `async with` block.
 
-Before and after, the client's tasks do not run, and an operation would wait for ever.
+Outside it, the client's tasks are not running, and an operation would hang.
 """
 
 from typing import Final
@@ -18,17 +18,18 @@ class Lifetime:
         self._entered = self._closed = False
 
     def begin(self) -> None:
-        """Note that the client is entered. Raises RuntimeError the second time."""
+        """Mark the client as entered. Raises RuntimeError on a second call."""
         if self._entered:
             raise RuntimeError("a client is entered once: make another one")
         self._entered = True
 
     def end(self) -> None:
-        """Note that the client is closed."""
+        """Mark the client as closed."""
         self._closed = True
 
     def check(self) -> None:
-        """Raises RuntimeError before the beginning and `trio.ClosedResourceError` after the end."""
+        """Raise RuntimeError if the client is not entered yet, or `trio.ClosedResourceError` if it is
+        closed."""
         if not self._entered:
             raise RuntimeError(NOT_ENTERED)
         if self._closed:

@@ -1,6 +1,6 @@
-"""The connection as the client library sees it, the functions that dial it, and the methods called on it.
+"""The client library's connection interface, its dial functions, and the gRPC methods that it calls.
 
-`raftd.shared.transport.client.channel.Channel` is a `Link`. Tests have one with streams in memory.
+`raftd.shared.transport.client.channel.Channel` implements `Link`; tests use an in-memory implementation.
 """
 
 from collections.abc import Callable, Mapping
@@ -41,12 +41,12 @@ Dial = Callable[[str], AbstractAsyncContextManager[Link]]
 
 
 def dial(address: str) -> AbstractAsyncContextManager[Link]:
-    """Open a plaintext connection that no other user of the address shares."""
+    """Open a dedicated plaintext connection."""
     return connect(address, isolated=True)
 
 
 def dialling(tls: Tls | None) -> Dial:
-    """Return the function that dials with `tls`, or `dial` without. Raises ValueError for unusable files."""
+    """Return a dial function that uses `tls` if given, or plaintext. Raises ValueError for invalid files."""
     if not tls:
         return dial
     return partial(connect, credentials=Credentials(tls).present, isolated=True)
@@ -67,10 +67,11 @@ LEADER_TABLE = _methods(table_pb2.DESCRIPTOR.services_by_name, "LeaderTable")
 
 SESSION_STREAM = SESSION["Stream"]
 
-LEADER_WANTED = {"hasleader": "true"}
-"""Metadata that make a server end a stream when it has lost its leader; otherwise the stream falls silent."""
+REQUIRE_LEADER = {"hasleader": "true"}
+"""Metadata that makes a server end a stream when it loses its leader; otherwise the stream just goes
+silent."""
 REFUSALS = frozenset({errors.UNIMPLEMENTED, errors.PERMISSION_DENIED, errors.UNAUTHENTICATED})
-"""Codes with which a server refuses every stream of a kind, so that another attempt would not help."""
+"""Status codes that reject every stream of a kind, so a retry would not help."""
 
 METHOD_OF: Mapping[type, MethodDescriptor] = {
     rpc_pb2.PutRequest: KV["Put"],

@@ -1,4 +1,4 @@
-"""Reads a server's metrics, which it serves by HTTP at its address for clients, as an etcd does."""
+"""Reads a server's metrics over HTTP from its client address, where etcd serves them too."""
 
 import http.client
 import ssl
@@ -18,7 +18,7 @@ async def read_metric(endpoint: str, name: str, tls: Tls) -> float:
     context = None
     if tls:
         context = client_context(await Credentials(tls).present())
-        # With the protocol of gRPC a server would expect that.
+        # With gRPC's default of h2, the server would expect HTTP/2.
         context.set_alpn_protocols(["http/1.1"])
     try:
         text = await trio.to_thread.run_sync(_read, endpoint, context, abandon_on_cancel=True)

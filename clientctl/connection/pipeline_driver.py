@@ -1,4 +1,4 @@
-"""Runs a client's pipeline on the session stream of a server, and of the next server when that fails."""
+"""Connects a client's pipeline to a server's session stream, and fails over to the next server."""
 
 import trio
 
@@ -10,11 +10,10 @@ from raftd.shared.errors import Status
 
 
 class PipelineDriver:
-    """`run` is its one task. It asks for a connection only while operations wait for their answers.
+    """Opens session streams from one task, `run`, but only while operations are pending.
 
-    `lacks_sessions` becomes true when a server has no session stream, as etcd, and then stays so. By then
-    everything in the pipeline has ended as not done with UNIMPLEMENTED: callers use unary calls on `link`
-    instead.
+    `lacks_sessions` becomes true for good if a server has no session stream (etcd). By then all pending
+    operations have failed as not done with UNIMPLEMENTED, and callers use unary calls on `link` instead.
     """
 
     def __init__(self, link: SharedLink, pipeline: Pipeline) -> None:
@@ -23,14 +22,14 @@ class PipelineDriver:
         self._pipeline = pipeline
         self._wanted = trio.Event()
 
-    def why_no_answer(self) -> str:
+    def timeout_reason(self) -> str:
         """Return a reason for an operation that timed out."""
         if self._pipeline.connected:
             return self._pipeline.unavailable_reason or f"no answer from {self.link.address}"
         return self.link.last_error or f"no connection to {self.link.address} yet"
 
     def wake(self) -> None:
-        """Connect if there is no connection. Called before an operation is given to the pipeline."""
+        """Connect if necessary. Call this before adding an operation to the pipeline."""
         self._wanted.set()
 
     async def run(self) -> None:
@@ -40,7 +39,7 @@ class PipelineDriver:
                 await self._wanted.wait()
             self._wanted = trio.Event()
             link = await self.link.get()
-            self._leave(link, await self._drive(link))
+            self._on_stream_ended(link, await self._drive(link))
 
     async def _drive(self, link: Link) -> DriveResult:
         try:
@@ -51,8 +50,8 @@ class PipelineDriver:
         except Status as error:
             return DriveResult(error=error)
 
-    def _leave(self, link: Link, end: DriveResult) -> None:
-        """Have the next server chosen by the way in which the stream to the last one ended."""
+    def _on_stream_ended(self, link: Link, end: DriveResult) -> None:
+        """Report how the stream ended to the link, which chooses the next server accordingly."""
         if end.served:
             self.link.served()
         if end.not_leader is not None:
@@ -66,7 +65,7 @@ class PipelineDriver:
             self._pipeline.shut(errors.UNIMPLEMENTED, end.error.text)
         else:
             self.link.failed(link, end.error)
-            if end.error.code == errors.INVALID_ARGUMENT:  # the server does not know this user or password
+            if end.error.code == errors.INVALID_ARGUMENT:  # wrong user name or password
                 self._pipeline.end_all(end.error.code, end.error.text)
-            elif self.link.hopeless:
+            elif self.link.dial_timed_out:
                 self._pipeline.end_all(errors.UNAVAILABLE, f"no connection: {self.link.last_error}")

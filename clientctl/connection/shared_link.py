@@ -1,7 +1,7 @@
-"""One connection that several tasks of a client use at once, and the next one when it breaks.
+"""A connection shared by several tasks of a client, and replaced when it breaks.
 
-A client has one for its session stream, one for its watches, and one for leases and unary calls. It dials
-when a user first asks for the connection. It does not see the calls on it: its users report how they ended.
+A client has three: for its session stream, for its watches, and for leases and unary calls. Each dials on
+first use. It does not see the calls made on it, so callers report their outcome.
 """
 
 import math
@@ -19,35 +19,34 @@ from raftd.shared.pb.session_pb2 import NotLeader
 
 
 class SharedLink:
-    """`run` is its one task. `get` waits for the connection. A user that finds it broken calls `failed` or
-    `not_leader`, and the next `get` returns another one, after a pause when all endpoints have failed.
-    """
+    """Maintains the connection from one task, `run`. `get` waits for the connection. After a caller reports
+    `failed` or `not_leader`, `get` returns a new one, with backoff once all endpoints have failed."""
 
     def __init__(
         self, addresses: Sequence[str], dial: Dial, limits: ClientLimits, dial_timeout_s: float = math.inf
     ) -> None:
         self.has_several_addresses = len(addresses) > 1
         self._dial = dial
-        self._choice = EndpointSelector(addresses, limits, lambda: random.uniform(0.5, 1.0))
+        self._selector = EndpointSelector(addresses, limits, lambda: random.uniform(0.5, 1.0))
         self._dial_timeout_s = dial_timeout_s
         self._wanted = trio.Event()
         self._link: Link | None = None
         self._changed = trio.Event()
-        # Since when every attempt to connect has failed.
+        # The start of the current run of failed connection attempts.
         self._failing_since = math.inf
-        # The reply of a server that does not lead, until the next server is chosen by it.
+        # The last redirect, kept until it is used to choose the next server.
         self._hint: NotLeader | None = None
         # Why the last connection ended, for callers that time out.
         self.last_error: str | None = None
 
     @property
     def address(self) -> str:
-        """The address of the present connection, or the next one to be dialled."""
-        return self._choice.current
+        """The address of the current connection, or the next one to be dialled."""
+        return self._selector.current
 
     @property
-    def hopeless(self) -> bool:
-        """True if there was no connection to any endpoint for the whole dial timeout."""
+    def dial_timed_out(self) -> bool:
+        """True if no endpoint has been reachable for the whole dial timeout."""
         return trio.current_time() - self._failing_since >= self._dial_timeout_s
 
     async def run(self) -> None:
@@ -55,15 +54,17 @@ class SharedLink:
         while True:
             await self._wanted.wait()
             try:
-                async with self._dial(self._choice.current) as link:
+                async with self._dial(self._selector.current) as link:
                     self._set(link)
                     while self._link is link:
                         await self._changed.wait()
             except Status as error:
-                self._note(error)
+                self._record_failure(error)
             hint, self._hint = self._hint, None
             await trio.sleep(
-                self._choice.on_failure() if hint is None else self._choice.on_not_leader(hint.client_urls)
+                self._selector.on_failure()
+                if hint is None
+                else self._selector.on_not_leader(hint.client_urls)
             )
 
     async def get(self) -> Link:
@@ -74,13 +75,13 @@ class SharedLink:
         return self._link
 
     def failed(self, link: Link, error: Status) -> None:
-        """Give up `link`: a call found no connection there, or a server that does not serve."""
+        """Drop `link`, because it is disconnected or its server is unavailable."""
         if self._link is link:
-            self._note(error)
+            self._record_failure(error)
             self._set(None)
 
     def not_leader(self, link: Link, reply: NotLeader) -> None:
-        """Give up `link` for the leader that its server named, if it named one."""
+        """Drop `link`, and dial the leader next if the server named one."""
         if self._link is link:
             self._failing_since = math.inf
             self.last_error = f"{self.address} is not the leader" + (
@@ -90,11 +91,11 @@ class SharedLink:
             self._set(None)
 
     def served(self) -> None:
-        """Note that a call was answered: the next failure is the first one again."""
-        self._choice.on_served()
+        """Record that a call was answered, which resets the backoff."""
+        self._selector.on_served()
         self._failing_since = math.inf
 
-    def _note(self, error: Status) -> None:
+    def _record_failure(self, error: Status) -> None:
         self.last_error = f"{self.address}: {error.text}"
         if error.outcome == errors.NOT_DONE_OUTCOME:
             self._failing_since = min(self._failing_since, trio.current_time())

@@ -1,4 +1,4 @@
-"""Makes a unary call on a shared connection, and repeats it on the next one only if that is safe."""
+"""Makes a unary call on a shared connection, and retries it on the next connection only if that is safe."""
 
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -26,10 +26,10 @@ async def call(
     *,
     is_read: bool,
 ) -> Any:
-    """Call a method until `deadline` (Trio clock), and return its reply.
+    """Call a method with a `deadline` on Trio's clock, and return its reply.
 
-    The call is repeated on the next connection if the server was unavailable and a repetition is harmless:
-    the call is a read, or was never sent. Raises `NotDone` and, unless `is_read`, `OutcomeUnknown`.
+    If the server is unavailable, the call is retried on the next connection, provided that it is a read or
+    was never sent. Raises `NotDone`; a write may also raise `OutcomeUnknown`.
     """
     return await attempt(shared_link, limits, partial(call_on, method, request), deadline, is_read=is_read)
 
@@ -47,7 +47,7 @@ async def attempt(
     *,
     is_read: bool,
 ) -> _Value:
-    """Do the same as `call` for any function of a connection and the seconds left."""
+    """Like `call`, for any function that takes a connection and the remaining seconds."""
     pause_s = limits.redial_pause_min_s
     while True:
         link = None
@@ -56,12 +56,12 @@ async def attempt(
         if link is None or trio.current_time() >= deadline:
             raise not_done(*errors.TIMEOUT)
         try:
-            return await _answer(shared_link, link, operate, deadline)
+            return await _attempt_once(shared_link, link, operate, deadline)
         except Status as status:
             if (
                 status.code == errors.UNAVAILABLE
                 and (is_read or never_sent(status))
-                and not shared_link.hopeless
+                and not shared_link.dial_timed_out
             ):
                 await trio.sleep(min(pause_s, max(0.0, deadline - trio.current_time())))
                 pause_s = min(pause_s * 2, limits.redial_pause_max_s)
@@ -69,11 +69,12 @@ async def attempt(
             raise (not_done(status.code, status.text) if is_read else error_of_unary_write(status)) from None
 
 
-async def _answer(
+async def _attempt_once(
     shared_link: SharedLink, link: Link, operate: Callable[[Link, float], Awaitable[_Value]], deadline: float
 ) -> _Value:
     try:
-        # A unary call keeps its deadline itself, and then knows its outcome: leave it a moment longer.
+        # A unary call enforces its own deadline and then reports its outcome, so allow it a little extra
+        # time.
         with trio.CancelScope(deadline=deadline + DEADLINE_GRAIN_S):
             answer = await operate(link, deadline - trio.current_time())
             shared_link.served()

@@ -1,20 +1,19 @@
-"""Tracks the next revision that a watch has to see, over any change of server.
+"""Tracks the next revision that a watch must see, across failovers.
 
-No event is lost or doubled, because the revision is kept here and not in the stream (hazard 41). A server
-that is behind the last one shows nothing old again (hazard 40). This module has no I/O.
+Because the position is kept here and not in the stream, no event is lost or duplicated, even if the next
+server lags behind the previous one. This module does no I/O.
 """
 
 from raftd.shared.pb.kv_pb2 import Event
 from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchResponse
 
 ALL_WATCHES = -1
-"""The watch id in a server's answer to all watches of a stream."""
+"""The watch id of a response that is addressed to all watches on a stream."""
 
 
 class WatchPosition:
-    """`next_revision` is the first one not seen yet. It is 0 for a watch "from now on" until a server has
-    begun it.
-    """
+    """The resume point of a watch. `next_revision` is the first revision not seen yet. For a watch without a
+    start revision, it is 0 until a server has created the watch."""
 
     def __init__(self, request: WatchCreateRequest) -> None:
         self._request = request
@@ -22,7 +21,7 @@ class WatchPosition:
         self._fragments: list[Event] = []
 
     def create_request(self, watch_id: int) -> WatchCreateRequest:
-        """Return the request that has the next server continue the watch."""
+        """Return the request that resumes the watch on the next server."""
         request = WatchCreateRequest()
         request.CopyFrom(self._request)
         request.start_revision = self.next_revision
@@ -30,14 +29,14 @@ class WatchPosition:
         return request
 
     def created(self, revision: int) -> None:
-        """Note that a server has begun the watch while at `revision`."""
+        """Record that a server created the watch at `revision`."""
         if self.next_revision == 0:
             self.next_revision = revision + 1
 
     def take(self, response: WatchResponse) -> WatchResponse | None:
-        """Return what is new in `response`: events, or the progress of a watch without events. Else None.
+        """Return the unseen events or the progress notification in `response`, or None if it has nothing new.
 
-        Fragments are collected until the last one, so that the events of a revision are returned together.
+        Fragments are buffered until the last one arrives, so that a revision's events are returned together.
         """
         if not response.events and not response.fragment and not self._fragments:
             return self._take_progress(response)
@@ -54,14 +53,14 @@ class WatchPosition:
         return WatchResponse(header=response.header, watch_id=response.watch_id, events=fresh)
 
     def lost(self) -> None:
-        """Drop incomplete fragments, because the stream is lost. The next server sends their events again."""
+        """Discard buffered fragments after the stream is lost. The next server resends their events."""
         self._fragments = []
 
     def _take_progress(self, response: WatchResponse) -> WatchResponse | None:
         if response.header.revision + 1 < self.next_revision:
             return None
-        # etcd before 3.4.25 answers a request for progress before events that it has not sent yet. So such an
-        # answer is returned, but does not advance the watch.
+        # etcd before 3.4.25 may answer a progress request ahead of events that it has not sent yet. So such a
+        # response is returned, but does not advance the watch.
         if response.watch_id != ALL_WATCHES:
             self.next_revision = response.header.revision + 1
         return response

@@ -1,4 +1,4 @@
-"""Carries all watches of a client on one Watch stream, and continues them on the next one when it is lost."""
+"""Multiplexes a client's watches on one Watch stream, and resumes them on a new stream if it is lost."""
 
 import math
 from collections import deque
@@ -7,7 +7,7 @@ import trio
 
 from clientctl.config import WatchLimits
 from clientctl.connection.lifetime import CLOSED
-from clientctl.connection.link import LEADER_WANTED, REFUSALS, WATCH, Link
+from clientctl.connection.link import REFUSALS, REQUIRE_LEADER, WATCH, Link
 from clientctl.connection.shared_link import SharedLink
 from clientctl.connection.watch_position import ALL_WATCHES
 from clientctl.errors import Compacted, InvalidRequest, WatchCanceled, not_done
@@ -26,20 +26,19 @@ from raftd.shared.transport.stream import MessageStream, StreamEnded
 
 
 class WatchStreams:
-    """`run` is its one task. `make` creates watches, which then call `add`, `resume`, `drop` and
-    `ask_progress`.
-    """
+    """Serves all watches from one task, `run`. `make` returns a watch, which then calls `add`, `resume`,
+    `drop` and `ask_progress`."""
 
     def __init__(self, link: SharedLink, limits: WatchLimits) -> None:
         self._link = link
         self._limits = limits
-        # All watches that have begun and not ended; an ordered set.
+        # All active watches; an ordered set.
         self._watches: dict[Watch, None] = {}
-        # The watches to be created, and other requests, each in the order in which they are to be sent.
-        self._wanted: dict[Watch, None] = {}
+        # Send queues: the watches to create, and other requests.
+        self._to_create: dict[Watch, None] = {}
         self._requests: deque[WatchRequest] = deque()
-        # Watches by their id on the stream. No id is used twice, so late answers for an ended watch are
-        # recognized. Servers answer creations in their order.
+        # Watches by their id on the stream. Ids are never reused, so late responses for an ended watch can be
+        # recognized. Servers answer create requests in order.
         self._creating: dict[int, Watch] = {}
         self._live: dict[int, Watch] = {}
         self._last_id = 0
@@ -48,9 +47,9 @@ class WatchStreams:
         self._work = trio.Event()
 
     def make(self, request: WatchCreateRequest, timeout: float = math.inf) -> Watch:
-        """Return a watch that has not begun yet. Raises InvalidRequest for a request that is too large."""
+        """Return a watch that has not started yet. Raises InvalidRequest if the request is too large."""
         if request.ByteSize() > REQUEST_BYTES_MAX:
-            # A server would end the stream with all its watches, and so would the next one.
+            # The server would end the stream and all its watches, and so would the next server.
             raise InvalidRequest(*errors.REQUEST_TOO_LARGE)
         return Watch(self, request, self._limits, timeout)
 
@@ -70,18 +69,18 @@ class WatchStreams:
         """Serve the watches on one connection, and end those that no server can serve."""
         link = await self._link.get()
         try:
-            error = await self._use(link)
+            error = await self._run_stream(link)
         finally:
-            self._lost()
+            self._on_stream_lost()
         self._link.failed(link, error)
         if error.code in REFUSALS or error.code == errors.INVALID_ARGUMENT:
             self._end_all(not_done(error.code, error.text))
-        elif self._link.hopeless:
+        elif self._link.dial_timed_out:
             text = f"no connection: {self._link.last_error}"
             for watch in [watch for watch in self._watches if not watch.created_revision]:
                 self._end(watch, not_done(errors.UNAVAILABLE, text))
 
-    # For watches
+    # Called by watches
 
     def add(self, watch: Watch) -> None:
         if self._closed:
@@ -91,16 +90,16 @@ class WatchStreams:
             watch.end(not_done(errors.RESOURCE_EXHAUSTED, "clientctl: too many watches"))
             return
         self._watches[watch] = None
-        self._want(watch)
+        self._queue_creation(watch)
 
     def resume(self, watch: Watch) -> None:
-        self._want(watch)
+        self._queue_creation(watch)
 
     def drop(self, watch: Watch) -> None:
         self._watches.pop(watch, None)
-        self._wanted.pop(watch, None)
+        self._to_create.pop(watch, None)
         if watch.stage is Stage.LIVE:
-            self._leave(watch)
+            self._send_cancel(watch)
 
     def give_up(self, watch: Watch) -> None:
         reason = self._link.last_error or f"no answer from {self._link.address}"
@@ -112,10 +111,10 @@ class WatchStreams:
 
     # On one stream
 
-    async def _use(self, link: Link) -> Status:
-        """Serve the watches on one stream; returns why that ended."""
+    async def _run_stream(self, link: Link) -> Status:
+        """Serve the watches on one stream, and return the status that ended it."""
         try:
-            async with link.stream(WATCH["Watch"], metadata=LEADER_WANTED) as stream:
+            async with link.stream(WATCH["Watch"], metadata=REQUIRE_LEADER) as stream:
                 async with trio.open_nursery() as tasks:
                     tasks.start_soon(self._send, stream)
                     end = await self._receive(stream)
@@ -134,21 +133,21 @@ class WatchStreams:
                     await stream.send(request)
                 await self._work.wait()
         except (StreamEnded, Status):
-            # The receiver meets the same end, after all that has arrived before it.
+            # `_receive` gets the same error, after the responses that preceded it.
             return
 
     def _next_request(self) -> WatchRequest | None:
-        # Cancellations are sent first, because they free places for watches at the server.
+        # Send cancellations first, because they free watch capacity on the server.
         if self._requests:
             return self._requests.popleft()
-        if self._progress_wanted and not self._wanted and not self._creating:
-            # The server answers for the watches that exist by then, so creations have to come before.
+        if self._progress_wanted and not self._to_create and not self._creating:
+            # The server reports progress only for existing watches, so pending creations go first.
             self._progress_wanted = False
             return WatchRequest(progress_request=WatchProgressRequest())
-        if not self._wanted or len(self._creating) >= self._limits.creations_max:
+        if not self._to_create or len(self._creating) >= self._limits.creations_max:
             return None
-        watch = next(iter(self._wanted))
-        del self._wanted[watch]
+        watch = next(iter(self._to_create))
+        del self._to_create[watch]
         watch.stage = Stage.CREATING
         self._last_id += 1
         watch.id = self._last_id
@@ -159,12 +158,12 @@ class WatchStreams:
         try:
             while True:
                 for response in await stream.receive_all():
-                    # An answer to a creation does not count as service: else a server that answers it and
-                    # then fails would be dialled again and again without a pause.
+                    # Only events reset the backoff. Otherwise a server that creates the watch and then fails
+                    # would be redialled in a tight loop.
                     if response.events:
                         self._link.served()
                     self._dispatch(response)
-                # Readers need their turn even when the stream always has more.
+                # Let readers run even if the stream never runs dry.
                 await trio.lowlevel.checkpoint()
         except StreamEnded:
             return Status(errors.UNAVAILABLE, "the stream of watches has ended")
@@ -176,26 +175,28 @@ class WatchStreams:
             self._created(response)
         elif response.watch_id == ALL_WATCHES:
             for watch in list(self._live.values()):
-                self._take(watch, response)
+                self._deliver(watch, response)
         elif (live := self._live.get(response.watch_id)) is None:
-            # The watch was cancelled, and the server did not know yet.
+            # A late response for a watch that was already cancelled.
             return
         elif response.canceled:
             self._canceled(live, response)
         else:
-            self._take(live, response)
+            self._deliver(live, response)
 
-    def _take(self, watch: Watch, response: WatchResponse) -> None:
+    def _deliver(self, watch: Watch, response: WatchResponse) -> None:
         if not watch.take(response):
-            self._leave(watch)
+            self._send_cancel(watch)
             watch.position.lost()
             watch.stage = Stage.RESTING
 
     def _created(self, response: WatchResponse) -> None:
-        # The answer to a failed creation names no watch, and old servers choose ids themselves. Then it
-        # belongs to the oldest creation.
-        asked = response.watch_id if response.watch_id in self._creating else next(iter(self._creating), 0)
-        watch = self._creating.pop(asked, None)
+        # The response to a failed creation has no watch id, and old servers choose their own ids. Such a
+        # response belongs to the oldest pending creation.
+        requested_id = (
+            response.watch_id if response.watch_id in self._creating else next(iter(self._creating), 0)
+        )
+        watch = self._creating.pop(requested_id, None)
         self._work.set()
         if watch is None:
             return
@@ -206,7 +207,7 @@ class WatchStreams:
                 watch.created(response.header.revision)
             else:
                 # The watch was closed before the server had created it.
-                self._leave(watch)
+                self._send_cancel(watch)
         elif response.compact_revision:
             self._end(watch, Compacted(response.compact_revision))
         elif response.cancel_reason.endswith(errors.INVALID_AUTH_TOKEN.text):
@@ -217,7 +218,7 @@ class WatchStreams:
             self._end(watch, WatchCanceled(errors.CANCELLED, reason))
 
     def _canceled(self, watch: Watch, response: WatchResponse) -> None:
-        """Create a watch again that the server has cancelled, or end it if its history is compacted."""
+        """Recreate a watch that the server cancelled, or fail it if its history is compacted."""
         del self._live[watch.id]
         watch.cancellations += 1
         if response.compact_revision:
@@ -227,36 +228,36 @@ class WatchStreams:
             self._end(watch, WatchCanceled(errors.CANCELLED, reason))
         else:
             watch.position.lost()
-            self._want(watch)
+            self._queue_creation(watch)
 
     # Bookkeeping
 
-    def _want(self, watch: Watch) -> None:
+    def _queue_creation(self, watch: Watch) -> None:
         watch.stage = Stage.WANTED
-        self._wanted[watch] = None
+        self._to_create[watch] = None
         self._work.set()
 
-    def _leave(self, watch: Watch) -> None:
-        """Cancel a watch at the server."""
+    def _send_cancel(self, watch: Watch) -> None:
+        """Cancel a watch on the server."""
         del self._live[watch.id]
         self._requests.append(WatchRequest(cancel_request=WatchCancelRequest(watch_id=watch.id)))
         self._work.set()
 
-    def _lost(self) -> None:
-        """Have all watches created again, because the stream is lost."""
+    def _on_stream_lost(self) -> None:
+        """After the stream is lost, queue the watches to be recreated."""
         self._requests.clear()
         self._progress_wanted = False
         self._creating.clear()
         self._live.clear()
-        self._wanted.clear()
+        self._to_create.clear()
         for watch in self._watches:
             watch.position.lost()
             if watch.stage is not Stage.RESTING:
-                self._want(watch)
+                self._queue_creation(watch)
 
     def _end(self, watch: Watch, error: Exception) -> None:
         self._watches.pop(watch, None)
-        self._wanted.pop(watch, None)
+        self._to_create.pop(watch, None)
         watch.end(error)
 
     def _end_all(self, error: Exception) -> None:

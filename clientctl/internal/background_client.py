@@ -1,7 +1,7 @@
-"""The Trio client on a thread of its own, as `clientctl.sync` and `clientctl.aio` run it.
+"""Runs the Trio client on a background thread, for `clientctl.sync` and `clientctl.aio`.
 
-A forked child has no such thread, and must not use its parent's sockets or session. So there the first use
-starts another client.
+A forked child does not inherit the thread, and must not use its parent's sockets or session, so it starts a
+new client on first use.
 """
 
 import inspect
@@ -25,12 +25,12 @@ _closed = partial(ClientClosed, "this client is closed")
 
 
 class PerProcess(Generic[_T]):
-    """A value that is made now, and again on first use in each forked child."""
+    """A value that is created immediately, and again on first use in each forked child."""
 
     def __init__(self, make: Callable[[], _T]) -> None:
         self._make = make
         self._values = {os.getpid(): make()}
-        # A child gets a lock of its own: another thread may hold the parent's during the fork.
+        # One lock per process: another thread may hold the parent's lock during the fork.
         self._locks: dict[int, threading.Lock] = {}
 
     def get(self) -> _T:
@@ -61,22 +61,22 @@ class Background:
         self._finalizer = weakref.finalize(owner, self._close_dropped)
         self._finalizer.atexit = False
 
-    def _own(self) -> _Running:
+    def _current(self) -> _Running:
         if not self._finalizer.alive:
             raise _closed()
         return self._running.get()
 
     @property
     def thread(self) -> TrioThread:
-        return self._own().thread
+        return self._current().thread
 
     @property
     def opened(self) -> Future[Client]:
-        """The client, as soon as it runs; that takes no server."""
-        return self._own().entered.value
+        """Resolves to the client once it is running, which needs no server."""
+        return self._current().entered.value
 
     def close(self) -> None:
-        """End this process's client and its thread. Blocks; idempotent."""
+        """Close this process's client and stop its thread. Blocks; idempotent."""
         self._finalizer.detach()
         if (running := self._running.peek()) is not None:
             try:
@@ -85,14 +85,15 @@ class Background:
                 running.thread.stop()
 
     def _close_dropped(self) -> None:
-        """Must not block: the garbage collector may run on any thread, including the client's own."""
+        """Close a client whose owner was garbage collected. Must not block: the collector may run on any
+        thread, including the client's."""
         if (running := self._running.peek()) is not None:
             running.entered.leave()
             warnings.warn("unclosed clientctl client: close it, or use `with`", ResourceWarning, stacklevel=1)
 
 
 def documented_as(method: Callable[..., Any], returns: str = "") -> Callable[[_F], _F]:
-    """Give a wrapper the name, the arguments and the documentation of the Trio client's method."""
+    """Copy the name, signature and docstring of a Trio client method to its wrapper."""
 
     def document(wrapper: _F) -> _F:
         signature = inspect.signature(method)
@@ -106,6 +107,6 @@ def documented_as(method: Callable[..., Any], returns: str = "") -> Callable[[_F
 
 
 def with_arguments(introduction: str | None) -> str:
-    """Return the docstring of a client: `introduction`, then the arguments and guarantees that all share."""
+    """Build a client's docstring: `introduction`, then the arguments and guarantees common to all clients."""
     _, _, shared = (inspect.getdoc(Client) or "").partition("\n\n")
     return f"{inspect.cleandoc(introduction or '')}\n\n{shared}"

@@ -1,24 +1,25 @@
-"""The bounds of a command that makes a single call.
+"""Limits for commands that make a single call.
 
-`clientctl.config` has all others, in classes that take longer to load than such a call takes.
+They are separate from `clientctl.config`, whose dataclasses take longer to import than such a call takes to
+run.
 """
 
 from typing import Final
 
 TIMEOUT_S: Final = 5.0
-"""The time for an operation without a timeout; etcdctl's default."""
+"""The default timeout of an operation; the same as etcdctl's."""
 
 DIAL_TIMEOUT_S: Final = 2.0
-"""The time for the first connection of the command line; etcdctl's default."""
+"""The command line's default timeout for connecting; the same as etcdctl's."""
 
 FAST_START_CALL_S: Final = 0.5
-"""The time for a fast start. Then a client takes over, which knows how to wait and whom else to ask."""
+"""Timeout of a fast-start call. After it, the full client takes over, with retries and failover."""
 
 FAST_START_CLOSE_S: Final = 0.1
-"""The time for telling the server that the session of its write is over."""
+"""Timeout for closing the session of a fast-start write."""
 
 FAST_START_READ_KEYS_MAX: Final = 1000
-"""The keys that a fast start reads. A client reads a larger range, page by page."""
+"""The most keys that a fast start reads. Larger ranges fall back to the full client, which paginates."""
 
 FAST_START_REPLY_BYTES_MAX: Final = 4 << 20
-"""The reply to a fast start. A client reads a larger one."""
+"""The largest reply that a fast start accepts. Larger ones fall back to the full client."""

@@ -1,4 +1,4 @@
-"""Signs certificates: an authority with its key, the certificates that it issues, and its revocation list."""
+"""A certificate authority: issues certificates and signs revocation lists."""
 
 import ipaddress
 from collections.abc import Iterable, Sequence
@@ -15,23 +15,23 @@ from raftd.shared.transport.tls.identity import Identity
 
 DAYS_MAX: Final = 100 * 365
 BACKDATED: Final = timedelta(minutes=5)
-"""A new certificate is valid from this long ago, because the clocks of machines differ a little."""
+"""New certificates are backdated by this much, to allow for clock skew."""
 
 
 class CertificatesRefused(Exception):
-    """The request cannot be done. The text is one line for the user."""
+    """A certificate operation was refused. The text is a one-line message for the user."""
 
 
 @dataclass(frozen=True, slots=True)
 class Period:
-    """The time in which a certificate is valid."""
+    """A certificate's validity period."""
 
     start: datetime
     end: datetime
 
     @classmethod
     def from_now(cls, days: float) -> "Period":
-        """Return the period that ends in `days`. Raises CertificatesRefused."""
+        """Return a period from now until `days` days from now. Raises CertificatesRefused."""
         if not 0 < days <= DAYS_MAX:
             raise CertificatesRefused(f"a lifetime of {days:g} days is refused; give 0 to {DAYS_MAX} days")
         now = datetime.now(UTC).replace(microsecond=0)
@@ -40,14 +40,14 @@ class Period:
 
 @dataclass(frozen=True, slots=True)
 class Authority:
-    """A certificate that signs others, and its key."""
+    """A CA certificate and its private key."""
 
     certificate: x509.Certificate
     key: ec.EllipticCurvePrivateKey
 
     @classmethod
     def make(cls, name: str, period: Period) -> "Authority":
-        """Make a new authority."""
+        """Create a self-signed authority."""
         key = ec.generate_private_key(ec.SECP256R1())
         subject = _common_name(name)
         usage = {"key_cert_sign": True, "crl_sign": True}
@@ -67,9 +67,9 @@ class Authority:
         purposes: Sequence[x509.ObjectIdentifier],
         period: Period,
     ) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
-        """Make a certificate and its key. The certificate is valid no longer than the authority.
+        """Issue a certificate and its key. The certificate expires no later than the authority.
 
-        Raises CertificatesRefused when the authority has expired.
+        Raises CertificatesRefused if the authority has expired.
         """
         authority_end = self.certificate.not_valid_after_utc
         if authority_end <= max(period.start, datetime.now(UTC)):
@@ -94,9 +94,9 @@ class Authority:
         return builder.sign(self.key, hashes.SHA256()), key
 
     def revoke(self, serials: Iterable[int], now: datetime) -> x509.CertificateRevocationList:
-        """Return the signed list of revoked certificates.
+        """Return a signed certificate revocation list.
 
-        It is valid as long as the authority, because only the next revocation replaces it.
+        It is valid for as long as the authority, because it is only replaced at the next revocation.
         """
         builder = (
             x509.CertificateRevocationListBuilder()
@@ -125,7 +125,8 @@ def _builder(
 
 
 def _common_name(text: str) -> x509.Name:
-    """Return a name for people to read. X.509 allows 64 characters, and the library 64 bytes."""
+    """Return a common name, truncated to 64 bytes: X.509 allows 64 characters, but the library counts
+    bytes."""
     cut = text.encode()[:64].decode(errors="ignore")
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, cut)])
 
@@ -147,11 +148,11 @@ def _key_usage(
 
 
 def general_name(host: str) -> x509.GeneralName:
-    """Return the certificate's entry for a host. Raises CertificatesRefused."""
+    """Return the subject alternative name for a host. Raises CertificatesRefused."""
     try:
         return x509.IPAddress(ipaddress.ip_address(host.strip("[]")))
     except ValueError:
-        pass  # then it is a name
+        pass  # not an IP address, so a DNS name
     if not host or any(character in host for character in "/:@ ") or not host.isascii():
         raise CertificatesRefused(f"{host!r} is neither an address nor the name of a host (without port)")
     return x509.DNSName(host)

@@ -1,4 +1,4 @@
-"""Keys and ranges of keys as etcd's requests have them."""
+"""Converts keys and key ranges to the form used in etcd's requests."""
 
 Data = bytes | str
 
@@ -22,9 +22,8 @@ def key_range(key: Data, range_end: Data | None, *, prefix: bool, from_key: bool
 
 
 def to_bytes(data: Data) -> bytes:
-    """Encode a str as UTF-8. Surrogate escapes, which stand for other bytes of a command line, become those
-    bytes again.
-    """
+    """Encode a str as UTF-8. Surrogate escapes, as in non-UTF-8 command line arguments, are restored to their
+    original bytes."""
     if isinstance(data, str):
         return data.encode("utf-8", "surrogateescape")
     if not isinstance(data, bytes):

@@ -1,4 +1,4 @@
-"""What `clientctl.folders` and `clientctl.history` need of a client."""
+"""The client interface that `clientctl.folders` and `clientctl.history` depend on."""
 
 from abc import abstractmethod
 
@@ -7,8 +7,8 @@ from raftd.shared.pb.rpc_pb2 import TxnRequest, TxnResponse
 
 
 class Keys(PagedReads):
-    """Reads and writes keys: a `Client`, or whoever has the requests answered in another way."""
+    """Reads and writes keys. Implemented by `Client`, and by servers that execute the requests themselves."""
 
     @abstractmethod
     async def execute_txn(self, request: TxnRequest, *, timeout: float | None = None) -> TxnResponse:
-        """Do a transaction."""
+        """Execute a transaction request."""

@@ -10,7 +10,7 @@ from clientctl.config import (
     PAGE_GROWTH_MAX,
     PAGE_KEYS_FIRST,
     PAGE_KEYS_MAX,
-    PAGE_REACH_GROWTH_MAX,
+    PAGE_SPAN_GROWTH_MAX,
 )
 from clientctl.errors import NotDone
 from clientctl.internal.key_ranges import Data
@@ -26,13 +26,13 @@ class _Read(Protocol):
 
 
 class Pages:
-    """The replies that together have a range: an async iterator.
+    """An async iterator over the pages of a range.
 
-    Each page has about `PAGE_BYTES`, as far as the one before it tells. A range that the server has to sort
-    or to filter is a single page.
+    Each page holds about `PAGE_BYTES`, estimated from the previous page. A range that the server must sort or
+    filter is returned as a single page.
 
-    A server counts all keys of a range for each reply, however few it returns. So only the first request is
-    for the whole range. Each other one ends where it should have found twice the keys that it wants.
+    A server counts all keys in the requested range, however few it returns. So only the first request covers
+    the whole range; each later one ends where it is expected to contain twice the keys needed.
     """
 
     def __init__(self, read: _Read, request: RangeRequest, timeout: float | None) -> None:
@@ -41,16 +41,16 @@ class Pages:
         self._next: RangeRequest | None = RangeRequest()
         self._next.CopyFrom(request)
         self._range_end = request.range_end
-        self._is_whole = not _is_read_in_order(request)
-        if not self._is_whole:
-            # Ascending is the order anyway, but asked to sort, a server reads the whole range.
+        self._is_single_page = not _can_paginate(request)
+        if not self._is_single_page:
+            # Results are ascending anyway, and an explicit sort order makes the server read the whole range.
             self._next.sort_order = RangeRequest.NONE
-        self._keys = PAGE_KEYS_FIRST
+        self._page_keys = PAGE_KEYS_FIRST
         self._keys_left = request.limit if request.limit > 0 else math.inf
         """How many keys the caller still wants."""
-        self._reach = 2
-        """How much further than the last request the next one reaches."""
-        # From the first page on.
+        self._span_factor = 2
+        """The next request's key span, as a multiple of the last one's."""
+        # Set by the first page.
         self._count = 0
         self._revision = 0
         self._returned = 0
@@ -59,10 +59,10 @@ class Pages:
         return self
 
     async def __anext__(self) -> RangeResponse:
-        """Raises `NotDone`, and StopAsyncIteration after the last page."""
+        """Return the next page. Raises `NotDone`."""
         while (request := self._next) is not None:
-            reply = await self._ask(request)
-            if self._is_whole:
+            reply = await self._read_page(request)
+            if self._is_single_page:
                 self._next = None
                 return reply
             is_first = not self._revision
@@ -71,20 +71,21 @@ class Pages:
                 return reply
         raise StopAsyncIteration
 
-    async def _ask(self, request: RangeRequest) -> RangeResponse:
-        """Return the reply. If it would be too large, ask for fewer keys."""
+    async def _read_page(self, request: RangeRequest) -> RangeResponse:
+        """Read one page, retrying with fewer keys if the reply is too large."""
         while True:
-            if not self._is_whole:
-                request.limit = int(min(self._keys, self._keys_left))
+            if not self._is_single_page:
+                request.limit = int(min(self._page_keys, self._keys_left))
             try:
                 return await self._read(request, min_revision=self._revision, timeout=self._timeout)
             except NotDone as error:
-                if self._is_whole or error.code != errors.RESOURCE_EXHAUSTED or request.limit == 1:
+                if self._is_single_page or error.code != errors.RESOURCE_EXHAUSTED or request.limit == 1:
                     raise
-                self._keys = max(1, request.limit // PAGE_GROWTH_MAX)
+                self._page_keys = max(1, request.limit // PAGE_GROWTH_MAX)
 
     def _advance(self, request: RangeRequest, reply: RangeResponse) -> None:
-        """Prepare the request for the next page, and have the reply speak of the whole range."""
+        """Prepare the next page's request, and make the reply's `count` and `more` refer to the whole
+        range."""
         if not self._revision:
             self._revision = request.revision = request.revision or reply.header.revision
             self._count = reply.count
@@ -92,28 +93,28 @@ class Pages:
         self._returned += found
         self._keys_left -= found
         key = reply.kvs[-1].key + b"\0" if reply.more else request.range_end
-        is_over = key == self._range_end or self._returned == self._count or not self._keys_left
+        is_last = key == self._range_end or self._returned == self._count or not self._keys_left
         reply.count, reply.more = self._count, self._returned < self._count
-        if is_over:
+        if is_last:
             self._next = None
             return
         if found:
             fitting = PAGE_BYTES * found // reply.ByteSize()
-            self._keys = max(1, min(fitting, found * PAGE_GROWTH_MAX, PAGE_KEYS_MAX))
+            self._page_keys = max(1, min(fitting, found * PAGE_GROWTH_MAX, PAGE_KEYS_MAX))
         since = reply.kvs[0].key if found > 1 else request.key
         if found:
-            self._reach = max(2, min(2 * self._keys // found, PAGE_REACH_GROWTH_MAX))
+            self._span_factor = max(2, min(2 * self._page_keys // found, PAGE_SPAN_GROWTH_MAX))
         else:
-            self._reach **= 2  # or a gap between long keys would take a request for each of their digits
-        request.range_end = key_beyond(since, key, self._reach, self._range_end)
+            self._span_factor **= 2  # otherwise a gap between long keys would take one request per byte
+        request.range_end = key_beyond(since, key, self._span_factor, self._range_end)
         request.key = key
 
 
 def key_beyond(since: bytes, key: bytes, times: int, range_end: bytes) -> bytes:
-    """Return the key that is `times` as far behind `key` as `key` is behind `since`, but at most `range_end`.
+    """Extrapolate: return `key + times * (key - since)`, capped at `range_end`.
 
-    Keys are seen as the digits of fractions. Those that differ by final zeros alone are equal then: their
-    distance is one.
+    Keys are treated as base-256 fractions. Keys that differ only in trailing zeros are then equal, and their
+    distance is taken to be one.
     """
     size = max(len(since), len(key)) + 1
     low, high = (int.from_bytes(digits.ljust(size, b"\0"), "big") for digits in (since, key))
@@ -125,7 +126,7 @@ def key_beyond(since: bytes, key: bytes, times: int, range_end: bytes) -> bytes:
 
 
 class PagedReads(ABC):
-    """The part of `clientctl.client.Client` that reads large ranges."""
+    """The pagination methods of `clientctl.client.Client`."""
 
     def get_pages(
         self,
@@ -140,10 +141,10 @@ class PagedReads(ABC):
         keys_only: bool = False,
         timeout: float | None = None,
     ) -> Pages:
-        """Read a range of any size, given as in `get`. The result is an iterator of RangeResponse.
+        """Read a range of any size, specified as in `get`. Returns an iterator of RangeResponse.
 
-        All pages show the revision of the first one; `count` and `more` are about the whole range. If a
-        compaction overtakes that revision, `InvalidRequest` is raised. `timeout` is for each page.
+        All pages are read at the revision of the first; `count` and `more` refer to the whole range. Raises
+        `InvalidRequest` if that revision is compacted meanwhile. `timeout` applies to each page.
         """
         request = range_request(
             key,
@@ -158,18 +159,19 @@ class PagedReads(ABC):
         return self.execute_range_pages(request, timeout=timeout)
 
     def execute_range_pages(self, request: RangeRequest, *, timeout: float | None = None) -> Pages:
-        """Do a read of any size, as `get_pages`."""
+        """Like `get_pages`, but takes a request message."""
         return Pages(self.execute_range, request, timeout)
 
     @abstractmethod
     async def execute_range(
         self, request: RangeRequest, *, min_revision: int = 0, timeout: float | None = None
     ) -> RangeResponse:
-        """Do a read. `min_revision` is as in `get`."""
+        """Execute a range request. `min_revision` is as in `get`."""
 
 
-def _is_read_in_order(request: RangeRequest) -> bool:
-    """True if a server returns all the keys that it reads, in the order in which it reads them."""
+def _can_paginate(request: RangeRequest) -> bool:
+    """True if the request can be paginated: it is for a range, in key order, unfiltered and not
+    count-only."""
     is_sorted = request.sort_target != RangeRequest.KEY or request.sort_order == RangeRequest.DESCEND
     has_filter = (
         request.min_mod_revision

@@ -1,5 +1,5 @@
-"""Leases, locks, elections and caches as `clientctl.sync` and `clientctl.aio` show them, from another thread
-than the client's."""
+"""Thread-safe handles to the Trio client's leases, locks, elections and caches, for `clientctl.sync` and
+`clientctl.aio`."""
 
 from abc import abstractmethod
 from dataclasses import dataclass
@@ -28,13 +28,13 @@ class Lease:
 
     @property
     def ttl(self) -> int:
-        """Its time in seconds, as the server granted it."""
+        """The TTL in seconds that the server granted."""
         return self.on_trio.ttl
 
     @property
     def lost(self) -> bool:
-        """True if the lease has ended, or may have. Always true in a forked child: the lease is the
-        parent's."""
+        """True if the lease has ended, or may have. Always true in a forked child, because the lease belongs
+        to the parent."""
         return self._entered.is_over
 
     def check(self) -> None:
@@ -44,8 +44,8 @@ class Lease:
 
 
 def usable(lease: Lease | None) -> leases.Lease | None:
-    """Return the lease for a lock or a campaign. Raises `LeaseLost`, also in a forked child: with its
-    parent's lease it would take its parent's place."""
+    """Return the underlying lease for a lock or a campaign. Raises `LeaseLost` if it is lost, or in a forked
+    child, which would otherwise take over its parent's position in the queue."""
     if lease is None:
         return None
     if not isinstance(lease, Lease):
@@ -56,7 +56,7 @@ def usable(lease: Lease | None) -> leases.Lease | None:
 
 @dataclass(frozen=True, slots=True)
 class Lock:
-    """A lock that is held. `revision` is a fencing token, and `held` a condition for `Client.txn`, as in
+    """A held lock. `revision` is a fencing token, and `held` a condition for `Client.txn`, as in
     `clientctl.lock.Lock`."""
 
     key: bytes
@@ -78,7 +78,7 @@ class _Client(Protocol):
 
 
 class OpenElection:
-    """An election, which a forked child takes part in by its own connection of `client`."""
+    """A handle to an election. In a forked child, it uses the child's own connection of `client`."""
 
     def __init__(self, thread: TrioThread, election_on_trio: Election, client: _Client | None = None) -> None:
         self._first_thread = thread
@@ -96,7 +96,7 @@ class OpenElection:
 
 
 class OpenCache(CacheView):
-    """A cache whose block is running."""
+    """A handle to a running cache."""
 
     @property
     @abstractmethod
@@ -108,7 +108,7 @@ class OpenCache(CacheView):
 
     @property
     def is_stale(self) -> bool:
-        """True unless the cache surely has every change that is older than `stale_after` seconds."""
+        """False only if the cache is known to reflect every change older than `stale_after` seconds."""
         return self.on_trio.is_stale
 
     @property

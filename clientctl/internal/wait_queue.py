@@ -1,7 +1,6 @@
-"""A client's place in the queue of a lock or an election, by `raftd.shared.etcd.lock_recipe`.
+"""The client's side of the wait queue of a lock or an election; see `raftd.shared.etcd.lock_recipe`.
 
-Each step may be done twice without harm, and is therefore repeated when its outcome is unknown. The lease
-bounds for how long.
+Every step is idempotent, so it is retried when its outcome is unknown, until the lease is lost.
 """
 
 import math
@@ -53,21 +52,21 @@ class QueueClient(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class QueueEntry:
-    """A place in the queue: its key, and the revision that created the key. Places are ordered by it."""
+    """An entry in the queue: its key, and the key's create revision, which determines the order."""
 
     key: bytes
     revision: int
 
     @property
     def held(self) -> Compare:
-        """A condition for transactions: the place is still taken."""
+        """A transaction condition that is true while this entry exists."""
         return lock_recipe.is_held(self.key, self.revision)
 
 
-async def repeat(operate: Callable[[], Awaitable[_Value]], limits: LeaseLimits) -> _Value:
-    """Repeat an operation until it succeeds. Raises `InvalidRequest` when the server refuses it as it is.
+async def retry(operate: Callable[[], Awaitable[_Value]], limits: LeaseLimits) -> _Value:
+    """Retry an operation until it succeeds. Raises `InvalidRequest` if the server rejects it.
 
-    The caller bounds the repetition: a lock's lease, for one, cancels it when it is lost.
+    The caller must bound the retries. A lock, for example, is cancelled when its lease is lost.
     """
     while True:
         try:
@@ -79,16 +78,16 @@ async def repeat(operate: Callable[[], Awaitable[_Value]], limits: LeaseLimits) 
 
 
 async def leave(client: QueueClient, key: bytes, limits: LeaseLimits) -> None:
-    """Delete a key of a queue, even if the caller is being cancelled.
+    """Delete a queue's key, even if the caller is being cancelled.
 
-    When the server cannot be told in time, the end of the lease deletes the key.
+    If no server is reached in time, the key is deleted when its lease expires.
     """
     with trio.CancelScope(shield=True, deadline=trio.current_time() + limits.release_timeout_s):
-        await repeat(lambda: client.execute_delete(delete_request(key)), limits)
+        await retry(lambda: client.execute_delete(delete_request(key)), limits)
 
 
 class KeyQueue:
-    """The queue of one lock or election, seen by one client."""
+    """One client's view of the queue of a lock or an election."""
 
     def __init__(self, client: QueueClient, name: bytes, limits: LeaseLimits) -> None:
         self._name = name
@@ -97,32 +96,32 @@ class KeyQueue:
         self._limits = limits
 
     @asynccontextmanager
-    async def first_place(
+    async def acquire(
         self, value: bytes, ttl: int, lease: Lease | None, timeout: float | None = None
     ) -> AsyncIterator[tuple[QueueEntry, Lease]]:
-        """Enter the queue, run the block once the place is the first, and leave the queue.
+        """Join the queue, run the block on reaching its head, and then leave the queue.
 
-        The key has `value`, and ends with `lease`, or with a lease of its own of `ttl` seconds. Raises
+        The key holds `value`, and is attached to `lease`, or to a new lease of `ttl` seconds. Raises
         `WaitTimeout` if others are still ahead after `timeout` seconds.
         """
         deadline = math.inf if timeout is None else trio.current_time() + timeout
         async with AsyncExitStack() as stack:
-            # The end of its own lease, which follows at once, deletes the key as well.
-            leaves = lease is not None
+            # A lease created here is revoked on exit, which deletes the key anyway.
+            must_delete_key = lease is not None
             if lease is None:
                 lease = await stack.enter_async_context(self._client.lease(ttl))
             key = lock_recipe.key_of(self._name, lease.id)
             try:
-                # Only the wait for others ends at the deadline: with a timeout of 0 a free lock is still
-                # taken.
+                # The deadline only limits the wait for other holders, so a timeout of 0 still acquires a free
+                # lock.
                 with trio.move_on_at(deadline + TIMEOUT_S) as waiting:
-                    place = await self._enter(key, lease.id, value)
-                    await self._wait_for_turn(place, deadline, waiting)
+                    entry = await self._enter(key, lease.id, value)
+                    await self._wait_for_turn(entry, deadline, waiting)
                 if waiting.cancelled_caught:
                     raise WaitTimeout.of(repr(self._name.decode(errors="backslashreplace")), timeout)
-                yield place, lease
+                yield entry, lease
             finally:
-                if leaves:
+                if must_delete_key:
                     await leave(self._client, key, self._limits)
 
     async def first(self) -> RangeResponse:
@@ -130,31 +129,31 @@ class KeyQueue:
         return await self._client.execute_range(lock_recipe.first(self._name))
 
     async def _read(self, request: RangeRequest) -> RangeResponse:
-        return await repeat(lambda: self._client.execute_range(request), self._limits)
+        return await retry(lambda: self._client.execute_range(request), self._limits)
 
     async def _transact(self, request: TxnRequest) -> TxnResponse:
-        return await repeat(lambda: self._client.execute_txn(request), self._limits)
+        return await retry(lambda: self._client.execute_txn(request), self._limits)
 
     async def _enter(self, key: bytes, lease_id: int, value: bytes) -> QueueEntry:
-        """Create the key, or find the one that this lease has in the queue already, and set its value."""
+        """Create the key, or update the value of the key that this lease already has in the queue."""
         reply = await self._transact(lock_recipe.entry(key, lease_id, value))
         if reply.succeeded:
             return QueueEntry(key, reply.header.revision)
         found = reply.responses[0].response_range.kvs[0]
-        place = QueueEntry(key, found.create_revision)
+        entry = QueueEntry(key, found.create_revision)
         if found.value != value:
-            await self._transact(lock_recipe.change(key, place.revision, lease_id, value))
-        return place
+            await self._transact(lock_recipe.change(key, entry.revision, lease_id, value))
+        return entry
 
-    async def _wait_for_turn(self, place: QueueEntry, deadline: float, waiting: trio.CancelScope) -> None:
-        """Return when every older key is gone, or cancel `waiting` if one is left at the deadline. Raises
-        `LeaseLost` if the place itself is gone by then."""
+    async def _wait_for_turn(self, entry: QueueEntry, deadline: float, waiting: trio.CancelScope) -> None:
+        """Wait until every older key is deleted, or cancel `waiting` if one remains at the deadline. Raises
+        `LeaseLost` if the entry itself was deleted meanwhile."""
 
         async def until_deleted(key: bytes, start_revision: int) -> None:
             waiting.deadline = deadline
             await self._until_deleted(key, start_revision)
 
-        turn = lock_recipe.wait_for_turn(self._name, place.key, place.revision, self._read, until_deleted)
+        turn = lock_recipe.wait_for_turn(self._name, entry.key, entry.revision, self._read, until_deleted)
         if await turn is None:
             raise LeaseLost(errors.NOT_FOUND, "the lease ended while waiting")
 

@@ -1,17 +1,17 @@
-"""The commands that wait for their results, grouped by session, as a synchronous state machine.
+"""Tracks pending commands by session, as a state machine without I/O.
 
-Commands come with the numbers that their session gave them. Each is sent again under its number, on one
-stream after the other, until the server's result comes or its deadline passes.
-`clientctl.session_stream.pending` calls this module.
+Each command arrives with the sequence number that its session assigned. It is retried under that number, on
+one stream after another, until its result arrives or its deadline passes. Called by
+`clientctl.session_stream.pending`.
 
 Invariants:
-- A command is in exactly one of its session's `unsent` and `sent`; or it has ended and is in neither.
-- A session is in `_ready` if it has unsent commands, and in `_sessions` if it has any.
-- A command has one result, unless it is withdrawn. The session's latest `finish` gets it.
-- A failure is "not done" only if no sending of the command may have entered the log. A server's "not done" is
-  about one sending, and says nothing about earlier ones (hazard 87).
-- Sending a command again under its number is always safe: the replicated session executes a number once, and
-  never one below a `first_outstanding` it has seen.
+- A pending command is in exactly one of its session's `unsent` and `sent`; a finished one is in neither.
+- A session is in `_ready` if it has unsent commands, and in `_sessions` if it has any commands.
+- A command gets exactly one result, unless it is withdrawn. It goes to the session's latest `finish`.
+- A failure is reported as "not done" only if no attempt can have entered the log. A server's "not done"
+  covers one attempt, and says nothing about earlier ones.
+- Retrying a command under its number is always safe: the cluster executes each number at most once, and never
+  one below a `first_outstanding` that it has seen.
 """
 
 from collections import OrderedDict
@@ -22,29 +22,30 @@ from operator import attrgetter, itemgetter
 from typing import Final
 
 from clientctl.config import COMMAND_BYTES_OVERHEAD, PipelineLimits
-from clientctl.session_stream.deadlines import is_last_word, remaining_ms
+from clientctl.session_stream.deadlines import is_too_late_to_retry, remaining_ms
 from clientctl.session_stream.totals import ReplySummary, Totals
 from raftd.shared import errors
 from raftd.shared.session_stream.messages import Batch, Kind, Outcome, Result, Written
 
-Waiting = tuple[int, int, bytes, float]
-"""A command without a result: number, kind, serialized request, deadline (inf for none)."""
+PendingCommand = tuple[int, int, bytes, float]
+"""A pending command: sequence number, kind, serialized request, deadline (inf for none)."""
 Results = Sequence[Result] | Written
-"""Results one by one, or those of several puts as one `Written`."""
+"""Individual results, or the results of several puts packed into one `Written`."""
 Finish = Callable[[Results], None]
-"""Takes results of one session. An empty `Written` means that no more will come, because another `finish` has
-replaced this one."""
+"""A callback that receives one session's results. An empty `Written` means that another callback has replaced
+this one, and no more results will follow."""
 Ended = tuple[Finish, Results]
-"""Results to deliver once the state here is consistent again, because `Finish` may add commands at once."""
+"""A callback and its results. Delivery is deferred until the state is consistent, because the callback may
+add commands."""
 
 _DECIDED: Final = int(Outcome.DECIDED)
 _SESSION: Final = attrgetter("session")
-# The fields of `Waiting`.
+# The fields of `PendingCommand`.
 _NUMBER: Final = itemgetter(0)
 _DEADLINE: Final = itemgetter(3)
 
-# Every node refuses a command with the same one of these codes, at any time. So when one node answers with
-# it, no other node has executed the command.
+# Rejections with these codes are deterministic: every node would give the same one at any time. So they prove
+# that no other node executed the command.
 _REFUSED_EVERYWHERE = frozenset(
     {
         errors.INVALID_ARGUMENT,
@@ -60,16 +61,16 @@ _REFUSED_EVERYWHERE = frozenset(
 
 @dataclass(slots=True, eq=False)
 class _Session:
-    """A session that has pending commands. The dictionaries are by command number."""
+    """A session that has pending commands. The dictionaries are keyed by sequence number."""
 
     id: int
     finish: Finish
     stream_number: int
     first_outstanding: int = 0
-    unsent: dict[int, Waiting] = field(default_factory=dict)
-    sent: dict[int, Waiting] = field(default_factory=dict)
-    # The count of earlier sendings that may have entered the log, for commands that have any.
-    uncertain_sendings: dict[int, int] = field(default_factory=dict)
+    unsent: dict[int, PendingCommand] = field(default_factory=dict)
+    sent: dict[int, PendingCommand] = field(default_factory=dict)
+    # For each command that has any, the number of earlier attempts that may have entered the log.
+    uncertain_attempts: dict[int, int] = field(default_factory=dict)
 
 
 class PendingCommands:
@@ -97,16 +98,17 @@ class PendingCommands:
         self,
         session_id: int,
         first_outstanding: int,
-        commands: Iterable[Waiting],
+        commands: Iterable[PendingCommand],
         finish: Finish,
         stream_number: int = 0,
     ) -> None:
-        """Add at least one command of one session. All results of the session go to `finish` from now on.
+        """Add one or more commands of a session. From now on, all of the session's results go to `finish`.
 
-        A client that reconnects repeats its pending commands on a new stream, with a higher `stream_number`.
+        A client that reconnects resends its pending commands on a new stream, with a higher `stream_number`.
         Commands with a lower one are ignored, because the client no longer reads that stream.
-        A number that is pending already is not sent twice for it; the later deadline counts. The session's
-        `first_outstanding` never decreases.
+
+        A sequence number that is already pending is not queued twice; the later deadline applies. The
+        session's `first_outstanding` never decreases.
         """
         session = self._sessions.get(session_id)
         if session is None:
@@ -135,11 +137,11 @@ class PendingCommands:
             totals.nearest = min(totals.nearest, *map(_DEADLINE, new.values()))
 
     def resume(self, session_id: int, number: int, finish: Finish) -> None:
-        """Note that a command may have entered the log before it is taken for the first time."""
-        self._sessions[session_id] = _Session(session_id, finish, 0, uncertain_sendings={number: 1})
+        """Record that a command, which has not been added yet, may already have entered the log."""
+        self._sessions[session_id] = _Session(session_id, finish, 0, uncertain_attempts={number: 1})
 
     def register(self, deadline: float, finish: Callable[[Result], None]) -> int:
-        """Add a registration. Returns its number in session 0, for `withdraw`."""
+        """Queue a session registration. Returns its sequence number in session 0, for `withdraw`."""
         number = self._next_registration
         self._next_registration += 1
         self._registering[number] = finish
@@ -151,13 +153,13 @@ class PendingCommands:
             self._registering.pop(result.sequence)(result)
 
     def withdraw(self, session_id: int, number: int) -> None:
-        """Forget a command whose caller has left. It is not sent, or not sent again."""
+        """Drop a command whose caller has given up. It is not sent or retried."""
         session = self._sessions.get(session_id)
         if session is not None and (number in session.sent or number in session.unsent):
             self._remove(session, [number])
 
     def withdraw_all(self, session_id: int, finish: Finish) -> None:
-        """Forget all commands of a session whose results would go to `finish`."""
+        """Drop all commands of a session whose results would go to `finish`."""
         session = self._sessions.get(session_id)
         if session is not None and session.finish == finish:
             self._remove(session, [*session.sent, *session.unsent])
@@ -165,36 +167,37 @@ class PendingCommands:
     # Sending
 
     def next_batches(self, now: float, used: int) -> tuple[list[Batch], int]:
-        """Return unsent commands for the next message, one Batch per session, and the message's size.
+        """Return unsent commands for the next message, one Batch per session, and the message's new size.
 
-        The commands count as sent from here on. `used` bytes of the message are taken already. Sessions take
-        turns, so that none holds up the others.
+        The commands are marked as sent. `used` is the size of the message so far. Sessions are served
+        round-robin, so that none starves the others.
         """
         batches: list[Batch] = []
-        room = self._limits.message_operations_max
-        while self._ready and room:
+        capacity = self._limits.message_operations_max
+        while self._ready and capacity:
             session = next(iter(self._ready))
-            batch, used = self._next_batch(session, now, used, room)
+            batch, used = self._next_batch(session, now, used, capacity)
             count = len(batch.kinds)
             if not count and session.unsent:
                 break
-            room -= count
-            batches += [batch] if session.id else [batch.between(place, place + 1) for place in range(count)]
+            capacity -= count
+            batches += [batch] if session.id else [batch.between(index, index + 1) for index in range(count)]
             self._ready.pop(session)
             if session.unsent:
                 self._ready[session] = None
                 break
         return batches, used
 
-    def _next_batch(self, session: _Session, now: float, used: int, room: int) -> tuple[Batch, int]:
-        """Return up to `room` commands of one session that fit the message, and the message's size.
+    def _next_batch(self, session: _Session, now: float, used: int, capacity: int) -> tuple[Batch, int]:
+        """Return up to `capacity` commands of one session that fit in the message, and the message's new
+        size.
 
         An empty message gets at least one command, however large.
         """
-        waiting = list(islice(session.unsent.values(), room))
-        least = 0 if used else 1
+        waiting = list(islice(session.unsent.values(), capacity))
+        count_min = 0 if used else 1
         used += sum([len(request) for _, _, request, _ in waiting]) + COMMAND_BYTES_OVERHEAD * len(waiting)
-        while used > self._limits.message_bytes_max and len(waiting) > least:
+        while used > self._limits.message_bytes_max and len(waiting) > count_min:
             _, _, left_out, _ = waiting.pop()
             used -= len(left_out) + COMMAND_BYTES_OVERHEAD
         numbers, kinds, requests, deadlines = zip(*waiting, strict=True) if waiting else [()] * 4
@@ -210,12 +213,12 @@ class PendingCommands:
         remaining = tuple(map(left_ms.__getitem__, deadlines))
         return Batch(session.id, session.first_outstanding, numbers, bytes(kinds), requests, remaining), used
 
-    # Answers
+    # Receiving
 
     def receive(
         self, results: Sequence[Result], written: Sequence[Written], now: float, summary: ReplySummary
     ) -> list[Ended]:
-        """Take results from the present stream. Results of commands that were not sent on it are ignored."""
+        """Process results from the current stream, ignoring those for commands that were not sent on it."""
         deliveries: list[Ended] = []
         others: list[Result] = []
         for puts in written:
@@ -227,18 +230,18 @@ class PendingCommands:
                 deliveries.append((session.finish, puts))
             else:
                 others += puts.results()
-        for session_id, its_results in groupby(chain(results, others), _SESSION):
+        for session_id, session_results in groupby(chain(results, others), _SESSION):
             session = self._sessions.get(session_id)
-            if session is not None and (ended := self._receive(session, its_results, now, summary)):
+            if session is not None and (ended := self._receive(session, session_results, now, summary)):
                 deliveries.append((session.finish, ended))
         return deliveries
 
     def _receive(
         self, session: _Session, results: Iterable[Result], now: float, summary: ReplySummary
     ) -> list[Result]:
-        """Return the results that end a command. The other commands are sent again."""
+        """Return the final results, and requeue the other commands for a retry."""
         ended: list[Result] = []
-        again: dict[int, Waiting] = {}
+        retries: dict[int, PendingCommand] = {}
         for result in results:
             _, number, code, text, _, outcome = result
             command = session.sent.pop(number, None)
@@ -249,7 +252,7 @@ class PendingCommands:
                 summary.served = True
             elif (final := _final_result(session, command, result, now)) is None:
                 summary.send_again(text, is_unavailable=code == errors.UNAVAILABLE)
-                again[number] = command
+                retries[number] = command
                 continue
             else:
                 summary.unavailable |= final.code == errors.UNAVAILABLE
@@ -258,36 +261,38 @@ class PendingCommands:
             self._totals.size -= len(request) + COMMAND_BYTES_OVERHEAD
             ended.append(result)
         self._totals.operations -= len(ended)
-        self.sent -= len(ended) + len(again)
-        if again:
-            self.unsent += len(again)
-            session.unsent = again | session.unsent
+        self.sent -= len(ended) + len(retries)
+        if retries:
+            self.unsent += len(retries)
+            session.unsent = retries | session.unsent
             self._ready[session] = None
-        for _, number, _, _, _, _ in ended if session.uncertain_sendings else ():
-            session.uncertain_sendings.pop(number, None)
-        self._forget(session)
+        for _, number, _, _, _, _ in ended if session.uncertain_attempts else ():
+            session.uncertain_attempts.pop(number, None)
+        self._remove_if_idle(session)
         return ended
 
-    # Ends
+    # Failures and timeouts
 
     def stream_ended(self, *, unprocessed: bool) -> None:
-        """Keep the unanswered commands for the next stream, in order.
+        """Requeue the unanswered commands for the next stream, in order.
 
-        `unprocessed`: it is certain that the server has not read them.
+        `unprocessed` means that the server certainly did not read them.
         """
         for session in self._sessions.values():
             if session.sent:
                 for number in () if unprocessed else session.sent:
-                    session.uncertain_sendings[number] = session.uncertain_sendings.get(number, 0) + 1
+                    session.uncertain_attempts[number] = session.uncertain_attempts.get(number, 0) + 1
                 session.unsent, session.sent = session.sent | session.unsent, {}
                 self._ready[session] = None
         self.unsent, self.sent = self.unsent + self.sent, 0
 
     def expire(self, now: float) -> list[Ended]:
-        """End the commands past their deadlines: as not done if never sent, else as unknown.
+        """Fail the commands whose deadlines have passed: as not done if no attempt can have run, else as
+        unknown.
 
-        A command with unknown outcome cannot run late for ever: its session's `first_outstanding` passes its
-        number (see `Numbering`), and no server executes it after a command sent with that.
+        A command with an unknown outcome cannot run arbitrarily late. The session's `first_outstanding` moves
+        past its number (see `Numbering`), and once a command carrying that value has run, no server executes
+        it.
         """
         due: list[tuple[_Session, list[int]]] = []
         for session in self._sessions.values():
@@ -301,7 +306,7 @@ class PendingCommands:
         return [self._end(session, numbers, *errors.TIMEOUT) for session, numbers in due]
 
     def end_all(self, code: int, text: str) -> list[Ended]:
-        """End all commands with `code` and `text`, as not done or unknown."""
+        """Fail all commands with `code` and `text`, as not done or unknown."""
         return [
             self._end(session, [*session.sent, *session.unsent], code, text)
             for session in list(self._sessions.values())
@@ -310,7 +315,7 @@ class PendingCommands:
     def _end(self, session: _Session, numbers: Sequence[int], code: int, text: str) -> Ended:
         results = []
         for number in numbers:
-            is_uncertain = number in session.sent or number in session.uncertain_sendings
+            is_uncertain = number in session.sent or number in session.uncertain_attempts
             outcome = Outcome.UNKNOWN if is_uncertain else Outcome.NOT_DONE
             results.append(Result(session.id, number, code, text, outcome=outcome))
         self._remove(session, numbers)
@@ -326,11 +331,11 @@ class PendingCommands:
                 self.unsent -= 1
             _, _, request, _ = command
             self._totals.size -= len(request) + COMMAND_BYTES_OVERHEAD
-            session.uncertain_sendings.pop(number, None)
+            session.uncertain_attempts.pop(number, None)
         self._totals.operations -= len(numbers)
-        self._forget(session)
+        self._remove_if_idle(session)
 
-    def _forget(self, session: _Session) -> None:
+    def _remove_if_idle(self, session: _Session) -> None:
         """Remove the session if it has no pending commands."""
         if not session.unsent:
             self._ready.pop(session, None)
@@ -339,25 +344,25 @@ class PendingCommands:
 
 
 def each_of(results: Results) -> Sequence[Result]:
-    """Return the results one by one."""
+    """Unpack `results` into individual results."""
     return results.results() if isinstance(results, Written) else results
 
 
-def _final_result(session: _Session, command: Waiting, result: Result, now: float) -> Result | None:
-    """Return the result that the caller of an undecided command gets, or None to send the command again."""
+def _final_result(session: _Session, command: PendingCommand, result: Result, now: float) -> Result | None:
+    """For a response other than DECIDED, return the result to report to the caller, or None to retry."""
     _, number, code, text, body, outcome = result
-    uncertain_sendings = session.uncertain_sendings.get(number, 0)
+    uncertain_attempts = session.uncertain_attempts.get(number, 0)
     if outcome == Outcome.UNKNOWN and code == errors.UNAVAILABLE:
-        # The number makes it safe to send the command again, and the next answer may be certain.
-        session.uncertain_sendings[number] = uncertain_sendings + 1
+        # Deduplication makes a retry safe, and the next response may have a definite outcome.
+        session.uncertain_attempts[number] = uncertain_attempts + 1
         return None
     if outcome == Outcome.NOT_DONE:
-        if uncertain_sendings and code not in _REFUSED_EVERYWHERE:
+        if uncertain_attempts and code not in _REFUSED_EVERYWHERE:
             return None
-        # A registration (session 0) is shared by several callers, so it has no last moment.
-        if code == errors.UNAVAILABLE and not (session.id and is_last_word(_DEADLINE(command), now)):
+        # A registration (session 0) is shared by several callers, so it is retried right up to its deadline.
+        if code == errors.UNAVAILABLE and not (session.id and is_too_late_to_retry(_DEADLINE(command), now)):
             return None
-    if outcome == Outcome.SESSION_EXPIRED and uncertain_sendings:
-        # An earlier sending may have run before the session expired.
+    if outcome == Outcome.SESSION_EXPIRED and uncertain_attempts:
+        # An earlier attempt may have run before the session expired.
         outcome = Outcome.UNKNOWN
     return Result(session.id, number, code, text, body, outcome)

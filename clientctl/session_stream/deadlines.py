@@ -1,19 +1,18 @@
-"""Arithmetic with the deadlines of pending operations.
+"""Deadline arithmetic for pending operations.
 
-An operation has no timer and no heap entry of its own. When the nearest deadline is due, all pending
-operations are searched, which hardly ever happens while answers come.
+Operations have no individual timers or heap entries. When the nearest deadline passes, all pending operations
+are scanned, which is rare as long as the server responds.
 """
 
 import math
 
-from clientctl.config import DEADLINE_GRAIN_S, LAST_WORD_S, REMAINING_MS_MAX
+from clientctl.config import DEADLINE_GRAIN_S, REMAINING_MS_MAX, RETRY_CUTOFF_S
 
 
 def due_at(deadline: float) -> float:
-    """Return the time at which to search for operations past this deadline.
+    """Return when to scan for operations past this deadline: the next multiple of DEADLINE_GRAIN_S.
 
-    It is the same for all deadlines within DEADLINE_GRAIN_S. The maximum is needed because the product may be
-    rounded to just below the deadline.
+    `max` is needed because the product may round to just below the deadline.
     """
     if deadline == math.inf:
         return deadline
@@ -21,10 +20,10 @@ def due_at(deadline: float) -> float:
 
 
 def remaining_ms(deadline: float, now: float) -> int:
-    """Return the whole milliseconds left, at least 1, because 0 stands for "no deadline" (hazard 92)."""
+    """Return the remaining milliseconds to send to the server: at least 1, because 0 means "no deadline"."""
     return 0 if deadline == math.inf else min(int((deadline - now) * 1000), REMAINING_MS_MAX) or 1
 
 
-def is_last_word(deadline: float, now: float) -> bool:
-    """True if it is too late to send an operation again after the answer UNAVAILABLE."""
-    return deadline - now <= LAST_WORD_S
+def is_too_late_to_retry(deadline: float, now: float) -> bool:
+    """True if the deadline is too close to retry after an UNAVAILABLE response."""
+    return deadline - now <= RETRY_CUTOFF_S

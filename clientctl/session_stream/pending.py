@@ -1,8 +1,8 @@
-"""The operations that wait for their results, as a synchronous state machine.
+"""Tracks pending operations, as a state machine without I/O.
 
-It builds the messages of the session stream and takes the replies. It has no stream and no clock: callers
-pass the time. `clientctl.session_stream.commands` and `clientctl.session_stream.reads` keep the two kinds of
-operations; `clientctl.session_stream.pipeline` calls this module.
+It builds the session stream's requests and processes its replies. Callers pass in the time.
+`clientctl.session_stream.commands` and `clientctl.session_stream.reads` hold the two kinds of operations;
+`clientctl.session_stream.pipeline` drives this module.
 """
 
 import math
@@ -17,16 +17,16 @@ from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.pb.session_pb2 import Reply, Request
 from raftd.shared.session_stream.messages import Read, encode_request, read_results_of, results_of, written_of
 
-# A server ends a stream on which it receives a larger message. All operations on the stream would fail with
-# the one that is too large, and again on each next stream.
+# A server ends the stream if it receives a larger message. One oversized operation would then fail all
+# others, on this stream and on every later one.
 _OPERATION_BYTES_MAX = REQUEST_BYTES_MAX + COMMAND_BYTES_OVERHEAD
 
 
 class PendingOperations:
-    """Commands are added to `commands`, reads to `reads`. Callers first ask `has_room`, which keeps `limits`,
-    and refuse requests larger than REQUEST_BYTES_MAX.
+    """All pending `commands` and `reads`. Before adding one, callers check `has_capacity`, which enforces
+    `limits`, and reject requests larger than REQUEST_BYTES_MAX.
 
-    `jitter` returns a factor for pauses, in [0.5, 1].
+    `jitter` returns a factor in [0.5, 1] for the backoff.
     """
 
     def __init__(
@@ -37,28 +37,28 @@ class PendingOperations:
         self.commands = PendingCommands(limits, self.totals)
         self.reads = PendingReads(limits, self.totals, keep_reads)
         self.refusal: tuple[int, str] | None = None
-        """The code and text for every new operation; None while there is room for some."""
+        """The code and text with which new operations are rejected after shutdown; None until then."""
         self.paused_until = -math.inf
-        # The text of the present server's latest UNAVAILABLE; empty once it serves.
+        # The text of the current server's latest UNAVAILABLE; empty once it serves again.
         self.unavailable_reason = ""
         self._jitter = jitter
-        self._pause_s = 0.0
+        self._backoff_s = 0.0
 
-    def has_room(self, size: int, count: int = 1) -> bool:
-        """True if `count` operations may be added now. Their requests have `size` bytes together, with
-        COMMAND_BYTES_OVERHEAD for each. A single operation always may when no other is pending."""
+    def has_capacity(self, size: int, count: int = 1) -> bool:
+        """True if `count` operations may be added now. `size` is the total size of their requests, including
+        COMMAND_BYTES_OVERHEAD for each. A single operation always fits if nothing else is pending."""
         totals, limits = self.totals, self.limits
         return self.refusal is None and (
             (count == 1 and not totals.operations)
             or (totals.operations + count <= limits.operations_max and totals.size + size <= limits.bytes_max)
         )
 
-    def fills_a_message(self) -> bool:
-        """True if there are unsent operations, and they should be sent now, or after the present pause.
+    def should_send(self) -> bool:
+        """True if unsent operations should be sent now, or as soon as the current backoff ends.
 
-        Reads are sent at once. Commands are sent when there are as many unsent as sent ones, or enough to be
-        worth a message. So a single command is sent at once, the commands of some callers share few messages
-        (Nagle's algorithm, counted in commands), and those of very many callers keep every server busy.
+        Reads are sent immediately. Commands are sent when as many are unsent as are in flight, or enough to
+        be worth a message: Nagle's algorithm, counted in commands. So a lone command is not delayed, a few
+        callers share few messages, and very many callers keep every server busy.
         """
         if self.reads.unsent:
             return True
@@ -66,14 +66,14 @@ class PendingOperations:
         return 0 < unsent >= min(sent, max(self.limits.message_operations_worth, sent // 4))
 
     def nearest_deadline(self) -> float:
-        """Return the time at which to call `expire`. By then the operation in question may have ended."""
+        """Return when to call `expire` next. The operation with that deadline may have finished by then."""
         return due_at(self.totals.nearest)
 
     def next_request(self, now: float) -> Request | None:
-        """Return the next message, or None when there is nothing to send now.
+        """Return the next message, or None if there is nothing to send now.
 
-        It has as many unsent operations as fit, and they count as sent from here on. Operations past their
-        deadlines are ended instead of sent (hazard 92).
+        It holds as many unsent operations as fit, which are marked as sent. Expired operations are failed
+        instead of sent.
         """
         if now >= self.totals.nearest:
             self.expire(now)
@@ -82,37 +82,37 @@ class PendingOperations:
         reads: list[Read] = []
         used = 0
         if self.reads.unsent:
-            # They get at most half of the message, so that neither kind starves the other.
+            # Reads get at most half of the message, so that neither kind starves the other.
             reads, used = self.reads.next_reads(now, self.limits.message_bytes_max // 2)
         batches, used = self.commands.next_batches(now, used)
         assert used <= max(self.limits.message_bytes_max, _OPERATION_BYTES_MAX), f"a message of {used} bytes"
         return encode_request(batches, reads)
 
     def receive(self, reply: Reply, now: float) -> ReplySummary:
-        """Take a reply from the present stream. Raises Status if it cannot be decoded."""
+        """Process a reply from the current stream. Raises Status if it cannot be decoded."""
         summary = ReplySummary(reply.not_leader if reply.HasField("not_leader") else None)
         ended = self.commands.receive(results_of(reply), written_of(reply), now, summary)
         ended_reads = self.reads.receive(read_results_of(reply), now, summary)
         if summary.again:
             self.unavailable_reason = summary.reason
-            self._pause(now)
+            self._back_off(now)
         elif summary.served:
             self.unavailable_reason = ""
-            self._pause_s = 0.0
+            self._backoff_s = 0.0
         _deliver(ended, ended_reads)
         return summary
 
-    def _pause(self, now: float) -> None:
-        """Begin a pause before sending again, unless one is running: several answers may ask for it (hazard
-        95)."""
+    def _back_off(self, now: float) -> None:
+        """Start a backoff to avoid a retry storm, unless an earlier response has already started one."""
         if now >= self.paused_until:
-            self._pause_s = min(max(self._pause_s * 2, self.limits.pause_min_s), self.limits.pause_max_s)
-            self.paused_until = now + self._pause_s * self._jitter()
+            self._backoff_s = min(max(self._backoff_s * 2, self.limits.pause_min_s), self.limits.pause_max_s)
+            self.paused_until = now + self._backoff_s * self._jitter()
 
     def stream_ended(self, *, unprocessed: bool = False) -> None:
-        """Keep the unanswered operations for the next stream, in order, because the present one has ended.
+        """Requeue the unanswered operations for the next stream, in order.
 
-        `unprocessed`: it is certain that the server has not read what was sent (no such service).
+        `unprocessed` means that the server certainly did not read them, for example because it lacks the
+        service.
         """
         self.paused_until = -math.inf
         self.unavailable_reason = ""
@@ -120,13 +120,13 @@ class PendingOperations:
         self.reads.stream_ended()
 
     def expire(self, now: float) -> None:
-        """End the operations past their deadlines."""
+        """Fail the operations whose deadlines have passed."""
         if now >= self.nearest_deadline():
             self.totals.nearest = math.inf
             _deliver(self.commands.expire(now), self.reads.expire(now))
 
     def end_all(self, code: int, text: str) -> None:
-        """End all operations with `code` and `text`, commands as not done or unknown."""
+        """Fail all operations with `code` and `text`; commands fail as not done or unknown."""
         _deliver(self.commands.end_all(code, text), self.reads.end_all(code, text))
 
 

@@ -1,8 +1,8 @@
-"""Sends pending operations on a session stream, and the unanswered ones again on the next stream.
+"""Sends pending operations on a session stream, and resends unanswered ones on the next stream.
 
-Three Trio tasks serve all operations together: one receives, one waits for the nearest deadline, and one
-sends what could not be sent at once. A full message is sent directly by the caller who fills it. The streams
-come from outside: `clientctl.connection.pipeline_driver` opens them to an endpoint, proxyd to the leader.
+Three Trio tasks serve all operations: one receives, one waits for the nearest deadline, and one sends
+whatever could not be sent immediately. The caller that fills a message sends it directly. Streams are opened
+elsewhere: to an endpoint by `clientctl.connection.pipeline_driver`, and to the leader by proxyd.
 """
 
 import math
@@ -15,9 +15,9 @@ from typing import TypeVar, cast
 import outcome
 import trio
 
-from clientctl.config import COMMAND_BYTES_OVERHEAD, READS_WORTH_A_MESSAGE, PipelineLimits
+from clientctl.config import COMMAND_BYTES_OVERHEAD, READ_BATCH_MIN, PipelineLimits
 from clientctl.errors import never_sent
-from clientctl.session_stream.commands import Finish, Waiting
+from clientctl.session_stream.commands import Finish, PendingCommand
 from clientctl.session_stream.pending import PendingOperations
 from clientctl.session_stream.reads import FinishReads, WaitingRead
 from raftd.shared import errors
@@ -32,11 +32,11 @@ _Result = TypeVar("_Result")
 
 @dataclass(frozen=True, slots=True)
 class DriveResult:
-    """Why `Pipeline.drive` returned. With nothing set the stream ended cleanly, which says nothing about the
-    operations on it.
+    """Why `Pipeline.drive` returned. If no field is set, the stream ended cleanly, which says nothing about
+    the outcome of its operations.
 
-    `unavailable`: the server answered UNAVAILABLE (only with `leave_when_unavailable`). `served`: the server
-    had given another answer before.
+    `unavailable`: the server responded UNAVAILABLE (only with `leave_when_unavailable`). `served`: the server
+    had served at least one operation before.
     """
 
     not_leader: NotLeader | None = None
@@ -46,17 +46,17 @@ class DriveResult:
 
 
 class Pipeline:
-    """Pending operations, bounded in number and bytes, and the stream that carries them at the moment.
+    """A queue of pending operations, bounded in count and bytes, and the stream that currently carries them.
 
-    `run` must be running: it ends operations at their deadlines, with or without a stream. `drive` serves one
-    stream at a time. Unanswered operations are sent again on the next stream, commands under their old
-    numbers. Without `keep_reads`, a server's UNAVAILABLE ends a read, which is otherwise retried.
+    `run` must be running: it enforces deadlines, with or without a stream. `drive` serves one stream at a
+    time. Unanswered operations are resent on the next stream, commands under their original sequence numbers.
+    A read that gets UNAVAILABLE is retried with `keep_reads`, and fails otherwise.
 
-    Deadlines are times of the Trio clock. At its deadline an operation ends as not done if no sending of it
-    can have had an effect, else as unknown.
+    Deadlines are on Trio's clock. An expired operation fails as not done if no attempt can have taken effect,
+    and otherwise as unknown.
 
-    A task of the pipeline passes results to callbacks, in lists. A callback must not wait, and may add
-    operations at once. Before adding operations, callers ask `has_room`, and refuse requests larger than
+    Results are passed to callbacks in batches, from a pipeline task. Callbacks must not block, but may add
+    operations. Before adding operations, callers check `has_capacity`, and reject requests larger than
     REQUEST_BYTES_MAX.
     """
 
@@ -74,20 +74,20 @@ class Pipeline:
         # Set when an operation has an earlier deadline than the one that `run` waits for, `_nearest`.
         self._earlier_deadline = trio.Event()
         self._nearest = math.inf
-        self._room = trio.lowlevel.ParkingLot()
+        self._capacity_waiters = trio.lowlevel.ParkingLot()
         self._stream: MessageStream | None = None
         """The stream that `drive` serves; None between streams."""
-        # True while callbacks take the results of a reply.
+        # True while the callbacks for a reply are running.
         self._is_receiving = False
-        self.has_room = self._pending.has_room
+        self.has_capacity = self._pending.has_capacity
 
     def __len__(self) -> int:
-        """Return the count of pending operations."""
+        """Return the number of pending operations."""
         return self._pending.totals.operations
 
     @property
     def size(self) -> int:
-        """The bytes of the pending requests."""
+        """The total size of the pending requests."""
         return self._pending.totals.size
 
     @property
@@ -97,26 +97,26 @@ class Pipeline:
 
     @property
     def unavailable_reason(self) -> str:
-        """The text of the present server's latest UNAVAILABLE; empty when it serves."""
+        """The text of the current server's latest UNAVAILABLE; empty while it serves."""
         return self._pending.unavailable_reason
 
     @property
     def refusal(self) -> tuple[int, str] | None:
-        """The code and text for every new operation after `shut`; None before."""
+        """The code and text with which new operations are rejected after `shut`; None until then."""
         return self._pending.refusal
 
-    # Room
+    # Backpressure
 
-    async def wait_for_room(self, size: int) -> None:
+    async def wait_for_capacity(self, size: int) -> None:
         """Wait until an operation of `size` bytes fits, or until the pipeline is shut.
 
-        One caller wakes after the other, so that each sees the room that the last one left.
+        Woken callers run one at a time, and each rechecks the remaining capacity.
         """
-        while not self.has_room(size) and self.refusal is None:
-            await self._room.park()
+        while not self.has_capacity(size) and self.refusal is None:
+            await self._capacity_waiters.park()
 
     async def wait_for_work(self) -> None:
-        """Wait until an operation is pending. For the task that opens streams, while it drives none."""
+        """Wait until an operation is pending. Called between streams by the task that opens them."""
         while not len(self):
             self._work = trio.Event()
             await self._work.wait()
@@ -127,23 +127,23 @@ class Pipeline:
         self,
         session: int,
         first_outstanding: int,
-        commands: Sequence[Waiting],
+        commands: Sequence[PendingCommand],
         finish: Finish,
         stream_number: int = 0,
     ) -> None:
-        """Add commands of one session. `PendingCommands.take` describes the parameters."""
+        """Add commands of one session. See `PendingCommands.take`."""
         self._pending.commands.take(session, first_outstanding, commands, finish, stream_number)
-        self._added()
+        self._on_added()
 
     def resume(self, session: int, number: int, finish: Finish) -> None:
-        """Note that a command may have been sent before it is added here for the first time."""
+        """Record that a command, which has not been added yet, may already have been sent."""
         self._pending.commands.resume(session, number, finish)
 
     def register(self, deadline: float, finish: Callable[[Result], None]) -> int:
-        """Register a session; the result's body is a `Registered`. Returns a number for `withdraw`, in
-        session 0."""
+        """Register a session; the result's body is a `Registered`. Returns a sequence number in session 0,
+        for `withdraw`."""
         number = self._pending.commands.register(deadline, finish)
-        self._added()
+        self._on_added()
         return number
 
     def waiting_for(self, session: int, finish: Finish) -> int:
@@ -151,40 +151,40 @@ class Pipeline:
         return self._pending.commands.waiting_for(session, finish)
 
     def withdraw(self, session: int, number: int) -> None:
-        """Forget a command whose caller has left. It is not sent, or not sent again."""
+        """Drop a command whose caller has given up. It is not sent or retried."""
         self._pending.commands.withdraw(session, number)
-        self._make_room()
+        self._on_capacity_freed()
 
     def withdraw_all(self, session: int, finish: Finish) -> None:
-        """Forget all commands of a session whose results would go to `finish`."""
+        """Drop all commands of a session whose results would go to `finish`."""
         self._pending.commands.withdraw_all(session, finish)
-        self._make_room()
+        self._on_capacity_freed()
 
     # Reads
 
     def take_reads(self, reads: Sequence[WaitingRead], finish: FinishReads) -> int:
-        """Add reads, whose results will carry the ids given here. Returns a number by which the last one can
-        be withdrawn."""
-        at_once = len(self) == 0 or len(reads) >= READS_WORTH_A_MESSAGE
+        """Add reads; their results carry the ids given here. Returns a number with which the last read can be
+        withdrawn."""
+        at_once = len(self) == 0 or len(reads) >= READ_BATCH_MIN
         number = self._pending.reads.take(reads, finish)
-        self._added(at_once=at_once)
+        self._on_added(at_once=at_once)
         return number
 
     async def read(
         self, request: bytes, deadline: float, *, txn: bool = False, min_revision: int = 0
     ) -> ReadResult:
-        """Do one read, and return its result. When the pipeline is full, wait for room first.
+        """Execute one read and return its result, first waiting for capacity if the pipeline is full.
 
-        `request`: a serialized RangeRequest, or with `txn` a read-only TxnRequest. Raises only
+        `request` is a serialized RangeRequest or, with `txn`, a read-only TxnRequest. Raises only
         `trio.Cancelled`.
         """
         if len(request) > REQUEST_BYTES_MAX:
             return ReadResult(0, *errors.REQUEST_TOO_LARGE)
         size = len(request) + COMMAND_BYTES_OVERHEAD
-        if not self.has_room(size):
+        if not self.has_capacity(size):
             with trio.CancelScope(deadline=deadline):
-                await self.wait_for_room(size)
-        if not self.has_room(size):
+                await self.wait_for_capacity(size)
+        if not self.has_capacity(size):
             return ReadResult(0, *(self.refusal or errors.TIMEOUT))
 
         def begin(finish: Callable[[ReadResult], None]) -> Callable[[], None]:
@@ -196,38 +196,39 @@ class Pipeline:
 
     def _withdraw_read(self, number: int) -> None:
         self._pending.reads.withdraw(number)
-        self._make_room()
+        self._on_capacity_freed()
 
     # All operations
 
     def end_all(self, code: int, text: str) -> None:
-        """End all operations with `code` and `text`, as not done or unknown."""
+        """Fail all operations with `code` and `text`, as not done or unknown."""
         self._pending.end_all(code, text)
-        self._make_room()
+        self._on_capacity_freed()
 
     def shut(self, code: int, text: str) -> None:
-        """End all operations with `code` and `text`, and refuse new ones with them from now on."""
+        """Fail all pending and future operations with `code` and `text`."""
         self._pending.refusal = (code, text)
         self._pending.end_all(code, text)
-        self._room.unpark_all()
+        self._capacity_waiters.unpark_all()
 
     # Tasks
 
     async def run(self) -> None:
-        """End operations at their deadlines, until cancelled."""
+        """Fail operations at their deadlines, until cancelled."""
         while True:
             self._earlier_deadline = trio.Event()
             self._nearest = self._pending.totals.nearest
             with trio.CancelScope(deadline=self._pending.nearest_deadline()):
                 await self._earlier_deadline.wait()
             self._pending.expire(trio.current_time())
-            self._make_room()
+            self._on_capacity_freed()
 
     async def drive(self, stream: MessageStream, *, leave_when_unavailable: bool = False) -> DriveResult:
-        """Send and receive on `stream` until it ends or fails, or its server says that it does not lead.
+        """Send and receive on `stream` until it ends or fails, or its server reports that it is not the
+        leader.
 
-        With `leave_when_unavailable` also until the server answers UNAVAILABLE. One stream is driven at a
-        time; cancel this call to change to another one. The caller closes the stream.
+        With `leave_when_unavailable`, also return when the server responds UNAVAILABLE. Only one stream is
+        driven at a time; cancel this call to switch streams. The caller closes the stream.
         """
         assert self._stream is None, "a pipeline drives one stream at a time"
         self._stream = stream
@@ -240,16 +241,16 @@ class Pipeline:
         finally:
             self._stream = None
             self._pending.stream_ended(unprocessed=_was_never_read(end))
-            self._make_room()
+            self._on_capacity_freed()
         return end
 
     async def _send(self, stream: MessageStream) -> None:
-        # When sending fails, `_receive` ends for the same reason, once it has taken all earlier replies.
+        # If sending fails, `_receive` gets the same error after it has processed all earlier replies.
         with suppress(StreamEnded, Status):
             while True:
                 self._work = trio.Event()
                 now = trio.current_time()
-                request = self._pending.next_request(now) if self._pending.fills_a_message() else None
+                request = self._pending.next_request(now) if self._pending.should_send() else None
                 if request is not None:
                     await stream.send(request)
                     await trio.lowlevel.checkpoint()
@@ -271,7 +272,7 @@ class Pipeline:
             finally:
                 self._is_receiving = False
             served = served or summary.served
-            self._make_room()
+            self._on_capacity_freed()
             if summary.not_leader is not None:
                 ends.append(DriveResult(not_leader=summary.not_leader, served=served))
             elif summary.unavailable and leave_when_unavailable:
@@ -279,7 +280,7 @@ class Pipeline:
             elif summary.unavailable or summary.again:
                 self._work.set()
 
-        def take_single(replies: Sequence[Reply]) -> Sequence[Reply] | None:
+        def handle_single(replies: Sequence[Reply]) -> Sequence[Reply] | None:
             if len(replies) > 1:
                 return replies
             take(replies[0])
@@ -287,11 +288,11 @@ class Pipeline:
 
         try:
             while not ends:
-                for reply in await stream.pass_all(take_single):
+                for reply in await stream.pass_all(handle_single):
                     take(reply)
                     if ends:
                         break
-                    # The callers' next operations are sent before the next reply is taken.
+                    # Let the callers send their next operations before the next reply is processed.
                     await trio.lowlevel.checkpoint()
         except StreamEnded:
             return DriveResult(served=served)
@@ -301,41 +302,41 @@ class Pipeline:
 
     # Waking
 
-    def _added(self, *, at_once: bool = True) -> None:
-        """Have new operations sent: `at_once`, or with all others of this turn of Trio's tasks."""
+    def _on_added(self, *, at_once: bool = True) -> None:
+        """Send new operations `at_once`, or batched with the others from this turn of the event loop."""
         if not at_once:
             self._work.set()
-        # Operations that callbacks add while a reply is taken are sent together after the last callback.
+        # Operations added by callbacks are sent together after the reply's last callback.
         elif not self._is_receiving:
             self._send_now()
         if self._pending.totals.nearest < self._nearest:
             self._earlier_deadline.set()
 
     def _send_now(self) -> None:
-        while self._pending.fills_a_message():
+        while self._pending.should_send():
             if self._stream is None or not self._stream.takes_now():
                 self._work.set()
                 return
             request = self._pending.next_request(trio.current_time())
             if request is None:
-                self._work.set()  # `_send` waits for the end of the pause
+                self._work.set()  # `_send` waits for the backoff to end
                 return
             try:
                 self._stream.offer(request)
             except (StreamEnded, Status):
-                return  # `_receive` ends for the same reason, once it has taken all earlier replies.
+                return  # `_receive` gets the same error after the earlier replies
 
-    def _make_room(self) -> None:
+    def _on_capacity_freed(self) -> None:
         self._send_now()
-        if self._room and (free := self._pending.limits.operations_max - len(self)) > 0:
-            self._room.unpark(count=free)
+        if self._capacity_waiters and (free := self._pending.limits.operations_max - len(self)) > 0:
+            self._capacity_waiters.unpark(count=free)
 
 
 async def result_of(begin: Callable[[Callable[[_Result], None]], Callable[[], None]]) -> _Result:
-    """Begin an operation that ends by a callback, and wait for its result.
+    """Start a callback-based operation, and wait for its result.
 
-    `begin` gets the callback, and returns a function that withdraws the operation. That function is called
-    when the waiting task is cancelled.
+    `begin` receives the callback, and returns a function that withdraws the operation. That function is
+    called if the waiting task is cancelled.
     """
     task = trio.lowlevel.current_task()
     is_waiting = False
@@ -348,7 +349,7 @@ async def result_of(begin: Callable[[Callable[[_Result], None]], Callable[[], No
             results.append(result)
 
     withdraw = begin(finish)
-    if results:  # the operation ended within `begin`, because its deadline had passed
+    if results:  # it failed inside `begin`, because its deadline had passed
         await trio.lowlevel.cancel_shielded_checkpoint()
         return results[0]
     is_waiting = True
@@ -361,8 +362,8 @@ async def result_of(begin: Callable[[Callable[[_Result], None]], Callable[[], No
 
 
 def _was_never_read(end: DriveResult) -> bool:
-    """True if no server has read what was sent on the stream: there was no connection or no such service, or
-    the caller's credentials were refused."""
+    """True if no server read anything from the stream: there was no connection, no such service, or the
+    credentials were rejected."""
     if end.served or end.error is None:
         return False
     is_refused = (end.error.code, end.error.text) in errors.SIGN_IN_NEEDED

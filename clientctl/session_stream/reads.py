@@ -1,10 +1,9 @@
-"""The reads that wait for their results, as a synchronous state machine. `clientctl.session_stream.pending`
-calls it.
+"""Tracks pending reads, as a state machine without I/O. Called by `clientctl.session_stream.pending`.
 
-Reads change nothing, so they may be sent again to any server at any time. Many callers share a stream, and
-each chooses its own ids, so reads are numbered anew here; results carry the caller's ids again.
+Reads have no side effects, so they can be retried on any server at any time. Many callers share a stream and
+each chooses its own ids, so reads are renumbered here, and results are mapped back to the caller's ids.
 
-Invariant: a read is in exactly one of `unsent` and `_sent`; or it has ended and is in neither.
+Invariant: a pending read is in exactly one of `unsent` and `_sent`; a finished one is in neither.
 """
 
 import math
@@ -12,15 +11,15 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from itertools import islice
 
 from clientctl.config import COMMAND_BYTES_OVERHEAD, PipelineLimits
-from clientctl.session_stream.deadlines import is_last_word, remaining_ms
+from clientctl.session_stream.deadlines import is_too_late_to_retry, remaining_ms
 from clientctl.session_stream.totals import ReplySummary, Totals
 from raftd.shared import errors
 from raftd.shared.session_stream.messages import Read, ReadResult, named
 
 
 class WaitingRead:
-    """A read without a result. `id` is its caller's, `deadline` a time of Trio's clock; the others are as in
-    `Read`."""
+    """A pending read. `id` is chosen by the caller, and `deadline` is on Trio's clock. The other fields are
+    as in `Read`."""
 
     __slots__ = ("client", "deadline", "id", "min_revision", "request", "txn")
 
@@ -36,22 +35,23 @@ class WaitingRead:
 
 
 FinishReads = Callable[[Sequence[ReadResult]], None]
-_Taken = tuple[WaitingRead, FinishReads]
+_Entry = tuple[WaitingRead, FinishReads]
 """A read, and the callback for its result."""
 EndedReads = tuple[FinishReads, Sequence[ReadResult]]
-"""Results to deliver once the state here is consistent again, because `FinishReads` may add reads at once."""
+"""A callback and its results. Delivery is deferred until the state is consistent, because the callback may
+add reads."""
 
 
 class PendingReads:
-    """With `keep`, a read that its server answers with UNAVAILABLE is sent again; without it, that ends
-    it."""
+    """The pending reads of all callers. A read that gets UNAVAILABLE is retried with `keep`, and fails
+    otherwise."""
 
     def __init__(self, limits: PipelineLimits, totals: Totals, keep: bool) -> None:
         self._limits = limits
         self._totals = totals
         self._keep = keep
-        self.unsent: dict[int, _Taken] = {}
-        self._sent: dict[int, _Taken] = {}
+        self.unsent: dict[int, _Entry] = {}
+        self._sent: dict[int, _Entry] = {}
         self._next_number = 1
 
     def take(self, reads: Iterable[WaitingRead], finish: FinishReads) -> int:
@@ -69,21 +69,22 @@ class PendingReads:
         return number - 1
 
     def withdraw(self, number: int) -> None:
-        """Forget a read whose caller has left."""
+        """Drop a read whose caller has given up."""
         waiting = self._sent.pop(number, None) or self.unsent.pop(number, None)
         if waiting is not None:
             read, _ = waiting
             self._subtract((read,))
 
     def _subtract(self, reads: Collection[WaitingRead]) -> None:
-        """Take reads that have ended out of the totals."""
+        """Subtract finished reads from the totals."""
         self._totals.operations -= len(reads)
         self._totals.size -= sum([len(read.request) for read in reads]) + COMMAND_BYTES_OVERHEAD * len(reads)
 
     def next_reads(self, now: float, bytes_max: int) -> tuple[list[Read], int]:
-        """Return unsent reads of up to `bytes_max` together, and their size; at least one if there is one.
+        """Return unsent reads totalling at most `bytes_max` (but at least one, if there is any), and their
+        size.
 
-        They count as sent from here on.
+        The reads are marked as sent.
         """
         reads: list[tuple[int, bytes, bool, int, int, int]] = []
         used = 0
@@ -93,7 +94,7 @@ class PendingReads:
             if used and used + size > bytes_max:
                 break
             used += size
-            if read.deadline != previous:  # reads that came together have the same deadline
+            if read.deadline != previous:  # reads from one batch share a deadline
                 previous, ms = read.deadline, remaining_ms(read.deadline, now)
             reads.append((number, read.request, read.txn, read.min_revision, ms, read.client))
         if len(reads) == len(self.unsent):
@@ -105,11 +106,11 @@ class PendingReads:
         return named(Read, reads), used
 
     def receive(self, results: Sequence[ReadResult], now: float, summary: ReplySummary) -> list[EndedReads]:
-        """Take results from the present stream. Results of reads that were not sent on it are ignored."""
+        """Process results from the current stream, ignoring those for reads that were not sent on it."""
         deliveries: list[tuple[FinishReads, list[tuple[int, int, str, bytes]]]] = []
-        over: list[WaitingRead] = []
+        finished: list[WaitingRead] = []
         ended: list[tuple[int, int, str, bytes]] = []
-        again: dict[int, _Taken] = {}
+        retries: dict[int, _Entry] = {}
         previous: FinishReads | None = None
         for number, code, text, body in results:
             waiting = self._sent.pop(number, None)
@@ -118,29 +119,29 @@ class PendingReads:
             read, finish = waiting
             if code != errors.UNAVAILABLE:
                 summary.served = True
-            elif self._keep and not is_last_word(read.deadline, now):
+            elif self._keep and not is_too_late_to_retry(read.deadline, now):
                 summary.send_again(text)
-                again[number] = waiting
+                retries[number] = waiting
                 continue
             else:
                 summary.unavailable = True
-            over.append(read)
+            finished.append(read)
             if finish is not previous:
                 previous, ended = finish, []
                 deliveries.append((finish, ended))
             ended.append((read.id, code, text, body))
-        if over:
-            self._subtract(over)
-        if again:
-            self.unsent = again | self.unsent
+        if finished:
+            self._subtract(finished)
+        if retries:
+            self.unsent = retries | self.unsent
         return [(finish, named(ReadResult, ended)) for finish, ended in deliveries]
 
     def stream_ended(self) -> None:
-        """Keep the unanswered reads for the next stream, in order."""
+        """Requeue the unanswered reads for the next stream, in order."""
         self.unsent, self._sent = self._sent | self.unsent, {}
 
     def expire(self, now: float) -> list[EndedReads]:
-        """End the reads past their deadlines."""
+        """Fail the reads whose deadlines have passed."""
         due = []
         for number, (read, _) in (self._sent | self.unsent).items():
             if read.deadline <= now:
@@ -150,7 +151,7 @@ class PendingReads:
         return self._end(due, *errors.TIMEOUT)
 
     def end_all(self, code: int, text: str) -> list[EndedReads]:
-        """End all reads with `code` and `text`."""
+        """Fail all reads with `code` and `text`."""
         return self._end([*self._sent, *self.unsent], code, text)
 
     def _end(self, numbers: Iterable[int], code: int, text: str) -> list[EndedReads]:

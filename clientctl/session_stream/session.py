@@ -1,6 +1,30 @@
-"""A replicated session: it numbers commands, so that each runs exactly once (thesis §6.3).
+"""Client sessions: exactly-once writes through deduplication (Raft thesis §6.3).
 
-`clientctl.client` has one for its writes. proxyd has several for clients without sessions, such as etcd's.
+A client whose connection breaks cannot know whether its write ran, and a blind retry might run it twice. A
+*session* makes the retry safe. The client registers a session through the log, and gives each command a
+sequence number. Every replica stores the results by (session, sequence number), and answers a retry from
+there instead of executing it. Each batch also carries `first_outstanding`, the lowest number that the client
+is still waiting for. Replicas discard the results below it, and never execute those numbers.
+
+    client                                    cluster
+    register                           --->   session 7
+    7/1 put a, first_outstanding=1     --->   executes it at revision 10; the reply is lost
+    7/1 put a, first_outstanding=1     --->   duplicate: replies "revision 10" again
+    7/2 put b, first_outstanding=2     --->   discards the result of 7/1; executes at revision 11
+
+The *window* is the span of numbers from `first_outstanding` to the last one assigned.
+
+Invariants:
+- Within a session, a command keeps its sequence number across all retries, and no number is reused.
+- A command that may have run is never sent under another number or in another session. If its session
+  expires, its outcome is reported as unknown.
+- `first_outstanding` never decreases, and passes a number only once its result has arrived or its caller has
+  given up.
+- The window stays within `SessionLimits`. Callers wait, in order of arrival, while it is full.
+
+This module assigns the numbers and registers sessions; `clientctl.session_stream.pipeline` sends and retries.
+`clientctl.client` uses one session for its writes. proxyd keeps several on behalf of clients that have none,
+such as etcd's.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -21,18 +45,18 @@ from raftd.shared.session_stream.messages import Kind, Outcome, Result
 
 _Waiter = TypeVar("_Waiter")
 
-Wanted = tuple[Kind, bytes, float, Callable[[Result], None]]
+NewCommand = tuple[Kind, bytes, float, Callable[[Result], None]]
 """A command for `Session.begin_all`: kind, serialized request, deadline, and the callback for the result."""
 
 _EXPIRED: Final = int(Outcome.SESSION_EXPIRED)
 
 
 class Numbering(Generic[_Waiter]):
-    """Assigns a session's sequence numbers 1, 2, 3…, and keeps a waiter for the result of each.
+    """Assigns a session's sequence numbers 1, 2, 3…, and holds the waiter for each one's result.
 
-    A number whose caller gave up counts as settled, although its command may still be under way. That is
-    safe: the replicated session never executes a number below a `first_outstanding` that it has seen. So once
-    a command with a higher one has run, the abandoned command either took effect before it or never will.
+    A number whose caller gave up counts as settled, although its command may still be in flight. This is safe
+    because the cluster never executes a number below a `first_outstanding` that it has seen: once a command
+    carrying a higher value has run, the abandoned command either took effect before it or never will.
     """
 
     def __init__(self) -> None:
@@ -40,34 +64,35 @@ class Numbering(Generic[_Waiter]):
         """The lowest outstanding number, or the next one to be assigned when none is outstanding; LogCabin's
         `first_outstanding_rpc`."""
         self._next = 1
-        # In the order of the numbers.
-        self._out: dict[int, _Waiter] = {}
+        # In ascending order of sequence number.
+        self._outstanding: dict[int, _Waiter] = {}
 
     def __len__(self) -> int:
-        """Return the count of numbers from the lowest outstanding one to the last one assigned."""
+        """Return the window's size: the count of numbers from the lowest outstanding one to the last
+        assigned."""
         return self._next - self.first_outstanding
 
     def take(self, waiters: Sequence[_Waiter]) -> range:
         """Assign a new number to each waiter. The numbers are outstanding until they are settled."""
         numbers = range(self._next, self._next + len(waiters))
-        self._out.update(zip(numbers, waiters, strict=True))
+        self._outstanding.update(zip(numbers, waiters, strict=True))
         self._next = numbers.stop
         return numbers
 
     def settle(self, numbers: Iterable[int]) -> list[_Waiter]:
-        """Remove numbers whose results have come or whose callers have left. Returns their waiters.
+        """Remove numbers whose results have arrived or whose callers have given up, and return their waiters.
 
-        A number is settled once.
+        Each number must be settled only once.
         """
-        waiters = [self._out.pop(number) for number in numbers]
-        self.first_outstanding = next(iter(self._out), self._next)
+        waiters = [self._outstanding.pop(number) for number in numbers]
+        self.first_outstanding = next(iter(self._outstanding), self._next)
         return waiters
 
 
 class _Registration:
     """A session that the server has registered, and the callers that wait for its results.
 
-    For each command, `numbering` has the caller's callback and the bytes that the request takes in the
+    For each command, `numbering` holds the caller's callback and the bytes that the request occupies in the
     window.
     """
 
@@ -87,14 +112,14 @@ class _Attempt:
 
 
 class Session:
-    """Runs commands exactly once, however often they have to be sent.
+    """Executes commands exactly once, however often they are retried.
 
-    The session is registered when the first command needs it. `limits` bound the window, the commands without
-    a known result; callers wait while it is full.
+    The session is registered lazily, by the first command. `limits` bound the window of commands without a
+    known result; callers wait while it is full.
 
-    The server forgets a session that was idle for too long, or when there are too many. Commands that surely
-    did not run are then sent in a new session. The others end as unknown: a command that may have run is
-    never sent under a second number (hazard 87).
+    The server expires a session that is idle for too long, or when there are too many. Commands that
+    certainly did not run are then retried in a new session. The others fail as unknown, because a retry under
+    a new number could execute them twice.
     """
 
     def __init__(self, pipeline: Pipeline, limits: SessionLimits | None = None) -> None:
@@ -103,45 +128,47 @@ class Session:
         self._registration: _Registration | None = None
         self._attempt: _Attempt | None = None
         self._window_bytes = 0
-        self._entrance = trio.StrictFIFOLock()
-        """Held by the caller that waits for room. Later callers wait for it, however little room they
-        need."""
-        self._room = trio.lowlevel.ParkingLot()
+        self._admission_lock = trio.StrictFIFOLock()
+        """Held by the caller that is waiting for capacity. Later callers queue behind it, however small their
+        requests."""
+        self._capacity_waiters = trio.lowlevel.ParkingLot()
 
     @property
     def id(self) -> int:
-        """The session's number, or 0 before it is registered."""
+        """The session id, or 0 before the session is registered."""
         return self._registration.id if self._registration else 0
 
     def resume(self, session: int) -> None:
-        """Use a registered session whose first command may have been sent, and has no result.
+        """Resume a registered session whose first command may have been sent, but has no result.
 
-        The next command has to be the same one. It gets the same number, and so is not executed twice.
+        The next command must be the same one. It gets the same sequence number, so it is not executed twice.
         """
         self._registration = registration = _Registration(session, self._finish)
         self._pipeline.resume(session, registration.numbering.first_outstanding, registration.finish)
 
-    def has_room(self, size: int) -> bool:
-        """True if a request of `size` bytes need not wait for the results of others."""
-        return self._registration is None or self._has_room(self._registration, size + COMMAND_BYTES_OVERHEAD)
+    def has_capacity(self, size: int) -> bool:
+        """True if a request of `size` bytes can be sent without waiting for other results."""
+        return self._registration is None or self._has_capacity(
+            self._registration, size + COMMAND_BYTES_OVERHEAD
+        )
 
     async def execute(self, kind: Kind, request: bytes, deadline: float) -> Result:
-        """Run one command until `deadline` (Trio clock). `request` is the serialized etcd request.
+        """Execute one command, with a `deadline` on Trio's clock. `request` is the serialized etcd request.
 
-        The result's outcome is DECIDED (its code is the server's answer), NOT_DONE (surely nothing happened)
-        or UNKNOWN. Ignore its session and sequence. Raises only `trio.Cancelled`: an unsent command is then
-        never sent, and the outcome of a sent one is unknown (hazard 82).
+        The result's outcome is DECIDED (its code is the server's response), NOT_DONE (certainly no effect) or
+        UNKNOWN. Ignore its session and sequence fields. Raises only `trio.Cancelled`; an unsent command is
+        then never sent, and the outcome of a sent one is unknown.
         """
         if len(request) > REQUEST_BYTES_MAX:
             return _not_done(*errors.REQUEST_TOO_LARGE)
         size = len(request) + COMMAND_BYTES_OVERHEAD
         for _ in range(self._limits.registrations_max):
-            registration = self._registration or await self._registered(deadline)
+            registration = self._registration or await self._ensure_registered(deadline)
             if isinstance(registration, Result):
                 return registration
             if deadline <= trio.current_time():
                 return _not_done(*errors.TIMEOUT)
-            if not self._has_room(registration, size) and (
+            if not self._has_capacity(registration, size) and (
                 refusal := await self._enter_window(registration, size, deadline)
             ):
                 return refusal
@@ -150,25 +177,25 @@ class Session:
                 return result
         return _not_done(errors.UNAVAILABLE, "clientctl: the session expired again and again")
 
-    def begin_all(self, commands: Sequence[Wanted]) -> list[Callable[[], None]]:
-        """Begin as many commands as there is room for, from the first on, and send them together.
+    def begin_all(self, commands: Sequence[NewCommand]) -> list[Callable[[], None]]:
+        """Start as many commands as there is capacity for, in order, and send them as a batch.
 
-        For each of them, a task of the pipeline calls `finish` once, with the result.
-        If its outcome is SESSION_EXPIRED, the caller passes the command to `execute`. Returns a
-        function for each command that withdraws it: its `finish` is then not called any more.
+        A pipeline task calls each command's callback once, with its result. If the outcome is
+        SESSION_EXPIRED, the caller should retry with `execute`. Returns one function per started command that
+        withdraws it, after which its callback is not called.
         """
         registration = self._registration
         if registration is None:
             return []
         sizes = list(takewhile(REQUEST_BYTES_MAX.__ge__, [len(request) for _, request, _, _ in commands]))
-        count = how_many_fit(sizes, partial(self._has_room, registration))
-        numbers = self._take(registration, commands[:count]) if count else ()
+        count = how_many_fit(sizes, partial(self._has_capacity, registration))
+        numbers = self._submit(registration, commands[:count]) if count else ()
         return [partial(self._withdraw, registration, number) for number in numbers]
 
     async def close(self, deadline: float) -> None:
-        """Tell the server that the session is over, so that it can forget it at once.
+        """Close the session on the server, so that it can be dropped right away.
 
-        When the server does not answer by `deadline`, the session expires by itself.
+        If the server does not answer by `deadline`, the session is left to expire.
         """
         with trio.CancelScope(deadline=deadline):
             if self._attempt is not None:
@@ -185,11 +212,11 @@ class Session:
         deadline: float,
         finish: Callable[[Result], None],
     ) -> Callable[[], None]:
-        (number,) = self._take(registration, [(kind, request, deadline, finish)])
+        (number,) = self._submit(registration, [(kind, request, deadline, finish)])
         return partial(self._withdraw, registration, number)
 
-    def _take(self, registration: _Registration, commands: Sequence[Wanted]) -> range:
-        """Give commands to the pipeline, and return their numbers."""
+    def _submit(self, registration: _Registration, commands: Sequence[NewCommand]) -> range:
+        """Number the commands, add them to the pipeline, and return their numbers."""
         kinds, requests, deadlines, callbacks = zip(*commands, strict=True)
         sizes = [len(request) + COMMAND_BYTES_OVERHEAD for request in requests]
         self._window_bytes += sum(sizes)
@@ -203,7 +230,7 @@ class Session:
         self._pipeline.withdraw(registration.id, number)
         ((_, size),) = registration.numbering.settle([number])
         self._window_bytes -= size
-        self._room.unpark()
+        self._capacity_waiters.unpark()
 
     def _finish(self, registration: _Registration, ended: Results) -> None:
         results = each_of(ended)
@@ -213,29 +240,29 @@ class Session:
             self._registration = None
         for (finish, _), result in zip(waiters, results, strict=True):
             finish(result)
-        self._room.unpark()
+        self._capacity_waiters.unpark()
 
     # The window
 
     async def _enter_window(self, registration: _Registration, size: int, deadline: float) -> Result | None:
-        """Wait until there is room for `size` bytes, in the window and in the pipeline.
+        """Wait until both the window and the pipeline have capacity for `size` bytes.
 
-        Callers enter in the order of arrival, or many small requests would keep out a large one for ever.
-        Returns None, or the result of a command for which there was no room in time.
+        Callers are admitted in order of arrival, so that small requests cannot starve a large one. Returns
+        None on success, or the command's failure result on timeout or shutdown.
         """
         with trio.CancelScope(deadline=deadline) as timeout:
-            async with self._entrance:
+            async with self._admission_lock:
                 while self._pipeline.refusal is None and not self._fits(registration, size):
-                    if self._pipeline.has_room(size):
-                        await self._room.park()
+                    if self._pipeline.has_capacity(size):
+                        await self._capacity_waiters.park()
                     else:
-                        await self._pipeline.wait_for_room(size)
+                        await self._pipeline.wait_for_capacity(size)
         if self._pipeline.refusal is not None:
             return _not_done(*self._pipeline.refusal)
         return _not_done(*errors.TIMEOUT) if timeout.cancelled_caught else None
 
-    def _has_room(self, registration: _Registration, size: int, count: int = 1) -> bool:
-        return not self._entrance.locked() and self._fits(registration, size, count)
+    def _has_capacity(self, registration: _Registration, size: int, count: int = 1) -> bool:
+        return not self._admission_lock.locked() and self._fits(registration, size, count)
 
     def _fits(self, registration: _Registration, size: int, count: int = 1) -> bool:
         limits = self._limits
@@ -245,29 +272,30 @@ class Session:
                 (count == 1 and self._window_bytes == 0)
                 or self._window_bytes + size <= limits.window_bytes_max
             )
-            and self._pipeline.has_room(size, count)
+            and self._pipeline.has_capacity(size, count)
         )
 
     # Registering
 
-    async def _registered(self, deadline: float) -> _Registration | Result:
-        """Return the present registration, or make one. Returns a command's result if that fails."""
+    async def _ensure_registered(self, deadline: float) -> _Registration | Result:
+        """Return the current registration, registering first if necessary. On failure, return the command's
+        result instead."""
         with trio.CancelScope(deadline=deadline):
-            while (present := self._registration) is None:
-                attempt = await self._attempted(deadline)
+            while (current := self._registration) is None:
+                attempt = await self._join_attempt(deadline)
                 await attempt.done.wait()
-                if attempt.failure is not None and not _ran_out_of_time(attempt.failure):
+                if attempt.failure is not None and not _timed_out(attempt.failure):
                     return attempt.failure
-            return present
+            return current
         return _not_done(*errors.TIMEOUT)
 
-    async def _attempted(self, deadline: float) -> _Attempt:
-        """Return the attempt under way, or begin one once the pipeline has room for it.
+    async def _join_attempt(self, deadline: float) -> _Attempt:
+        """Return the registration attempt in flight, or start one once the pipeline has capacity.
 
-        An attempt goes on when the caller that began it leaves, because others may wait for it. Only its
-        time limit comes from that caller's `deadline`.
+        An attempt continues if the caller that started it gives up, because others may be waiting for it.
+        Only its timeout derives from that caller's `deadline`.
         """
-        await self._pipeline.wait_for_room(COMMAND_BYTES_OVERHEAD)
+        await self._pipeline.wait_for_capacity(COMMAND_BYTES_OVERHEAD)
         if self._attempt is None:
             self._attempt = attempt = _Attempt()
             left_s = max(deadline - trio.current_time(), self._limits.registration_timeout_min_s)
@@ -283,7 +311,7 @@ class Session:
 
     def _finish_registration(self, result: Result) -> None:
         attempt, self._attempt = self._attempt, None
-        assert attempt is not None, "no registration is under way"
+        assert attempt is not None, "no registration is in flight"
         if result.outcome == Outcome.DECIDED and result.code == errors.OK:
             self._registration = _Registration(Registered.FromString(result.body).session, self._finish)
         else:
@@ -292,20 +320,20 @@ class Session:
         attempt.done.set()
 
 
-def how_many_fit(sizes: Sequence[int], has_room: Callable[[int, int], bool]) -> int:
-    """Return how many operations fit, from the first on. `sizes` are those of their requests.
+def how_many_fit(sizes: Sequence[int], has_capacity: Callable[[int, int], bool]) -> int:
+    """Return how many operations fit, counting from the first. `sizes` are their request sizes.
 
-    `has_room(size, count)` is true if `count` operations of `size` bytes together fit.
+    `has_capacity(size, count)` is true if `count` operations totalling `size` bytes fit.
     """
     count, size = len(sizes), sum(sizes) + COMMAND_BYTES_OVERHEAD * len(sizes)
-    while count and not has_room(size, count):
+    while count and not has_capacity(size, count):
         count -= 1
         size -= sizes[count] + COMMAND_BYTES_OVERHEAD
     return count
 
 
-def _ran_out_of_time(result: Result) -> bool:
-    """True if an attempt to register timed out. Callers with later deadlines try again."""
+def _timed_out(result: Result) -> bool:
+    """True if a registration attempt timed out. Callers with later deadlines then retry."""
     return (result.code, result.text) == errors.TIMEOUT
 
 

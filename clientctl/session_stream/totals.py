@@ -1,4 +1,4 @@
-"""Sums that commands and reads share: the totals of all pending operations, and the summary of one reply."""
+"""State shared by commands and reads: the totals of all pending operations, and the summary of one reply."""
 
 import math
 from dataclasses import dataclass
@@ -10,8 +10,8 @@ from raftd.shared.pb.session_pb2 import NotLeader
 class Totals:
     """The totals of all pending operations.
 
-    `size` is the bytes of their requests, with COMMAND_BYTES_OVERHEAD for each. No deadline is before
-    `nearest`.
+    `size` is the size of their requests, including COMMAND_BYTES_OVERHEAD for each. `nearest` is a lower
+    bound on their deadlines.
     """
 
     operations: int = 0
@@ -21,19 +21,19 @@ class Totals:
 
 @dataclass(slots=True)
 class ReplySummary:
-    """The state of a server, as one of its replies shows it."""
+    """What one reply reveals about the server's state."""
 
     not_leader: NotLeader | None = None
-    # True if an operation ended with an answer other than UNAVAILABLE.
+    # True if an operation finished with a response other than UNAVAILABLE.
     served: bool = False
-    # True if an answer was UNAVAILABLE: the server cannot serve at the moment.
+    # True if any response was UNAVAILABLE.
     unavailable: bool = False
-    # True if an operation has to be sent again. `reason` is the server's text for it.
+    # True if an operation must be retried. `reason` is the server's error text.
     again: bool = False
     reason: str = ""
 
     def send_again(self, reason: str, *, is_unavailable: bool = True) -> None:
-        """Note that an operation has to be sent again."""
+        """Record that an operation must be retried."""
         self.again = True
         self.unavailable |= is_unavailable
         self.reason = reason

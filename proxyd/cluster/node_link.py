@@ -59,7 +59,7 @@ class NodeLink:
     def offer_reads(self, reads: Sequence[WaitingRead], finish: FinishReads) -> bool:
         """Take reads, whose results go to `finish`. Return False if too much is pending here."""
         size = sum([len(read.request) for read in reads]) + COMMAND_BYTES_OVERHEAD * len(reads)
-        if not self._pipeline.has_room(size, len(reads)):
+        if not self._pipeline.has_capacity(size, len(reads)):
             return False
         self._pipeline.take_reads(reads, finish)
         return True

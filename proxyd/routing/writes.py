@@ -163,7 +163,7 @@ class Writes:
         if self._pipeline.size + size > limits.bytes_max or len(self._pipeline) >= limits.operations_max:
             return None
         for window in self._windows:
-            if window.under_way < config.SESSION_OPERATIONS and window.session.has_room(size):
+            if window.under_way < config.SESSION_OPERATIONS and window.session.has_capacity(size):
                 return window
         if len(self._windows) == config.MAX_OWN_SESSIONS:
             return None

@@ -183,7 +183,7 @@ class RelayedStream(SessionFrontend):
         """Take commands of one batch, which stay together on their way to the leader."""
         session, first_outstanding, numbers, kinds, requests, remaining_ms = self._without_large(batch)
         size = sum(map(len, requests)) + COMMAND_BYTES_OVERHEAD * len(requests)
-        if not self._pipeline.has_room(size, len(requests)):
+        if not self._pipeline.has_capacity(size, len(requests)):
             for number in numbers:
                 self._refuse(session, number, errors.TOO_MANY_REQUESTS)
         elif requests:
@@ -211,7 +211,7 @@ class RelayedStream(SessionFrontend):
         for correlation, kind, _, remaining_ms in commands:
             if kind != Kind.REGISTER:
                 self._refuse(0, correlation, _NO_REGISTRATION)
-            elif not self._pipeline.has_room(COMMAND_BYTES_OVERHEAD):
+            elif not self._pipeline.has_capacity(COMMAND_BYTES_OVERHEAD):
                 self._refuse(0, correlation, errors.TOO_MANY_REQUESTS)
             else:
                 self._register(correlation, self._deadline(remaining_ms))

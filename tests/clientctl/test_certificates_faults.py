@@ -207,7 +207,7 @@ def test_two_at_once_do_not_forget_each_others_serials(made: Certs) -> None:
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX)
         assert made("issue", "--client", "bob")[0] == 3
-        assert "at work" in made.stderr
+        assert "running" in made.stderr
         assert not (made.directory / "bob").exists()
         assert made("show")[0] == 0
     finally:

@@ -319,12 +319,12 @@ def test_ending_all_tells_who_may_have_been_served() -> None:
 
 def test_room_counts_operations_and_bytes() -> None:
     pending, results = operations(PipelineLimits(operations_max=2, bytes_max=1000)), list[Result]()
-    assert pending.has_room(10_000), "a large one is taken when nothing else is there"
+    assert pending.has_capacity(10_000), "a large one is taken when nothing else is there"
     add(pending, 1, results, request=b"x" * 500)
-    assert pending.has_room(400)
-    assert not pending.has_room(600)
+    assert pending.has_capacity(400)
+    assert not pending.has_capacity(600)
     add(pending, 2, results)
-    assert not pending.has_room(0)
+    assert not pending.has_capacity(0)
 
 
 def test_results_come_once_though_who_hears_them_adds_and_ends_within() -> None:

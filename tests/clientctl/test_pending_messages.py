@@ -183,12 +183,12 @@ def test_sessions_take_turns() -> None:
 def test_commands_gather_while_more_are_under_way() -> None:
     pending, results = operations(), list[Result]()
     add(pending, 1, results)
-    assert pending.fills_a_message()
+    assert pending.should_send()
     for sequence in range(2, 5):
         add(pending, sequence, results)
     pending.next_request(0.0)
     for sequence in range(5, 8):
         add(pending, sequence, results)
-        assert not pending.fills_a_message()
+        assert not pending.should_send()
     add(pending, 8, results)
-    assert pending.fills_a_message()
+    assert pending.should_send()

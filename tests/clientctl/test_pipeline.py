@@ -207,7 +207,7 @@ async def test_a_full_pipeline_makes_readers_wait(autojump_clock: MockClock) -> 
             nursery.start_soon(read, pipeline)
         await trio.testing.wait_all_tasks_blocked()
         assert len(pipeline) == 2
-        assert not pipeline.has_room(1)
+        assert not pipeline.has_capacity(1)
         seen: list[Request] = []
         ours, theirs = in_memory_pair()
         nursery.start_soon(drive, pipeline, ours, [])
@@ -239,7 +239,7 @@ async def test_a_shut_pipeline_refuses_at_once(autojump_clock: MockClock) -> Non
         pipeline.shut(errors.UNIMPLEMENTED, "no such service")
         await trio.testing.wait_all_tasks_blocked()
         await read(pipeline)
-        assert not pipeline.has_room(1)
+        assert not pipeline.has_capacity(1)
         assert [(found.outcome, found.code) for found in results] == [
             (Outcome.NOT_DONE, errors.UNIMPLEMENTED)
         ]
@@ -265,7 +265,7 @@ async def test_withdrawn_after_sending_is_not_sent_again(autojump_clock: MockClo
         first, theirs = in_memory_pair()
         nursery.start_soon(drive, pipeline, first, [])
         take(pipeline, 1, results)
-        assert not pipeline.has_room(1)
+        assert not pipeline.has_capacity(1)
         await theirs.receive_all()
         pipeline.withdraw(7, 1)
         pipeline.withdraw(7, 1)
@@ -273,7 +273,7 @@ async def test_withdrawn_after_sending_is_not_sent_again(autojump_clock: MockClo
         await trio.testing.wait_all_tasks_blocked()
         second, theirs = in_memory_pair()
         nursery.start_soon(drive, pipeline, second, [])
-        assert pipeline.has_room(1)
+        assert pipeline.has_capacity(1)
         take(pipeline, 2, results, first_outstanding=2)
         (request,) = await theirs.receive_all()
         assert [command.sequence for command in asked(request).batches[0].commands] == [2]

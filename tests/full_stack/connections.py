@@ -14,7 +14,7 @@ import trio
 from google.protobuf.message import Message
 
 from clientctl.client import Client
-from clientctl.connection.link import LEADER_WANTED, LEASE, WATCH, Dial, Link, dial
+from clientctl.connection.link import LEASE, REQUIRE_LEADER, WATCH, Dial, Link, dial
 from clientctl.errors import Compacted, KeyValueError, error_of_unary_write
 from clientctl.user import User
 from raftd.shared import errors
@@ -135,7 +135,7 @@ class Plain:
                     METHODS[request.DESCRIPTOR], request, timeout=timeout, metadata=metadata
                 )
             with trio.move_on_after(timeout):
-                async with link.stream(LEASE["LeaseKeepAlive"], metadata=metadata | LEADER_WANTED) as stream:
+                async with link.stream(LEASE["LeaseKeepAlive"], metadata=metadata | REQUIRE_LEADER) as stream:
                     await stream.send(request)
                     return (await stream.receive_all())[0]
             raise errors.Status(*errors.TIMEOUT)
@@ -160,7 +160,7 @@ class Plain:
         while True:
             try:
                 with self._attempt(await self.credentials()) as (link, metadata):
-                    await stream_at(link, metadata | LEADER_WANTED)
+                    await stream_at(link, metadata | REQUIRE_LEADER)
             except KeyValueError as error:
                 if isinstance(error, Compacted) or error.code == errors.PERMISSION_DENIED:
                     raise

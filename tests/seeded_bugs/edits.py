@@ -227,8 +227,8 @@ EDITS = (
         95,
         "pauses between repetitions do not grow",
         "clientctl/session_stream/pending.py",
-        "max(self._pause_s * 2, self.limits.pause_min_s)",
-        "max(self._pause_s, self.limits.pause_min_s)",
+        "max(self._backoff_s * 2, self.limits.pause_min_s)",
+        "max(self._backoff_s, self.limits.pause_min_s)",
         "tests/clientctl/test_pending.py",
     ),
     Edit(

@@ -8,7 +8,7 @@ import click
 from clientctl.cli.command import verb, with_client
 from clientctl.cli.output.streams import DONE, NOT_DONE, say, say_error, write
 from clientctl.cli.settings import Settings
-from clientctl.config import CATCH_UP_ASK_S, CATCH_UP_RETRY_S
+from clientctl.config import CATCH_UP_REQUEST_S, CATCH_UP_RETRY_S
 
 if TYPE_CHECKING:
     from clientctl.cli.connecting import VerbClient
@@ -102,7 +102,7 @@ async def _ask(client: "VerbClient", endpoints: Sequence[str]) -> "Mapping[str, 
 
     async def one(endpoint: str) -> None:
         try:
-            answers[endpoint] = await client.progress(endpoint, CATCH_UP_ASK_S)
+            answers[endpoint] = await client.progress(endpoint, CATCH_UP_REQUEST_S)
         except KeyValueError as error:
             answers[endpoint] = str(error)
 

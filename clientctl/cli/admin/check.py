@@ -14,7 +14,7 @@ from clientctl.cli.options import combined
 from clientctl.cli.output.streams import DONE, NEGATIVE, Interrupted, say, write
 from clientctl.cli.settings import Settings
 from clientctl.config import (
-    CHECK_CLEANING_S,
+    CHECK_CLEANUP_S,
     CHECK_DELETED_KEYS,
     CHECK_PROGRESS_S,
     DATASCALE_LOADS,
@@ -208,23 +208,23 @@ class _Keys:
         revision = await self._delete_all()
         if self.auto_compact:
             _show(f"Compacting with revision {revision}")
-            await self.client.compact(revision, physical=True, timeout=CHECK_CLEANING_S)
+            await self.client.compact(revision, physical=True, timeout=CHECK_CLEANUP_S)
             _show(f"Compacted with revision {revision}")
         for endpoint in self.client.endpoints if self.auto_defrag else ():
             _show(f'Defragmenting "{endpoint}"')
-            await self.client.defragment(endpoint, timeout=CHECK_CLEANING_S)
+            await self.client.defragment(endpoint, timeout=CHECK_CLEANUP_S)
             _show(f'Defragmented "{endpoint}"')
 
     async def _delete_all(self) -> int:
         """Delete the keys in parts, because a cluster does nothing else meanwhile. Returns the revision."""
         while True:
             found = await self.client.get(
-                self.prefix, prefix=True, limit=CHECK_DELETED_KEYS, keys_only=True, timeout=CHECK_CLEANING_S
+                self.prefix, prefix=True, limit=CHECK_DELETED_KEYS, keys_only=True, timeout=CHECK_CLEANUP_S
             )
             if not found.kvs:
                 return found.header.revision
             first, last = found.kvs[0].key, found.kvs[-1].key
-            await self.client.delete(first, last + b"\0", timeout=CHECK_CLEANING_S)
+            await self.client.delete(first, last + b"\0", timeout=CHECK_CLEANUP_S)
 
 
 async def _show_progress(measured: "Measured") -> None:
