@@ -22,14 +22,13 @@ from raftd.kv.auth.authorization import Authorizer
 from raftd.kv.auth.commands import changed
 from raftd.kv.auth.policy import POLICY_VERSION, Policy
 from raftd.kv.auth.token_renewals import renew
+from raftd.kv.evaluate.on_apply import apply_txn, apply_write
+from raftd.kv.evaluate.operations import delete_of, put_of
 from raftd.kv.limits import Limits
 from raftd.kv.mvcc.compaction import begin_compaction, step_compaction
 from raftd.kv.mvcc.store import MvccStore
 from raftd.kv.requests.lessor import Lessor
-from raftd.kv.requests.read_budget import Budget
-from raftd.kv.requests.txn import execute_txn
 from raftd.kv.requests.validation import check_delete_range, check_lease_grant, check_put, check_txn
-from raftd.kv.requests.writes import check_put_alone, execute_delete_range, execute_put
 from raftd.kv.schema.lease_rows import LeaseChange
 from raftd.kv.schema.log_entry import (
     Divergence,
@@ -45,7 +44,7 @@ from raftd.kv.schema.log_entry import (
 from raftd.kv.schema.metadata import POLICY_KEY, STATE, State
 from raftd.kv.schema.tables import Transaction
 from raftd.kv.schema.undo_log import UndoableTransaction
-from raftd.kv.schema.write_set import Changes
+from raftd.kv.schema.write_set import WriteBatch
 from raftd.kv.sessions import SESSION_UNKNOWN_TEXT, SessionTable
 from raftd.shared.encoding.msgpack_packer import pack
 from raftd.shared.errors import (
@@ -67,7 +66,7 @@ MISPLACED_COMMAND_TEXT: Final = "raftd: the command is not one for this place"
 MALFORMED_REQUEST_TEXT: Final = "raftd: the request is not a protobuf message of its kind"
 INTERNAL_ERROR_TEXT: Final = "raftd: nothing was changed, because of an unexpected error; see the nodes' logs"
 
-MISTAKES: Final = (
+BUGS: Final = (
     ArithmeticError,
     AssertionError,
     AttributeError,
@@ -94,7 +93,7 @@ class EntryApplier:
         self._store = MvccStore(self._transaction, state)
         self._sessions = SessionTable(transaction, state, limits)
         self._lessor = Lessor(self._transaction, state, self._store, limits)
-        self.mistakes: list[str] = []
+        self.bugs: list[str] = []
         """Tracebacks of commands that failed for a mistake in this program."""
         self.highest_numbers: list[int] = []
         """As in `Applied`."""
@@ -104,7 +103,7 @@ class EntryApplier:
         self.policy = policy
         self._user = ""
         """The name of whoever has sent the present group."""
-        self._changes = Changes()
+        self._changes = WriteBatch()
         """What is decided but not written yet: writing many changes together costs a third of writing them
         one by one."""
 
@@ -208,15 +207,12 @@ class EntryApplier:
     def _write_changes(self) -> None:
         """Write the gathered changes, before anything else looks at the store."""
         if self._changes.keys:
-            self._store.write(self._changes)
-            self._changes = Changes()
+            self._store.write_batch(self._changes)
+            self._changes = WriteBatch()
 
     def _execute(self, session: int, sequence: int, kind: int, key: bytes, request: bytes) -> ResultFields:
-        if key and not self.policy.enabled:
-            put = WriteSet(session, 0, (sequence,), (key,), (request,))
-            revision = self._changes.add(put, self._state.revision)
-            return session, sequence, OK, "", header_only(revision), _DECIDED
-        self._write_changes()
+        if not key:
+            self._write_changes()
         state, policy = self._state.fields(), self.policy
         lease_changes = len(self._lessor.changes)
         self._transaction.begin()
@@ -224,18 +220,22 @@ class EntryApplier:
             try:
                 if self.policy.enabled:
                     Authorizer(self.policy, self._user, self._store).check_command(kind, key, request)
-                body = self._put_plainly(key, request) if key else _EXECUTORS[kind](self, request)
+                if key:  # a plain put is its own write set
+                    put = WriteSet(session, 0, (sequence,), (key,), (request,))
+                    body = header_only(self._changes.add(put, self._state.revision))
+                else:
+                    body = _EXECUTORS[kind](self, request)
             except Status as status:
                 return self._refused(Result(session, sequence, status.code, status.text))
             except DecodeError:
                 return self._refused(Result(session, sequence, INVALID_ARGUMENT, MALFORMED_REQUEST_TEXT))
-        except MISTAKES as mistake:
+        except BUGS as mistake:
             self._transaction.undo()
             self._state.restore(state)
             self.policy = policy
             del self._lessor.changes[lease_changes:]
             self._store.forget_changes()
-            self.mistakes.append(traceback.format_exc())
+            self.bugs.append(traceback.format_exc())
             # The text has nothing but the error's type, because it is stored and must be the same on each
             # node.
             return Result(session, sequence, UNKNOWN, f"{INTERNAL_ERROR_TEXT} ({type(mistake).__name__})")
@@ -248,29 +248,20 @@ class EntryApplier:
         self._transaction.commit()
         return result
 
-    def _put_plainly(self, key: bytes, value: bytes) -> bytes:
-        return header_only(self._store.put(key, value, 0))
-
     def _put(self, data: bytes) -> bytes:
         request = rpc_pb2.PutRequest.FromString(data)
         check_put(request, self._limits)
-        check_put_alone(self._store, request)
-        response = rpc_pb2.PutResponse()
-        execute_put(self._store, request, response)
-        return response.SerializeToString()
+        return apply_write(self._store, put_of(request), self._limits)
 
     def _delete_range(self, data: bytes) -> bytes:
         request = rpc_pb2.DeleteRangeRequest.FromString(data)
         check_delete_range(request, self._limits)
-        Budget(self._store, self._limits).delete_range(request)
-        response = rpc_pb2.DeleteRangeResponse()
-        execute_delete_range(self._store, request, response, self._limits.keys_deleted_at_once)
-        return response.SerializeToString()
+        return apply_write(self._store, delete_of(request), self._limits)
 
     def _txn(self, data: bytes) -> bytes:
         request = rpc_pb2.TxnRequest.FromString(data)
         check_txn(request, self._limits)
-        return execute_txn(self._store, request, self._limits).SerializeToString()
+        return apply_txn(self._store, request, self._limits)
 
     def _lease_grant(self, data: bytes) -> bytes:
         request = rpc_pb2.LeaseGrantRequest.FromString(data)

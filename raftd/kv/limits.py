@@ -24,7 +24,7 @@ class Limits:
     max_reply_bytes: int = REPLY_BYTES_MAX
     max_read_bytes: int = 32 * 1024 * 1024
     """Bytes of keys and values that a transaction may read when it is applied
-    (`raftd.kv.requests.read_budget`), and a delete for its reply."""
+    (`raftd.kv.evaluate.read_budget`), and a delete for its reply."""
     read_row_bytes: int = 128
     """Bytes that count for a row that a delete looks at for its reply."""
     applied_row_bytes: int = 2048

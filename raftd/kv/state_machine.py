@@ -15,6 +15,7 @@ from raftd.core.messages import Entry, EntryKind
 from raftd.kv.apply import EntryApplier
 from raftd.kv.auth.authorization import Authorizer
 from raftd.kv.auth.policy import Access, Policies, Policy
+from raftd.kv.evaluate.on_apply import execute_read_txn
 from raftd.kv.limits import LIMITS, Limits
 from raftd.kv.mvcc.compaction import compaction_pending
 from raftd.kv.mvcc.count_cache import CountCache
@@ -26,7 +27,6 @@ from raftd.kv.requests.inline_reads import execute_small_range, execute_small_tx
 from raftd.kv.requests.lessor import execute_leases, execute_time_to_live
 from raftd.kv.requests.ranges import execute_gets, execute_range
 from raftd.kv.requests.split_points import find_split_points
-from raftd.kv.requests.txn import execute_read_txn
 from raftd.kv.requests.validation import check_range, check_txn
 from raftd.kv.schema.key_encoding import HISTORY, KEYS, LINKS
 from raftd.kv.schema.lease_rows import LEASE_KEYS, LEASES, Lease, LeaseChange, all_leases
@@ -64,7 +64,7 @@ class StateMachine:
         first_revision = state.revision + 1
         results: list[GroupResults] = []
         lease_changes: Sequence[LeaseChange] = ()
-        mistakes: Sequence[str] = ()
+        bugs: Sequence[str] = ()
         highest_numbers: Sequence[int] = ()
         new_versions: Sequence[Mapping[bytes, bytes]] | None = ()
         deleted: tuple[bytes, bytes | None] | None = None
@@ -77,7 +77,7 @@ class StateMachine:
                 transaction, state, self._policies.of(transaction, state), self.limits, entry
             )
             results = execution.run(payload)
-            lease_changes, mistakes = execution.lease_changes, execution.mistakes
+            lease_changes, bugs = execution.lease_changes, execution.bugs
             highest_numbers, new_versions = execution.highest_numbers, execution.new_versions
             policy, divergence = execution.policy, execution.divergence
             deleted = execution.deleted if state.revision == first_revision else None
@@ -91,7 +91,7 @@ class StateMachine:
             state.compacted_revision,
             compaction_pending(state),
             lease_changes,
-            mistakes,
+            bugs,
             highest_numbers,
             state.session_count,
             new_versions,

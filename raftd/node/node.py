@@ -368,8 +368,8 @@ class Node:
         if self.proposals.waiting and not (self.has_wrong_data and self.raft.role is Role.LEADER):
             as_decided = self._links.payload_format >= DECIDED_FORMAT
             self.proposals.propose(self.raft, self.cluster_time_ms(), as_decided=as_decided)
-            while self._evaluator.mistakes:
-                mistake = self._evaluator.mistakes.pop()
+            while self._evaluator.bugs:
+                mistake = self._evaluator.bugs.pop()
                 self._log.error("a command could not be decided beforehand", exception=mistake)
         if self.reads.pending:
             self.reads.expire()
@@ -484,7 +484,7 @@ class Node:
                 self._cluster_clock.term_began()
                 if entry.term == self.soft_state.term:
                     self._evaluator.on_elected(entry.index)
-        for mistake in applied.mistakes:
+        for mistake in applied.bugs:
             self._log.error("a command failed unexpectedly", index=entry.index, exception=mistake)
         for follow in self.applied:
             follow(entry, applied)

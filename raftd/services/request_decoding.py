@@ -9,7 +9,7 @@ from typing import Final
 
 from raftd import config
 from raftd.kv import StateMachine
-from raftd.kv.evaluate.parser import key_write
+from raftd.kv.evaluate.parser import parse_single_key_write
 from raftd.kv.limits import ADMITTED, Limits
 from raftd.kv.requests.ranges import is_by_key
 from raftd.kv.requests.validation import (
@@ -40,8 +40,8 @@ _LEASE_GRANT: Final = int(Kind.LEASE_GRANT)
 
 def check_command(kind: int, serialized: bytes, limits: Limits = ADMITTED) -> None:
     """Check everything about a command that needs no state, in etcd's order. Raises Status."""
-    write = key_write(kind, serialized)
-    if write is None or write.operations > limits.max_txn_operations:
+    write = parse_single_key_write(kind, serialized)
+    if write is None or write.size > limits.max_txn_operations:
         _check_fields(kind, serialized, limits)
     # Checked last and for every kind: repeated and unknown fields go into the log as well, and no entry may
     # get larger than a link carries (hazard 90).

@@ -16,9 +16,9 @@ from raftd.core.proposal import NotLeader, Overloaded, Proposed
 from raftd.core.raft import Raft
 from raftd.core.ready import Role
 from raftd.kv import TABLES, StateMachine
-from raftd.kv.evaluate.evaluation import COPIED_BYTES_MAX
 from raftd.kv.evaluate.evaluator import Evaluator
 from raftd.kv.evaluate.leader_cache import LeaderCache, Version
+from raftd.kv.evaluate.on_leader import COPIED_BYTES_MAX
 from raftd.kv.limits import Limits
 from raftd.kv.mvcc.store import View
 from raftd.kv.schema.log_entry import (

@@ -141,18 +141,19 @@ def test_watchers_are_not_told_of_a_deletion_that_was_taken_back(monkeypatch: py
     """They would take the other changes of its entry for those of the deleted keys."""
     replica = Replica(IN_STEPS)
     replica.apply((Kind.PUT, 0, 0, put(b"a")))
-    delete = apply.execute_delete_range
+    delete = apply.apply_write
 
-    def fail(*arguments: Any) -> None:
-        delete(*arguments)
-        raise AssertionError("a mistake in this program")
+    def fail(store, operation, limits):
+        reply = delete(store, operation, limits)
+        assert not operation.range_end, "an injected bug"
+        return reply
 
-    monkeypatch.setattr(apply, "execute_delete_range", fail)
+    monkeypatch.setattr(apply, "apply_write", fail)
     request = rpc_pb2.DeleteRangeRequest(key=b"a", range_end=b"b").SerializeToString()
     groups = [group_of(Kind.DELETE_RANGE, 0, 0, request), group_of(Kind.PUT, 0, 0, put(b"z"))]
     entry = Entry(3, 1, EntryKind.COMMANDS, encode_payload(0, groups))
     applied = replica.machine.apply(replica.transaction, entry)
-    assert len(applied.mistakes) == 1
+    assert len(applied.bugs) == 1
     assert applied.deleted is None
     assert [it.key for it in replica.call(rpc_pb2.RangeRequest(key=b"a", range_end=b"\0")).kvs] == [
         b"a",

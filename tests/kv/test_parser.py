@@ -4,7 +4,8 @@ from random import Random
 
 import pytest
 
-from raftd.kv.evaluate.parser import DELETE, GET, OPERATIONS_MAX, PUT, key_write
+from raftd.kv.evaluate.operations import DELETE, PUT, RANGE
+from raftd.kv.evaluate.parser import OPERATIONS_MAX, parse_single_key_write
 from raftd.kv.limits import LIMITS
 from raftd.kv.requests.validation import check_delete_range, check_put, check_txn
 from raftd.services.request_decoding import check_command
@@ -17,7 +18,7 @@ from tests.kv.operations import random_delete_range, random_put, random_txn
 from tests.kv.test_validation import op_get, op_put, txn
 
 OPERANDS = ("version", "create_revision", "mod_revision", "value", "lease")
-KINDS = {"request_range": GET, "request_put": PUT, "request_delete_range": DELETE}
+KINDS = {"request_range": RANGE, "request_put": PUT, "request_delete_range": DELETE}
 REQUESTS = {
     Kind.PUT: (rpc_pb2.PutRequest, check_put),
     Kind.DELETE_RANGE: (rpc_pb2.DeleteRangeRequest, check_delete_range),
@@ -32,7 +33,7 @@ def update(revision=7, value=b"v"):
 
 
 def as_message(operation):
-    if operation.kind == GET:
+    if operation.kind == RANGE:
         return rpc_pb2.RangeRequest(key=operation.key)
     if operation.kind == DELETE:
         return rpc_pb2.DeleteRangeRequest(key=operation.key, prev_kv=operation.prev_kv)
@@ -45,7 +46,7 @@ def fields_of(message):
 
 def is_read_as_by_protobuf(kind, data):
     """Return True if the request is read at all."""
-    write = key_write(kind, data)
+    write = parse_single_key_write(kind, data)
     if write is None:
         return False
     request_type, check = REQUESTS[kind]
@@ -60,7 +61,10 @@ def is_read_as_by_protobuf(kind, data):
         return True
     for ours, theirs in zip(write.compares, request.compare, strict=True):
         assert not theirs.range_end
-        for name in ("key", "result", "target", *OPERANDS):
+        operands = {name: getattr(theirs, name) for name in OPERANDS}
+        assert ours.operand == operands.pop(OPERANDS[theirs.target])
+        assert not any(operands.values())
+        for name in ("key", "result", "target"):
             assert getattr(ours, name) == getattr(theirs, name)
     for ours, theirs in zip(
         [*write.success, None, *write.failure], [*request.success, None, *request.failure], strict=True
@@ -112,8 +116,8 @@ def test_the_updates_of_kubernetes_are_read(revision, value_bytes):
 
 def test_a_transaction_of_very_many_operations_is_not_read():
     puts = [op_put(b"%d" % number) for number in range(OPERATIONS_MAX + 1)]
-    assert key_write(Kind.TXN, txn(*puts[1:]).SerializeToString()).operations == OPERATIONS_MAX
-    assert key_write(Kind.TXN, txn(*puts).SerializeToString()) is None
+    assert parse_single_key_write(Kind.TXN, txn(*puts[1:]).SerializeToString()).size == OPERATIONS_MAX
+    assert parse_single_key_write(Kind.TXN, txn(*puts).SerializeToString()) is None
     with pytest.raises(Status, match=TOO_MANY_OPERATIONS[1]):
         check_command(Kind.TXN, txn(*puts[:129]).SerializeToString())
 

@@ -1,4 +1,4 @@
-"""Rows of versions are made in several ways, and are the same each time."""
+"""The hand-written encoding of version rows matches protobuf's."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -9,12 +9,9 @@ from raftd.kv.schema.version_rows import (
     NO_PLACE,
     change_of,
     delete_rows,
-    first_rows,
-    not_live,
+    key_value_of,
     parsed,
-    place_in,
     put_row,
-    put_rows,
 )
 from raftd.shared.pb.kv_pb2 import KeyValue
 
@@ -23,45 +20,14 @@ VALUES = st.binary(max_size=3) | st.sampled_from([b"v" * 200, b"v" * (1 << 14)])
 REVISIONS = st.integers(1, 1 << 30)
 
 
-@given(
-    puts=st.lists(st.tuples(KEYS, VALUES, REVISIONS), min_size=1, max_size=5),
-    lease=st.sampled_from([0, 1, -1, 1 << 62]),
-)
-def test_first_versions_together_are_those_made_alone(
-    puts: list[tuple[bytes, bytes, int]], lease: int
-) -> None:
-    rows = first_rows(*zip(*puts, strict=True), lease)
-    assert rows == [
-        put_row(NO_PLACE, key, value, revision, revision, 1, lease) for key, value, revision in puts
-    ]
-    for row, (key, value, revision) in zip(rows, puts, strict=True):
-        assert change_of(row) == CREATED
-        assert parsed(row) == KeyValue(
-            key=key, value=value, create_revision=revision, mod_revision=revision, version=1, lease=lease
-        )
-
-
-@given(
-    puts=st.lists(
-        st.tuples(
-            REVISIONS.map(not_live)
-            | st.tuples(REVISIONS, REVISIONS, st.integers(0, 3), REVISIONS, st.just(0)),
-            KEYS,
-            VALUES,
-            REVISIONS,
-        ),
-        min_size=1,
-        max_size=5,
-    ),
-    lease=st.sampled_from([0, 1, -1]),
-)
-def test_rows_made_together_are_those_made_alone(
-    puts: list[tuple[tuple[int, int, int, int, int], bytes, bytes, int]], lease: int
-) -> None:
-    assert put_rows(*zip(*puts, strict=True), lease) == [
-        put_row(place_in(before), key, value, before[0], revision, before[3] + 1, lease)
-        for before, key, value, revision in puts
-    ]
+@given(KEYS, VALUES, REVISIONS, REVISIONS, st.just(1) | REVISIONS, st.sampled_from([0, 1, -1, 1 << 62]))
+def test_a_put_is_encoded_as_by_protobuf(key, value, created, revision, version, lease):
+    row = put_row(NO_PLACE, key, value, created, revision, version, lease)
+    expected = KeyValue(
+        key=key, value=value, create_revision=created, mod_revision=revision, version=version, lease=lease
+    )
+    assert key_value_of(row) == expected.SerializeToString()
+    assert (change_of(row) == CREATED) == (version == 1)
 
 
 @given(keys=st.lists(KEYS, min_size=1, max_size=3), revision=REVISIONS)

@@ -4,7 +4,7 @@ While a node leads, nobody else can write. So it knows the state after its last 
 committed, and what the next commands will come to: their results are ready when a majority has the entry, and
 the log carries the outcome in place of the commands (`raftd.kv.schema.write_set`).
 
-Decided are commands that write and read single keys, and succeed (`raftd.kv.evaluate.evaluation`). All others
+Decided are commands that write and read single keys, and succeed (`raftd.kv.evaluate.on_leader`). All others
 (ranges, leases, compactions, refusals) are executed when they are applied, by `raftd.kv.apply`. Until then
 the state is not known, unless they change no key, and the commands behind them are executed, too.
 """
@@ -12,11 +12,11 @@ the state is not known, unless they change no key, and the commands behind them 
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from raftd.kv.apply import MISTAKES
+from raftd.kv.apply import BUGS
 from raftd.kv.auth.authorization import Authorizer
 from raftd.kv.auth.policy import Policy
-from raftd.kv.evaluate.evaluation import decide_commands
 from raftd.kv.evaluate.leader_cache import LeaderCache
+from raftd.kv.evaluate.on_leader import evaluate_group
 from raftd.kv.limits import Limits
 from raftd.kv.schema.log_entry import Applied, Group, Kind
 from raftd.kv.schema.write_set import WriteSet
@@ -52,7 +52,7 @@ class Evaluator:
         self.policy = policy or Policy()
         """That of the last entry that was applied. A change of it has to be applied before anything else is
         decided."""
-        self.mistakes: list[str] = []
+        self.bugs: list[str] = []
         """Tracebacks of commands that are executed because of a mistake in deciding them."""
         self._limits = limits
         self._is_in_office = False
@@ -177,7 +177,7 @@ class Evaluator:
             return None
         if self.policy.enabled and not self._permits(group, user):
             return None
-        decided = decide_commands(group, self.latest, self.revision, self.mistakes)
+        decided = evaluate_group(group, self.latest, self.revision, self.bugs)
         if decided is not None:
             self.revision += decided.revisions
         return decided
@@ -188,7 +188,7 @@ class Evaluator:
         try:
             for command in zip(group.kinds, group.keys, group.requests, strict=True):
                 rights.check_command(*command)
-        except (Status, *MISTAKES):  # whoever executes it says what is wrong
+        except (Status, *BUGS):  # whoever executes it says what is wrong
             return False
         return True
 

@@ -15,65 +15,19 @@ from raftd.kv.mvcc.store import View
 from raftd.kv.schema.lease_rows import LeaseChange
 from raftd.kv.schema.version_rows import (
     DELETED,
-    NO_PLACE,
+    Version,
     change_of,
     key_of,
-    key_value_of,
     main_and_sub,
     parsed,
-    put_row,
+    version_of,
 )
-from raftd.shared.pb import kv_pb2
+from raftd.kv.schema.write_set import Change
 
 VERSIONS_KEPT: Final = 32_768
 VALUES_KEPT_BYTES: Final = 16 * 1024 * 1024
 """With more of either, versions that the last commit has are forgotten."""
 LEASES_KEPT: Final = 8192
-
-
-class Change:
-    """A put; without a value, a deletion."""
-
-    __slots__ = ("key", "lease", "revision", "value")
-
-    def __init__(self, key: bytes, revision: int, value: bytes | None, lease: int = 0) -> None:
-        self.key = key
-        self.revision = revision
-        self.value = value
-        self.lease = lease
-
-
-class Version:
-    """The live version of a key. All numbers are 0 if there is none; after a deletion `mod_revision` is that
-    of the deletion."""
-
-    __slots__ = ("create_revision", "lease", "mod_revision", "value", "version")
-
-    def __init__(
-        self,
-        create_revision: int = 0,
-        mod_revision: int = 0,
-        version: int = 0,
-        value: bytes = b"",
-        lease: int = 0,
-    ) -> None:
-        self.create_revision = create_revision
-        self.mod_revision = mod_revision
-        self.version = version
-        self.value = value
-        self.lease = lease
-
-    def after_put(self, put: Change) -> "Version":
-        created = self.create_revision if self.version else put.revision
-        return Version(created, put.revision, self.version + 1, put.value or b"", put.lease)
-
-    def key_value(self, key: bytes) -> bytes:
-        """Return the serialized KeyValue."""
-        row = put_row(
-            NO_PLACE, key, self.value, self.create_revision, self.mod_revision, self.version, self.lease
-        )
-        key_value: bytes = key_value_of(row)
-        return key_value
 
 
 _ABSENT: Final = Version()
@@ -148,7 +102,7 @@ class LeaderCache:
 
     # Changes.
 
-    def note(self, changes: list[Change]) -> None:
+    def add(self, changes: list[Change]) -> None:
         """Take over what a command is decided to change."""
         self._changes += changes
 
@@ -169,7 +123,7 @@ class LeaderCache:
                     main, _ = main_and_sub(place)
                     self._versions[key] = Version(mod_revision=main)
                 else:
-                    self._keep(key, _version_of(parsed(row)))
+                    self._keep(key, version_of(parsed(row)))
 
     def learn_leases(self, index: int, changes: Iterable[LeaseChange]) -> None:
         """Take over which leases the entry at `index` has granted and revoked."""
@@ -205,10 +159,10 @@ class LeaderCache:
         version = self._versions.get(key)
         if version is None:
             key_value = self._committed().get(key)
-            version = _ABSENT if key_value is None else _version_of(key_value)
+            version = _ABSENT if key_value is None else version_of(key_value)
             for put in self._puts_over_unknown.pop(key, ()):
                 if put.revision > version.mod_revision:  # the commit may have some of them
-                    version = version.after_put(put)
+                    version = _after_put(version, put)
             self._keep(key, version)
         return version
 
@@ -229,7 +183,7 @@ class LeaderCache:
             if change.value is None:
                 self._versions[change.key] = Version(mod_revision=change.revision)
             elif (known := self._versions.get(change.key)) is not None:
-                self._keep(change.key, known.after_put(change))
+                self._keep(change.key, _after_put(known, change))
             else:
                 self._puts_over_unknown.setdefault(change.key, []).append(change)
                 self._values_bytes += len(change.value)
@@ -254,11 +208,6 @@ class LeaderCache:
         self._values_max_bytes = max(VALUES_KEPT_BYTES, 2 * self._values_bytes)
 
 
-def _version_of(key_value: kv_pb2.KeyValue) -> Version:
-    return Version(
-        key_value.create_revision,
-        key_value.mod_revision,
-        key_value.version,
-        key_value.value,
-        key_value.lease,
-    )
+def _after_put(version: Version, put: Change) -> Version:
+    created = version.create_revision if version.version else put.revision
+    return Version(created, put.revision, version.version + 1, put.value or b"", put.lease)

@@ -8,6 +8,7 @@ order of their numbers, and numbers that are not negative. Everything else is le
 
 from typing import Final
 
+from raftd.kv.evaluate.operations import DELETE, PUT, RANGE, Compare, Operation, Txn
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.session_stream.kinds import Kind
 
@@ -15,17 +16,11 @@ OPERATIONS_MAX: Final = 256
 """A transaction with more compares, or more operations in a branch, is not read: the leader's Trio thread has
 other work."""
 
-# The fields of `RequestOp`, and likewise of `ResponseOp`.
-GET: Final = 1
-PUT: Final = 2
-DELETE: Final = 3
-
 _LAST_RESULT: Final[int] = rpc_pb2.Compare.NOT_EQUAL
-_VERSION: Final[int] = rpc_pb2.Compare.VERSION
-_CREATE: Final[int] = rpc_pb2.Compare.CREATE
-_MOD: Final[int] = rpc_pb2.Compare.MOD
 _VALUE: Final[int] = rpc_pb2.Compare.VALUE
-_LEASE: Final[int] = rpc_pb2.Compare.LEASE
+_LAST_TARGET: Final[int] = rpc_pb2.Compare.LEASE
+_FIRST_OPERAND_FIELD: Final = 4
+"""The operand fields of Compare are in the order of its targets."""
 _KIND_PUT: Final = int(Kind.PUT)
 _KIND_DELETE: Final = int(Kind.DELETE_RANGE)
 _KIND_TXN: Final = int(Kind.TXN)
@@ -89,84 +84,42 @@ class _Fields:
         return value
 
 
-class Compare:
-    """etcd's Compare of one key. The operands of other targets are 0 or empty."""
-
-    version = 0
-    create_revision = 0
-    mod_revision = 0
-    lease = 0
-    value = b""
-
-    def __init__(self, fields: _Fields) -> None:
-        self.result = fields.number(1)
-        self.target = fields.number(2)
-        self.key = fields.string(3)
-        if not self.key or self.result > _LAST_RESULT:
-            raise _Unusual
-        if self.target == _VERSION:
-            self.version = fields.number(4)
-        elif self.target == _CREATE:
-            self.create_revision = fields.number(5)
-        elif self.target == _MOD:
-            self.mod_revision = fields.number(6)
-        elif self.target == _VALUE:
-            self.value = fields.string(7)
-        elif self.target == _LEASE:
-            self.lease = fields.number(8)
-        else:
-            raise _Unusual
+def _compare(fields: _Fields) -> Compare:
+    result, target, key = fields.number(1), fields.number(2), fields.string(3)
+    if not key or result > _LAST_RESULT or target > _LAST_TARGET:
+        raise _Unusual
+    field = _FIRST_OPERAND_FIELD + target
+    return Compare(
+        result, target, fields.string(field) if target == _VALUE else fields.number(field), key, b""
+    )
 
 
-class Operation:
-    """A GET, PUT or DELETE of one key, with the fields of etcd's request."""
-
-    value = b""
-    lease = 0
-    prev_kv = False
-    ignore_value = False
-    ignore_lease = False
-
-    def __init__(self, kind: int, fields: _Fields) -> None:
-        self.kind = kind
-        self.key = fields.string(1)
-        if kind == PUT:
-            self.value = fields.string(2)
-            self.lease = fields.number(3)
-            self.prev_kv = fields.number(4) > 0
-            self.ignore_value = fields.number(5) > 0
-            self.ignore_lease = fields.number(6) > 0
-        elif kind == DELETE:
-            self.prev_kv = fields.number(3) > 0
-        else:
-            fields.number(7)  # `serializable` means nothing in a write
-        if not self.key or (self.ignore_value and self.value) or (self.ignore_lease and self.lease):
-            raise _Unusual
+def _operation(kind: int, fields: _Fields) -> Operation:
+    it = Operation(kind, fields.string(1))
+    if kind == PUT:
+        it.value = fields.string(2)
+        it.lease = fields.number(3)
+        it.prev_kv = fields.number(4) > 0
+        it.ignore_value = fields.number(5) > 0
+        it.ignore_lease = fields.number(6) > 0
+    elif kind == DELETE:
+        it.prev_kv = fields.number(3) > 0
+    else:
+        fields.number(7)  # `serializable` has no effect in a write
+    if not it.key or (it.ignore_value and it.value) or (it.ignore_lease and it.lease):
+        raise _Unusual
+    return it
 
 
-class KeyWrite:
-    """A transaction; or one operation alone, which is `success`."""
-
-    def __init__(self, compares: list[Compare], success: list[Operation], failure: list[Operation]) -> None:
-        self.compares = compares
-        self.success = success
-        self.failure = failure
-
-    @property
-    def operations(self) -> int:
-        """The number that etcd's --max-txn-ops bounds."""
-        return max(len(self.compares), len(self.success), len(self.failure))
-
-
-def key_write(kind: int, request: bytes) -> KeyWrite | None:
+def parse_single_key_write(kind: int, request: bytes) -> Txn | None:
     """Return what a command asks for, if it is a valid write of single keys; its size is not checked. None
     says nothing about the command."""
     fields = _Fields(request)
     try:
         if kind == _KIND_TXN:
-            write = KeyWrite(_compares(fields), _branch(fields, 2), _branch(fields, 3))
+            write = Txn(_compares(fields), _branch(fields, 2), _branch(fields, 3))
         elif kind in (_KIND_PUT, _KIND_DELETE):
-            write = KeyWrite([], [Operation(PUT if kind == _KIND_PUT else DELETE, fields)], [])
+            write = Txn([], [_operation(PUT if kind == _KIND_PUT else DELETE, fields)], [])
         else:
             return None
         fields.leave(0)
@@ -179,7 +132,7 @@ def _compares(fields: _Fields) -> list[Compare]:
     compares: list[Compare] = []
     while fields.has(1) and len(compares) < OPERATIONS_MAX:
         request_end = fields.enter()
-        compares.append(Compare(fields))
+        compares.append(_compare(fields))
         fields.leave(request_end)
     return compares
 
@@ -188,15 +141,15 @@ def _branch(fields: _Fields, field: int) -> list[Operation]:
     operations: list[Operation] = []
     while fields.has(field) and len(operations) < OPERATIONS_MAX:
         request_end = fields.enter()
-        kind = PUT if fields.has(PUT) else GET if fields.has(GET) else DELETE
+        kind = PUT if fields.has(PUT) else RANGE if fields.has(RANGE) else DELETE
         if not fields.has(kind):
             raise _Unusual
         operation_end = fields.enter()
-        operations.append(Operation(kind, fields))
+        operations.append(_operation(kind, fields))
         fields.leave(operation_end)
         fields.leave(request_end)
     if len(operations) > 1:
-        changed = [operation.key for operation in operations if operation.kind != GET]
+        changed = [operation.key for operation in operations if operation.kind != RANGE]
         if len(set(changed)) < len(changed):
             raise _Unusual  # etcd refuses that, unless both are deletes
     return operations

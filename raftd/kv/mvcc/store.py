@@ -18,7 +18,7 @@ while it lives.
 
 import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from itertools import chain, compress, groupby, islice, starmap
+from itertools import chain, compress, groupby, islice
 from operator import itemgetter
 from typing import Final, cast
 
@@ -33,7 +33,6 @@ from raftd.kv.schema.lease_rows import (
     Lease,
     all_leases,
     attach,
-    attach_all,
     attached,
     attached_from,
     detach,
@@ -48,19 +47,17 @@ from raftd.kv.schema.version_rows import (
     REVISIONS,
     Live,
     change_of,
-    first_rows,
     in_reply,
     key_of,
     key_value_of,
-    not_live,
     parsed,
     place_in,
     place_of,
     places_in,
     previous_of,
-    put_rows,
+    put_row,
 )
-from raftd.kv.schema.write_set import Changes
+from raftd.kv.schema.write_set import Change, WriteBatch
 from raftd.shared.errors import COMPACTED, FUTURE_REVISION, Status
 from raftd.shared.etcd.key_ranges import KeyRange, range_of, range_with
 from raftd.shared.pb import kv_pb2
@@ -378,11 +375,6 @@ class MvccStore(View):
         return self._state.revision + (1 if self._changes else 0)
 
     @property
-    def revision_of_changes(self) -> int:
-        """The revision that the present write transaction has, or will have."""
-        return self._state.revision + 1
-
-    @property
     def has_changes(self) -> bool:
         return self._changes > 0
 
@@ -399,37 +391,35 @@ class MvccStore(View):
             self._changes = 0
             self._ended_versions = len(self._new_versions)
 
-    def put(self, key: bytes, value: bytes, lease: int) -> int:
-        """Write a version of `key` and return its revision."""
-        self.put_together((key,), (value,), lease)
-        return self.revision
-
-    def put_together(self, keys: Sequence[bytes], values: Sequence[bytes], lease: int = 0) -> None:
-        """Write versions of these keys in the present write transaction."""
-        revision, first = self._state.revision + 1, self._changes
-        self._write(keys, values, lease, [(revision, sub) for sub in range(first, first + len(keys))])
-        self._changes += len(keys)
-
-    def write(self, changes: Changes) -> None:
-        """Write changes that are decided, each at its place. A value of None deletes a live key."""
+    def write_batch(self, batch: WriteBatch) -> None:
+        """Write the write sets of whole commands, and advance the revision."""
         assert not self._changes
-        if None in changes.values or any(changes.leases):
-            end = 0
-            for (is_deletion, lease), run in groupby(
-                [(value is None, lease) for value, lease in zip(changes.values, changes.leases, strict=True)]
-            ):
-                start, end = end, end + len(list(run))
-                keys, places = changes.keys[start:end], changes.places[start:end]
-                if is_deletion:
-                    self._delete_decided(keys, places)
-                else:
-                    self._write(keys, cast(list[bytes], changes.values[start:end]), lease, places)
-        else:
-            self._write(changes.keys, cast(list[bytes], changes.values), 0, changes.places)
-        self._state.revision += changes.revisions
+        self._write(batch.keys, batch.values, batch.leases, batch.places)
+        self._state.revision += batch.revisions
         self._ended_versions = len(self._new_versions)
 
-    def _delete_decided(self, keys: Sequence[bytes], places: Sequence[tuple[int, int]]) -> None:
+    def write_in_revision(self, changes: Sequence[Change]) -> None:
+        """Write changes of the current command, at its next sub-revisions."""
+        places = [(it.revision, sub) for sub, it in enumerate(changes, self._changes)]
+        self._write(
+            [it.key for it in changes], [it.value for it in changes], [it.lease for it in changes], places
+        )
+        self._changes += len(changes)
+
+    def _write(
+        self, keys: list[bytes], values: list[bytes | None], leases: list[int], places: list[tuple[int, int]]
+    ) -> None:
+        """Write changes in order, each at its revision and sub-revision. A value of None deletes the key."""
+        end = 0
+        for is_delete, run in groupby([value is None for value in values]):
+            start, end = end, end + len(list(run))
+            if is_delete:
+                self._write_deletes(keys[start:end], places[start:end])
+            else:
+                puts = cast(list[bytes], values[start:end])
+                self._write_puts(keys[start:end], puts, leases[start:end], places[start:end])
+
+    def _write_deletes(self, keys: Sequence[bytes], places: Sequence[tuple[int, int]]) -> None:
         physicals = key_encoding.places(self._transaction, keys, self._state)
         lives = self._transaction.get_all(KEYS, physicals)
         if None in lives:
@@ -439,69 +429,32 @@ class MvccStore(View):
             physicals, lives = list(compress(physicals, found)), list(compress(lives, found))
         self._insert_versions(delete_live(self._transaction, physicals, lives, keys, places))
 
-    def _write(
-        self, keys: Sequence[bytes], values: Sequence[bytes], lease: int, changes: Sequence[tuple[int, int]]
+    def _write_puts(
+        self, keys: list[bytes], values: list[bytes], leases: list[int], places: list[tuple[int, int]]
     ) -> None:
-        """Write versions one after another; `changes` has the main revision and the sub-revision of each."""
-        transaction, state = self._transaction, self._state
-        rows = key_encoding.places(transaction, keys, state)
+        transaction = self._transaction
+        rows = key_encoding.places(transaction, keys, self._state)
         live = dict(zip(rows, transaction.get_all(KEYS, rows), strict=True))
         created = [row for row, before in live.items() if before is None]
-        if len(created) == len(keys):
-            self._create(rows, keys, values, lease, changes)
-            return
-        replaced: list[Live] = []
-        for (revision, sub), row in zip(changes, rows, strict=True):
-            # A key may be there twice.
-            before = live[row] or not_live(revision)
-            create_revision, _, _, version, _ = before
-            replaced.append(before)
+        versions: dict[bytes, bytes] = {}
+        anchors: dict[bytes, tuple[()]] = {}
+        for row, key, value, lease, (revision, sub) in zip(rows, keys, values, leases, places, strict=True):
+            # `live` is updated as we go, because a key may be put twice.
+            create_revision, old_revision, old_sub, version, old_lease = live[row] or (revision, 0, 0, 0, 0)
             live[row] = (create_revision, revision, sub, version + 1, lease)
-        places = list(starmap(place_of, changes))
-        revisions = [revision for revision, _ in changes]
+            place, previous = place_of(revision, sub), place_of(old_revision, old_sub)
+            versions[place] = put_row(previous, key, value, create_revision, revision, version + 1, lease)
+            if (version + 1) % ANCHOR_INTERVAL == 0:
+                anchors[row + place] = ()
+            if old_lease and old_lease != lease:
+                detach(transaction, old_lease, row)
+            if lease and old_lease != lease:
+                attach(transaction, lease, row)
         if created:
             transaction.insert_all(KEYS, {row: live.pop(row) for row in created})
         transaction.put_all(KEYS, live)
-        new = put_rows(replaced, keys, values, revisions, lease)
-        self._insert_versions(dict(zip(places, new, strict=True)))
-        anchors = {
-            row + place: ()
-            for row, place, (_, _, _, version, _) in zip(rows, places, replaced, strict=True)
-            if (version + 1) % ANCHOR_INTERVAL == 0
-        }
+        self._insert_versions(versions)
         transaction.insert_all(HISTORY, anchors)
-        self._attach(rows, replaced, lease)
-
-    def _attach(self, rows: Sequence[bytes], replaced: Sequence[Live], lease: int) -> None:
-        """Attach keys to the lease of their new versions, and detach them from those of the versions
-        before."""
-        for row, (_, _, _, _, old_lease) in zip(rows, replaced, strict=True):
-            if old_lease != lease:
-                if old_lease:
-                    detach(self._transaction, old_lease, row)
-                if lease:
-                    attach(self._transaction, lease, row)
-
-    def _create(
-        self,
-        rows: Sequence[bytes],
-        keys: Sequence[bytes],
-        values: Sequence[bytes],
-        lease: int,
-        changes: Sequence[tuple[int, int]],
-    ) -> None:
-        """Write the first versions of different keys, given with their rows in `keys`. A key takes 1.5 µs
-        here, and 2.5 by the way of all puts."""
-        revisions = [revision for revision, _ in changes]
-        live = {
-            row: (revision, revision, sub, 1, lease)
-            for row, (revision, sub) in zip(rows, changes, strict=True)
-        }
-        self._transaction.insert_all(KEYS, live)
-        if lease:
-            attach_all(self._transaction, lease, rows)
-        places = [place_of(revision, sub) for revision, sub in changes]
-        self._insert_versions(dict(zip(places, first_rows(keys, values, revisions, lease), strict=True)))
 
     def _insert_versions(self, versions: dict[bytes, bytes]) -> None:
         self._transaction.insert_all(REVISIONS, versions)
@@ -543,7 +496,7 @@ class MvccStore(View):
         assert not self._changes
         if len(self._state.deletions) == DELETIONS_UNDER_WAY_MAX:
             finish_oldest(self._tables, self._state)
-        bounds = self.revision_of_changes, 0, *key_encoding.bounds(*keys)
+        bounds = self._state.revision + 1, 0, *key_encoding.bounds(*keys)
         deletion = LeaseTombstone(*bounds, lease_id) if lease_id else RangeTombstone(*bounds)
         self._state.deletions = (*self._state.deletions, deletion.row())
         self._changes = count

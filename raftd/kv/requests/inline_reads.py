@@ -5,9 +5,9 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from raftd.kv.evaluate.on_apply import execute_read_txn
 from raftd.kv.mvcc.store import View
 from raftd.kv.requests.ranges import KEYS_READ_TO_COUNT, execute_range, is_by_key
-from raftd.kv.requests.txn import execute_read_txn
 from raftd.shared.errors import REPLY_TOO_LARGE, Status
 from raftd.shared.pb import rpc_pb2
 

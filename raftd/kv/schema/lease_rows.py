@@ -71,11 +71,6 @@ def attach(transaction: Transaction, lease_id: int, physical: bytes) -> None:
     transaction.put(LEASE_KEYS, lease_key(lease_id) + physical, ())
 
 
-def attach_all(transaction: Transaction, lease_id: int, physicals: Sequence[bytes]) -> None:
-    """Attach keys that have no lease."""
-    transaction.insert_all(LEASE_KEYS, dict.fromkeys(map(lease_key(lease_id).__add__, physicals), ()))
-
-
 def detach(transaction: Transaction, lease_id: int, physical: bytes) -> None:
     there = transaction.delete(LEASE_KEYS, lease_key(lease_id) + physical)
     assert there, f"lease {lease_id} lacks {physical.hex()}"

@@ -161,7 +161,7 @@ class Applied:
     that."""
     lease_changes: Sequence[LeaseChange]
     """Changes in order: one entry may grant, revoke and grant the same lease again."""
-    mistakes: Sequence[str] = ()
+    bugs: Sequence[str] = ()
     """Tracebacks of commands that changed nothing because of a mistake in this program."""
     highest_numbers: Sequence[int] = ()
     """For each group of commands: the highest number that its session has used, -1 if there is no session, or

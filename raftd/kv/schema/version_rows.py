@@ -8,7 +8,6 @@ revision and sub-revision.
 """
 
 from collections.abc import Sequence
-from contextlib import suppress
 from operator import itemgetter
 from struct import Struct
 from typing import Final
@@ -87,81 +86,10 @@ def put_row(
     )
 
 
-def put_rows(
-    before: Sequence[Live],
-    keys: Sequence[bytes],
-    values: Sequence[bytes],
-    revisions: Sequence[int],
-    lease: int,
-) -> list[bytes]:
-    """Return the rows of puts, as `put_row` would make them. `before` are the live versions that they
-    replace; that of a new key is `not_live`."""
-    if all(values):
-        with suppress(IndexError):  # a number that the tables of varints lack
-            return _usual_rows(before, keys, values, revisions, _lease_field(lease))
-    return [
-        put_row(place_of(main, sub), key, value, create_revision, revision, version + 1, lease)
-        for (create_revision, main, sub, version, _), key, value, revision in zip(
-            before, keys, values, revisions, strict=True
-        )
-    ]
-
-
-def _usual_rows(
-    before: Sequence[Live],
-    keys: Sequence[bytes],
-    values: Sequence[bytes],
-    revisions: Sequence[int],
-    attachment: bytes,
-) -> list[bytes]:
-    """Return the rows of puts whose values are not empty. Written out, because with `put_row` a put takes 4.3
-    instead of 2.4 µs. Raises IndexError for numbers of more than 28 bits, or 14 for some."""
-    created = _varints([create_revision for create_revision, _, _, _, _ in before])
-    return [
-        b"%b%c\x0a%b%b\x10%b\x18%b\x20%b\x2a%b%b%b"
-        % (
-            *(place_of(main, sub), UPDATED if version else CREATED, _SHORT[len(key)], key),
-            *(create_revision, revision, _SHORT[version + 1], _SHORT[len(value)], value, attachment),
-        )
-        for (_, main, sub, version, _), key, value, create_revision, revision in zip(
-            before, keys, values, created, _varints(revisions), strict=True
-        )
-    ]
-
-
-def not_live(revision: int) -> Live:
-    """Return what a put at this revision finds in place of the live version of a new key."""
-    return revision, 0, 0, 0, 0
-
-
-def _varints(values: Sequence[int]) -> list[bytes]:
-    """Return `varint` of numbers of up to 28 bits. Raises IndexError."""
-    return [_SHORT[it] if it <= _MASK else _LOW[it & _MASK] + _SHORT[it >> 14] for it in values]
-
-
 def _lease_field(lease: int) -> bytes:
     return b"\x30" + varint(lease & _UNSIGNED) if lease else b""
 
 
-def first_rows(
-    keys: Sequence[bytes], values: Sequence[bytes], revisions: Sequence[int], lease: int
-) -> list[bytes]:
-    """Return the rows of puts that create their keys, as `put_row` would make them."""
-    if not all(values) or max(map(len, values)) > _MASK or max(map(len, keys)) > _MASK:
-        return [
-            put_row(NO_PLACE, key, value, revision, revision, 1, lease)
-            for key, value, revision in zip(keys, values, revisions, strict=True)
-        ]
-    # The puts of a transaction share their revision.
-    numbers = {it: b"\x10%b\x18%b\x20\x01\x2a" % (varint(it), varint(it)) for it in set(revisions)}
-    attachment = _lease_field(lease)
-    return [
-        b"".join((_CREATION, _SHORT[len(key)], key, numbers[revision], _SHORT[len(value)], value, attachment))
-        for key, value, revision in zip(keys, values, revisions, strict=True)
-    ]
-
-
-_CREATION: Final = NO_PLACE + bytes((CREATED,)) + b"\x0a"
 _DELETION: Final = bytes((DELETED,)) + b"\x0a"
 
 
@@ -234,3 +162,42 @@ def size_bytes(row: bytes) -> int:
 def in_reply(key_values: Sequence[bytes]) -> list[bytes]:
     """Return serialized KeyValues as elements of `RangeResponse.kvs`."""
     return [b"\x12" + varint(len(key_value)) + key_value for key_value in key_values]
+
+
+class Version:
+    """The live version of a key. All numbers are 0 if there is none; after a deletion `mod_revision` is that
+    of the deletion."""
+
+    __slots__ = ("create_revision", "lease", "mod_revision", "value", "version")
+
+    def __init__(
+        self,
+        create_revision: int = 0,
+        mod_revision: int = 0,
+        version: int = 0,
+        value: bytes = b"",
+        lease: int = 0,
+    ) -> None:
+        self.create_revision = create_revision
+        self.mod_revision = mod_revision
+        self.version = version
+        self.value = value
+        self.lease = lease
+
+    def key_value(self, key: bytes) -> bytes:
+        """Return the serialized KeyValue."""
+        row = put_row(
+            NO_PLACE, key, self.value, self.create_revision, self.mod_revision, self.version, self.lease
+        )
+        key_value: bytes = key_value_of(row)
+        return key_value
+
+
+def version_of(key_value: kv_pb2.KeyValue) -> Version:
+    return Version(
+        key_value.create_revision,
+        key_value.mod_revision,
+        key_value.version,
+        key_value.value,
+        key_value.lease,
+    )

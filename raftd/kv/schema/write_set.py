@@ -22,6 +22,18 @@ def one_by_one(results: GroupResults) -> Sequence[ResultFields]:
     return results.results() if isinstance(results, Written) else results
 
 
+class Change:
+    """A put; without a value, a deletion."""
+
+    __slots__ = ("key", "lease", "revision", "value")
+
+    def __init__(self, key: bytes, revision: int, value: bytes | None, lease: int = 0) -> None:
+        self.key = key
+        self.revision = revision
+        self.value = value
+        self.lease = lease
+
+
 class WriteSet(NamedTuple):
     """Commands, in order, column by column, and their changes, likewise. A column that says nothing is
     empty, as most are: a put of a key and a value needs three."""
@@ -94,7 +106,7 @@ class WriteSet(NamedTuple):
         ]
 
 
-class Changes:
+class WriteBatch:
     """The changes of successive groups, column by column, and the number of revisions that they make."""
 
     def __init__(self) -> None:

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Any
 
+from raftd.kv.evaluate.operations import Compare, Operation
 from raftd.kv.limits import Limits
 from raftd.kv.mvcc.store import MvccStore, interval
 from raftd.kv.requests.ranges import values_read
@@ -21,7 +22,7 @@ from raftd.shared.etcd.key_ranges import KeyRange
 from raftd.shared.pb import rpc_pb2
 
 
-class Budget:
+class ReadBudget:
     """Counts everything that a transaction will read, in order. The methods raise Status when it may be too
     much in total.
 
@@ -41,7 +42,7 @@ class Budget:
         self._put_bytes = 0
         self._deleted = 0.0
 
-    def compare(self, compare: rpc_pb2.Compare) -> None:
+    def compare(self, compare: Compare) -> None:
         self._look(compare.key, compare.range_end)
 
     def range(self, request: rpc_pb2.RangeRequest) -> None:
@@ -50,7 +51,7 @@ class Budget:
         self._pay_for_puts(interval(request.key, request.range_end), request.key, values)
         self._look(request.key, request.range_end, request.revision, values and values + self._deleted)
 
-    def put(self, request: rpc_pb2.PutRequest) -> None:
+    def put(self, request: Operation) -> None:
         if request.prev_kv or request.ignore_value or request.ignore_lease:
             self._look(request.key, b"")
         if request.key not in self._put:
@@ -58,7 +59,7 @@ class Budget:
         self._put[request.key] = len(request.key) + len(request.value)
         self._put_bytes += len(request.key) + len(request.value)
 
-    def delete_range(self, request: rpc_pb2.DeleteRangeRequest) -> None:
+    def delete_range(self, request: Operation) -> None:
         """Count a delete. The rows that it removes are not counted, because that happens once; the reply is,
         and a second range that goes over the same rows again."""
         if request.prev_kv or (request.range_end and self._deleted == math.inf):

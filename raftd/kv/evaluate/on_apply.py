@@ -1,0 +1,123 @@
+"""Evaluates commands against the tables: writes that the leader could not evaluate, and read-only
+transactions."""
+
+import math
+from collections.abc import Iterable
+
+from raftd.kv.evaluate.operations import DELETE, PUT, Compare, Operation, txn_of
+from raftd.kv.evaluate.read_budget import ReadBudget
+from raftd.kv.evaluate.rules import KeySpace, evaluate_txn, evaluate_write, holds
+from raftd.kv.limits import Limits
+from raftd.kv.mvcc.store import MvccStore, View
+from raftd.kv.requests.ranges import execute_range
+from raftd.kv.schema.version_rows import Version, version_of
+from raftd.shared.errors import COMPACTED, FUTURE_REVISION, Status
+from raftd.shared.pb import rpc_pb2
+from raftd.shared.session_stream.fast_codec import header_only
+
+
+def apply_write(store: MvccStore, operation: Operation, limits: Limits) -> bytes:
+    """Apply a standalone put or delete and return its reply. Raises Status, with nothing written."""
+    keys = _StoreKeySpace(store, limits, limits.keys_deleted_at_once)
+    fields = evaluate_write(operation, keys)
+    keys.write_pending()
+    return header_only(keys.revision) + fields
+
+
+def apply_txn(store: MvccStore, request: rpc_pb2.TxnRequest, limits: Limits) -> bytes:
+    """Apply a validated transaction and return its reply. Raises Status, with nothing written."""
+    # A range tombstone takes a revision of its own, so a transaction deletes eagerly.
+    keys = _StoreKeySpace(store, limits, math.inf)
+    reply = evaluate_txn(txn_of(request), keys)
+    keys.write_pending()
+    return b"".join(reply)
+
+
+def execute_read_txn(
+    view: View, request: rpc_pb2.TxnRequest, bytes_max: float, expected_bytes_max: float
+) -> list[bytes]:
+    """Return the reply to a read-only transaction, in chunks. The limits are those of `execute_range`, for
+    all its ranges together. Raises Status."""
+    return evaluate_txn(txn_of(request), _ViewKeySpace(view, bytes_max, expected_bytes_max))
+
+
+class _ViewKeySpace(KeySpace):
+    """The part of `KeySpace` that read-only transactions need."""
+
+    def __init__(self, view: View, bytes_max: float, expected_bytes_max: float) -> None:
+        super().__init__(view.revision)
+        self._view = view
+        self._bytes_left = bytes_max
+        self._expected_bytes_left = expected_bytes_max
+
+    def holds(self, compare: Compare) -> bool:
+        key_values = self._view.key_values(compare.key, compare.range_end)
+        return holds(compare, next(key_values, None)) and all(holds(compare, it) for it in key_values)
+
+    def admit(self, operations: list[Operation]) -> None:
+        for operation in operations:
+            revision = 0 if operation.request is None else operation.request.revision
+            if revision > self._view.revision:
+                raise Status(*FUTURE_REVISION)
+            # Unlike a standalone Range, this also refuses revisions below -1, "never compacted".
+            if revision != 0 and revision < self._view.compacted_revision:
+                raise Status(*COMPACTED)
+
+    def read(self, operation: Operation) -> list[bytes]:
+        assert operation.request is not None, "only the leader's parser makes gets without a request"
+        reply = execute_range(self._view, operation.request, self._bytes_left, self._expected_bytes_left)
+        size = sum(map(len, reply))
+        self._bytes_left -= size
+        self._expected_bytes_left -= size
+        return reply
+
+
+class _StoreKeySpace(_ViewKeySpace):
+    """Buffers the write set until the command reads again: writing puts in a batch costs a fifth of writing
+    them one by one. The command blocks the apply thread, so its reads have a budget."""
+
+    def __init__(self, store: MvccStore, limits: Limits, eager_delete_max: float) -> None:
+        super().__init__(store, math.inf, math.inf)
+        self._store = store
+        self._budget = ReadBudget(store, limits)
+        self._eager_delete_max = eager_delete_max
+
+    def write_pending(self) -> None:
+        if self.changes:
+            self._store.write_in_revision(self.changes)
+            self.changes = []
+
+    def exists(self, key: bytes) -> bool:
+        self.write_pending()
+        return self._store.exists(key)
+
+    def has_lease(self, lease: int) -> bool:
+        return self._store.lease_exists(lease)
+
+    def versions(self, key: bytes, range_end: bytes) -> Iterable[tuple[bytes, Version]]:
+        self.write_pending()
+        return [(it.key, version_of(it)) for it in self._store.key_values(key, range_end)]
+
+    def holds(self, compare: Compare) -> bool:
+        self._budget.compare(compare)
+        return super().holds(compare)
+
+    def admit(self, operations: list[Operation]) -> None:
+        super().admit(operations)
+        for operation in operations:
+            if operation.kind == PUT:
+                self._budget.put(operation)
+            elif operation.kind == DELETE:
+                self._budget.delete_range(operation)
+            elif operation.request is not None:
+                self._budget.range(operation.request)
+
+    def read(self, operation: Operation) -> list[bytes]:
+        self.write_pending()
+        return super().read(operation)
+
+    def delete_range(self, key: bytes, range_end: bytes) -> int:
+        self.write_pending()
+        count = self._store.delete_range(key, range_end, self._eager_delete_max)
+        self.revision = self._store.revision
+        return count
