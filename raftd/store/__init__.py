@@ -1,37 +1,22 @@
-"""Storage of one member in two LMDB environments: identity, term, vote and log; the state machine's tables.
+"""A member's storage: two LMDB databases, one for the Raft log and one for the state machine's tables.
 
-A tour, in the order in which a start meets the modules:
+`store`      the entry point: open, claim, bootstrap, recover, read.
+`writer`     the log thread, with group commit.
+`applier`    the apply thread and the flush thread.
+`jobs`       what the node submits to these threads, and what they report back (with `reports`).
+`snapshot`   copying the tables, and installing a copy.
+`bulk_load`  writing to the tables before there is a `Writer`.
+`verify`     the scrub; `salvage` reads what it can from a damaged directory.
+`files/`     the data directory and its lock, LMDB's options, file sizes, disk errors and fencing.
+`log/`       log entries, the journal in front of them, trimming.
+`meta/`      identity, membership, term and vote, applied index, and their checksummed encoding.
+`tables/`    memtables, transactions, row encoding, row counts, caches.
 
-`directory`    the files: owner, permissions, the lock against a second process.
-`storage_errors` what follows from an error of the disk.
-`fence`        the mark that a storage error leaves, and that stands until the next reboot.
-`extent`       the length of a database file: room ahead, and a note for the next start.
-`environment`  LMDB's options, full durability among them, and the tables.
-`records`      the bytes: msgpack with a format version and a CRC; the log's CRCs form a chain.
-`membership`   who the members are, and the entry at index 1.
-`state`        the other records of `meta`: identity, term and vote, applied index with the tallies.
-`checksum`        key count and additive hash per table, which notice what is missing.
-`memtable`     what has been applied to a table and LMDB does not have yet.
-`frozen`       the same on its way to LMDB.
-`journal`      changes that are durable after one sync.
-`journaled`    the log's database behind its journal.
-`log`          appending, truncating, trimming, reading along the chain.
-`trimming`     which entries may go.
-`transaction`  the ordered maps that the state machine sees (`raftd.kv.schema.tables`).
-`store`        all of it behind one object: open, claim, bootstrap, recover, read.
-`jobs`         what is to be written, and what is reported.
-`applier`      the threads behind the tables.
-`writer`       the thread of the log, and group commit.
-`offline`      changes before there is a writer.
-`snapshot`     copies of the tables, and their way into another member.
-`space`        how much the tables take, and how much is left.
-`verify`       the scrub.
-`salvage`      what damaged files still tell.
-
-A start calls `Store.open`, `claim`, `bootstrap` (once in a directory's life), `recover`; then it makes a
+At startup, call `Store.open`, `claim`, `bootstrap` (only for a new directory) and `recover`, then create a
 `Writer`.
-Two kinds of refusal, each one line of text with an exit status: `StoreRefused` (wrong owner, wrong member,
-newer format, `Damaged`) and `Fenced`.
+
+There are two kinds of fatal error, each with a one-line message and its own exit status: `StoreRefused`
+(wrong owner, wrong member, newer format, `Damaged`) and `Fenced`.
 """
 
 from raftd.store.errors import CorruptRecord, Damaged, Fenced, StoreRefused

@@ -1,11 +1,25 @@
-"""The two threads behind the tables: one applies entries, the other commits their changes.
+"""The apply pipeline: applies committed entries to memtables, and flushes these to LMDB in the background.
 
-The *apply thread* executes committed entries on the tables in memory and reports their results at once: a
-majority has those entries on disk, so a put waits for one sync and not for two. (That a single node does not
-commit before its own sync, hazard 32, is the core's duty.) The changes go to the *commit thread*, which gives
-them to LMDB and commits when somebody wants to read them, else now and then: a page that many puts touch is
-copied and written once, and after a crash the log tells what to apply again. Nothing is committed before the
-log has all of it on disk.
+To *apply* an entry is to execute it on the in-memory tables; to *flush* is to write their changes to LMDB and
+sync. As in an LSM tree, the two are decoupled:
+
+    committed       apply thread                      flush thread
+    entries  --->   memtables  --freeze-->  immutable memtables  --write, sync-->  data.mdb
+                        |                                                             |
+                  `AppliedEntries`                                                `Flushed`
+                  (clients are answered)                                (read transactions see the rows)
+
+Results are reported before the flush. A majority already has the entries in its logs, so a put waits for one
+sync, not two. (The core ensures that a single node does not commit before its own log is synced.) A flush
+starts when a reader needs it, when the memtables are full, or after a delay. Flushing rarely means that a
+page touched by many puts is copied and written once. Between entries, the apply thread also runs steps of
+background work, such as lazy deletion.
+
+Invariants:
+- Entries are applied in log order, without gaps.
+- A flush stores the rows and the applied index atomically. After a crash, later entries are applied again.
+- An entry is flushed only after this node's own log has it on disk.
+- At most one flush is in progress. If the memtables fill up meanwhile, the apply thread waits for it.
 """
 
 import queue
@@ -43,29 +57,29 @@ T = TypeVar("T")
 
 @dataclass(slots=True)
 class TablesJob:
-    """`log_jobs_before` is the number of the log's jobs that were submitted before or with this one. Once
-    they are written, the log on disk has these entries; before that it may have other entries in their place,
-    which another leader wrote."""
+    """A job for the apply thread. `log_jobs_before` counts the log jobs submitted up to and including this
+    one. Until those are written, the log on disk may still hold another leader's entries at the same
+    indexes."""
 
     work: WriteJob
     log_jobs_before: int
 
 
 @dataclass(frozen=True, slots=True)
-class _Commit:
-    """All changes that were handed over since the commit before."""
+class _Flush:
+    """One flush: all changes handed to the flush thread since the previous one."""
 
     changes: Sequence[TableChanges]
     applied_index: int
     log_jobs_before: int
     ended: threading.Event = field(default_factory=threading.Event)
-    """Set when the commit is done, or the writer has failed."""
+    """Set when the flush has finished, or the writer has failed."""
     is_awaited: threading.Event = field(default_factory=threading.Event)
-    """Set if the apply thread is to be woken at the end of the commit."""
+    """Set if the apply thread wants to be woken when the flush ends."""
 
 
 class Applier(Generic[T]):
-    """Invariant: at most one commit is under way."""
+    """The state of the apply thread (`run`) and of the flush thread (`run_flushes`)."""
 
     def __init__(
         self,
@@ -73,51 +87,53 @@ class Applier(Generic[T]):
         apply: Callable[[WriteTransaction, Entry], T],
         reports: Reports[T],
         log_progress: LogProgress,
-        commit_delay_s: float,
+        flush_delay_s: float,
         background_step: Callable[[WriteTransaction], bool],
     ) -> None:
-        """`background_step` takes a step of what `apply` has left to do later. It returns True if there is
-        more."""
+        """`background_step` runs one step of the work that `apply` has deferred, and returns True if more
+        remains."""
         self._reports = reports
         reports.end_threads.append(partial(self.submit, None))
         self._log_progress = log_progress
         self._store = store
         self._apply = apply
-        self._commit_delay_s = commit_delay_s
+        self._flush_delay_s = flush_delay_s
         self._background_step = background_step
-        self._is_unfinished = True
-        """True if something is left to do; an earlier run may have left it."""
+        self._has_background_work = True
+        """Starts as True, because the previous process may have left work unfinished."""
         self._step_rows = 0
-        """Uncommitted rows that were changed by that."""
+        """The number of unflushed rows changed by background steps."""
         self._next_step_at = 0.0
-        """When a step is taken although entries wait, on the monotonic clock."""
+        """When the next background step runs even if entries are waiting (monotonic clock)."""
         self._jobs: queue.SimpleQueue[TablesJob | None] = queue.SimpleQueue()
         self._awaited = threading.Event()
-        """Set if somebody waits for one of the jobs."""
+        """Set if a queued job is not deferred."""
         self._transaction = store.begin_write()
         self._parts: list[TableChanges] = []
-        """Changes of the entry that is being applied, oldest first."""
+        """Changes frozen while applying the current entry, oldest first."""
         self._transaction.hand_over = self._parts.append
         self._applied_index = store.state.applied_index
         self._log_jobs_before = 0
-        self._for_lmdb: queue.SimpleQueue[TableChanges | _Commit | None] = queue.SimpleQueue()
-        """Bounded like the uncommitted rows, by MAX_UNFLUSHED_ROWS, which is checked between two jobs."""
-        self._commit: _Commit | None = None
-        """The commit that is under way."""
-        # Changes that are applied and not part of it:
+        self._flush_queue: queue.SimpleQueue[TableChanges | _Flush | None] = queue.SimpleQueue()
+        """The flush thread's queue. Bounded by MAX_UNFLUSHED_ROWS, which is checked between jobs."""
+        self._flush: _Flush | None = None
+        """The flush in progress."""
+        # Applied changes that belong to the next flush:
         self._handed_over: list[TableChanges] = []
-        self._uncommitted_bytes = self._uncommitted_rows = 0
-        of_disk = max(store.space().disk_bytes // UNFLUSHED_DISK_DIVISOR, MIN_UNFLUSHED_BYTES)
-        self._max_uncommitted_bytes = min(of_disk, MAX_UNFLUSHED_BYTES)
-        self._commit_due: float | None = None
-        """A time of the monotonic clock; None while there is nothing to commit."""
-        self._is_commit_wanted = False
+        self._unflushed_bytes = self._unflushed_rows = 0
+        disk_share = max(store.space().disk_bytes // UNFLUSHED_DISK_DIVISOR, MIN_UNFLUSHED_BYTES)
+        self._max_unflushed_bytes = min(disk_share, MAX_UNFLUSHED_BYTES)
+        self._flush_due: float | None = None
+        """When the next flush is due (monotonic clock); None if there is nothing to flush."""
+        self._is_flush_requested = False
         self._has_readers = False
-        """True if the last commit was asked for."""
+        """True if the last flush was requested by a reader."""
 
     def submit(self, job: TablesJob | None) -> None:
-        """Queue a job; None means that nothing more will come."""
-        assert job is None or self._jobs.qsize() < MAX_QUEUED_JOBS, "the node outran its own bound"
+        """Queue a job; None shuts the threads down."""
+        assert job is None or self._jobs.qsize() < MAX_QUEUED_JOBS, (
+            "the node exceeded its limit of queued jobs"
+        )
         self._jobs.put(job)
         if job is None or not job.work.deferred:
             self._awaited.set()
@@ -126,32 +142,32 @@ class Applier(Generic[T]):
 
     def run(self) -> None:
         try:
-            goes_on = True
-            while goes_on and not self._reports.has_failed:
+            is_running = True
+            while is_running and not self._reports.has_failed:
                 jobs: list[TablesJob] = []
-                goes_on = self._take(jobs)
+                is_running = self._take(jobs)
                 self._execute(jobs)
                 if self._is_step_due(bool(jobs)):
-                    self._continue()
-                self._care_for_commits()
-            self._commit_rest()
+                    self._run_step()
+                self._maybe_flush()
+            self._final_flush()
         except Exception as error:
             self._reports.fail(error)
         finally:
-            self._for_lmdb.put(None)
+            self._flush_queue.put(None)
             self._transaction.close()
 
     def _take(self, jobs: list[TablesJob]) -> bool:
-        """Take jobs as `take` does. If nobody waits for them, more may gather first, and whoever answers the
-        clients has the processor for itself."""
-        goes_on = take(self._jobs, jobs, self._wakes_at())
+        """Dequeue jobs, like `take`. If all of them are deferred, pause briefly to build a larger batch,
+        which also leaves the CPU to the thread that answers clients."""
+        is_running = take(self._jobs, jobs, self._wakes_at())
         may_wait = jobs and len(jobs) < MAX_JOBS_PER_BATCH and all(job.work.deferred for job in jobs)
-        if goes_on and may_wait:
+        if is_running and may_wait:
             self._awaited.wait(APPLY_PAUSE_MS / 1000)
             self._awaited.clear()
             return take(self._jobs, jobs, 0.0)
         self._awaited.clear()
-        return goes_on
+        return is_running
 
     def _execute(self, jobs: Sequence[TablesJob]) -> None:
         reports: list[Report[T]] = []
@@ -160,10 +176,10 @@ class Applier(Generic[T]):
                 if job.work.committed:
                     reports.append(AppliedEntries(tuple(map(self._execute_entry, job.work.committed))))
                     self._log_jobs_before = job.log_jobs_before
-                self._is_commit_wanted |= job.work.flush_now
+                self._is_flush_requested |= job.work.flush_now
         if reports:
             self._reports.report(reports)
-            self._set_commit_due()
+            self._schedule_flush()
         with self._store.storage_errors:
             for job in jobs:
                 if job.work.read is not None:
@@ -172,40 +188,40 @@ class Applier(Generic[T]):
                     self._transaction.trim_read_cache()
 
     def _is_step_due(self, is_busy: bool) -> bool:
-        """Entries come first, but something is done in any case. An entry that was just applied may be the
-        one that has left something."""
-        if is_busy and self._is_unfinished and time.monotonic() < self._next_step_at:
+        """Prefer entries, but do not starve background work; an entry that was just applied may have started
+        some."""
+        if is_busy and self._has_background_work and time.monotonic() < self._next_step_at:
             return False
-        return self._may_take_step or (is_busy and not self._is_unfinished)
+        return self._may_take_step or (is_busy and not self._has_background_work)
 
     @property
     def _may_take_step(self) -> bool:
-        """True if something is left to do and need not wait for a commit."""
-        return self._is_unfinished and self._commit is None and not self._has_taken_steps
+        """True if there is background work and it need not wait for a flush."""
+        return self._has_background_work and self._flush is None and not self._steps_need_flush
 
     @property
-    def _has_taken_steps(self) -> bool:
-        """True if what was left to do has changed so much that it is to be committed: a read, which waits for
-        a commit too, would take long."""
+    def _steps_need_flush(self) -> bool:
+        """True if background steps have changed enough rows to be flushed. With more, a read that waits for
+        the flush would take too long."""
         return self._step_rows >= (
             BACKGROUND_FLUSH_ROWS if self._has_readers else BACKGROUND_FLUSH_ROWS_WITHOUT_READERS
         )
 
-    def _continue(self) -> None:
+    def _run_step(self) -> None:
         with self._store.storage_errors:
             self._transaction.begin_entry()
             before = self._transaction.changes
-            self._is_unfinished = self._background_step(self._transaction)
+            self._has_background_work = self._background_step(self._transaction)
             self._step_rows += self._transaction.changes - before
             self._next_step_at = time.monotonic() + BACKGROUND_STEP_INTERVAL_S
             self._hand_over_parts()
         if self._transaction.changes:
-            self._set_commit_due()
+            self._schedule_flush()
 
-    def _set_commit_due(self) -> None:
-        if self._commit_due is None:
-            delay_s = self._commit_delay_s * random.uniform(FLUSH_MIN_DELAY_FRACTION, 1)
-            self._commit_due = time.monotonic() + delay_s
+    def _schedule_flush(self) -> None:
+        if self._flush_due is None:
+            delay_s = self._flush_delay_s * random.uniform(FLUSH_MIN_DELAY_FRACTION, 1)
+            self._flush_due = time.monotonic() + delay_s
 
     def _execute_entry(self, entry: Entry) -> tuple[Entry, T]:
         assert entry.index == self._applied_index + 1, (entry.index, self._applied_index)
@@ -213,7 +229,7 @@ class Applier(Generic[T]):
         result = self._apply(self._transaction, entry)
         self._hand_over_parts()
         self._applied_index = entry.index
-        self._uncommitted_bytes += len(entry.payload)
+        self._unflushed_bytes += len(entry.payload)
         if (
             self._has_readers
             and self._transaction.changes >= EARLY_WRITE_ROWS
@@ -223,99 +239,99 @@ class Applier(Generic[T]):
         return entry, result
 
     def _hand_over_parts(self) -> None:
-        """Hand over the parts of an entry that has been applied. Not earlier: both threads need the GIL, and
-        a client waits for the result."""
+        """Hand the changes frozen during an entry to the flush thread. This waits until the entry is applied,
+        because both threads need the GIL and a client is waiting for the result."""
         for part in self._parts:
             self._hand_over(part)
         self._parts.clear()
 
     def _hand_over(self, changes: TableChanges) -> None:
-        self._uncommitted_rows += sum(len(rows.inserted) + len(rows.changed) for rows in changes.values())
+        self._unflushed_rows += sum(len(rows.inserted) + len(rows.changed) for rows in changes.values())
         self._handed_over.append(changes)
-        self._for_lmdb.put(changes)
+        self._flush_queue.put(changes)
 
-    def _care_for_commits(self) -> None:
-        if self._commit is not None and (self._has_too_much() or self._commit.ended.is_set()):
-            self._take_up_commit(self._commit)
-        if self._commit is None and self._is_commit_due():
-            self._begin_commit()
-        elif self._commit_due is None:
-            self._is_commit_wanted = False  # what was asked for is being committed, or has been
+    def _maybe_flush(self) -> None:
+        if self._flush is not None and (self._are_memtables_full() or self._flush.ended.is_set()):
+            self._await_flush(self._flush)
+        if self._flush is None and self._is_flush_due():
+            self._begin_flush()
+        elif self._flush_due is None:
+            self._is_flush_requested = False  # the requested rows are flushed, or are being flushed
 
     def _wakes_at(self) -> float | None:
-        """Return when to wake, on the monotonic clock; None: only for a job, or at the end of the commit
-        under way."""
+        """Return when to wake up (monotonic clock), or None to sleep until a job arrives or the flush
+        ends."""
         if self._may_take_step:
             return 0.0
-        if self._commit is None or not (self._is_unfinished or self._is_commit_due()):
-            return self._commit_due
-        self._commit.is_awaited.set()
-        return 0.0 if self._commit.ended.is_set() else None
+        if self._flush is None or not (self._has_background_work or self._is_flush_due()):
+            return self._flush_due
+        self._flush.is_awaited.set()
+        return 0.0 if self._flush.ended.is_set() else None
 
-    def _has_too_much(self) -> bool:
+    def _are_memtables_full(self) -> bool:
         return (
-            self._uncommitted_bytes >= self._max_uncommitted_bytes
-            or self._uncommitted_rows + self._transaction.changes >= MAX_UNFLUSHED_ROWS
+            self._unflushed_bytes >= self._max_unflushed_bytes
+            or self._unflushed_rows + self._transaction.changes >= MAX_UNFLUSHED_ROWS
         )
 
-    def _is_commit_due(self) -> bool:
-        return self._commit_due is not None and (
-            self._is_commit_wanted
-            or self._has_too_much()
-            or self._has_taken_steps
-            or time.monotonic() >= self._commit_due
+    def _is_flush_due(self) -> bool:
+        return self._flush_due is not None and (
+            self._is_flush_requested
+            or self._are_memtables_full()
+            or self._steps_need_flush
+            or time.monotonic() >= self._flush_due
         )
 
-    def _begin_commit(self) -> None:
+    def _begin_flush(self) -> None:
         self._hand_over(self._transaction.freeze())
-        self._commit = _Commit(self._handed_over, self._applied_index, self._log_jobs_before)
-        if self._uncommitted_rows >= EARLY_WRITE_ROWS:
-            self._commit.is_awaited.set()  # the next job may be far off, and these rows take memory
-        self._for_lmdb.put(self._commit)
+        self._flush = _Flush(self._handed_over, self._applied_index, self._log_jobs_before)
+        if self._unflushed_rows >= EARLY_WRITE_ROWS:
+            self._flush.is_awaited.set()  # free these rows soon, even if no job arrives
+        self._flush_queue.put(self._flush)
         self._handed_over = []
-        self._uncommitted_bytes = self._uncommitted_rows = self._step_rows = 0
-        self._commit_due = None
-        self._has_readers, self._is_commit_wanted = self._is_commit_wanted, False
+        self._unflushed_bytes = self._unflushed_rows = self._step_rows = 0
+        self._flush_due = None
+        self._has_readers, self._is_flush_requested = self._is_flush_requested, False
 
-    def _take_up_commit(self, commit: _Commit) -> None:
-        """Take up the end of a commit, waiting for it if necessary."""
-        commit.ended.wait()
+    def _await_flush(self, flush: _Flush) -> None:
+        """Wait for a flush to end, and drop its rows from the memtables."""
+        flush.ended.wait()
         if not self._reports.has_failed:
             with self._store.storage_errors:
-                self._transaction.mark_flushed(commit.changes)
-            self._commit = None
+                self._transaction.mark_flushed(flush.changes)
+            self._flush = None
 
-    def _commit_rest(self) -> None:
-        if self._commit is not None:
-            self._take_up_commit(self._commit)
-        if self._commit_due is not None and not self._reports.has_failed:
-            self._begin_commit()
+    def _final_flush(self) -> None:
+        if self._flush is not None:
+            self._await_flush(self._flush)
+        if self._flush_due is not None and not self._reports.has_failed:
+            self._begin_flush()
 
-    # The commit thread.
+    # The flush thread.
 
     def run_flushes(self) -> None:
-        while (work := self._for_lmdb.get()) is not None:
+        while (work := self._flush_queue.get()) is not None:
             try:
-                if isinstance(work, _Commit):
+                if isinstance(work, _Flush):
                     self._finish(work)
                 elif not self._reports.has_failed:
                     with self._store.storage_errors:
                         self._store.write(work)
             except Exception as error:
                 self._reports.fail(error)
-            if isinstance(work, _Commit):
+            if isinstance(work, _Flush):
                 work.ended.set()
                 if work.is_awaited.is_set():
-                    self.submit(_LOOK_UP)
-            del work  # its rows take memory while this thread waits
+                    self.submit(_WAKE_UP)
+            del work  # free its rows before blocking on the queue
         self._store.abort()
 
-    def _finish(self, commit: _Commit) -> None:
-        if self._log_progress.wait(commit.log_jobs_before):
+    def _finish(self, flush: _Flush) -> None:
+        if self._log_progress.wait(flush.log_jobs_before):
             with self._store.storage_errors:
-                self._store.flush(commit.applied_index)
-            self._reports.report([Flushed(commit.applied_index)])
+                self._store.flush(flush.applied_index)
+            self._reports.report([Flushed(flush.applied_index)])
 
 
-_LOOK_UP = TablesJob(WriteJob(), 0)
-"""Makes the apply thread see that a commit has ended."""
+_WAKE_UP = TablesJob(WriteJob(), 0)
+"""An empty job that wakes the apply thread when a flush has ended."""

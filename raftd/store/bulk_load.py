@@ -1,5 +1,5 @@
-"""Changes of the tables before there is a `Writer`: to fill them, and to carry them over from an earlier
-release. Each raises `StoreRefused` or `Fenced`."""
+"""Writes to the tables before there is a `Writer`: restoring a backup, and migrating data of an earlier
+release. Both functions may raise `StoreRefused` or `Fenced`."""
 
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
@@ -10,8 +10,8 @@ from raftd.store.tables.transaction import WriteTransaction
 
 
 def fill(store: Store, rows: Iterable[Mapping[str, dict[bytes, Any]]]) -> None:
-    """Insert rows, by table, into the empty tables of a fresh directory: all of them, or none if the iterable
-    raises. After that the store cannot be used."""
+    """Insert rows, grouped by table, into the empty tables of a new directory: all of them, or none if the
+    iterable raises. The store cannot be used afterwards."""
     try:
         with store.storage_errors:
             for tables in rows:
@@ -23,22 +23,22 @@ def fill(store: Store, rows: Iterable[Mapping[str, dict[bytes, Any]]]) -> None:
 
 
 def rewrite(store: Store, step: Callable[[WriteTransaction], int]) -> int:
-    """Call `step` and commit what it has done, until it returns 0. Return the sum of what it has returned."""
+    """Call `step` and flush its changes, until it returns 0. Return the sum of its results."""
     total = 0
     transaction = store.begin_write()
     try:
         with store.storage_errors:
             while rewritten := step(transaction):
                 total += rewritten
-                _commit(store, transaction)
+                _flush(store, transaction)
             if transaction.changes:
-                _commit(store, transaction)
+                _flush(store, transaction)
     finally:
         transaction.close()
     return total
 
 
-def _commit(store: Store, transaction: WriteTransaction) -> None:
+def _flush(store: Store, transaction: WriteTransaction) -> None:
     changes = transaction.freeze()
     store.write(changes)
     store.flush(store.state.applied_index)

@@ -1,4 +1,4 @@
-"""Jobs of the node for the threads that write, and their reports."""
+"""The jobs that the node submits to the writer threads, and the reports that come back."""
 
 import queue
 import time
@@ -16,10 +16,13 @@ J = TypeVar("J")
 
 @dataclass(slots=True)
 class WriteJob:
-    """The writes of one turn. `entries` replace the log from their first index on; `committed` are applied,
-    in order. `read` is called on the thread that does this, and sees the effects of all that was submitted
-    before; others wait for it. `flush_now` asks that readers see them soon; `deferred` says that nobody
-    waits for their results; `token` is the node's own."""
+    """The writes of one turn.
+
+    `entries` replace the log from their first index on; `committed` entries are applied in order. `read` is
+    called on the apply thread, which it blocks, and sees the effects of all earlier jobs. `flush_now`
+    requests a flush; `deferred` means that no client is waiting for the results; `token` is opaque to the
+    store.
+    """
 
     hard_state: HardState | None = None
     entries: Sequence[Entry] = ()
@@ -40,7 +43,7 @@ class WriteJob:
 
 @dataclass(slots=True)
 class Logged:
-    """Term, vote and entries of this job, and of all before it, are on disk."""
+    """The term, vote and entries of this job and of all earlier ones are on disk."""
 
     job: WriteJob
 
@@ -54,7 +57,7 @@ class AppliedEntries(Generic[T]):
 
 @dataclass(frozen=True, slots=True)
 class Flushed:
-    """Readers see the state up to this index."""
+    """The tables are on disk, and visible to read transactions, up to this index."""
 
     applied_index: int
 
@@ -63,8 +66,8 @@ Report = Logged | AppliedEntries[T] | Flushed | Exception
 
 
 def take(jobs: "queue.SimpleQueue[J | None]", taken: list[J], until: float | None) -> bool:
-    """Append all queued jobs to `taken`, up to a bound; wait for the first one, but not beyond `until`.
-    Return False if nothing more will come."""
+    """Move a batch of queued jobs to `taken`, waiting for the first one no longer than `until`. Return False
+    if the queue has been closed."""
     try:
         job = jobs.get(timeout=None if until is None else max(0.0, until - time.monotonic()))
         while job is not None:
@@ -73,5 +76,5 @@ def take(jobs: "queue.SimpleQueue[J | None]", taken: list[J], until: float | Non
                 return True
             job = jobs.get_nowait()
     except queue.Empty:
-        return True  # taken all there is
+        return True  # the queue is drained
     return False

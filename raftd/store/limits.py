@@ -1,153 +1,151 @@
-"""Every bound of the store, in one place."""
+"""The store's limits and tuning constants."""
 
 from typing import Final
 
 MAP_SIZE_BYTES: Final = 1 << 40
-"""Address space for the database, reserved once and never changed (hazard 65). It costs neither memory nor
-disk; it lies far above any quota, so that the quota is met first."""
+"""The address space of a database, reserved once and never resized. It costs neither memory nor disk, and is
+far above any quota, so the quota is reached before the map is full."""
 
 MIN_MAP_BYTES: Final = 1 << 30
-"""Where a process has few addresses, the map is smaller, down to this."""
+"""In a process with little address space the map shrinks, but not below this."""
 
 LOG_MAP_PARTS: Final = 4
 DATA_MAP_PARTS: Final = 2
-"""So many maps like its own must fit when a database is opened: the log comes before the data, which are
-larger, and these leave room for a copy of another member's."""
+"""When a database is opened, this many maps of its size must fit. The log is opened first and leaves space
+for the larger tables, which in turn leave space for a received snapshot."""
 
 MAP_USED_SHARE: Final = 7 / 8
-"""Of a smaller map the data may take this part: above it the member lacks space, and no write fails."""
+"""The share of a reduced map that the data may fill. Above it the member reports that it is out of space,
+before any write fails."""
 
 PREALLOCATE_BYTES: Final = 1 << 20
-"""The journal's file grows by so much at a time, until it has its full length: some 10 ms on a slow disk."""
+"""The journal file grows in steps of this size until it has its full length: about 10 ms on a slow disk."""
 
 JOURNAL_BYTES: Final = 4 << 20
-"""With so many bytes in the journal, the log's database is committed and the journal begins anew."""
+"""At this journal size, the log's LMDB transaction is committed and the journal is reset."""
 
 MAX_JOURNAL_BYTES: Final = 8 << 20
-"""With so many, a write itself waits for that. This is less than what the core keeps of the log in memory, so
-that nobody asks the database for entries that it does not show yet."""
+"""At this journal size, the write itself waits for that commit. The core keeps more of the log in memory than
+this, so it never asks the database for entries that are only in the journal."""
 
 JOURNAL_COMMIT_DELAY_S: Final = 5.0
-"""After so long, too, the database is committed. Until then, or until the next start, a damaged last record
-could pass for one that was torn."""
+"""The log's LMDB transaction is committed after this time at the latest. Until then, or until the next start,
+a corrupt last record could be mistaken for a torn write."""
 
 MAX_READERS: Final = 1024
-"""Read transactions at one time; LMDB's default of 126 is fewer than a busy node has worker threads (hazard
-66)."""
+"""Concurrent read transactions. A busy node has more worker threads than LMDB's default of 126."""
 
 MAX_SPARE_READ_TRANSACTIONS: Final = 64
-"""Ended read transactions that are kept for the next reader, which makes beginning one cheap."""
+"""Finished read transactions that are kept for reuse, which makes starting one cheap."""
 
 MAX_TABLES: Final = 32
 
 MAX_QUEUED_JOBS: Final = 65_536
-"""The node bounds what it has outstanding far below this; reaching it is a programmer's mistake."""
+"""The node keeps its outstanding jobs far below this; reaching it is a bug."""
 
 MAX_JOBS_PER_BATCH: Final = 1024
-"""Jobs of one group commit of the log, however many more are waiting."""
+"""The maximum number of jobs in one group commit of the log, or in one batch of the apply thread."""
 
 FLUSH_DELAY_MS: Final = 10000
-"""Applied entries may lie uncommitted for so long if no read or watch asks for them. The longer, the more
-puts share the pages that a commit writes, and the more a restart applies again."""
+"""How long applied entries may stay unflushed if no read or watch needs them. A longer delay lets more puts
+share the pages of one flush, but a restart has more to apply again."""
 
 FLUSH_MIN_DELAY_FRACTION: Final = 0.6
-"""The part of this delay after which a commit may come; when it does is left to chance. A commit writes many
-pages, for which the log's syncs have to wait, and the members of a cluster, which have the same load, must
-not do that at the same time: while a majority has no commit, writes go on."""
+"""The flush delay is drawn at random between this fraction and the full delay. A flush writes many pages and
+so delays the log's syncs. The members have the same load and must not flush in step: writes proceed as long
+as a majority is not flushing."""
 
 APPLY_PAUSE_MS: Final = 20
-"""Entries for whose results nobody waits are gathered for so long before they are applied: many together cost
-a third of what they cost one by one. This bounds what a new leader has to catch up."""
+"""How long deferred entries are batched before they are applied; in a batch they cost a third as much. This
+also bounds the backlog of a new leader."""
 
 MAX_UNFLUSHED_BYTES: Final = 32 << 20
 MAX_UNFLUSHED_ROWS: Final = 262_144
-"""Bounds for applied entries that are not committed: bytes of entries, and rows of tables. While so much is
-being committed, as much again may gather."""
+"""Limits on applied but unflushed data: bytes of entries, and rows. While that much is being flushed, as much
+again may accumulate."""
 UNFLUSHED_DISK_DIVISOR: Final = 64
 MIN_UNFLUSHED_BYTES: Final = 4 << 20
-"""On a small disk such a part of it, but no less than this, is the bound for bytes: the log has to keep those
-entries."""
+"""On a small disk the byte limit is the disk size divided by the divisor, but at least the minimum, because
+the log must retain unflushed entries."""
 
 EARLY_WRITE_ROWS: Final = 8192
-"""If somebody reads, so many changed rows of a table are given to LMDB without waiting for the commit,
-because that reader will wait for it. Otherwise all rows are given together, which costs half as much: sorted
-they lie closer, and rows that change again are written once."""
+"""While there are readers, a table's changed rows are written to LMDB in chunks of this size ahead of the
+flush, to shorten the readers' wait. Otherwise all rows are written together, which costs half as much:
+sorting improves locality, and a row that changes twice is written once."""
 
 BACKGROUND_FLUSH_ROWS: Final = 3072
 BACKGROUND_FLUSH_ROWS_WITHOUT_READERS: Final = 49_152
-"""What entries have left to do later is committed whenever it has changed so many rows: some 10 ms, for which
-a read may have to wait; or more if nobody reads, because commits cost other writes time."""
+"""Flush background work after this many changed rows: about 10 ms, for which a read may have to wait. Without
+readers the limit is higher, because flushes slow other writes down."""
 
 BACKGROUND_STEP_INTERVAL_S: Final = 0.05
-"""So often a step is taken of what is left to do later, however many entries come meanwhile."""
+"""Background work takes a step at least this often, however many entries arrive."""
 
 ROWS_PER_PART: Final = 32_768
-"""An entry that changes more rows hands them over in parts while it is being applied."""
+"""An entry that changes more rows than this freezes them in parts while it is applied."""
 
 SORT_CHUNK_KEYS: Final = 4096
-"""Sorting so many takes some 2 ms, during which no other thread can run."""
+"""Sorting this many keys holds the GIL for about 2 ms."""
 
 MAX_UNSORTED_SCANS: Final = 4
-"""So often all uncommitted rows are gone through for those between two keys; to sort them takes some five
-times as long."""
+"""How many range lookups scan a memtable linearly before it is sorted; sorting costs about five scans."""
 
 MAX_CACHED_RECORDS: Final = 65_536
 MAX_CACHED_RECORD_BYTES: Final = 128
-"""The apply thread remembers so many rows of each table, so that a row which is often written is not read
-again."""
+"""The size of the apply thread's row cache, per table, which avoids rereading frequently written rows."""
 
 ROWS_PER_CALL: Final = 256
-"""Rows of a table that are encoded and handed to LMDB together: some 0.3 ms."""
+"""Rows that are encoded and passed to LMDB in one call: about 0.3 ms."""
 
 MAX_ROWS_PER_BLOCK: Final = 512
-"""Rows of a counted table that are counted together. To count a range, up to so many are walked at each of
-its ends: some 0.05 ms."""
+"""The maximum size of a block in a counted table. Counting a range walks up to this many rows at each end:
+about 0.05 ms."""
 
 MAX_CACHED_BLOCKS: Final = 128
-"""Decoded blocks that ranges share: some 10 MB with usual keys, 50 MB with the longest."""
+"""Decoded blocks cached for ranges: about 10 MB with typical keys, 50 MB with the longest."""
 
 MAX_CACHED_ROWS: Final = 32_768
-"""Decoded rows that gets share: some 10 MB with usual keys, 25 MB with the longest."""
+"""Decoded rows cached for gets: about 10 MB with typical keys, 25 MB with the longest."""
 
 FIRST_DECODE_ROWS: Final = 128
-"""Rows of a counted table, which are small, that a scan opens first. In other tables it begins with one."""
+"""The size of a scan's first batch in a counted table, whose rows are small. In other tables it is one
+row."""
 MAX_DECODE_ROWS: Final = 256
 MAX_DECODE_BYTES: Final = 1 << 20
-"""A scan opens ever more rows at a time, up to these bounds: together they cost a third of what they cost one
-by one, but its caller may want only the first. Rows that suddenly are larger may exceed the second bound
-once."""
+"""A scan decodes growing batches, up to these limits: batching cuts the cost to a third, but the caller may
+need only the first rows. If rows suddenly get larger, one batch may exceed the byte limit."""
 
 MAX_INSERTED_IN_ORDER: Final = 256
-"""A scan inserts so many new rows into its order one by one; for more, sorting anew is quicker."""
+"""Up to this many new keys are inserted into a memtable's sorted list one by one; with more, sorting it again
+is faster."""
 
 KEPT_ENTRIES: Final = 10_000
-"""Entries that stay in the log although the tables have them on disk, unless the operator wants another
-number: a follower that lacks no more than these is brought up to date by them, and any other by a
-snapshot."""
+"""The default number of flushed entries that the log retains. A follower that is no further behind catches up
+from the log; any other needs a snapshot."""
 
 MAX_LOG_BYTES: Final = 256 << 20
-"""With more in the log, fewer entries stay."""
+"""If the log is larger than this, it retains fewer entries."""
 
 TRIM_BATCH_ENTRIES: Final = 64
-"""Some 0.2 ms of the thread that writes the log, between two writes."""
+"""Trimming this many takes the log thread about 0.2 ms, between two writes."""
 
 READERS_CHECK_S: Final = 60.0
-"""So often LMDB forgets readers whose process was killed: the pages that they saw could not be used again."""
+"""How often LMDB clears the reader slots of killed processes, which would keep pages from being reused."""
 
 CRC_CHUNK_BYTES: Final = 1 << 20
-"""Bytes of a file whose CRC is computed in one call."""
+"""The chunk size for computing the CRC of a file."""
 
 MAX_ENTRIES_PER_LOAD: Final = 4096
 
 ENTRY_OVERHEAD_BYTES: Final = 32
-"""Cost of an entry beside its payload, for `Store.load_entries`."""
+"""What `Store.load_entries` charges for an entry in addition to its payload."""
 
 MAX_PROBLEMS: Final = 100
-"""Corrupt records that one scrub names before it gives up."""
+"""The maximum number of corrupt records that one scrub reports."""
 
 LOW_SPACE_BYTES: Final = 16 << 20
-"""With less than this free, a fenced member also says how much is free."""
+"""Below this much free space, the error message of a fenced member includes the free space."""
 
 DATABASES_PER_MEMORY: Final = 4
-"""A database that takes more than this part of the machine's memory may have to be read from the disk, which
-nobody does on the Trio thread. Three members may share a machine."""
+"""A database larger than the machine's memory divided by this may have to be read from disk, which must not
+happen on the Trio thread. Three members may share a machine."""

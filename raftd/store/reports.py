@@ -1,4 +1,4 @@
-"""Objects that the threads which write share: their reports to the node, and the progress of the log."""
+"""State shared by the writer threads: their channel to the node, and the progress of the log."""
 
 import threading
 from collections.abc import Callable
@@ -10,15 +10,15 @@ T = TypeVar("T")
 
 
 class Reports(Generic[T]):
-    """Hands the reports of all threads to the node, one after the other. The first error is the last report:
-    after a storage error nothing may be acknowledged (hazard 61)."""
+    """Delivers the reports of all threads to the node, one at a time. An error is the last report: nothing
+    may be acknowledged after it, since a sync that follows a failed one can falsely succeed."""
 
     def __init__(self, done: Callable[[list[Report[T]]], None]) -> None:
         self._done = done
         self._reporting = threading.Lock()
         self.has_failed = False
         self.end_threads: list[Callable[[], None]] = []
-        """Called after an error: each lets a thread see `has_failed`, whatever it waits for."""
+        """Called after an error. Each callback wakes a thread so that it sees `has_failed`."""
 
     def report(self, reports: list[Report[T]]) -> None:
         with self._reporting:
@@ -26,7 +26,7 @@ class Reports(Generic[T]):
                 self._done(reports)
 
     def fail(self, error: Exception) -> None:
-        """Report an error on the thread that has met it, and end the others."""
+        """Report an error from the thread that hit it, and stop the other threads."""
         with self._reporting:
             if not self.has_failed:
                 self.has_failed = True
@@ -36,7 +36,7 @@ class Reports(Generic[T]):
 
 
 class LogProgress:
-    """Counts the jobs of the log, so that the tables are never committed ahead of it."""
+    """Counts the log's jobs, so that the tables are never flushed ahead of the log."""
 
     def __init__(self, reports: Reports[T]) -> None:
         self._reports = reports
@@ -48,15 +48,15 @@ class LogProgress:
         reports.end_threads.append(self._wake)
 
     def written(self, jobs: int) -> None:
-        """So many more jobs are on disk."""
+        """Record that this many more jobs are on disk."""
         self._written += jobs
         if self._is_awaited:
             self._wake()
 
     def wait(self, jobs: int) -> bool:
-        """Wait until so many jobs are on disk. False if a thread has failed, and they may never be."""
+        """Wait until this many jobs are on disk. Return False if a thread has failed."""
         with self._changed:
-            # Before the look at what is written, which the other thread may be changing.
+            # Set this before reading `_written`, which the log thread may be changing.
             self._is_awaited = True
             self._changed.wait_for(lambda: self._reports.has_failed or self._written >= jobs)
             self._is_awaited = False

@@ -1,4 +1,4 @@
-"""What the files of a damaged data directory still tell."""
+"""Reads the member id from a damaged data directory, and schedules the directory to be wiped."""
 
 from contextlib import closing, suppress
 from pathlib import Path
@@ -14,8 +14,7 @@ from raftd.store.meta.records import unseal
 
 
 def member_id_of(directory: Path) -> int | None:
-    """Return the id of the member to which a directory belongs, if one of the databases has it. No store may
-    be open."""
+    """Return the id of the directory's member, if either database still has it. The store must be closed."""
     for file, key in ((LOG_FILE, IDENTITY_KEY), (DATA_FILE, STATE_KEY)):
         if (directory / file).exists():
             with (
@@ -30,6 +29,6 @@ def member_id_of(directory: Path) -> int | None:
 
 
 def schedule_wipe(directory: Path) -> None:
-    """Have the next start remove all data and begin with an empty directory."""
+    """Make the next start delete all data and begin with an empty directory."""
     (directory / FIRST_START_FILE).touch(mode=0o600)
     sync_directory(directory)

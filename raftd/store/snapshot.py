@@ -1,8 +1,9 @@
-"""Snapshots of the tables, which one member sends to another whose log lacks too much.
+"""Snapshots of the tables, for members that are too far behind to catch up from the log.
 
-A snapshot is a copy of the sender's `data.mdb`, made by LMDB from one read transaction. The receiver checks
-it, makes it its own and lets it lie ready; the next start puts it in the place of the old tables. A crash at
-any moment leaves the old state or the new one."""
+A snapshot is a copy of the sender's `data.mdb`, made by LMDB from one read transaction. The receiver verifies
+it, writes its own member id into it and stages it; the next start installs it in place of the old tables. A
+crash at any point leaves either the old state or the new one.
+"""
 
 import os
 from collections.abc import Callable, Sequence
@@ -34,12 +35,11 @@ from raftd.store.meta.persistent_state import (
 from raftd.store.tables.checksum import HASH_MODULUS, TableChecksum
 from raftd.store.tables.row_encoding import checked_crcs, columns
 
-_BESIDE = (READERS_SUFFIX, SIZE_SUFFIX)
+_SIDECAR_SUFFIXES = (READERS_SUFFIX, SIZE_SUFFIX)
 
 
 def copy_tables(environment: Environment, descriptor: int) -> int:
-    """Write a copy of the tables to a file or pipe, without unused pages. Return the index of the last entry
-    that they include."""
+    """Write a compacted copy of the tables to a file or pipe. Return its applied index."""
     with environment.lmdb.begin() as transaction:
         applied_index = applied_index_of(environment.get_meta(transaction, STATE_KEY))
         environment.lmdb.copyfd(descriptor, compact=True, txn=transaction)
@@ -66,13 +66,15 @@ def stage_snapshot(
     fits_log: Callable[[], bool] = lambda: True,
     checkpoint: Callable[[], None] = lambda: None,
 ) -> None:
-    """Check the copy that lies in `SNAPSHOT_PART_FILE`, which includes all up to this entry, and let the next
-    start take it up as the tables of this member. `fits_log` returns False if the log has been trimmed beyond
-    it. `checkpoint` is called again and again, and may raise to end the work. Raises `StoreRefused`
-    (with it `CorruptRecord`) or OSError."""
+    """Verify the copy in `SNAPSHOT_PART_FILE`, which ends at the entry (`index`, `term`), and stage it for
+    the next start to install.
+
+    `fits_log` returns False if the log has been trimmed beyond that entry. `checkpoint` is called regularly
+    and may raise to abort. Raises `StoreRefused` (including `CorruptRecord`) or OSError.
+    """
     part = directory / SNAPSHOT_PART_FILE
     if crc_of_file(part, checkpoint) != crc:  # LMDB would crash on a file that lacks pages
-        raise StoreRefused("the snapshot is not as it was sent")
+        raise StoreRefused("the snapshot's checksum does not match")
     copy = Environment(directory, SNAPSHOT_PART_FILE, tables, MAP_SIZE_BYTES)
     try:
         transaction = copy.write_transaction()
@@ -91,9 +93,9 @@ def stage_snapshot(
     finally:
         copy.abort()
         copy.close()
-        _remove(part, *_BESIDE)
+        _remove(part, *_SIDECAR_SUFFIXES)
     if not fits_log():
-        raise StoreRefused("this node has got further than the snapshot by itself")
+        raise StoreRefused("this node is already ahead of the snapshot")
     part.rename(directory / SNAPSHOT_FILE)
     sync_directory(directory)
 
@@ -114,24 +116,24 @@ def _check_table(
             found.keys += len(crcs)
             found.hash += sum(crcs)
     if (found.keys, found.hash % HASH_MODULUS) != (expected.keys, expected.hash % HASH_MODULUS):
-        raise CorruptRecord(table, "", f"{found.keys} records, which are not the {expected.keys} expected")
+        raise CorruptRecord(table, "", f"{found.keys} records do not match the {expected.keys} expected")
 
 
 def is_ready(directory: Path) -> bool:
-    """True if a snapshot lies ready for the next start."""
+    """True if a snapshot is staged for the next start."""
     return (directory / SNAPSHOT_FILE).exists()
 
 
 def install_staged(directory: Path) -> None:
-    """Replace the tables by a snapshot that lies ready, if there is one. To be called while no database is
-    open; the log is made to fit when it is loaded."""
+    """Replace the tables by the staged snapshot, if there is one. No database may be open. The log is
+    adjusted later, when it is loaded."""
     with refused_on_error(directory):
-        _remove(directory / SNAPSHOT_PART_FILE, "", *_BESIDE)  # a crash has interrupted the work on it
+        _remove(directory / SNAPSHOT_PART_FILE, "", *_SIDECAR_SUFFIXES)  # left over from a crash
         ready, tables = directory / SNAPSHOT_FILE, directory / DATA_FILE
         if not ready.exists():
             return
-        # What LMDB and `FileSize` have noted about the old file would spoil the new one, so it goes first.
-        _remove(tables, *_BESIDE)
+        # The old file's lock and size files would be wrong for the new one, so remove them first.
+        _remove(tables, *_SIDECAR_SUFFIXES)
         sync_directory(directory)
         os.replace(ready, tables)
         sync_directory(directory)

@@ -1,10 +1,10 @@
-"""The data directory of one member: its identity, its term and vote, its log, and its state machine's tables.
+"""A member's data directory: its identity, term and vote, log, and the state machine's tables.
 
-There are two LMDB environments. `log.mdb` has log, vote and position; its journal makes them durable together
-or not at all (hazard 1), and nothing is acknowledged before it. In `data.mdb` one commit does so for tables
-and applied index (hazard 30); it may come later, because the log tells what to apply again, and never
-includes an entry that the log does not have on disk. After `bootstrap` only `raftd.store.writer` writes.
-Everything here blocks, so it belongs into a worker thread.
+There are two LMDB environments. `log.mdb` holds the log, the vote and the log position. Its journal makes
+them durable atomically, and nothing is acknowledged before that. `data.mdb` holds the tables and the applied
+index, which a flush stores atomically. The flush may lag, because the log can be replayed, but it never
+includes an entry that the log does not have on disk. After `bootstrap`, only `raftd.store.writer` writes.
+Every call blocks, so use a worker thread.
 """
 
 import os
@@ -79,8 +79,8 @@ BOOTSTRAP_TERM = 1
 
 @dataclass(frozen=True, slots=True)
 class Recovered:
-    """The state that a start finds. `entries` are those after `base_index`, which is the applied index: only
-    a leader of the current term can tell which of them are committed (hazard 39)."""
+    """The state found at startup. `entries` are those after `base_index`, which is the applied index; only
+    the current leader can say which of them are committed."""
 
     hard_state: HardState
     base_index: int
@@ -95,11 +95,11 @@ class Recovered:
 
 
 class Store:
-    """An open data directory. `Store.open` makes it; it is a context manager that closes it.
+    """An open data directory. Create it with `Store.open`; as a context manager it closes itself.
 
-    `position` is the state of the log and belongs to the thread that writes it. `state` is the content of
-    `data.mdb` after the commit under way, and belongs to the thread that commits the tables. Until a `Writer`
-    exists both belong to the thread that opened the directory.
+    `position` is the state of the log and is owned by the log thread. `state` describes `data.mdb` as of the
+    end of the flush in progress, and is owned by the flush thread. Until there is a `Writer`, both are owned
+    by the thread that opened the directory.
     """
 
     def __init__(
@@ -120,12 +120,12 @@ class Store:
         self.state = empty_state(0, data.tables)
         self.trimming = Trimming()
         self._blocks: dict[str, Blocks] = {}
-        """Those of the counted tables; they belong to the thread that commits."""
+        """The row counts of the counted tables; owned by the flush thread."""
         self._lock = lock
         self._is_new = False
-        """True if the directory was empty before this start, so that nobody has heard of this member."""
+        """True if the directory was empty before this start, so no other node knows this member."""
         self.storage_errors = StorageErrors(directory, mark)
-        """Surrounds uses of the disk; the first error ends them all."""
+        """Wraps every use of the disk; the first error fences the store."""
 
     @classmethod
     def open(
@@ -136,11 +136,10 @@ class Store:
         map_size: int = MAP_SIZE_BYTES,
         runtime: Path | None = None,
     ) -> Self:
-        """Open the directory, creating it with a fresh identity when it is empty.
+        """Open the directory, initializing it with a new identity if it is empty.
 
-        `tables` are those of the state machine; `runtime` is where a fence mark goes that the directory
-        does not take. Raises `StoreRefused` (with it `CorruptRecord`) or `Fenced`, each with one line of
-        text.
+        `tables` are the state machine's tables. `runtime` is the fallback location for the fence mark. Raises
+        `StoreRefused` (including `CorruptRecord`) or `Fenced`.
         """
         directory = resolve_symlink(Path(directory))
         prepare_directory(directory)
@@ -167,14 +166,14 @@ class Store:
         return store
 
     def close(self) -> None:
-        """Close databases and lock. The writer must have ended and no read transaction be open."""
+        """Close the databases and release the lock. The writer and all read transactions must have ended."""
         self.data.close()
         self._log_writes.close()
         self._lock.release()
 
     def abandon(self) -> None:
-        """Close after a start that has failed before anybody heard of this member. A directory that was empty
-        is so again."""
+        """Close after a start that failed before any other node learned of this member. If the directory was
+        empty before, empty it again."""
         self.data.close()
         self._log_writes.close()
         if self._is_new:
@@ -190,8 +189,8 @@ class Store:
         self.close()
 
     def claim(self, name: str, token: str) -> None:
-        """Take a directory that belongs to no cluster for the member `name` of one formed under `token`, or
-        check that it is that member's. Raises `StoreRefused`."""
+        """Assign an unused directory to the member `name` of the cluster with this `token`, or check that it
+        already belongs to that member. Raises `StoreRefused`."""
         claimed = replace(self.identity, name=name, token=token)
         if self.identity.cluster_id is None and claimed != self.identity:
             with self.storage_errors, self._log_writes.write_and_commit() as changes:
@@ -208,8 +207,7 @@ class Store:
             )
 
     def require_cluster(self, cluster_id: int) -> None:
-        """Raise `StoreRefused` when the directory belongs to another cluster; a fresh one belongs to none
-        yet."""
+        """Raise `StoreRefused` if the directory belongs to another cluster. A new directory passes."""
         if self.identity.cluster_id not in (None, cluster_id):
             raise StoreRefused(
                 f"data directory {self.directory} belongs to cluster {self.identity.cluster_id:x}, "
@@ -217,10 +215,9 @@ class Store:
             )
 
     def bootstrap(self, cluster: ClusterIdentity) -> None:
-        """Make this directory a member of a new cluster, in one commit: the membership entry at index 1 in
-        term 1, byte for byte the same on each member, applied; no vote. Doing it again for the same cluster
-        does nothing.
-        """
+        """Atomically make this directory a member of a new cluster, without a vote. The membership entry at
+        index 1, term 1 is byte-identical on all members and counts as applied. Idempotent for the same
+        cluster."""
         self.require_cluster(cluster.cluster_id)
         if self.identity.cluster_id is not None:
             return
@@ -232,11 +229,11 @@ class Store:
             changes.put(META, HARD_STATE_KEY, sealed_hard_state(HardState(BOOTSTRAP_TERM, None)))
             changes.put(META, POSITION_KEY, self.position.sealed())
         self.identity = replace(self.identity, cluster_id=cluster.cluster_id)
-        self._count_membership_as_applied()
+        self._mark_membership_applied()
 
     def join(self, cluster: ClusterIdentity, member_id: int) -> None:
-        """Make this directory, which belongs to no cluster yet, that of a member that was added. Its data
-        come by a snapshot; until then there is no log."""
+        """Assign this unused directory to a member that was added to an existing cluster. It has no log until
+        its data arrives in a snapshot."""
         self.require_cluster(cluster.cluster_id)
         identity = replace(self.identity, member_id=member_id)
         with self.storage_errors, self._log_writes.write_and_commit() as changes:
@@ -247,17 +244,17 @@ class Store:
 
     @property
     def has_log(self) -> bool:
-        """False for a new directory, and for that of a member that waits for its first data."""
+        """False for a new directory, and for a joining member that is waiting for its first snapshot."""
         return self.position.last_index > 0
 
-    def _count_membership_as_applied(self) -> None:
+    def _mark_membership_applied(self) -> None:
         """Record that the membership entry is applied. It changes no table."""
         if self.state.applied_index < BOOTSTRAP_INDEX and self.has_log:
             with self.storage_errors:
                 self.flush(BOOTSTRAP_INDEX)
 
     def recover(self) -> Recovered:
-        """Return term, vote and the log after the applied index, each record checked. Raises
+        """Return the term, the vote and the log after the applied index, verifying each record. Raises
         `CorruptRecord`."""
         assert self.identity.cluster_id is not None, "the directory is not part of a cluster yet"
         applied_index = self.state.applied_index
@@ -280,13 +277,12 @@ class Store:
             )
 
     def initial_cluster(self) -> ClusterIdentity:
-        """Return the members with which this directory began. Raises `CorruptRecord`."""
+        """Return the membership with which this directory was initialized. Raises `CorruptRecord`."""
         with self.read_log() as reader:
             return read_cluster(reader.get_record(META, CLUSTER_KEY))
 
     def _check_counts(self) -> None:
-        """Compare the number of records in each table: a missing record has no checksum that could tell
-        (hazard 75)."""
+        """Check the number of records in each table, since checksums cannot reveal a missing record."""
         with self.read_log() as log, self.read() as data:
             expected = [(log, LOG, self.position.last_index - self.position.base_index)]
             expected += [(data, table, checksum.keys) for table, checksum in self.state.checksums.items()]
@@ -296,12 +292,13 @@ class Store:
                     raise CorruptRecord(table, "", f"{found} records instead of {count}")
 
     def read(self) -> AbstractContextManager[ReadTransaction]:
-        """Return a read transaction on the last commit of the tables, for any thread; hold it briefly (hazard
-        66)."""
+        """Return a read transaction on the flushed tables, for any thread. Hold it briefly: it keeps LMDB
+        from reusing pages."""
         return self._read(self.data)
 
     def read_log(self) -> AbstractContextManager[ReadTransaction]:
-        """Return a read transaction on log, vote and identity. It does not show what only the journal has."""
+        """Return a read transaction on the log, vote and identity. It does not see changes that are only in
+        the journal."""
         return self._read(self.log)
 
     @contextmanager
@@ -313,21 +310,22 @@ class Store:
             raise self.storage_errors.classify(error) from error
 
     def load_entries(self, first_index: int, max_bytes: int) -> tuple[int, list[Entry]]:
-        """Return the term before `first_index`, and durable entries from there on: at least one if there is
-        one, then up to `max_bytes`. Raises `Trimmed` or `CorruptRecord`."""
+        """Return the term of the entry before `first_index`, and durable entries from `first_index` on: up to
+        `max_bytes`, but at least one if any exists. Raises `Trimmed` or `CorruptRecord`."""
         with self.read_log() as reader:
             position = read_position(reader.get_record(META, POSITION_KEY))
             return load_entries(reader, position, first_index, max_bytes)
 
     @property
     def commit_began_s(self) -> float | None:
-        """The start of the oldest commit under way, on the monotonic clock; None if there is none."""
+        """When the oldest LMDB commit in progress began (monotonic clock); None if there is none."""
         began = [it.commit_began_s for it in (self.log, self.data)]
         return min((began_s for began_s in began if began_s is not None), default=None)
 
     @property
     def capacity_bytes(self) -> int:
-        """The most that the tables may take in this process, whatever the disk has."""
+        """The largest size that the tables can reach in this process's address space, regardless of the
+        disk."""
         map_bytes = self.data.map_bytes
         return map_bytes if map_bytes >= MAP_SIZE_BYTES else int(map_bytes * MAP_USED_SHARE)
 
@@ -339,8 +337,8 @@ class Store:
             return Space(self.data.used_bytes(), self.data.size_bytes(), self.free_bytes(), disk_bytes)
 
     def write_log(self, writes: Iterable[tuple[HardState | None, Sequence[Entry]]]) -> None:
-        """Make terms, votes and entries durable, in this order and all together or not at all. Entries
-        replace the log from their first index on, but never what the tables hold (§5.3)."""
+        """Make terms, votes and entries durable, in order and atomically. Entries replace the log from their
+        first index on, but never entries that have been flushed (§5.3)."""
         with self.storage_errors, self._log_writes.write() as changes:
             for hard_state, entries in writes:
                 if hard_state is not None:
@@ -352,12 +350,12 @@ class Store:
 
     @property
     def log_commit_due(self) -> float | None:
-        """The time on the monotonic clock when `maintain_log` has something to do, even if nothing more is
-        written."""
+        """When `maintain_log` must be called even if nothing more is written (monotonic clock)."""
         return self._log_writes.commit_due
 
     def maintain_log(self) -> None:
-        """Do work that the next writes would have to wait for, and trim the log, while nobody waits."""
+        """Trim the log, commit to LMDB and preallocate the journal, as needed. Called between writes, to keep
+        this work out of their latency."""
         with self.storage_errors:
             if self.log_commit_due is not None:
                 self._trim_log()
@@ -371,12 +369,12 @@ class Store:
                 changes.put(META, POSITION_KEY, self.position.sealed())
 
     def commit_log(self) -> None:
-        """Let readers see everything that is durable; the last act of the thread that writes the log."""
+        """Make all durable log changes visible to readers. The log thread calls this before it exits."""
         with self.storage_errors:
             self._log_writes.commit()
 
     def abort_log(self) -> None:
-        """End the log's transaction after an error, without committing; durable records stay."""
+        """Abort the log's LMDB transaction after an error. Records in the journal are kept."""
         self._log_writes.abort()
 
     def free_bytes(self) -> int:
@@ -385,20 +383,19 @@ class Store:
         return found.f_bavail * found.f_frsize
 
     def begin_write(self) -> WriteTransaction:
-        """Return the tables for the one thread that changes them, which must close them."""
+        """Return the write transaction for the apply thread, which must close it."""
         return WriteTransaction(self.data)
 
     def write(self, changes: TableChanges) -> None:
-        """Give changes of the tables to LMDB; the next `commit` makes them durable. Both belong on one
-        thread."""
+        """Write table changes to LMDB; the next `flush` makes them durable. Call both on the same thread."""
         transaction = self.data.write_transaction()
         for table, rows in changes.items():
             with transaction.cursor(self.data.handles[table]) as cursor:
                 rows.write(cursor, self.state.checksums[table], self._blocks.get(table))
 
     def flush(self, applied_index: int) -> None:
-        """Commit the changes that were written, and with them the fact that all entries up to this one are
-        applied. The log must have these on disk."""
+        """Make the written changes durable, together with the applied index. The log must already have all
+        entries up to that index on disk."""
         assert applied_index <= self.position.last_index, (applied_index, self.position)
         self.state.applied_index = applied_index
         transaction = self.data.write_transaction()
@@ -413,7 +410,7 @@ class Store:
     def _cursors(
         self, transaction: "lmdb.Transaction[bytes]", table: str
     ) -> Iterator[tuple[lmdb.Cursor, lmdb.Cursor]]:
-        """Return cursors of a counted table and of its blocks."""
+        """Return cursors on a counted table and on its blocks."""
         with (
             transaction.cursor(self.data.handles[table]) as rows,
             transaction.cursor(self.data.blocks[table]) as blocks,
@@ -421,11 +418,11 @@ class Store:
             yield rows, blocks
 
     def abort(self) -> None:
-        """Discard uncommitted changes. After that nothing more can be written."""
+        """Discard unflushed changes. Nothing can be written afterwards."""
         self.data.abort()
 
     def _load(self) -> None:
-        """Load both databases, and create them if they are missing: first the log's, which has the
+        """Load both databases, creating them if needed. The log's comes first, because it holds the
         identity."""
         with self.storage_errors:
             self.data.lmdb.sync(True)
@@ -456,7 +453,7 @@ class Store:
             self._load_state(sealed)
 
     def _load_log(self, changes: Changes, filled: Sequence[str]) -> None:
-        """Load identity, cluster and position; `filled` are the tables that held anything."""
+        """Load the identity, cluster and log position. `filled` lists the non-empty tables."""
         if changes.get(META, POSITION_KEY) is None and changes.get(META, IDENTITY_KEY) is None:
             for table in filled:
                 raise CorruptRecord(META, "", f"it is empty, but table {table} is not")
@@ -471,14 +468,14 @@ class Store:
         self.position = read_position(changes.get(META, POSITION_KEY))
 
     def _load_state(self, sealed: bytes | None) -> None:
-        """Load the state of `data.mdb` and check that it fits to `log.mdb`."""
+        """Load the state of `data.mdb` and check that it is consistent with `log.mdb`."""
         self.state = read_state(sealed, self.data.tables)
         if not self.has_log:
             self.state.member_id = self.identity.member_id  # it may have joined a cluster since
         if self.state.member_id != self.identity.member_id:
             raise StoreRefused(
                 f"{self.data.path} and {self.log.path} are not of the same member: put the whole directory "
-                "back as it was, or go on without this member"
+                "back as it was, or continue without this member"
             )
         applied_index, position = self.state.applied_index, self.position
         if applied_index > position.last_index:
@@ -489,4 +486,4 @@ class Store:
             raise CorruptRecord(LOG, "", what)
         self.trimming.flushed_index = applied_index
         if self.identity.cluster_id is not None:
-            self._count_membership_as_applied()
+            self._mark_membership_applied()

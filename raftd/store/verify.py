@@ -1,8 +1,9 @@
-"""The scrub: read everything in a data directory and compare it with its checksums, chain and tallies.
+"""The scrub: reads a whole data directory and verifies record checksums, the log's CRC chain and table
+checksums.
 
-It is for a member before it begins to write: it holds two read transactions from beginning to end (hazard
-66), and of the log it does not see what only the journal has. It names what is wrong and changes nothing:
-what to do with a damaged member is decided by who has the other copies.
+Run it before the member starts writing: it holds two read transactions throughout, and does not see log
+changes that are only in the journal. It reports problems and changes nothing, because a repair needs the
+other members' copies.
 """
 
 from dataclasses import dataclass
@@ -32,8 +33,8 @@ from raftd.store.tables.transaction import ReadTransaction
 
 @dataclass(frozen=True, slots=True)
 class Verification:
-    """The extent of the check, and the first `MAX_PROBLEMS` problems. Without problems the directory is as it
-    was written."""
+    """How much was checked, and the first `MAX_PROBLEMS` problems. No problems means that the directory is
+    intact."""
 
     log_entries: int
     keys: dict[str, int]
@@ -73,7 +74,7 @@ class _Scrub:
             self._add(problem)
 
     def check_table(self, reader: ReadTransaction, table: str) -> int:
-        """Count a table's keys and compare count and hash with the tally."""
+        """Count a table's keys, and compare the count and the hash with the stored table checksum."""
         found = TableChecksum()
         for key, record in reader.scan_records(table, b""):
             found.keys += 1
@@ -95,7 +96,7 @@ class _Scrub:
         return found.keys
 
     def check_log(self, reader: ReadTransaction) -> int:
-        """Follow the chain; after a damaged record continue from the CRC that the record carries."""
+        """Follow the CRC chain. After a corrupt record, continue from the CRC stored in that record."""
         position = self._position
         if position is None:
             return 0

@@ -1,12 +1,12 @@
-"""The threads that write: one the log, two the tables (`raftd.store.applier`).
+"""The writer threads: one for the log, and two for the tables (`raftd.store.applier`).
 
-The *log thread* makes terms, votes and entries durable. While one sync is under way, jobs gather; the next
-one takes them all (group commit).
+The *log thread* makes terms, votes and entries durable. Jobs that arrive during one sync all share the next
+one (group commit).
 
-Each database is written by one thread alone, from begin to commit, because an LMDB transaction must not
-change threads (hazard 68). The first error ends all threads: `Fenced` for a storage error; anything else is a
-mistake in this program, or an entry of a newer one. This module knows neither Raft nor Trio; the node hands
-in a `done` that carries reports to its own thread.
+Each database is written by a single thread, because an LMDB transaction must not move between threads. The
+first error stops all threads: `Fenced` for a storage error; anything else is a bug, or an entry written by a
+newer release. This module knows neither Raft nor Trio: the node supplies a `done` callback that carries
+reports to its own thread.
 """
 
 import queue
@@ -29,8 +29,8 @@ T = TypeVar("T")
 
 
 class Writer(Generic[T]):
-    """Invariants: for log and tables each, jobs run, and are reported, in the order of `submit`; after an
-    error nothing more is reported, and nothing committed that was not under way."""
+    """Runs `WriteJob`s. Log jobs and table jobs are each run and reported in submission order. After an error
+    nothing more is reported, and no further LMDB commit starts."""
 
     def __init__(
         self,
@@ -41,9 +41,9 @@ class Writer(Generic[T]):
         background_step: Callable[[WriteTransaction], bool] = lambda _: False,
         flush_delay_ms: float = FLUSH_DELAY_MS,
     ) -> None:
-        """Start the threads. `apply` is called on one of them; `done` on each, but never on two at a time.
-        Both must not block. `background_step` is called on the thread of `apply` when there is time: it takes
-        a step of what has been left to do later, and returns True if there is more."""
+        """Start the threads. `apply` is called on the apply thread, and `done` on any of them, but never
+        concurrently; neither may block. `background_step` is called on the apply thread between entries: it
+        runs one step of deferred work, and returns True if more remains."""
         self._store = store
         self._reports = Reports(done)
         self._log_jobs: queue.SimpleQueue[WriteJob | None] = queue.SimpleQueue()
@@ -52,7 +52,7 @@ class Writer(Generic[T]):
         self._applier = Applier(
             store, apply, self._reports, self._log_progress, flush_delay_ms / 1000, background_step
         )
-        # Daemons, so that a sync that hangs for ever does not keep the process from ending (hazard 18).
+        # Daemon threads, so that a hung sync cannot keep the process from exiting.
         self._threads = [
             threading.Thread(target=run, name=name, daemon=True)
             for run, name in (
@@ -63,21 +63,21 @@ class Writer(Generic[T]):
         ]
         for thread in self._threads:
             thread.start()
-            # Python tells the system from 3.14 on; `top -H` and `bench profile` tell the threads apart by it.
-            with suppress(FileNotFoundError):  # of a system without /proc
+            # Name the thread for `top -H` and `bench profile`. Python does this itself from 3.14 on.
+            with suppress(FileNotFoundError):  # no /proc on this system
                 Path(f"/proc/self/task/{thread.native_id}/comm").write_text(thread.name)
 
     def submit(self, job: WriteJob) -> None:
-        """Queue a job; never blocks. After an error it is dropped: the error has been reported."""
+        """Queue a job without blocking. After an error has been reported, jobs are dropped."""
         if job.is_for_log:
-            assert self._log_jobs.qsize() < MAX_QUEUED_JOBS, "the node outran its own bound"
+            assert self._log_jobs.qsize() < MAX_QUEUED_JOBS, "the node exceeded its limit of queued jobs"
             self._log_progress.submitted += 1
             self._log_jobs.put(job)
         if job.is_for_tables:
             self._applier.submit(TablesJob(job, self._log_progress.submitted))
 
     def close(self) -> None:
-        """Finish and commit what was submitted, then end the threads. Blocks; idempotent."""
+        """Finish and flush all submitted jobs, then stop the threads. Blocks; idempotent."""
         self._log_jobs.put(None)
         self._applier.submit(None)
         for thread in self._threads:
@@ -85,10 +85,10 @@ class Writer(Generic[T]):
 
     def _run_log(self) -> None:
         try:
-            goes_on = True
-            while goes_on and not self._reports.has_failed:
+            is_running = True
+            while is_running and not self._reports.has_failed:
                 jobs: list[WriteJob] = []
-                goes_on = take(self._log_jobs, jobs, self._store.log_commit_due)
+                is_running = take(self._log_jobs, jobs, self._store.log_commit_due)
                 if jobs:
                     self._write_log(jobs)
                 self._store.maintain_log()

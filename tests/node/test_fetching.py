@@ -132,7 +132,7 @@ async def test_a_damaged_file_is_fetched_again(tmp_path: Path, copy: Path) -> No
     with opened(tmp_path / "data") as store:
         fetcher = SnapshotFetcher(store, leader)
         await fetcher._fetch(1)
-        with pytest.raises(Exception, match="the snapshot is not as it was sent"):
+        with pytest.raises(Exception, match="the snapshot's checksum does not match"):
             await fetcher._make_ready()
         assert not store.trimming._pins
         leader._crc = crc
@@ -149,7 +149,7 @@ async def test_a_node_that_has_got_further_keeps_its_data(tmp_path: Path, copy: 
         assert store.position.base_index > SENT_INDEX
         fetcher = SnapshotFetcher(store, Leader(copy, []))
         await fetcher._fetch(1)
-        with pytest.raises(Exception, match="got further than the snapshot"):
+        with pytest.raises(Exception, match="already ahead of the snapshot"):
             await fetcher._make_ready()
     assert not (tmp_path / "data" / SNAPSHOT_FILE).exists()
 

@@ -187,7 +187,7 @@ EDITS = (
         61,
         "a failed sync leaves no mark",
         "raftd/store/files/storage_errors.py",
-        "place = self._mark.write(reason)",
+        "path = self._mark.write(reason)",
         "place = None",
         "tests/store",
     ),

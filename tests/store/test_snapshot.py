@@ -130,7 +130,7 @@ def test_a_copy_that_lacks_a_row_is_not_taken_up(tmp_path: Path, sent: Path) -> 
             with copy.begin(write=True) as transaction:
                 assert transaction.delete(b"key17", db=table)
         with pytest.raises(
-            CorruptRecord, match=f"{SENT_INDEX - 2} records, which are not the {SENT_INDEX - 1} "
+            CorruptRecord, match=f"{SENT_INDEX - 2} records do not match the {SENT_INDEX - 1} "
         ):
             stage_snapshot(store.directory, TABLES, 1, SENT_INDEX, 2, crc_of_file(part))
         assert not (store.directory / SNAPSHOT_FILE).exists()
@@ -140,7 +140,7 @@ def test_a_copy_that_lacks_a_row_is_not_taken_up(tmp_path: Path, sent: Path) -> 
 def test_what_is_not_as_it_was_sent_is_not_taken_up(tmp_path: Path, sent: Path, change: object) -> None:
     with open_member(tmp_path / "data") as store:
         (store.directory / SNAPSHOT_PART_FILE).write_bytes(change(sent.read_bytes()))
-        with pytest.raises(StoreRefused, match="the snapshot is not as it was sent"):
+        with pytest.raises(StoreRefused, match="the snapshot's checksum does not match"):
             stage_snapshot(store.directory, TABLES, 1, SENT_INDEX, 2, crc_of_file(sent))
 
 

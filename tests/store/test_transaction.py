@@ -157,7 +157,7 @@ def test_an_insert_of_a_row_that_lmdb_has_fails(tmp_path: Path) -> None:
             commit(store, writing)
         with changing(store) as writing:
             writing.insert("keys", b"a", b"2")
-            with pytest.raises(AssertionError, match="1 of 1 new rows were there"):
+            with pytest.raises(AssertionError, match="1 of 1 new rows already exist"):
                 commit(store, writing)
         with store.read() as reader:
             assert dict(reader.scan("keys", b"")) == {b"a": b"1"}

@@ -1,6 +1,6 @@
-"""How much of a database's map the addresses of this process have room for.
+"""Finds a size for LMDB's memory map that fits into the process's address space.
 
-A process has 128 TiB of addresses, but 512 GiB on some 64-bit systems for small machines, and less under
+A process usually has 128 TiB of address space, but only 512 GiB on some small 64-bit machines, and less under
 `ulimit -v`.
 """
 
@@ -10,8 +10,8 @@ from raftd.store.limits import MIN_MAP_BYTES
 
 
 def map_size_within(wanted_bytes: int, parts: int) -> int:
-    """Return the largest map, up to the wanted one, of which `parts` have room beside what is mapped
-    already."""
+    """Return the largest map size, up to `wanted_bytes`, such that `parts` maps fit into the free address
+    space."""
     size_bytes = wanted_bytes
     while size_bytes > MIN_MAP_BYTES and not _is_free(parts * size_bytes):
         size_bytes //= 2

@@ -1,8 +1,8 @@
-"""The data directory as the file system sees it: its owner, its permissions, and the process that uses it.
+"""The data directory at the file system level: file names, owner, permissions and lock.
 
-A directory that is not as it should be is refused in one line (security checklist 14): another owner, a
-directory that cannot be read, the data of an etcd, one that another raftd is using. `Store.open` calls this
-module before LMDB sees the directory.
+An unsuitable directory is refused with a one-line error (security checklist 14): it has another owner, is
+unreadable, holds etcd's data, or is in use by another raftd. `Store.open` runs these checks before LMDB
+touches the directory.
 """
 
 import fcntl
@@ -22,21 +22,22 @@ LOG_FILE = "log.mdb"
 DATA_FILE = "data.mdb"
 JOURNAL_FILE = "log.journal"
 SNAPSHOT_FILE = "snapshot.mdb"
-"""Tables that the next start puts in the place of `DATA_FILE` (`raftd.store.snapshot`)."""
+"""A staged snapshot, which replaces `DATA_FILE` at the next start (`raftd.store.snapshot`)."""
 SNAPSHOT_PART_FILE = "snapshot.part"
 READERS_SUFFIX = "-lock"
-"""LMDB adds this to the name of a database file for its table of readers."""
+"""The suffix of the file in which LMDB keeps a database's reader table."""
 SIZE_SUFFIX = "-size"
 LOCK_FILE = "LOCK"
 FENCE_FILE = "FENCED"
 FORCED_NEW_CLUSTER_FILE = "ALONE"
 """This file exists after --force-new-cluster, until a start without that flag."""
 CORRUPT_FILE = "CORRUPT"
-"""This file exists while the member has the alarm CORRUPT: its data differ from the others'."""
+"""This file exists while the member has a CORRUPT alarm, meaning that its data differs from the other
+members'."""
 REPLACED_FILE = "replaced.db"
-"""A snapshot of the tables that were last replaced because a majority had other ones."""
+"""A backup of the tables as they were before they were last replaced for differing from the majority's."""
 FIRST_START_FILE = "FIRST-START"
-"""This file exists from the beginning of the first start to its end."""
+"""This file exists while the first start is in progress."""
 
 _DATABASE_FILES = (LOG_FILE, DATA_FILE)
 _OWN_FILES = (
@@ -46,25 +47,24 @@ _OWN_FILES = (
     *(SNAPSHOT_PART_FILE + suffix for suffix in (READERS_SUFFIX, SIZE_SUFFIX)),
 )
 _IGNORED = ("lost+found",)
-"""Names that the root of a file system contains by itself."""
+"""Entries that the root of an empty file system contains."""
 
 _PRIVATE = 0o077
 
 
 def resolve_symlink(directory: Path) -> Path:
-    """Return the absolute path of the directory, or of the one to which it is a link. Raises
-    `StoreRefused`."""
+    """Return the directory's absolute path, or its target if it is a symlink. Raises `StoreRefused`."""
     directory = directory.absolute()
     if not directory.is_symlink():
         return directory
     target = directory.resolve()
-    if not target.exists():  # an empty one would be made where perhaps a disk is missing
+    if not target.exists():  # a disk may be missing; do not create an empty directory
         raise StoreRefused(f"data directory {directory} is a link to {target}, which is not there")
     return target
 
 
 def prepare_directory(directory: Path) -> None:
-    """Create the directory if there is none, check it, and let nobody else read it. Raises `StoreRefused`."""
+    """Create the directory if needed, check it, and restrict it to its owner. Raises `StoreRefused`."""
     with refused_on_error(directory):
         missing = [path for path in directory.parents if not path.exists()]
         if not os.path.lexists(directory):
@@ -78,23 +78,23 @@ def prepare_directory(directory: Path) -> None:
 
 @contextmanager
 def refused_on_error(directory: Path) -> Iterator[None]:
-    """Turn the operating system's errors into one line that names the directory."""
+    """Convert an OSError into a `StoreRefused` that names the directory."""
     try:
         yield
     except OSError as error:
-        place = error.filename if isinstance(error.filename, str) else str(directory)
-        raise StoreRefused(f"cannot use data directory {directory}: {place}: {error.strerror}") from error
+        path = error.filename if isinstance(error.filename, str) else str(directory)
+        raise StoreRefused(f"cannot use data directory {directory}: {path}: {error.strerror}") from error
 
 
 def begin_first_start(directory: Path) -> None:
-    """Mark a directory without databases, until `end_first_start`, as one that nobody relies on yet.
+    """If the directory has no databases, mark it as being initialized until `end_first_start`.
 
-    A crash or a power loss may leave databases that are half written. Where the mark is still there, they are
-    removed and made anew: nobody has heard of this member, because its first start did not end.
+    A crash or power loss may leave half-written databases. If the mark is still there, they are deleted and
+    recreated. This is safe because no other node learns of a member before its first start completes.
     """
     with refused_on_error(directory):
         mark = directory / FIRST_START_FILE
-        # A journal without databases may hold acknowledged writes: opening it refuses the directory.
+        # A journal without databases may hold acknowledged writes. Keep it: opening it then fails.
         kept = (*_DATABASE_FILES, JOURNAL_FILE)
         if not mark.exists() and any((directory / name).exists() for name in kept):
             return
@@ -104,8 +104,8 @@ def begin_first_start(directory: Path) -> None:
 
 
 def end_first_start(directory: Path) -> None:
-    """Remove the mark, and make the names of the directory and of its files durable: LMDB syncs only what its
-    files contain. Does nothing at later starts."""
+    """Remove the mark, and sync the directory and its parent, since LMDB syncs only file contents. Does
+    nothing on later starts."""
     with refused_on_error(directory):
         mark = directory / FIRST_START_FILE
         if not mark.exists():
@@ -113,13 +113,13 @@ def end_first_start(directory: Path) -> None:
         mark.unlink()
         sync_directory(directory)
         try:
-            sync_directory(directory.parent)  # whoever created the directory may not have done so
+            sync_directory(directory.parent)  # the directory's creator may not have synced it
         except PermissionError:
             os.sync()
 
 
 def empty(directory: Path) -> None:
-    """Remove all data, and the lock, which the caller must hold."""
+    """Delete all data and the lock file. The caller must hold the lock."""
     with refused_on_error(directory):
         _remove_all_but(directory, FENCE_FILE)
 
@@ -130,11 +130,11 @@ def _remove_all_but(directory: Path, *kept: str) -> None:
 
 
 sync_data: Final[Callable[[int], None]] = getattr(os, "fdatasync", os.fsync)
-"""Bring the data of an open file to the disk. Not every system has a call for them alone."""
+"""Sync the data of an open file, with `fdatasync` where the system has it."""
 
 
 def sync_directory(directory: Path) -> None:
-    """Make the names in a directory durable."""
+    """Make a directory's entries durable."""
     descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(descriptor)
@@ -151,16 +151,16 @@ def _check_directory(directory: Path) -> None:
         raise StoreRefused(f"data directory {directory} is not a directory")
     _check_owner(directory, found)
     names = os.listdir(directory)
-    strange = sorted(set(names) - {*_OWN_FILES, *_IGNORED})
+    foreign = sorted(set(names) - {*_OWN_FILES, *_IGNORED})
     if _ETCD_DIRECTORY in names:
         raise StoreRefused(
             f"data directory {directory} holds the data of an etcd: name an empty directory, and take the "
             "data over with --restore and a file from `etcdctl snapshot save`"
         )
-    if strange:
-        # It may be somebody's home, or the root of a disk: its permissions are for others to decide.
+    if foreign:
+        # It may be a home directory or the root of a disk, so leave its permissions alone.
         event = "the data directory has other files, too"
-        log.warning(event, directory=str(directory), file=strange[0], files=len(strange))
+        log.warning(event, directory=str(directory), file=foreign[0], files=len(foreign))
     elif found.st_mode & _PRIVATE:
         directory.chmod(0o700)
 
@@ -187,10 +187,10 @@ def _check_owner(path: Path, found: os.stat_result) -> None:
 
 
 class DirectoryLock:
-    """A lock that the process holds while it uses the directory; LMDB itself would let a second one in.
+    """An exclusive lock on the data directory; LMDB itself would admit a second process.
 
-    `flock` ends with the process, however that ends, so the lock is never stale. The process id in the file
-    only serves the message to the second process.
+    The kernel releases a `flock` however the process ends, so the lock is never stale. The process id in the
+    file is only used in the second process's error message.
     """
 
     def __init__(self, directory: Path) -> None:

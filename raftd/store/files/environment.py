@@ -1,13 +1,12 @@
-"""An LMDB environment: its options and its tables. The only module that opens a database.
+"""An LMDB environment with its options and tables. This is the only module that opens a database.
 
-A member has two, each a file of its own with commits of its own: `log.mdb` for what must be on disk before it
-is acknowledged (log, term and vote, identity), `data.mdb` for the state machine's tables, which the log can
-bring up to date again.
+A member has two, which commit independently: `log.mdb` for what must be on disk before it is acknowledged
+(log, term, vote, identity), and `data.mdb` for the state machine's tables, which can be caught up from the
+log.
 
-Full durability is not an option that can be turned off: `sync` and `metasync` on, `writemap` off, or the
-last commit, and a vote with it, could vanish at a power loss (hazard 59). `lib_version` pins the 0.9 file
-format, which the environment variable LMDB_DEFAULT_LIB_VERSION could otherwise flip (hazard 80). Called by
-`Store`.
+Full durability cannot be turned off: without `sync` and `metasync`, or with `writemap`, a power loss could
+undo the last commit, and a vote with it. `lib_version` pins the 0.9 file format, which the environment
+variable LMDB_DEFAULT_LIB_VERSION could otherwise change.
 """
 
 import os
@@ -49,7 +48,7 @@ def _bytes_of(found: "_StatDict") -> int:
 
 
 class _Timer:
-    """A class and not a generator, because it surrounds every write."""
+    """Times a commit. A class rather than a generator, because it wraps every write."""
 
     def __init__(self, environment: "Environment") -> None:
         self._environment = environment
@@ -70,20 +69,21 @@ class Environment:
     def __init__(
         self, directory: Path, file: str, tables: Sequence[str], map_size: int, map_parts: int = 1
     ) -> None:
-        """Open or create the database. Its map is smaller if `map_parts` such ones have no addresses.
+        """Open or create the database, with a smaller map if `map_parts` maps do not fit into the address
+        space.
 
-        Raises `StoreRefused` for a file that was cut short, for one that LMDB cannot open, and for another
-        program's database.
+        Raises `StoreRefused` if the file is truncated, cannot be opened by LMDB, or belongs to another
+        program.
         """
         assert len({META, *tables}) == len(tables) + 1 <= MAX_TABLES, tables
         self.path = directory / file
         self.tables = tuple(tables)
         self.commits = Histogram()
-        """Duration of commits, their syncs included; for the log also that of writes to its journal."""
+        """The durations of LMDB commits, including their syncs; for the log, also those of journal writes."""
         self.commit_began_s: float | None = None
-        """A time of the monotonic clock, while a commit is under way."""
+        """When the commit in progress began (monotonic clock)."""
         self.timed = _Timer(self)
-        """Surrounds everything that makes writes durable."""
+        """Wraps every operation that makes writes durable."""
         self._writing: lmdb.Transaction[bytes] | None = None
         self._writing_thread = 0
         self._readers_check_due = 0.0
@@ -107,27 +107,28 @@ class Environment:
             self._file_size.close()
             refusal = Damaged if isinstance(error, DAMAGE) else StoreRefused
             raise refusal(f"cannot open {self.path}: {error}") from error
-        self._file_size.cover((self.lmdb.info()["last_pgno"] + 1) * self.lmdb.stat()["psize"])
+        self._file_size.pad_to((self.lmdb.info()["last_pgno"] + 1) * self.lmdb.stat()["psize"])
         flags = self.lmdb.flags()
         assert flags["sync"], flags
         assert flags["metasync"], flags
         assert not flags["writemap"], flags
         self.handles: Mapping[str, _Database] = {}
         self.blocks: Mapping[str, _Database] = {}
-        """For each counted table the one that has its blocks (`raftd.store.tables.row_counts`)."""
+        """For each counted table, the table that holds its blocks (`raftd.store.tables.row_counts`)."""
         self._block_caches: dict[str, BlockCache] = {}
 
     def block_cache(self, table: str, commit: int) -> BlockCache:
-        """Return the cache for the readers of a commit. Only that of the newest one is kept."""
+        """Return the cache for readers of the LMDB transaction with this id. Only the newest cache is
+        kept."""
         cache = self._block_caches.get(table)
         if cache is None or cache.commit < commit:
             cache = self._block_caches[table] = BlockCache(commit)
         return cache if cache.commit == commit else BlockCache(commit)
 
     def open_tables(self, transaction: "lmdb.Transaction[bytes]") -> None:
-        """Open all tables and create missing ones. They last if this write transaction is committed."""
+        """Open all tables, creating missing ones. They persist if this write transaction is committed."""
         if transaction.stat()["entries"] and transaction.get(META.encode()) is None:
-            if self._file_size.is_noted:
+            if self._file_size.is_recorded:
                 raise Damaged(f"{self.path} has lost its table {META}")
             raise StoreRefused(f"{self.path} is a database of another program")
         self.handles = {
@@ -140,12 +141,12 @@ class Environment:
         }
 
     def nonempty_tables(self, transaction: "lmdb.Transaction[bytes]") -> list[str]:
-        """Return the tables that hold anything."""
+        """Return the names of the tables that have rows."""
         return [table for table, handle in self.handles.items() if transaction.stat(handle)["entries"]]
 
     @property
     def map_bytes(self) -> int:
-        """The most that the database can have."""
+        """The maximum size of the database."""
         return self.lmdb.info()["map_size"]
 
     def size_bytes(self) -> int:
@@ -154,13 +155,12 @@ class Environment:
 
     @property
     def is_in_memory(self) -> bool:
-        """True if it is so small that the system keeps what is read of it in memory."""
+        """True if the database is small enough to stay in the page cache."""
         memory_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
         return self.size_bytes() * DATABASES_PER_MEMORY < memory_bytes
 
     def used_bytes(self) -> int:
-        """Return the size of the pages that hold tables, as last committed. It falls when rows are
-        deleted."""
+        """Return the size of the pages in use as of the last commit. It decreases when rows are deleted."""
         with self.lmdb.begin() as transaction:
             tables = [*self.handles.values(), *self.blocks.values()]
             return sum(map(_bytes_of, [transaction.stat(), *map(transaction.stat, tables)]))
@@ -176,14 +176,11 @@ class Environment:
         return transaction.get(key, db=self.handles[META])
 
     def write_transaction(self) -> "lmdb.Transaction[bytes]":
-        """Return the open write transaction. If there is none, begin one, which then belongs to this
-        thread."""
+        """Return the open write transaction, or begin one, which then belongs to this thread."""
         if self._writing is None:
             self._writing = self.lmdb.begin(write=True)
             self._writing_thread = threading.get_ident()
-        assert threading.get_ident() == self._writing_thread, (
-            "a write transaction left its thread (hazard 68)"
-        )
+        assert threading.get_ident() == self._writing_thread, "a write transaction left its thread"
         return self._writing
 
     def commit(self) -> None:
@@ -192,13 +189,13 @@ class Environment:
         with self.timed:
             transaction.commit()
         self._writing = None
-        self._file_size.note()
+        self._file_size.record_length()
         if time.monotonic() >= self._readers_check_due:
             self._readers_check_due = time.monotonic() + READERS_CHECK_S
             self.lmdb.reader_check()
 
     def abort(self) -> None:
-        """Discard the open write transaction, if there is any, on the thread that began it."""
+        """Abort the open write transaction, if any. Call this on the thread that began it."""
         if self._writing is not None:
             self._writing.abort()
             self._writing = None

@@ -1,10 +1,9 @@
-"""The mark that a storage error leaves, and that keeps a member from starting until the next reboot.
+"""Fencing: after a storage error, a mark on disk keeps the member from starting until the next reboot.
 
-After a failed sync the page cache may hold data that the disk does not, and the next sync reports success: a
-restart in place would read back a vote that a power loss takes away (hazards 61, 63). So the mark carries the
-boot id and stands until the machine has been rebooted, when only the disk is left to read. It is written to
-the data directory, and to the runtime directory if the data directory no longer takes it (read-only, full, or
-dead).
+After a failed sync, the page cache may hold data that the disk lacks, and the next sync reports success. A
+restarted process could then read back a vote that a power loss would erase. The mark therefore contains the
+boot id and is valid until a reboot has cleared the page cache. It is written to the data directory or, if
+that fails (read-only, full or dead disk), to the runtime directory.
 """
 
 import errno
@@ -23,9 +22,9 @@ _REASON_CHARACTERS_MAX = 500
 
 
 def boot_id() -> str:
-    """Return the random text that the kernel makes anew at each boot.
+    """Return the random id that the kernel generates at each boot.
 
-    Where there is none, a mark counts until somebody removes it.
+    On a system without one, a mark stays valid until it is removed by hand.
     """
     try:
         return _BOOT_ID.read_text().strip()
@@ -34,8 +33,8 @@ def boot_id() -> str:
 
 
 def runtime_directory(environment: Mapping[str, str] = os.environ) -> Path:
-    """Return the place for a mark that the data directory does not take: on another file system, and empty
-    after a reboot."""
+    """Return the fallback directory for the mark, which should be on another file system and cleared by a
+    reboot."""
     for name in ("RUNTIME_DIRECTORY", "XDG_RUNTIME_DIR"):
         if environment.get(name):
             return Path(environment[name].split(":")[0])
@@ -44,70 +43,70 @@ def runtime_directory(environment: Mapping[str, str] = os.environ) -> Path:
 
 
 class FenceMark:
-    """The places where the mark of one data directory may stand."""
+    """The fence mark of one data directory, in either of its two locations."""
 
     def __init__(self, directory: Path, runtime: Path) -> None:
         self._directory = directory
         name = hashlib.sha256(os.fsencode(directory.resolve())).hexdigest()[:16]
-        self._places = (directory / FENCE_FILE, runtime / f"raftd-{name}.{FENCE_FILE}")
+        self._paths = (directory / FENCE_FILE, runtime / f"raftd-{name}.{FENCE_FILE}")
 
     def write(self, reason: str) -> Path | None:
-        """Leave the mark; return its place, or None if no place takes it. Never raises: the error that led
-        here is to be reported."""
+        """Write the mark and return its path, or None if no location is writable. Never raises, so that the
+        original error is the one reported."""
         content = f"{boot_id()}\n{_one_line(reason)}\n".encode()
-        for place in self._places:
+        for path in self._paths:
             try:
-                _write_durably(place, content)
+                _write_durably(path, content)
             except OSError:
-                continue  # the next place; the caller says so when there is none
-            return place
+                continue  # the caller reports it if all locations fail
+            return path
         return None
 
     def check(self) -> None:
-        """Raise `Fenced` if there is a mark of this boot. Marks of earlier boots are removed."""
-        for place in self._places:
-            mark = _read(place)
+        """Raise `Fenced` if there is a mark from this boot. Marks from earlier boots are removed."""
+        for path in self._paths:
+            mark = _read(path)
             if mark is None:
                 continue
             marked_boot, _, reason = mark.partition("\n")
             if marked_boot.strip() == boot_id():
                 if not (self._directory / LOG_FILE).exists():
-                    # Nothing old can be read back from it; but an empty directory may be a disk that is gone.
+                    # There is no stale data to read back, but an empty directory may mean a missing disk.
                     raise Fenced(
                         f"data directory {self._directory} is empty since a storage error "
                         f"({reason.strip()}): mount its disk, or, if the disk or the data were replaced, "
-                        f"remove the mark {place}"
+                        f"remove the mark {path}"
                     )
                 raise Fenced(
                     f"data directory {self._directory} is fenced since a storage error ({reason.strip()}): "
-                    "check the disk and reboot this machine, or go on without this member; "
-                    f"the mark {place} counts until the reboot"
+                    "check the disk and reboot this machine, or continue without this member; "
+                    f"the mark {path} counts until the reboot"
                 )
-            place.unlink()
+            path.unlink()
 
 
-def _write_durably(place: Path, content: bytes) -> None:
+def _write_durably(path: Path, content: bytes) -> None:
     flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW | os.O_CLOEXEC
-    descriptor = os.open(place, flags, 0o600)
+    descriptor = os.open(path, flags, 0o600)
     try:
         written = os.write(descriptor, content)
         if written != len(content):
-            raise OSError(f"{place}: only {written} bytes written")
+            raise OSError(f"{path}: only {written} bytes written")
         os.fsync(descriptor)
     finally:
         os.close(descriptor)
-    sync_directory(place.parent)
+    sync_directory(path.parent)
 
 
-def _read(place: Path) -> str | None:
-    """Return the mark at this place. In a runtime directory that all may write to, only one that root or we
-    have left counts."""
+def _read(path: Path) -> str | None:
+    """Return the mark at this path. The runtime directory may be world-writable, so only a mark owned by root
+    or by our user counts."""
     try:
-        descriptor = os.open(place, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC | os.O_NONBLOCK)
+        descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC | os.O_NONBLOCK)
     except FileNotFoundError:
         return None
     except OSError as error:
-        if error.errno == errno.ELOOP:  # never ours
+        if error.errno == errno.ELOOP:  # a symlink, which we never create
             return None
         raise
     try:

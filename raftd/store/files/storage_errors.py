@@ -1,4 +1,4 @@
-"""What follows from an error of the disk: this member must not use it any more, or its data are damaged."""
+"""Classifies disk errors: either the member must be fenced, or its data is corrupt."""
 
 import os
 import threading
@@ -11,11 +11,11 @@ from raftd.store.files.fence import FenceMark
 from raftd.store.limits import LOW_SPACE_BYTES
 
 FATAL_STORE_ERRORS = (lmdb.Error, OSError, StoreRefused, Fenced)
-"""Errors of the store that end the node. Any other one concerns the call that is being served."""
+"""Store errors that stop the node. Any other error fails only the call being served."""
 
 
 def is_fatal_store_error(error: BaseException) -> bool:
-    """True for such an error, and for a group that has one."""
+    """True for one of `FATAL_STORE_ERRORS`, or an exception group that contains one."""
     if isinstance(error, BaseExceptionGroup):
         return any(map(is_fatal_store_error, error.exceptions))
     return isinstance(error, FATAL_STORE_ERRORS)
@@ -25,8 +25,8 @@ DAMAGE = (lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.InvalidError, lmdb.V
 
 
 class StorageErrors:
-    """Surrounds everything that uses the disk, and raises the verdict on its errors. A class, because it
-    surrounds each write, and a generator costs four times as much."""
+    """A context manager around all disk access that converts errors with `classify`. It is a class because it
+    wraps every write, and a generator costs four times as much."""
 
     def __init__(self, directory: Path, mark: FenceMark) -> None:
         self._directory = directory
@@ -41,29 +41,29 @@ class StorageErrors:
             raise self.classify(error) from error
 
     def classify(self, error: lmdb.Error | OSError) -> Exception:
-        """Return `Fenced`, after leaving the mark; `Damaged` for damaged pages, which a reboot does not
-        mend; and a programmer's mistake as it is."""
+        """Return the exception to raise: `Damaged` for corrupt pages, which a reboot does not fix; the error
+        itself if it indicates a bug; otherwise `Fenced`, after writing the mark."""
         if isinstance(error, (lmdb.BadValsizeError, lmdb.ReadersFullError)):
             return error
         if isinstance(error, DAMAGE):
             return Damaged(f"a database in {self._directory} is damaged: {error}")
         with self._lock:
             if self._fenced is None:
-                reason = f"{type(error).__name__}: {error}{_lack_of_space(self._directory)}"
-                place = self._mark.write(reason)
-                remark = f"marked by {place}" if place else "no mark could be written: do not start it again"
+                reason = f"{type(error).__name__}: {error}{_low_space_hint(self._directory)}"
+                path = self._mark.write(reason)
+                remark = f"marked by {path}" if path else "no mark could be written: do not start it again"
                 self._fenced = Fenced(
                     f"data directory {self._directory} is fenced by a storage error ({reason}); "
-                    f"check the disk and reboot this machine, or go on without this member ({remark})"
+                    f"check the disk and reboot this machine, or continue without this member ({remark})"
                 )
             return self._fenced
 
 
-def _lack_of_space(directory: Path) -> str:
-    """Return a remark for the operator: LMDB reports a write that a full disk has cut short as EIO."""
+def _low_space_hint(directory: Path) -> str:
+    """Return a hint about low free space, because LMDB reports a short write on a full disk as EIO."""
     try:
         found = os.statvfs(directory)
     except OSError:
-        return ""  # a disk that is dead rather than full; the error that led here is reported
+        return ""  # the disk is dead, not full; report the original error
     free_bytes = found.f_bavail * found.f_frsize
     return f", {free_bytes} bytes free on its file system" if free_bytes < LOW_SPACE_BYTES else ""

@@ -1,9 +1,8 @@
-"""The replicated log in the table `log`: appending with truncation, and reading back along the chain of
-CRCs.
+"""The Raft log in the table `log`: appending, truncating, trimming, and reading along the CRC chain.
 
-Appending happens on the writer thread, inside its transaction; reading in any thread, in a read
-transaction. The position in `meta` names the last index and its CRC, because a record that is missing at
-the end has no successor to notice it. `base` is the last index before the log: 0, until entries are trimmed.
+The log thread appends within its write transaction; any thread may read in a read transaction. The log
+position in `meta` stores the last index and its CRC, because the chain alone cannot reveal a missing last
+record. `base` is the index just before the first entry: 0 until the log is trimmed.
 """
 
 from collections.abc import Iterator, Sequence
@@ -53,8 +52,7 @@ def read_position(sealed: bytes | None) -> LogPosition:
 
 
 def append_entries(changes: "Changes", position: LogPosition, entries: Sequence[Entry]) -> None:
-    """Replace all that the log holds from `entries[0].index` on; updates `position`, which the caller
-    stores."""
+    """Replace the log from `entries[0].index` on. Updates `position`, which the caller stores."""
     first = entries[0].index
     assert position.base_index < first <= position.last_index + 1, (position, first)
     if first <= position.last_index:
@@ -79,11 +77,11 @@ def trim_entries(changes: "Changes", position: LogPosition, last: int) -> None:
 
 
 def reset_to_snapshot(changes: "Changes", position: LogPosition, index: int, term: int) -> bool:
-    """Make the log fit to tables that a snapshot has brought to this entry. A log that has the entry stays,
-    with all that follows it; any other becomes empty and goes on from there. Return True if it did. Updates
-    `position`, which the caller stores."""
+    """Align the log with a snapshot that ends at this entry. A log that contains the entry is kept; any other
+    is cleared and continues after it. Return True if it was cleared. Updates `position`, which the caller
+    stores."""
     if index <= position.base_index:
-        return False  # the log has gone on since
+        return False  # the log has advanced since the snapshot
     record = changes.get(LOG, log_key(index))
     if record is not None and stored_term(index, record) == term:
         return False
@@ -107,8 +105,8 @@ def _truncate(changes: "Changes", position: LogPosition, first: int) -> None:
 
 
 def read_entries(reader: "ReadTransaction", position: LogPosition, first: int) -> Iterator[tuple[Entry, int]]:
-    """Yield each entry from `first` to the last, with its CRC, checked against the chain. Raises
-    `CorruptRecord` at the first one that is damaged, missing, or one too many."""
+    """Yield each entry from `first` on with its CRC, verified against the chain. Raises `CorruptRecord` at
+    the first entry that is corrupt, missing or beyond the recorded end."""
     assert position.base_index < first <= position.last_index + 1, (position, first)
     crc = (
         position.base_crc
@@ -132,7 +130,7 @@ def read_entries(reader: "ReadTransaction", position: LogPosition, first: int) -
 
 
 class Trimmed(Exception):
-    """The log no longer has the entries that were asked for: it begins after `base_index`, of term
+    """The requested entries have been trimmed: the log begins after `base_index`, whose term is
     `base_term`."""
 
     def __init__(self, base_index: int, base_term: int) -> None:
@@ -144,8 +142,8 @@ class Trimmed(Exception):
 def load_entries(
     reader: "ReadTransaction", position: LogPosition, first_index: int, max_bytes: int
 ) -> tuple[int, list[Entry]]:
-    """Return the term of the entry before `first_index`, and entries from there on: at least one if there is
-    one, then as many as fit into `max_bytes`. Raises `Trimmed`."""
+    """Return the term of the entry before `first_index`, and entries from `first_index` on: as many as fit
+    into `max_bytes`, but at least one if any exists. Raises `Trimmed`."""
     if first_index <= position.base_index:
         raise Trimmed(position.base_index, position.base_term)
     previous = first_index - 1

@@ -1,14 +1,14 @@
-"""The journal of `log.mdb`: changes are durable after one write and one sync.
+"""The journal: a write-ahead log for `log.mdb` that makes changes durable with one write and one sync.
 
-A commit of LMDB takes two syncs, one after the other, and writes each page on the way to a record. So changes
-that must be durable before they are acknowledged go into this file, and into an open transaction on the
-database, which is committed once for thousands of them (`raftd.store.log.journaled_database`). Then the
-journal begins anew at its first byte, under the next *generation*. After a crash the database takes up the
-records of the generation that it names.
+An LMDB commit takes two sequential syncs and rewrites every page on the path to a record. So changes that
+must be durable before they are acknowledged go into this file, and into an open LMDB transaction that is
+committed once for thousands of them (`raftd.store.log.journaled_database`). The journal then restarts at
+offset 0 with the next *generation*. After a crash, the records of the generation stored in the database are
+replayed.
 
-Each record begins at a block of its own, so that no write touches what was acknowledged before. The journal
-ends where no record of its generation follows: a record that a power loss has torn was never acknowledged. If
-another record stands further on, then there was one here, and it is damaged (hazards 74, 75).
+Each record starts on a new block, so no write touches acknowledged data. The journal ends at the first
+position without a valid record of its generation: a record torn by a power loss was never acknowledged. But
+if a later record exists, the invalid one was once complete, and is reported as corrupt.
 """
 
 import errno
@@ -25,16 +25,16 @@ from raftd.store.files.file_size import FileSize
 
 BLOCK_BYTES = 4096
 _HEAD = Struct(">QQI")
-"""Generation, number within it from 0 on, length of the body. A CRC-32C over this and the body follows."""
+"""Generation, sequence number within it (from 0), body length. A CRC-32C over the header and body follows."""
 _CRC = Struct(">I")
 _BODY_AT = _HEAD.size + _CRC.size
 
 
 class Journal:
-    """Used by one thread at a time."""
+    """The journal file. Used by one thread at a time."""
 
     def __init__(self, directory: Path) -> None:
-        """Open or create. Raises `StoreRefused` for a file that was cut short."""
+        """Open or create the file. Raises `StoreRefused` if it is truncated."""
         self._path = directory / JOURNAL_FILE
         self._file_size = FileSize(directory, JOURNAL_FILE)
         with refused_on_error(directory):
@@ -43,7 +43,7 @@ class Journal:
         self.begin(0)
 
     def begin(self, generation: int) -> None:
-        """Begin a generation: the database has everything before it, and the next record is the first."""
+        """Start a generation at offset 0. The database must contain all earlier ones."""
         self._generation = generation
         self._number = 0
         self.used_bytes = 0
@@ -55,13 +55,13 @@ class Journal:
         size = _BODY_AT + len(body)
         record = b"".join((head, crc, body, bytes(-size % BLOCK_BYTES)))
         if os.pwrite(self._descriptor, record, self.used_bytes) != len(record):
-            raise OSError(errno.ENOSPC, "a record was written in part", str(self._path))
+            raise OSError(errno.ENOSPC, "short write of a record", str(self._path))
         sync_data(self._descriptor)
         self.used_bytes += len(record)
         self._number += 1
 
     def sync(self) -> None:
-        """Make durable what another process has written. Raises OSError."""
+        """Sync what an earlier process has written. Raises OSError."""
         sync_data(self._descriptor)
 
     def needs_preallocation(self) -> bool:
@@ -73,9 +73,8 @@ class Journal:
         self._file_size.preallocate(self.used_bytes)
 
     def read(self, generation: int) -> list[bytes]:
-        """Return the bodies of all records of this generation, in order. Raises `CorruptRecord`, also for a
-        journal that does not begin with a record of this generation or of the one before, which has been
-        taken up."""
+        """Return the bodies of this generation's records, in order. Raises `CorruptRecord`, also if the first
+        record belongs neither to this generation nor to the previous, already committed one."""
         content = memoryview(self._path.read_bytes())
         bodies: list[bytes] = []
         offset = 0
@@ -85,14 +84,14 @@ class Journal:
             offset += -offset % BLOCK_BYTES
         for number in _numbers_from(content, offset, generation):
             if number > len(bodies):
-                raise CorruptRecord(JOURNAL_FILE, len(bodies), "it is damaged, for others follow it")
+                raise CorruptRecord(JOURNAL_FILE, len(bodies), "it is damaged, and later records exist")
         if offset == 0 and _generation_of(content) not in (generation, generation - 1):
-            what = "it is not of the same time as log.mdb: put the whole directory back as it was"
+            what = "it does not match log.mdb: put the whole directory back as it was"
             raise CorruptRecord(JOURNAL_FILE, "", what)
         return bodies
 
     def first_size_bytes(self) -> int:
-        """Return the size of the first body in the file, of any generation, whole or not; 0 if there is
+        """Return the body size in the file's first header, whatever its generation or validity; 0 if there is
         none."""
         head = os.pread(self._descriptor, _HEAD.size, 0)
         _, _, size = _HEAD.unpack(head) if len(head) == _HEAD.size else (0, 0, 0)
@@ -104,12 +103,12 @@ class Journal:
 
 
 def _generation_of(content: memoryview) -> int | None:
-    """Return the generation of the first record, whole or not."""
+    """Return the generation in the first header, whether or not the record is valid."""
     return _HEAD.unpack_from(content)[0] if len(content) >= _HEAD.size else None
 
 
 def _body_at(content: memoryview, offset: int, generation: int, number: int) -> bytes | None:
-    """Return the body of the record with this number, if it begins there and is whole."""
+    """Return the body at `offset` if it is a valid record with this generation and number."""
     if offset + _BODY_AT > len(content):
         return None
     head = content[offset : offset + _HEAD.size]
@@ -122,7 +121,7 @@ def _body_at(content: memoryview, offset: int, generation: int, number: int) -> 
 
 
 def _numbers_from(content: memoryview, offset: int, generation: int) -> Iterator[int]:
-    """Return the numbers of all whole records of this generation from there on."""
+    """Yield the numbers of all valid records of this generation from `offset` on."""
     for block in range(offset, len(content) - _HEAD.size, BLOCK_BYTES):
         found, number, _ = _HEAD.unpack_from(content, block)
         if found == generation and _body_at(content, block, generation, number) is not None:

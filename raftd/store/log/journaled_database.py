@@ -1,7 +1,7 @@
-"""Changes to `log.mdb` that its journal makes durable, and that LMDB commits now and then.
+"""`log.mdb` behind its journal: changes are made durable by the journal, and committed to LMDB periodically.
 
-One write transaction stays open. The changes of a group of writes go into the journal, table by table and key
-by key, and count from then on; a start repeats them (`recover`). `Store` uses this module.
+One write transaction stays open. Each group of writes is also appended to the journal as a list of (table,
+key, record), and is durable from then on; `recover` replays these lists at startup.
 """
 
 import secrets
@@ -24,12 +24,12 @@ if TYPE_CHECKING:
 GENERATION_KEY = b"journal"
 _NO_CHANGES = pack([])
 _FIRST_GENERATION_BITS = 48
-"""The first generation is random, so that no two directories have the same ones, and leaves room for all
-later ones."""
+"""The first generation is random, so that the journals of two directories cannot be confused. It is small
+enough never to overflow."""
 
 
 class Changes:
-    """An open write transaction, and the changes that were made through this object."""
+    """An open write transaction that records the changes made through it."""
 
     def __init__(self, environment: Environment, transaction: "lmdb.Transaction[bytes]") -> None:
         self.made: list[tuple[str, bytes, bytes | None]] = []
@@ -41,23 +41,23 @@ class Changes:
         return self._transaction.get(key, db=self._handles[table])
 
     def put(self, table: str, key: bytes, record: bytes) -> None:
-        """Keys of the log come in ascending order."""
+        """Store a record. Keys of the table `log` must be put in ascending order."""
         self._transaction.put(key, record, append=table == LOG, db=self._handles[table])
         self.made.append((table, key, record))
 
     def delete(self, table: str, key: bytes) -> bool:
-        """Return False if there was none."""
+        """Delete a record. Return False if it did not exist."""
         self.made.append((table, key, None))
         return self._transaction.delete(key, db=self._handles[table])
 
     def clear(self, table: str) -> None:
-        """Delete all records. For changes that are committed at once: the journal has no word for this."""
+        """Delete all records. The journal cannot express this, so use it only with `write_and_commit`."""
         self._transaction.drop(self._handles[table], delete=False)
 
 
 class Writing(Changes):
-    """A context manager that calls `end` when its block has ended, and `abort` if the block or `end` fails. A
-    class, because it surrounds each write, and a generator costs four times as much."""
+    """A context manager that calls `end` after its block, and `abort` if the block or `end` raises. It is a
+    class because it wraps every write, and a generator costs four times as much."""
 
     def __init__(
         self,
@@ -77,7 +77,7 @@ class Writing(Changes):
         try:
             if error is None:
                 self._end(self)
-        except BaseException:  # Ctrl-C too: half of what belongs together must never be committed
+        except BaseException:  # including Ctrl-C: never commit half of an atomic change
             self._abort()
             raise
         if error is not None:
@@ -85,23 +85,22 @@ class Writing(Changes):
 
 
 class JournaledEnvironment:
-    """The transaction belongs to the thread that began it (hazard 68). After an error only `abort` may be
-    called, by that thread, and `close`."""
+    """An LMDB environment with a journal. Its transaction belongs to the thread that began it. After an
+    error, only `abort` (on that thread) and `close` may be called."""
 
     def __init__(self, environment: Environment, journal: Journal) -> None:
         self._environment = environment
         self._journal = journal
         self._generation = 0
         self._postponed: list[tuple[str, bytes, bytes | None]] = []
-        """Changes that are part of the transaction, and go into the journal with the next record."""
+        """Changes that are in the transaction already, and will be journaled with the next record."""
         self.commit_due: float | None = None
-        """A time of the monotonic clock; None while there is nothing to commit."""
+        """When the next LMDB commit is due (monotonic clock); None if there is nothing to commit."""
 
     def recover(self) -> None:
-        """Take up the records that the journal has and the database has not. Raises `CorruptRecord`."""
-        # The files may be copies, or left by a killed process, and not be on disk yet. They must be, because
-        # the journal, which could make up for it, soon begins anew, and the database must never be two
-        # generations ahead of it.
+        """Replay the journal records that the database lacks. Raises `CorruptRecord`."""
+        # The files may be copies, or left by a killed process, and so not be on disk yet. Sync both: the
+        # journal will soon be overwritten, and the database must never be two generations ahead of it.
         self._environment.lmdb.sync(True)
         self._journal.sync()
         changes = Changes(self._environment, self._write_transaction())
@@ -111,7 +110,7 @@ class JournaledEnvironment:
                 raise CorruptRecord(META, "", "it is empty, but the log's journal is not")
             self._generation = secrets.randbits(_FIRST_GENERATION_BITS) + 1
             self._journal.begin(self._generation)
-            # So that from now on a journal without any record is recognized as lost.
+            # Write one record, so that an empty journal can later be recognized as lost.
             self._journal.append(_NO_CHANGES)
             return
         (self._generation,) = unseal(GENERATION_KEY, sealed, 1)
@@ -124,20 +123,20 @@ class JournaledEnvironment:
                 else:
                     changes.put(table, key, record)
         if bodies:
-            self._commit_as_next()
+            self._commit_generation()
 
     def write(self) -> Writing:
-        """Make the changes of the block durable when it ends, all of them or none."""
+        """Return a context whose changes become durable atomically when it exits."""
         return Writing(self._environment, self._write_transaction(), self._append, self.abort)
 
     def write_later(self) -> Writing:
-        """Make the changes of the block durable together with the next ones: a crash before that undoes
+        """Like `write`, but the changes become durable only with the next write; a crash before that undoes
         them."""
         return Writing(self._environment, self._write_transaction(), self._postpone, self.abort)
 
     def write_and_commit(self) -> Writing:
-        """Do the same for rare changes, by a commit instead of the journal: readers of the database see them
-        at once."""
+        """Like `write`, but commits to LMDB instead of journaling, so readers see the changes at once. For
+        rare changes."""
         return Writing(self._environment, self._write_transaction(), lambda _: self.commit(), self.abort)
 
     def _postpone(self, changes: Changes) -> None:
@@ -151,7 +150,8 @@ class JournaledEnvironment:
             self.commit()
 
     def tidy(self) -> None:
-        """Commit if there is enough to commit, or has been for long, and make room for the next records."""
+        """Commit to LMDB if the journal is large or old enough, and preallocate space for the next
+        records."""
         if self.commit_due is not None and (
             self._journal.used_bytes >= JOURNAL_BYTES or time.monotonic() >= self.commit_due
         ):
@@ -161,15 +161,15 @@ class JournaledEnvironment:
                 self._journal.preallocate()
 
     def commit(self) -> None:
-        """Commit by LMDB, which frees the journal."""
+        """Commit to LMDB and reset the journal."""
         self._postponed = []
         if self._journal.used_bytes:
-            self._commit_as_next()
+            self._commit_generation()
         elif self.commit_due is not None:
             self._end()
 
     def abort(self) -> None:
-        """Give the transaction up, on the thread that began it; records in the journal stay."""
+        """Abort the transaction, on the thread that began it. Records in the journal are kept."""
         self._environment.abort()
         self.commit_due = None
 
@@ -182,7 +182,7 @@ class JournaledEnvironment:
             self.commit_due = time.monotonic() + JOURNAL_COMMIT_DELAY_S
         return self._environment.write_transaction()
 
-    def _commit_as_next(self) -> None:
+    def _commit_generation(self) -> None:
         self._generation += 1
         record = seal(GENERATION_KEY, [self._generation])
         self._environment.put_meta(self._write_transaction(), GENERATION_KEY, record)

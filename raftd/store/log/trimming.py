@@ -1,6 +1,6 @@
-"""Which entries of the log may go: those that the tables have on disk, except the newest of them.
+"""The log's retention policy: flushed entries may be trimmed, except for the most recent ones.
 
-A follower that lacks entries which are gone needs a snapshot instead.
+A follower that needs trimmed entries gets a snapshot instead.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -11,25 +11,25 @@ from raftd.store.log.entries import LogPosition
 
 
 class Trimming:
-    """The thread that writes the log reads what other threads set here."""
+    """Decides how far to trim. Other threads set the limits, and the log thread reads them."""
 
     def __init__(self) -> None:
         self.kept_entries = KEPT_ENTRIES
-        """So many of the entries that the tables have stay, unless they are large."""
+        """The number of flushed entries to retain, unless the log exceeds `MAX_LOG_BYTES`."""
         self.flushed_index = 0
-        """The entry up to which the tables are on disk. What is applied and not committed must stay: after a
-        crash it is applied again."""
+        """The last flushed entry. Later entries must be retained, because they are applied again after a
+        crash."""
         self._pins: Mapping[object, int] = {}
-        """By holder, the entry after which all stay. Replaced as a whole: the other thread may be reading
-        it."""
+        """For each holder, the index after which entries are retained. Copied on write, because the log
+        thread may be reading it."""
 
     def pin(self, holder: object, index: int) -> None:
-        """Keep all entries after this one until the holder releases them, for instance while a snapshot that
-        goes up to it is taken up. A holder has one pin."""
+        """Retain all entries after `index` until `release`, for example while a follower installs a snapshot
+        at that index. Each holder has one pin."""
         self._pins = {**self._pins, holder: index}
 
     def release(self, holder: object) -> None:
-        """End the holder's pin, if it has one."""
+        """Remove the holder's pin, if it has one."""
         self._pins = {other: index for other, index in self._pins.items() if other is not holder}
 
     @contextmanager
@@ -38,16 +38,16 @@ class Trimming:
         self.pin(holder, index)
         try:
             yield
-        except BaseException:  # a cancelled task too
+        except BaseException:  # including cancellation
             self.release(holder)
             raise
 
     def due(self, position: LogPosition, log_bytes: Callable[[], int]) -> int | None:
-        """Return the entry up to which the log is to be trimmed now; None if not enough may go."""
+        """Return the index up to which to trim now, or None if less than a full batch can be trimmed."""
         last = position.base_index + TRIM_BATCH_ENTRIES
-        may_go = min([self.flushed_index, *self._pins.values()])
-        if last <= min(self.flushed_index - self.kept_entries, may_go):
+        trimmable = min([self.flushed_index, *self._pins.values()])
+        if last <= min(self.flushed_index - self.kept_entries, trimmable):
             return last
-        if last <= may_go and log_bytes() > MAX_LOG_BYTES:
+        if last <= trimmable and log_bytes() > MAX_LOG_BYTES:
             return last
         return None

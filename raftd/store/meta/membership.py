@@ -1,10 +1,10 @@
-"""The members of a cluster, and the bytes of the log entries that name them: one at index 1 of every log, and
-one for each change.
+"""Cluster membership, and its encoding in log entries: one at index 1 of every log, and one for each change.
 
-The id of a first member is the random id of its data directory. A member that is added later gets a random
-id, and the first directory that joins takes it over. So a wiped directory is a stranger (hazards 43, 77). The
-cluster id is a hash of the token and all first ids: two clusters that started from the same command line
-still differ."""
+A founding member's id is the random id of its data directory. A member added later gets a random id, which
+the first directory to join adopts. A wiped directory therefore cannot return under its old identity. The
+cluster id is a hash of the token and the founding ids, so two clusters started from the same command line
+still differ.
+"""
 
 import hashlib
 from collections.abc import Iterable
@@ -21,7 +21,7 @@ MAX_REMOVED = 10_000
 
 
 class MemberRole(IntEnum):
-    """The part that a member plays. The numbers stand on disk."""
+    """A member's role. The numbers are stored on disk."""
 
     VOTER = 0
     LEARNER = 1
@@ -31,8 +31,8 @@ class MemberRole(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """`id` is a random unsigned 64-bit integer, never 0. A member that was added has no name until it has
-    joined."""
+    """A cluster member. `id` is a random, non-zero unsigned 64-bit integer. An added member has no name until
+    it joins."""
 
     id: int
     name: str
@@ -40,7 +40,7 @@ class Member:
     client_urls: tuple[str, ...]
     role: MemberRole = MemberRole.VOTER
     directory_id: int = 0
-    """The random id of the data directory that has joined as this member; 0 if that has the member's id."""
+    """The random id of the data directory that joined as this member; 0 if it equals the member's id."""
 
     @property
     def has_joined(self) -> bool:
@@ -49,12 +49,12 @@ class Member:
 
 @dataclass(frozen=True, slots=True)
 class ClusterIdentity:
-    """The members in order of their ids, so that every node writes identical bytes."""
+    """The cluster id and the members, sorted by id so that every node encodes identical bytes."""
 
     cluster_id: int
     members: tuple[Member, ...]
     removed: tuple[int, ...] = ()
-    """Ids of former members, which must not return; the last `MAX_REMOVED`."""
+    """The ids of the last `MAX_REMOVED` removed members, which must not return."""
 
     def __post_init__(self) -> None:
         ids = [member.id for member in self.members]
@@ -73,7 +73,7 @@ class ClusterIdentity:
         return next((member for member in self.members if member.id == member_id), None)
 
     def with_member(self, member: Member) -> Self:
-        """Return the cluster with a new member, or with another content for the one of this id."""
+        """Return a copy with this member added, or replacing the member with the same id."""
         others = [other for other in self.members if other.id != member.id]
         return replace(self, members=tuple(sorted([*others, member], key=lambda member: member.id)))
 
@@ -83,17 +83,17 @@ class ClusterIdentity:
 
 
 def form_cluster(token: str, members: Iterable[Member]) -> ClusterIdentity:
-    """Return the cluster that these members form under this --initial-cluster-token: the same on each of
-    them."""
+    """Return the cluster that these members form with this --initial-cluster-token. All members compute the
+    same result."""
     ordered = tuple(sorted(members, key=lambda member: member.id))
     digest = hashlib.sha256(msgpack.packb([token, [member.id for member in ordered]])).digest()
     return ClusterIdentity(max(1, int.from_bytes(digest[:8], "big")), ordered)
 
 
 def encode_membership(cluster: ClusterIdentity) -> bytes:
-    """Return the payload of a MEMBERSHIP entry: [format, cluster id, members, ids of former members]. A
-    member is [id, name, peer urls, client urls, part, directory id]. Format 1, which a new cluster begins
-    with, has neither former members nor the last two fields."""
+    """Return the payload of a MEMBERSHIP entry: [format, cluster id, members, removed ids]. A member is [id,
+    name, peer urls, client urls, role, directory id]. Format 1, which a new cluster starts with, omits the
+    removed ids and a member's last two fields."""
     members = [[m.id, m.name, list(m.peer_urls), list(m.client_urls)] for m in cluster.members]
     document: list[Any] = [1, cluster.cluster_id, members]
     if cluster.removed or any(member.role or member.directory_id for member in cluster.members):
@@ -105,8 +105,7 @@ def encode_membership(cluster: ClusterIdentity) -> bytes:
 
 
 def decode_membership(payload: bytes, table: str, index: int | str) -> ClusterIdentity:
-    """Decode a payload; `table` and `index` say where it stands, for the `CorruptRecord` that this may
-    raise."""
+    """Decode a payload. Raises `CorruptRecord`, with `table` and `index` as the location."""
     try:
         version, cluster_id, members, *rest = msgpack.unpackb(payload)
         if version not in (1, MEMBERSHIP_FORMAT):

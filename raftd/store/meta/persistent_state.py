@@ -1,8 +1,8 @@
-"""The records of the tables `meta` beside the log's position: identity, cluster and hard state in `log.mdb`,
-applied state in `data.mdb`.
+"""The records of the `meta` tables, other than the log position: identity, cluster and hard state in
+`log.mdb`, applied state in `data.mdb`.
 
-Term and vote are one record (hazard 1). Each reading function raises `CorruptRecord` for what is missing or
-damaged.
+Term and vote are one record, so a crash cannot separate them. Each `read_` function raises `CorruptRecord` if
+its record is missing or corrupt.
 """
 
 from collections.abc import Sequence
@@ -20,7 +20,7 @@ CLUSTER_KEY = b"cluster"
 HARD_STATE_KEY = b"hard_state"
 STATE_KEY = b"state"
 SNAPSHOT_KEY = b"snapshot"
-"""In `data.mdb`, if a snapshot has filled its tables: index and term of the entry up to which it went."""
+"""In `data.mdb`, if the tables were installed from a snapshot: the index and term of its last entry."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +65,7 @@ def sealed_snapshot(index: int, term: int) -> bytes:
 
 
 def read_snapshot(sealed: bytes | None) -> tuple[int, int] | None:
-    """Return None if these tables have always followed the log."""
+    """Return the index and term of the installed snapshot, or None if there never was one."""
     if sealed is None:
         return None
     index, term = unseal(SNAPSHOT_KEY, sealed, 2)
@@ -74,8 +74,7 @@ def read_snapshot(sealed: bytes | None) -> tuple[int, int] | None:
 
 @dataclass(slots=True)
 class AppliedState:
-    """The member whose tables these are, the index up to which they have applied the log, and each table's
-    tally."""
+    """The member that owns the tables, their applied index, and each table's checksum."""
 
     member_id: int
     applied_index: int
@@ -93,8 +92,8 @@ def empty_state(member_id: int, tables: Sequence[str]) -> AppliedState:
 
 
 def read_state(sealed: bytes | None, tables: Sequence[str]) -> AppliedState:
-    """Read the record. A table that this program has and the record has not is new and empty; the reverse is
-    refused."""
+    """Decode the applied state. A table that the record lacks is new and empty; a table that this release
+    does not know is an error."""
     member_id, applied_index, stored = unseal(STATE_KEY, sealed, 3)
     state = empty_state(member_id, tables)
     state.applied_index = applied_index
@@ -106,6 +105,6 @@ def read_state(sealed: bytes | None, tables: Sequence[str]) -> AppliedState:
 
 
 def applied_index_of(sealed: bytes | None) -> int:
-    """Return only the index, for readers, who need it at each read."""
+    """Decode only the applied index, which every read needs."""
     _, index, _ = unseal(STATE_KEY, sealed, 3)
     return int(index)

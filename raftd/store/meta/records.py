@@ -1,10 +1,9 @@
-"""The bytes of every record in the tables `meta` and `log`: msgpack arrays with a format version and a CRC.
+"""The encoding of records in the tables `meta` and `log`: msgpack arrays with a format version and a CRC.
 
-LMDB 0.9 has no checksums of its own (hazard 60). A record of `meta` is `[format, fields …, crc]`, its CRC
-covers its key too, so that a record under another's key is noticed. A record of `log` is `[format, kind,
-term, index, payload, crc]`, its CRC covers the predecessor's, so that the log is a chain: a record that is
-right in itself but from another history breaks it (hazard 75). The frame, a format first and a CRC last,
-stays the same in every format. Nothing here reads or writes a database.
+LMDB 0.9 has no checksums of its own. A `meta` record is `[format, fields …, crc]`; its CRC also covers the
+key, which exposes a record stored under the wrong key. A `log` record is `[format, kind, term, index,
+payload, crc]`; its CRC also covers the previous record's CRC, so a valid record from a different history
+breaks the chain. Every format version keeps the version first and the CRC last. This module does no I/O.
 """
 
 import struct
@@ -18,11 +17,11 @@ from raftd.shared.encoding.msgpack_packer import pack
 from raftd.store.errors import CorruptRecord, StoreRefused
 
 FORMAT = 5
-"""The format of the whole directory. Format 1 had log and data in one file, format 2 other checksums in the
-tables, format 3 no journal, format 4 commands and results one by one."""
+"""The format version of the whole directory. Format 1 kept log and data in one file, format 2 used different
+table checksums, format 3 had no journal, and format 4 stored commands and results individually."""
 
 LOG_START_CRC = 0
-"""Stands for the predecessor's CRC at the entry with index 1."""
+"""The predecessor CRC used for the entry at index 1."""
 
 _CHAINED = struct.Struct(">IBBQQ")
 _INDEX = struct.Struct(">Q")
@@ -30,7 +29,7 @@ _KINDS = {kind.value: kind for kind in EntryKind}
 
 
 def log_key(index: int) -> bytes:
-    """Big-endian, so that the order of the keys is the order of the log."""
+    """Return the key of an entry: big-endian, so that keys sort in log order."""
     return _INDEX.pack(index)
 
 
@@ -42,15 +41,15 @@ def log_index(key: bytes) -> int:
 
 
 def seal(key: bytes, fields: list[Any]) -> bytes:
-    """Return the record of `meta` under this key."""
+    """Encode a `meta` record for this key, with format version and CRC."""
     body = [FORMAT, *fields]
     sealed: bytes = pack([*body, crc32(pack(body), crc32(key))])
     return sealed
 
 
 def unseal(key: bytes, sealed: bytes | None, field_count: int) -> list[Any]:
-    """Return the fields that were sealed under this key. Raises `CorruptRecord`, or `StoreRefused` for a
-    newer format."""
+    """Verify and decode a `meta` record. Raises `CorruptRecord`, or `StoreRefused` for another format
+    version."""
     name = key.decode()
     if sealed is None:
         raise CorruptRecord("meta", name, "it is missing")
@@ -65,7 +64,7 @@ def unseal(key: bytes, sealed: bytes | None, field_count: int) -> list[Any]:
 
 
 def check_format(version: Any) -> None:
-    """Refuse what another version wrote; called only on what has passed its checksum."""
+    """Refuse data of another format version. Call this only after the checksum has been verified."""
     if version != FORMAT:
         raise StoreRefused(
             f"the data has format version {version!r}, this program reads version {FORMAT}: "
@@ -74,7 +73,7 @@ def check_format(version: Any) -> None:
 
 
 def chained_crc(predecessor_crc: int, entry: Entry) -> int:
-    """Return the CRC of an entry over its predecessor's CRC, its place and its content."""
+    """Return an entry's CRC, which covers its predecessor's CRC, its index and term, and its content."""
     head = _CHAINED.pack(predecessor_crc, FORMAT, entry.kind, entry.index, entry.term)
     return crc32(entry.payload, crc32(head))
 
@@ -87,8 +86,8 @@ def encode_entry(predecessor_crc: int, entry: Entry) -> tuple[bytes, int]:
 
 
 def decode_entry(index: int, predecessor_crc: int, record: bytes | None) -> tuple[Entry, int]:
-    """Return the entry at `index` and its CRC. Raises `CorruptRecord` if it is not what was written after its
-    predecessor."""
+    """Return the entry at `index` and its CRC. Raises `CorruptRecord` if it is corrupt or does not chain to
+    its predecessor."""
     if record is None:
         raise CorruptRecord("log", index, "it is missing")
     version, kind, term, stored_index, payload, crc = _log_fields(index, record)
@@ -108,7 +107,7 @@ def decode_entry(index: int, predecessor_crc: int, record: bytes | None) -> tupl
 
 
 def stored_crc(index: int, record: bytes | None) -> int:
-    """Return the CRC that the record at `index` carries, unchecked: its successor is chained to it."""
+    """Return the CRC stored in the record at `index`, without verifying it. The next record chains to it."""
     if record is None:
         raise CorruptRecord("log", index, "it is missing")
     *_, crc = _log_fields(index, record)

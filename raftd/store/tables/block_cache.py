@@ -1,6 +1,6 @@
-"""The blocks and rows of a counted table that were read since the last commit, checked and decoded.
+"""A cache of the verified, decoded blocks and rows of a counted table, valid until the next flush.
 
-To read and to count a page of 100 keys takes a few bisections then, and no work for each row.
+With it, reading and counting a page of 100 keys takes a few binary searches and no per-row work.
 """
 
 from bisect import bisect_left
@@ -11,7 +11,8 @@ from raftd.store.limits import MAX_CACHED_BLOCKS, MAX_CACHED_ROWS
 
 
 class Block:
-    """All rows from a block's first key up to `end`, where the next block begins; None after the last one."""
+    """The rows from a block's first key up to `end`, the first key of the next block (None for the last
+    block)."""
 
     def __init__(self, keys: Sequence[bytes], values: Sequence[Any], end: bytes | None) -> None:
         self.keys = keys
@@ -19,29 +20,30 @@ class Block:
         self.end = end
 
     def rows_before(self, key: bytes | None) -> int:
-        """Return the number of rows with lower keys; None is above all."""
+        """Return the number of rows with a lower key; None means all rows."""
         return len(self.keys) if key is None else bisect_left(self.keys, key)
 
     def next_start(self, end: bytes | None) -> bytes | None:
-        """Return where a range up to `end` goes on; None if it ends in this block."""
+        """Return the key at which a range up to `end` continues, or None if it ends in this block."""
         return self.end if self.end is not None and (end is None or self.end < end) else None
 
 
 class BlockCache:
-    """What is known of the commit with the id `commit`. Several threads use it: each step changes a
-    dictionary by one call that cannot be interrupted, and what is lost between two threads is read again."""
+    """The cache for the LMDB transaction id `commit`. Threads share it without a lock: each dictionary update
+    is atomic, and an entry lost in a race is simply read again."""
 
     def __init__(self, commit: int) -> None:
         self.commit = commit
         self.blocks: dict[bytes, Block] = {}
-        """By their first keys."""
+        """Blocks by their first key."""
         self.counts: dict[tuple[bytes, bytes | None], int] = {}
-        """Numbers of rows from the beginning of a block up to a key."""
+        """Row counts by (first key of a block, end key)."""
         self.rows: dict[bytes, Any] = {}
-        """Those that gets have found. A get decodes no block: in a large table nobody would use the rest."""
+        """Rows found by gets. A get does not decode a whole block, since in a large table the rest would go
+        unused."""
 
     def evict(self) -> None:
-        """Forget the oldest blocks, or all counts or rows, if there are too many."""
+        """Drop the oldest blocks, all counts, or all rows, whichever exceed their limit."""
         for start in list(self.blocks)[:-MAX_CACHED_BLOCKS]:
             self.blocks.pop(start, None)
         if len(self.counts) > MAX_CACHED_BLOCKS:

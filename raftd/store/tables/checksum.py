@@ -1,8 +1,7 @@
-"""The number of records that a table must hold, and the sum of their hashes: they show that a record is
-missing.
+"""The table checksum: a table's row count and the sum of its rows' CRCs, which reveal missing rows.
 
-A lost page takes its checksums with it. The tally is updated whenever rows are handed to LMDB, stored with
-the applied index, and compared by `raftd.store.verify`.
+Per-row CRCs cannot do that, because a lost page takes them with it. The checksum is updated whenever rows are
+written to LMDB, stored with the applied index, and checked by `raftd.store.verify`.
 """
 
 from dataclasses import dataclass, field
@@ -12,10 +11,10 @@ HASH_MODULUS = 1 << 64
 
 @dataclass(slots=True)
 class TableChecksum:
-    """`hash` is the sum of the records' CRCs: a sum, because CRCs are linear under XOR and would not notice
-    two values that have changed places. It is reduced modulo `HASH_MODULUS` where it is stored."""
+    """`hash` is the sum of the records' CRCs, stored modulo `HASH_MODULUS`. XOR would not detect two swapped
+    values, because CRCs are linear under XOR."""
 
     keys: int = 0
     hash: int = 0
     crcs: dict[bytes, int] = field(default_factory=dict, compare=False, repr=False)
-    """CRCs of some of the table's records, so that they need not be read when they are replaced."""
+    """A cache of record CRCs, which saves reading a record when it is overwritten."""

@@ -1,7 +1,7 @@
-"""Rows of one table on their way to LMDB; they no longer change.
+"""Immutable memtables: the frozen changes of one table, and how they are written to LMDB.
 
-Each LMDB call looks for its row, copies the page if this transaction has not touched it, and gives up the
-GIL. So rows are sorted, encoded and handed over by columns. `raftd.store.tables.memtable` makes these
+Each LMDB call searches for its row, copies the page if this transaction has not touched it yet, and releases
+the GIL. So rows are sorted, then encoded and written in batches. `raftd.store.tables.memtable` creates these
 objects.
 """
 
@@ -24,13 +24,13 @@ if TYPE_CHECKING:
 _T = TypeVar("_T")
 _key_of: Final[Callable[[tuple[bytes, Any]], bytes]] = itemgetter(0)
 _NOT_READ: Final = -1
-"""Stands for a CRC."""
+"""A placeholder for a CRC that has not been read yet."""
 
 
 class ImmutableMemtable:
-    """`inserted` are rows that LMDB lacks, `changed` others, with None for one to be deleted. `crcs` are
-    those of records that were read meanwhile, None for a missing one. `large` are the keys of rows that are
-    not worth their memory once they are written."""
+    """The frozen changes of one table. `inserted` holds rows known to be absent from LMDB, and `changed` all
+    others, with None for a deletion. `crcs` holds the CRCs of stored records that were read, with None for a
+    missing one. `large` lists the keys of rows too large to stay cached after the flush."""
 
     __slots__ = ("changed", "crcs", "inserted", "large")
 
@@ -43,22 +43,21 @@ class ImmutableMemtable:
         self.large: list[bytes] = []
 
     def clear(self) -> None:
-        """Let the rows go, now that they are committed. Those of many such objects, freed together, would
-        hold up all other threads."""
+        """Free the rows after their flush. Freeing many memtables in one go would stall all other threads."""
         self.inserted, self.changed, self.crcs = {}, {}, {}
 
     def write(self, cursor: "lmdb.Cursor", checksum: TableChecksum, blocks: Blocks | None) -> None:
-        """Write all rows through a cursor of the table, and update the table's tally and its blocks, if it is
-        a counted one."""
+        """Write all rows through a cursor on the table. Update the table's checksum and, for a counted table,
+        its blocks."""
         self._insert(cursor, checksum, blocks)
-        # Records are made in the order of the changes, in which the objects lie in memory, and then sorted.
+        # Encode in insertion order, which is the objects' order in memory, and sort afterwards.
         rows: list[tuple[bytes, bytes]] = []
         new: list[tuple[bytes, None]] = []
         deleted: list[tuple[bytes, None]] = []
-        their_keys, their_values = iter(self.changed), iter(self.changed.values())
-        while keys := list(islice(their_keys, ROWS_PER_CALL)):
-            values = list(islice(their_values, ROWS_PER_CALL))
-            if not all(values):  # one may also be 0, which does no harm here
+        key_iterator, value_iterator = iter(self.changed), iter(self.changed.values())
+        while keys := list(islice(key_iterator, ROWS_PER_CALL)):
+            values = list(islice(value_iterator, ROWS_PER_CALL))
+            if not all(values):  # a value of 0 also gets here, harmlessly
                 deleted += [(key, None) for key, value in zip(keys, values, strict=True) if value is None]
                 keys = [key for key, value in zip(keys, values, strict=True) if value is not None]
                 values = [value for value in values if value is not None]
@@ -66,37 +65,38 @@ class ImmutableMemtable:
             if not all(before):
                 new += [(key, None) for key, crc in zip(keys, before, strict=True) if crc is None]
             checksum.hash -= sum(filter(None, before))
-            rows += self._sealed(checksum, keys, values)
-        if not self._is_remembered or len(checksum.crcs) > MAX_CACHED_RECORDS:
+            rows += self._encode(checksum, keys, values)
+        if not self._caches_crcs or len(checksum.crcs) > MAX_CACHED_RECORDS:
             checksum.crcs.clear()
-        for ordered in _parts(in_order(rows)):
+        for ordered in _chunks(in_order(rows)):
             cursor.putmulti(ordered)
-        for part in _parts(in_order(new)):
+        for part in _chunks(in_order(new)):
             checksum.keys += len(part)
             if blocks is not None:
                 blocks.add(columns(part)[0], 1)
-        for part in _parts(in_order(deleted)):
-            gone = self._delete(cursor, checksum, columns(part)[0])
+        for part in _chunks(in_order(deleted)):
+            removed = self._delete(cursor, checksum, columns(part)[0])
             if blocks is not None:
-                blocks.add(gone, -1)
+                blocks.add(removed, -1)
 
     @property
-    def _is_remembered(self) -> bool:
-        """True if the tally is to keep the CRCs of the changed rows: of very many, few change again soon."""
+    def _caches_crcs(self) -> bool:
+        """True if the CRCs of the changed rows are worth caching. Of a very large batch, few rows change
+        again soon."""
         return len(self.changed) <= MAX_CACHED_RECORDS // 2
 
     def _insert(self, cursor: "lmdb.Cursor", checksum: TableChecksum, blocks: Blocks | None) -> None:
         if not self.inserted:
             return
         rows = list(in_order(self.inserted.items()))
-        # A table that only grows at its end gets full pages, and LMDB need not look for the place.
+        # Appending at the end of a table fills pages completely and saves LMDB the search.
         at_end = not cursor.last() or bytes(cursor.key()) < rows[0][0]
-        for part in _parts(rows):
+        for part in _chunks(rows):
             keys, values = columns(part)
             records, crcs = encode_rows(keys, values)
             new = zip(keys, records, strict=True)
             consumed, added = cursor.putmulti(new, overwrite=False, append=at_end)
-            assert added == consumed == len(keys), f"{consumed - added} of {len(keys)} new rows were there"
+            assert added == consumed == len(keys), f"{consumed - added} of {len(keys)} new rows already exist"
             checksum.hash += sum(crcs)
             if blocks is not None:
                 blocks.add(keys, 1)
@@ -105,7 +105,7 @@ class ImmutableMemtable:
     def _crcs_before(
         self, cursor: "lmdb.Cursor", checksum: TableChecksum, keys: Sequence[bytes]
     ) -> list[int | None]:
-        """Return the CRCs of the present records of these keys; None for a missing one."""
+        """Return the CRCs of the stored records of these keys, with None for a missing one."""
         crcs = list(map(self.crcs.get, keys, map(checksum.crcs.get, keys, repeat(_NOT_READ))))
         if _NOT_READ not in crcs:
             return crcs
@@ -114,13 +114,13 @@ class ImmutableMemtable:
         read = dict(zip(found, crcs_of(records), strict=True))
         return [read.get(key) if crc == _NOT_READ else crc for key, crc in zip(keys, crcs, strict=True)]
 
-    def _sealed(
+    def _encode(
         self, checksum: TableChecksum, keys: Sequence[bytes], values: Sequence[Any]
     ) -> Iterable[tuple[bytes, bytes]]:
-        """Return the keys with their records, and add these to the tally."""
+        """Encode the rows, add them to the checksum, and return (key, record) pairs."""
         records, crcs = encode_rows(keys, values)
         checksum.hash += sum(crcs)
-        if self._is_remembered:
+        if self._caches_crcs:
             checksum.crcs.update(zip(keys, crcs, strict=True))
         if max(map(len, records), default=0) > MAX_CACHED_RECORD_BYTES:
             rows = zip(keys, records, strict=True)
@@ -130,51 +130,51 @@ class ImmutableMemtable:
     def _delete(
         self, cursor: "lmdb.Cursor", checksum: TableChecksum, keys: Sequence[bytes]
     ) -> Sequence[bytes]:
-        """Delete rows, and return the keys of those that were there: some have come and gone since the last
-        commit."""
+        """Delete rows, and return the keys of those that existed. Some rows were created and deleted since
+        the last flush."""
         if not checksum.crcs.keys().isdisjoint(keys):
             for key in keys:
                 checksum.crcs.pop(key, None)
-        there = zip(keys, map(cursor.pop, keys), strict=True)
-        gone, records = columns([(key, bytes(record)) for key, record in there if record is not None])
+        popped = zip(keys, map(cursor.pop, keys), strict=True)
+        removed, records = columns([(key, bytes(record)) for key, record in popped if record is not None])
         checksum.hash -= sum(crcs_of(records))
-        checksum.keys -= len(gone)
-        return gone
+        checksum.keys -= len(removed)
+        return removed
 
 
 TableChanges = Mapping[str, ImmutableMemtable]
-"""Frozen rows by table."""
+"""Immutable memtables by table name."""
 
 
 def in_order(rows: Iterable[tuple[bytes, _T]]) -> Iterator[tuple[bytes, _T]]:
-    """Sort rows by their keys, of which no two are equal, in calls that hold the GIL only briefly."""
+    """Sort rows by key, in steps that hold the GIL only briefly. The keys must be distinct."""
     unsorted = iter(rows)
     parts = list(iter(lambda: sorted(islice(unsorted, SORT_CHUNK_KEYS), key=_key_of), []))
     if all(part[-1][0] < following[0][0] for part, following in pairwise(parts)):
         return chain.from_iterable(parts)
-    # Between two borders a part has at most so many rows as the sample takes steps there, times the step.
+    # A sample sort: between two split points, a part has at most `step` rows for each of its samples.
     step = isqrt(SORT_CHUNK_KEYS)
     sample = sorted(key for part in parts for key, _ in part[::step])
     cuts = []
     for part in parts:
-        places = [bisect_left(part, border, key=_key_of) for border in sample[step::step]]
-        cuts.append(pairwise([0, *places, len(part)]))
-    return _joined(parts, zip(*cuts, strict=True))
+        positions = [bisect_left(part, split_point, key=_key_of) for split_point in sample[step::step]]
+        cuts.append(pairwise([0, *positions, len(part)]))
+    return _merge_parts(parts, zip(*cuts, strict=True))
 
 
-def _joined(
+def _merge_parts(
     parts: Sequence[Sequence[tuple[bytes, _T]]], cuts: Iterable[Sequence[tuple[int, int]]]
 ) -> Iterator[tuple[bytes, _T]]:
-    """Yield the rows of ordered parts in order, given what each part has between two borders."""
+    """Merge sorted parts, given each part's slice between every two adjacent split points."""
     for pieces in cuts:
-        # Each piece is in order already, which `sorted` makes use of.
+        # Each piece is already sorted, which `sorted` exploits.
         yield from sorted(
             chain.from_iterable([part[low:high] for part, (low, high) in zip(parts, pieces, strict=True)]),
             key=_key_of,
         )
 
 
-def _parts(items: Iterable[_T]) -> Iterator[list[_T]]:
-    """Yield the items in parts, so that no call holds the GIL for long."""
+def _chunks(items: Iterable[_T]) -> Iterator[list[_T]]:
+    """Yield the items in chunks, so that no call holds the GIL for long."""
     rest = iter(items)
     return iter(lambda: list(islice(rest, ROWS_PER_CALL)), [])

@@ -1,10 +1,9 @@
-"""The rows of one table that the apply thread has changed and LMDB has not committed yet, and rows that it
-has read lately.
+"""The memtable: one table's applied but unflushed rows, plus a cache of recently read rows.
 
-The name is that of LSM trees: changes gather in memory, are frozen, and another thread gives them to LMDB
-(`raftd.store.tables.immutable_memtable`) while new ones gather. So applying never waits for a commit. Rows
-stay plain values until then: a row that is changed again soon costs nothing more, one that is inserted and
-soon removed nothing at all.
+As in an LSM tree, changes accumulate in memory and are then frozen. Another thread writes the frozen changes
+to LMDB (`raftd.store.tables.immutable_memtable`) while new ones accumulate, so applying does not wait for a
+flush. Rows are not encoded until then: overwriting a row costs nothing extra, and a row that is inserted and
+soon deleted never reaches LMDB.
 """
 
 from bisect import bisect_left, insort
@@ -27,18 +26,18 @@ NOT_KNOWN: Final = object()
 class Memtable:
     """One table's rows as the apply thread sees them.
 
-    `inserted` holds new rows, which LMDB lacks and nobody has looked for. `known` holds other rows that were
-    read or written, None for one that does not exist; `changed` repeats those that were changed. `frozen` are
-    the rows that were handed over and are not committed, the oldest first. All of these are kept, so that the
-    remaining rows can be read from the last commit.
+    `inserted` holds new rows, which LMDB lacks and which were never looked up there. `known` caches other
+    rows that were read or written, with None for a missing row; `changed` is the subset that was written.
+    `frozen` holds the immutable memtables that await a flush, oldest first. Any row in none of these is
+    current in LMDB.
     """
 
     __slots__ = (
-        "_forgotten",
         "_left_out",
-        "_looks",
         "_order",
         "_ordered",
+        "_uncached",
+        "_unsorted_scans",
         "changed",
         "crcs",
         "frozen",
@@ -53,24 +52,22 @@ class Memtable:
         self.known: dict[bytes, Any] = {}
         self.changed: dict[bytes, Any] = {}
         self.crcs: dict[bytes, int | None] = {}
-        """CRCs of LMDB's records of rows that were read since the last `freeze`, for the thread that writes
-        them."""
+        """The CRCs of the LMDB records read since the last `freeze`, for the flush thread."""
         self.frozen: list[ImmutableMemtable] = []
         self.frozen_rows: list[ImmutableRows] = []
-        """The same for other threads: `mark_flushed` empties the objects in `frozen`."""
+        """The rows of `frozen`, for other threads, because `mark_flushed` empties the objects in `frozen`."""
         self.overlays = Overlays()
-        self._forgotten = 0
-        """So many of `frozen`, from the oldest on, have changed rows that `known` may lack."""
+        self._uncached = 0
+        """How many of the oldest `frozen` memtables have changed rows that may be missing from `known`."""
         self._order: list[bytes] | None = None
-        """The keys of uncommitted rows in order, once somebody has asked for them. Deleted ones are left out:
-        a compaction deletes as many rows as there are new ones, and to sort them in would cost more than all
-        else."""
+        """The sorted keys of the unflushed rows, built on demand. Deleted rows are left out: compaction
+        deletes as many rows as are created, and sorting them in would dominate the cost."""
         self._left_out: set[bytes] = set()
-        """Those of `changed`."""
-        self._looks = 0
-        """So often somebody has looked for keys without it."""
+        """The deleted keys of `changed` that were left out of `_order`."""
+        self._unsorted_scans = 0
+        """The number of range lookups served without `_order`."""
         self._ordered = (0, 0)
-        """The numbers of keys of `inserted` and of `changed` that are in `_order`."""
+        """How many keys of `inserted` and of `changed` are covered by `_order`."""
 
     @property
     def changed_rows(self) -> int:
@@ -78,8 +75,8 @@ class Memtable:
         return len(self.inserted) + len(self.changed)
 
     def value(self, key: bytes) -> Any:
-        """Return the row's value. None: there is no such row. NOT_KNOWN: the last commit has the right
-        value."""
+        """Return the row's value, None if the row does not exist, or NOT_KNOWN if it must be read from
+        LMDB."""
         value = self.known.get(key, NOT_KNOWN)
         if value is NOT_KNOWN:
             for rows in self._not_known():
@@ -88,7 +85,7 @@ class Memtable:
         return value
 
     def values(self, keys: Sequence[bytes]) -> list[Any]:
-        """Return `value` of each key."""
+        """Like `value`, for many keys."""
         values = list(map(self.known.get, keys, repeat(NOT_KNOWN)))
         for rows in self._not_known():
             if NOT_KNOWN not in values:
@@ -101,10 +98,10 @@ class Memtable:
         return values
 
     def _not_known(self) -> Iterator[dict[bytes, Any]]:
-        """Yield the uncommitted rows that `known` may lack, the newest first."""
+        """Yield the dictionaries of unflushed rows that `known` may lack, newest first."""
         yield self.inserted
         for number in range(len(self.frozen) - 1, -1, -1):
-            if number < self._forgotten:
+            if number < self._uncached:
                 yield self.frozen[number].changed
             yield self.frozen[number].inserted
 
@@ -122,20 +119,21 @@ class Memtable:
 
     @property
     def has_changed_rows(self) -> bool:
-        """True if a row of the last commit may have another value now."""
+        """True if any flushed row may have been changed or deleted since."""
         return bool(self.changed) or any(it.changed for it in self.frozen)
 
     def drop_inserted(self, key: bytes) -> None:
-        """The key stays in the order, which a compaction would otherwise have to make anew for each row."""
+        """Remove a row from `inserted`. Its key stays in `_order`, which a compaction would otherwise rebuild
+        for each row."""
         del self.inserted[key]
         inserted, changed = self._ordered
         self._ordered = max(0, inserted - 1), changed
 
     def keys_between(self, start: bytes, end: bytes | None) -> Sequence[bytes]:
-        """Return the keys of uncommitted rows in order. Some may be there twice, or may have been deleted
-        again; those of deleted rows of the last commit may be missing."""
-        if self._order is None and self._looks < MAX_UNSORTED_SCANS:
-            self._looks += 1
+        """Return the sorted keys of the unflushed rows in a range. The result may contain duplicates and rows
+        deleted since, and may omit deletions of flushed rows."""
+        if self._order is None and self._unsorted_scans < MAX_UNSORTED_SCANS:
+            self._unsorted_scans += 1
             found = self.unflushed_keys(start, end)
             if len(found) <= SORT_CHUNK_KEYS:
                 return sorted(found)
@@ -143,14 +141,14 @@ class Memtable:
         return order[bisect_left(order, start) : len(order) if end is None else bisect_left(order, end)]
 
     def unflushed_keys(self, start: bytes, end: bytes | None) -> set[bytes]:
-        """Return the keys of all rows between these two that may have come, gone or changed since the last
-        commit."""
+        """Return the keys of all rows in a range that may have been created, changed or deleted since the
+        last flush."""
         tables = [self.inserted, *(frozen.inserted for frozen in self.frozen), *self.changes()]
         return {key for rows in tables for key in rows if start <= key and (end is None or key < end)}
 
     def freeze(self, forget: bool = False) -> ImmutableMemtable:
-        """Return all changes since the last call. With `forget` their rows are no longer remembered, only
-        found: `known` does not grow with what few will ask for."""
+        """Return all changes since the last call as an immutable memtable. With `forget`, also clear the
+        cache `known`, so that it does not fill with rows that are unlikely to be read."""
         if self._order is not None and self.changed_rows - sum(self._ordered) <= SORT_CHUNK_KEYS:
             self._in_order()
         else:
@@ -162,39 +160,39 @@ class Memtable:
         self.frozen_rows.append((self.inserted, self.changed))
         self.inserted, self.changed, self.crcs = {}, {}, {}
         if forget:
-            self.known, self._forgotten = {}, len(self.frozen)
+            self.known, self._uncached = {}, len(self.frozen)
         return frozen
 
     def mark_flushed(self, frozen: ImmutableMemtable) -> None:
-        """Note that the oldest of `frozen` is committed."""
+        """Drop the oldest immutable memtable, which has been flushed."""
         assert self.frozen[0] is frozen
         del self.frozen[0], self.frozen_rows[0]
         self.overlays = Overlays()
-        self._forgotten = max(0, self._forgotten - 1)
+        self._uncached = max(0, self._uncached - 1)
         self._order = None
-        self._looks = 0
+        self._unsorted_scans = 0
         for key in frozen.large:
             if not any(key in rows for rows in self.changes()):
                 self.known.pop(key, None)
         frozen.clear()
 
     def trim(self) -> None:
-        """Forget rows that can be read again, if there are many."""
+        """If the cache is too large, evict the rows that can be read again."""
         if max(len(self.known), len(self.crcs)) > MAX_CACHED_RECORDS + len(self.changed):
-            self.known, self._forgotten = self.changed.copy(), len(self.frozen)
+            self.known, self._uncached = self.changed.copy(), len(self.frozen)
             self.crcs = {key: crc for key, crc in self.crcs.items() if key in self.changed}
 
     def changes(self) -> list[dict[bytes, Any]]:
-        """Return the rows of the last commit that may have other values now."""
+        """Return the dictionaries of unflushed changes that may overwrite or delete flushed rows."""
         return [rows for rows in (*(frozen.changed for frozen in self.frozen), self.changed) if rows]
 
     def _in_order(self) -> list[bytes]:
         if self._order is None:
-            there = {key for it in self.frozen for key, value in it.changed.items() if value is not None}
-            self._order = sorted(there.union(*(it.inserted for it in self.frozen)))
+            live = {key for it in self.frozen for key, value in it.changed.items() if value is not None}
+            self._order = sorted(live.union(*(it.inserted for it in self.frozen)))
             self._ordered = (0, 0)
             self._left_out = set()
-        # New keys are the last ones of a dictionary.
+        # Dictionaries keep insertion order, so the new keys are the last ones.
         inserted, changed = self._ordered
         new = list(islice(reversed(self.inserted), len(self.inserted) - inserted))
         for key in islice(reversed(self.changed), len(self.changed) - changed):
@@ -205,7 +203,7 @@ class Memtable:
         self._ordered = len(self.inserted), len(self.changed)
         new.sort()
         if not self._order or not new or self._order[-1] < new[0]:
-            self._order += new  # a table that grows at its end
+            self._order += new  # the table grows at its end
         elif len(new) > MAX_INSERTED_IN_ORDER:
             self._order += new
             self._order.sort()

@@ -1,8 +1,8 @@
-"""How many rows a table has between two keys, without a look at each: the rows in blocks, with their numbers.
+"""Fast range counts: a table's rows are grouped into blocks, and the size of each block is stored.
 
-The blocks of a table are rows of a table of their own: first key -> number of rows. They change only when
-rows come or go, and are committed together with them. The thread that commits the tables owns `Blocks`;
-readers see those of their own snapshot.
+The blocks live in a separate table that maps first key -> row count. They change only when rows are created
+or deleted, and are flushed together with the rows. The flush thread owns `Blocks`; readers use the blocks in
+their own LMDB snapshot.
 """
 
 from bisect import bisect_left, bisect_right, insort
@@ -18,11 +18,12 @@ if TYPE_CHECKING:
     import lmdb
 
 FIRST: Final = b"\0"
-"""Where the first block begins: no row's key is lower."""
+"""The first key of the first block; no row has a lower key."""
 
 
 class Blocks:
-    """Invariant: `_starts` has the keys of `_counts`, in order, and the first is FIRST."""
+    """The blocks of one table. Invariant: `_starts` holds the sorted keys of `_counts`, beginning with
+    FIRST."""
 
     def __init__(self, counts: dict[bytes, int]) -> None:
         self._counts = counts
@@ -31,7 +32,8 @@ class Blocks:
 
     @classmethod
     def load(cls, table: str, rows: "lmdb.Cursor", blocks: "lmdb.Cursor", total: int) -> "Blocks":
-        """Load the blocks. Count the rows if these have others: an earlier release has written them."""
+        """Load the blocks. If they do not add up to `total`, an earlier release wrote the rows, so recount
+        them."""
         found = [(bytes(key), bytes(record)) for key, record in blocks]
         counts = {key: decode_row(f"blocks of {table}", key, record) for key, record in found}
         # A disk that loses synced writes may leave another table's page here, with valid checksums.
@@ -43,14 +45,14 @@ class Blocks:
 
     @classmethod
     def counted(cls, rows: "lmdb.Cursor") -> "Blocks":
-        made = cls({FIRST: 0})
-        made._changed.add(FIRST)
-        made._counts[FIRST] = sum(1 for _ in rows.iternext(values=False)) if rows.first() else 0
-        made._split(rows, FIRST)
-        return made
+        blocks = cls({FIRST: 0})
+        blocks._changed.add(FIRST)
+        blocks._counts[FIRST] = sum(1 for _ in rows.iternext(values=False)) if rows.first() else 0
+        blocks._split(rows, FIRST)
+        return blocks
 
     def add(self, keys: Sequence[bytes], change: int) -> None:
-        """Note that rows have come (1) or gone (-1); their keys are in order."""
+        """Count created (`change` = 1) or deleted (-1) rows. The keys must be sorted."""
         if not keys:
             return
         first, last = (bisect_right(self._starts, key) for key in (keys[0], keys[-1]))
@@ -64,7 +66,7 @@ class Blocks:
         self._changed.add(start)
 
     def write(self, rows: "lmdb.Cursor", blocks: "lmdb.Cursor") -> None:
-        """Write the blocks that have changed, in the transaction that has the rows."""
+        """Write the changed blocks, in the same transaction as the rows."""
         for start in list(self._changed):
             if self._counts[start] > MAX_ROWS_PER_BLOCK:
                 self._split(rows, start)
@@ -73,15 +75,15 @@ class Blocks:
                 del self._starts[bisect_right(self._starts, start) - 1]
         changed = sorted(self._changed)
         self._changed.clear()
-        there = [start for start in changed if start in self._counts]
-        records, _ = encode_rows(there, [self._counts[start] for start in there])
-        blocks.putmulti(zip(there, records, strict=True))
+        live = [start for start in changed if start in self._counts]
+        records, _ = encode_rows(live, [self._counts[start] for start in live])
+        blocks.putmulti(zip(live, records, strict=True))
         for start in changed:
             if start not in self._counts and blocks.set_key(start):
                 blocks.delete()
 
     def _split(self, rows: "lmdb.Cursor", start: bytes) -> None:
-        """Split a block into halves of the greatest size."""
+        """Split an oversized block into blocks of half the maximum size."""
         size = MAX_ROWS_PER_BLOCK // 2
         while self._counts[start] > MAX_ROWS_PER_BLOCK:
             rows.set_range(start)
@@ -94,8 +96,8 @@ class Blocks:
 
 
 def count_between(rows: "lmdb.Cursor", blocks: "lmdb.Cursor", start: bytes, end: bytes | None) -> int:
-    """Return the number of rows with start ≤ key < end (None: no end): those of whole blocks together, the
-    others one by one."""
+    """Return the number of rows with start ≤ key < end (None: unbounded). Only the partial blocks at both
+    ends are counted row by row."""
     between: list[tuple[bytes, bytes]] = []
     if blocks.set_range(start or FIRST):
         for key, record in blocks.iternext():
@@ -112,8 +114,8 @@ def count_between(rows: "lmdb.Cursor", blocks: "lmdb.Cursor", start: bytes, end:
 
 
 def bounds_around(blocks: "lmdb.Cursor", key: bytes) -> tuple[bytes, bytes | None] | None:
-    """Return the first key of the block in which this key belongs, and that of the next block if there is
-    one. Return None if there are no blocks yet: an earlier release has written the table."""
+    """Return the first key of the block that contains `key`, and that of the next block, if any. Return None
+    if the table was written by an earlier release and has no blocks yet."""
     if not blocks.set_range(max(key, FIRST)):
         return (bytes(blocks.key()), None) if blocks.last() else None
     found = bytes(blocks.key())
@@ -123,7 +125,7 @@ def bounds_around(blocks: "lmdb.Cursor", key: bytes) -> tuple[bytes, bytes | Non
 
 
 def starts_between(blocks: "lmdb.Cursor", start: bytes, end: bytes | None) -> list[bytes]:
-    """Return the first keys of the blocks that begin with start < key < end."""
+    """Return the first keys of blocks, for start < key < end."""
     if not blocks.set_range(start + b"\0"):
         return []
     keys = map(bytes, blocks.iternext(values=False))
@@ -131,7 +133,7 @@ def starts_between(blocks: "lmdb.Cursor", start: bytes, end: bytes | None) -> li
 
 
 def count_by_one(rows: "lmdb.Cursor", start: bytes, end: bytes | None) -> int:
-    """The same for a table without blocks."""
+    """Count the rows with start ≤ key < end by walking them."""
     if not (rows.set_range(start) if start else rows.first()):
         return 0
     keys = cast("Iterator[bytes]", rows.iternext(values=False))

@@ -1,7 +1,6 @@
-"""The records of the state machine's tables in LMDB: the row's value by msgpack, and a CRC-32C over value and
-key.
+"""The encoding of the state machine's rows in LMDB: the value in msgpack, then a CRC-32C over value and key.
 
-The CRC is checked whenever a row is read, so a flipped bit is named and not served (hazards 60, 75).
+LMDB has no checksums. The CRC is verified on every read, so a flipped bit is reported and never served.
 """
 
 import struct
@@ -16,7 +15,7 @@ from raftd.store.errors import CorruptRecord
 
 _T = TypeVar("_T")
 MAX_UNPACK_BYTES: Final = 1 << 20
-"""More in one call would hold up other threads."""
+"""Unpacking more in one call would hold the GIL for too long."""
 _CRC: Final = struct.Struct(">I")
 _ARRAY: Final = struct.Struct(">BI")
 _without_crc = itemgetter(slice(0, -_CRC.size))
@@ -24,8 +23,7 @@ _crc_bytes = itemgetter(slice(-_CRC.size, None))
 
 
 def encode_rows(keys: Sequence[bytes], values: Sequence[Any]) -> tuple[list[bytes], list[int]]:
-    """Return the records of many rows, and their CRCs. Computed column by column, which leaves little of it
-    to Python."""
+    """Return the records of many rows, and their CRCs. Works column by column, so that the loops run in C."""
     packed = list(map(packer(), values))
     crcs = list(map(google_crc32c.value, map(add, packed, keys)))
     return list(map(add, packed, map(_CRC.pack, crcs))), crcs
@@ -47,17 +45,17 @@ def decode_rows(table: str, keys: Sequence[bytes], records: Sequence[bytes]) -> 
 def decode_rows_with_crcs(
     table: str, keys: Sequence[bytes], records: Sequence[bytes]
 ) -> tuple[list[Any], Sequence[int]]:
-    """Return the values in many records, and `crc_of` each record. Raises CorruptRecord."""
+    """Return the values in many records, and the records' CRCs. Raises CorruptRecord."""
     packed = list(map(_without_crc, records))
     crcs = _checked_crcs(table, keys, packed, records)
     if sum(map(len, packed)) > MAX_UNPACK_BYTES:
         return list(map(unpack, packed)), crcs
-    # One array of msgpack has all of them: its elements simply follow one another.
+    # Decode all values as one msgpack array, whose elements are simply concatenated.
     return list(unpack(_ARRAY.pack(0xDD, len(packed)) + b"".join(packed))), crcs
 
 
 def checked_crcs(table: str, keys: Sequence[bytes], records: Sequence[bytes]) -> Sequence[int]:
-    """Return `crc_of` each record, all of which fit to their contents. Raises CorruptRecord."""
+    """Verify many records and return their CRCs. Raises CorruptRecord."""
     return _checked_crcs(table, keys, list(map(_without_crc, records)), records)
 
 
@@ -72,7 +70,7 @@ def _checked_crcs(
 
 
 def columns(rows: Sequence[tuple[bytes, _T]]) -> tuple[Sequence[bytes], Sequence[_T]]:
-    """Return the keys of rows, and their records or values."""
+    """Split rows into a sequence of keys and a sequence of records or values."""
     if not rows:
         return (), ()
     keys, records = zip(*rows, strict=True)
@@ -80,10 +78,10 @@ def columns(rows: Sequence[tuple[bytes, _T]]) -> tuple[Sequence[bytes], Sequence
 
 
 def crcs_of(records: Sequence[bytes]) -> tuple[int, ...]:
-    """Return `crc_of` each record."""
+    """Return the stored CRC of each record."""
     return struct.unpack(f">{len(records)}I", b"".join(map(_crc_bytes, records)))
 
 
 def crc_of(record: bytes) -> int:
-    """Return the CRC at the end of a record, which the table's tally includes."""
+    """Return the CRC stored at the end of a record, which is part of the table checksum."""
     return int.from_bytes(record[-_CRC.size :], "big")

@@ -1,7 +1,7 @@
-"""The uncommitted rows of one table in the order of their keys, for ranges that wait for no commit.
+"""A sorted view of one table's unflushed rows, so that range reads need not wait for a flush.
 
-Seconds of writes lie between two commits, and many ranges. So an overlay is kept, and extended by the rows
-that were frozen since.
+Flushes are seconds apart, with many range reads in between. So the overlay is cached, and extended with the
+rows frozen since it was built.
 """
 
 import threading
@@ -14,22 +14,22 @@ from typing import Any
 from raftd.store.tables.immutable_memtable import in_order
 
 ImmutableRows = tuple[dict[bytes, Any], dict[bytes, Any]]
-"""`inserted` and `changed` of a `ImmutableMemtable`."""
+"""The `inserted` and `changed` rows of an `ImmutableMemtable`."""
 MissingInLmdb = Callable[[list[bytes]], list[bytes]]
-"""Chooses among keys, which are in order."""
+"""Given sorted keys, returns those that LMDB does not have."""
 
 
 class Overlay:
-    """The first `parts` of a memtable's frozen rows, over the commit with the id `commit`. It does not change
-    while it has `readers`, so threads may share it."""
+    """The first `parts` immutable memtables of a table, laid over the LMDB transaction id `commit`. An
+    overlay does not change while it has `readers`, so threads may share it."""
 
     def __init__(self, commit: int) -> None:
         self.commit = commit
         self.parts = self.readers = 0
         self.rows: dict[bytes, Any] = {}
-        """None stands for a row that is deleted."""
+        """None marks a deleted row."""
         self._keys: list[bytes] = []
-        """Those of `rows`, in order, as are the next two."""
+        """The keys of `rows`. This list and the next two are sorted."""
         self._missing_in_lmdb: list[bytes] = []
         self._deleted: list[bytes] = []
 
@@ -41,7 +41,7 @@ class Overlay:
         return overlay
 
     def extend(self, frozen: Sequence[ImmutableRows], missing_in_lmdb: MissingInLmdb) -> None:
-        """Take up the next frozen rows."""
+        """Merge in further immutable memtables."""
         changes: dict[bytes, Any] = {}
         for inserted, changed in frozen:
             changes.update(inserted)
@@ -62,11 +62,11 @@ class Overlay:
         return _between(self._keys, start, end)
 
     def growth_between(self, start: bytes, end: bytes | None) -> int:
-        """Return how many more rows there are than in the commit; negative if there are fewer."""
+        """Return the range's row count minus its row count in LMDB."""
         return len(_between(self._missing_in_lmdb, start, end)) - len(_between(self._deleted, start, end))
 
     def has_same_keys_as_flushed(self, first: bytes, last: bytes) -> bool:
-        """True if no row with first ≤ key ≤ last has come or gone since the commit."""
+        """True if no row with first ≤ key ≤ last has been created or deleted since the last flush."""
         return all(
             bisect_left(keys, first) == bisect_right(keys, last)
             for keys in (self._missing_in_lmdb, self._deleted)
@@ -74,16 +74,16 @@ class Overlay:
 
 
 class Overlays:
-    """Keeps the latest overlay of a memtable, until some of its rows are committed."""
+    """Caches a memtable's latest overlay until the next flush."""
 
     def __init__(self) -> None:
         self._latest: Overlay | None = None
         self._lock = threading.Lock()
 
     def take(self, frozen: Sequence[ImmutableRows], commit: int, missing_in_lmdb: MissingInLmdb) -> Overlay:
-        """Return the overlay of these rows, which has to be given back."""
+        """Return the overlay of these rows. The caller must `release` it."""
         with self._lock:
-            # One that fails while it is extended is not kept.
+            # Remove it from the cache first, so that it is dropped if extending it fails.
             overlay, self._latest = self._latest, None
             if overlay is None or overlay.commit != commit or overlay.parts > len(frozen):
                 overlay = Overlay(commit)
@@ -104,15 +104,15 @@ def _between(keys: list[bytes], start: bytes, end: bytes | None) -> list[bytes]:
 
 
 def _merged(many: list[bytes], few: list[bytes]) -> list[bytes]:
-    """Merge keys that are in order; `many` may be changed. To sort them would compare each of the many."""
+    """Merge two sorted key lists, possibly modifying `many`. Sorting would compare every key of `many`."""
     if not many or not few or many[-1] < few[0]:
         many += few
         return many
     merged: list[bytes] = []
     taken = 0
     for key in few:
-        place = bisect_left(many, key, taken)
-        merged += many[taken:place]
+        position = bisect_left(many, key, taken)
+        merged += many[taken:position]
         merged.append(key)
-        taken = place
+        taken = position
     return merged + many[taken:]

@@ -1,7 +1,7 @@
-"""Transactions over the tables of the state machine: many short readers, one that writes.
+"""Transactions on the state machine's tables: many short readers and one writer.
 
-Both satisfy the protocols of `raftd.kv.schema.tables`. The store's own tables have seals of their own and are
-read as they are, by `get_record` and `scan_records`.
+All implement the protocols of `raftd.kv.schema.tables`. The store's own tables (`meta`, `log`) have their own
+encoding and are read raw, with `get_record` and `scan_records`.
 """
 
 import sys
@@ -35,7 +35,7 @@ from raftd.store.tables.sorted_overlay import Overlay
 
 
 class _Tables:
-    """Reads of the last commit, which all kinds of transaction share."""
+    """The base of all transactions: reads of the flushed rows."""
 
     __slots__ = ("_environment", "_get", "_handles", "lmdb")
 
@@ -60,8 +60,8 @@ class _Tables:
         values = decode_rows(table, *columns(found))
         if len(found) == len(keys):
             return values
-        there = dict(zip(columns(found)[0], values, strict=True))
-        return list(map(there.get, keys))
+        by_key = dict(zip(columns(found)[0], values, strict=True))
+        return list(map(by_key.get, keys))
 
     def scan(
         self, table: str, start: bytes, end: bytes | None = None, reverse: bool = False
@@ -73,12 +73,12 @@ class _Tables:
     def _columns(
         self, table: str, start: bytes, end: bytes | None, reverse: bool = False
     ) -> Iterator[tuple[Sequence[bytes], Sequence[Any]]]:
-        """Yield keys and values of many rows at a time. Raises CorruptRecord."""
+        """Yield batches of rows as (keys, values). Raises CorruptRecord."""
         with self.lmdb.cursor(self._handles[table]) as cursor:
-            if not _at_first(cursor, start, end, reverse):
+            if not _seek_first(cursor, start, end, reverse):
                 return
             if not reverse and end is not None:
-                # Of a node of the trie (`raftd.kv.schema.key_encoding`) there often is one row.
+                # A node of the key trie (`raftd.kv.schema.key_encoding`) often has a single row.
                 key, record = cursor.item()
                 if key >= end:
                     return
@@ -87,8 +87,8 @@ class _Tables:
                     return
                 cursor.prev()
             records = cursor.iterprev() if reverse else cursor.iternext()
-            most = FIRST_DECODE_ROWS if table in COUNTED else 1
-            while rows := list(islice(records, most)):
+            batch_size = FIRST_DECODE_ROWS if table in COUNTED else 1
+            while rows := list(islice(records, batch_size)):
                 keys, found = columns(rows)
                 if reverse and keys[-1] < start:
                     keys = keys[: len(keys) - bisect_left(keys[::-1], start)]
@@ -99,7 +99,7 @@ class _Tables:
                 if len(keys) < len(found):
                     return
                 row_bytes = sum(map(len, found)) // len(found) + 1
-                most = min(4 * most, MAX_DECODE_ROWS, MAX_DECODE_BYTES // row_bytes + 1)
+                batch_size = min(4 * batch_size, MAX_DECODE_ROWS, MAX_DECODE_BYTES // row_bytes + 1)
 
     def count(self, table: str) -> int:
         """Return the number of records in the table."""
@@ -107,12 +107,12 @@ class _Tables:
         return entries
 
     def _count_flushed(self, table: str, start: bytes, end: bytes | None) -> int:
-        """Count the rows of the last commit, by blocks if the table has them."""
-        its_blocks = self._environment.blocks.get(table)
+        """Count the flushed rows in a range, using the table's blocks if it has any."""
+        block_table = self._environment.blocks.get(table)
         with self.lmdb.cursor(self._handles[table]) as rows:
-            if its_blocks is None:
+            if block_table is None:
                 return count_by_one(rows, start, end)
-            with self.lmdb.cursor(its_blocks) as blocks:
+            with self.lmdb.cursor(block_table) as blocks:
                 return count_between(rows, blocks, start, end)
 
     def get_record(self, table: str, key: bytes) -> bytes | None:
@@ -125,13 +125,13 @@ class _Tables:
         self, table: str, start: bytes, end: bytes | None = None, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
         with self.lmdb.cursor(self._handles[table]) as cursor:
-            if _at_first(cursor, start, end, reverse):
+            if _seek_first(cursor, start, end, reverse):
                 rows = cursor.iterprev() if reverse else cursor.iternext()
                 yield from takewhile(lambda row: start <= row[0] and (end is None or row[0] < end), rows)
 
 
 class _Snapshot(_Tables):
-    """Reads of the last commit, through the cache of its blocks and rows. All methods raise CorruptRecord."""
+    """Reads of the flushed rows through the block cache. All methods may raise CorruptRecord."""
 
     __slots__ = ()
 
@@ -170,26 +170,26 @@ class _Snapshot(_Tables):
         if next_start is None:
             return count
         cache = self._environment.block_cache(table, self.lmdb.id())
-        behind = cache.counts.get((next_start, end))
-        if behind is None:
-            behind = cache.counts[next_start, end] = self._count_flushed(table, next_start, end)
+        remaining = cache.counts.get((next_start, end))
+        if remaining is None:
+            remaining = cache.counts[next_start, end] = self._count_flushed(table, next_start, end)
             cache.evict()
-        return count + behind
+        return count + remaining
 
     def block_starts(self, table: str, start: bytes, end: bytes | None) -> Sequence[bytes]:
         with self.lmdb.cursor(self._environment.blocks[table]) as blocks:
             return starts_between(blocks, start, end)
 
     def _block_of(self, table: str, key: bytes) -> Block | None:
-        """Return the block in which a key belongs; None if the table has no blocks."""
-        its_blocks = self._environment.blocks.get(table)
-        if its_blocks is None:
+        """Return the block that contains a key, or None if the table has no blocks."""
+        block_table = self._environment.blocks.get(table)
+        if block_table is None:
             return None
         cache = self._environment.block_cache(table, self.lmdb.id())
-        # A range goes on where a block begins. Each call of LMDB would let another thread take the GIL.
+        # A scan continues at a block's first key, so try the cache first: any LMDB call releases the GIL.
         if (known := cache.blocks.get(key)) is not None:
             return known
-        with self.lmdb.cursor(its_blocks) as blocks:
+        with self.lmdb.cursor(block_table) as blocks:
             bounds = bounds_around(blocks, key)
         if bounds is None:
             return None
@@ -203,20 +203,20 @@ class _Snapshot(_Tables):
 
 
 class ReadTransaction(_Snapshot):
-    """A snapshot of the last commit, unchanged however long it is held; so hold it briefly (hazard 66).
+    """A snapshot of the flushed tables. Hold it briefly, because it keeps LMDB from reusing pages.
 
-    A context manager, made by `Store.read()`, for the thread that entered it.
+    It is a context manager, created by `Store.read()`, for use by the thread that entered it.
     """
 
     __slots__ = ()
 
     def count_in_blocks(self, table: str) -> int:
-        """Return the number of rows that the blocks of a counted table claim. Raises CorruptRecord."""
+        """Return the sum of the row counts in a counted table's blocks. Raises CorruptRecord."""
         return self._count_flushed(table, b"", None)
 
     @property
     def applied_index(self) -> int:
-        """The index up to which this view of the tables has applied the log."""
+        """The index of the last entry included in this snapshot."""
         return applied_index_of(self.get_record(META, STATE_KEY))
 
     def __enter__(self) -> Self:
@@ -227,13 +227,13 @@ class ReadTransaction(_Snapshot):
 
 
 class AppliedView(_Snapshot):
-    """The tables with all entries that were applied when it was made. One thread at a time may read it, and
-    has to close it. All methods raise CorruptRecord."""
+    """A snapshot of the tables that includes all applied entries, flushed or not. One thread at a time may
+    read it, and it must be closed. All methods may raise CorruptRecord."""
 
     __slots__ = ("_frozen", "_made", "_overlays")
 
     def __init__(self, environment: Environment, memtables: Mapping[str, Memtable]) -> None:
-        """All changes in the memtables are frozen."""
+        """All changes in the memtables must have been frozen."""
         super().__init__(environment)
         self._frozen = {table: memtable.frozen_rows[:] for table, memtable in memtables.items()}
         self._overlays = {table: memtable.overlays for table, memtable in memtables.items()}
@@ -247,12 +247,12 @@ class AppliedView(_Snapshot):
 
     def _overlay(self, table: str) -> Overlay:
         if table not in self._made:
-            lacked = partial(self._missing_in_lmdb, table)
-            self._made[table] = self._overlays[table].take(self._frozen[table], self.lmdb.id(), lacked)
+            missing = partial(self._missing_in_lmdb, table)
+            self._made[table] = self._overlays[table].take(self._frozen[table], self.lmdb.id(), missing)
         return self._made[table]
 
     def _missing_in_lmdb(self, table: str, keys: list[bytes]) -> list[bytes]:
-        """Return those of the keys, which are in order, that the last commit does not have."""
+        """Return those of the sorted keys that LMDB does not have."""
         with self.lmdb.cursor(self._handles[table]) as cursor:
             if not keys or not cursor.set_range(keys[0]):
                 return keys  # the table grows at its end
@@ -285,10 +285,10 @@ class AppliedView(_Snapshot):
 
 
 class WriteTransaction(_Tables):
-    """The tables with all applied entries, for the one thread that applies.
+    """The apply thread's view of the tables, including all applied entries.
 
-    Changes are frozen, then written and committed by `Store` on any thread, and taken up; other changes are
-    made meanwhile.
+    Changes are frozen (`freeze`), written and flushed by `Store` on any thread, and then dropped from memory
+    (`mark_flushed`). New changes can be made in the meantime.
     """
 
     __slots__ = ("_handed_over", "changes", "hand_over", "memtables")
@@ -297,11 +297,11 @@ class WriteTransaction(_Tables):
         super().__init__(environment)
         self.memtables = {table: Memtable() for table in environment.tables}
         self.changes = 0
-        """At least as many as there are changed rows that are not frozen."""
+        """An upper bound on the number of changed rows that are not frozen yet."""
         self._handed_over = 0
         """The value of `changes` when the entry began, or when its last part was handed over."""
         self.hand_over: Callable[[TableChanges], None] | None = None
-        """Takes frozen changes before the next commit."""
+        """Receives changes that are frozen ahead of the next flush."""
 
     def get(self, table: str, key: bytes) -> Any:
         """Raises CorruptRecord."""
@@ -329,7 +329,7 @@ class WriteTransaction(_Tables):
     ) -> Iterator[tuple[Sequence[bytes], Sequence[Any]]]:
         """Raises CorruptRecord."""
         memtable = self.memtables[table]
-        # What changes from here on are rows that the caller has got.
+        # From here on, the caller changes only rows that it has already received.
         unflushed, changes, merged = memtable.keys_between(start, end), memtable.changes(), 0
         for keys, values in self._columns(table, start, end):
             up_to = bisect_right(unflushed, keys[-1], merged)
@@ -347,7 +347,7 @@ class WriteTransaction(_Tables):
         return few if few < MAX_ROWS_PER_BLOCK else self._count_many(table, start, end)
 
     def _count_many(self, table: str, start: bytes, end: bytes | None) -> int:
-        """Count the rows of the last commit, and then those that have come and gone since."""
+        """Count the flushed rows, then adjust for the rows created and deleted since."""
         memtable = self.memtables[table]
         flushed = self._count_flushed(table, start, end)
         with self.lmdb.cursor(self._handles[table]) as rows:
@@ -364,24 +364,24 @@ class WriteTransaction(_Tables):
         found, records = self._flushed_records(table, not_known)
         read, crcs = decode_rows_with_crcs(table, found, records)
         rows = dict(zip(found, read, strict=True))
-        # Missing rows are not remembered: mostly they are inserted next.
+        # Missing rows are not cached, because they are usually inserted next.
         if max(map(len, records), default=0) <= MAX_CACHED_RECORD_BYTES:
             memtable.known.update(rows)
             memtable.crcs.update(zip(found, crcs, strict=True))
         return [None if it is NOT_KNOWN else it for it in map(rows.get, keys, values)]
 
     def _flushed_records(self, table: str, keys: Sequence[bytes]) -> tuple[Sequence[bytes], Sequence[bytes]]:
-        """Return those of the keys that the last commit has, and their records."""
+        """Return the keys that exist in LMDB, and their records."""
         handle = self._handles[table]
         with self.lmdb.cursor(handle) as cursor:
-            # New keys often come in order, and behind the last row there is nothing to look for.
+            # New keys often arrive in order, and keys beyond the last row need no lookup.
             if not cursor.last() or bytes(cursor.key()) < min(keys):
                 return (), ()
         records = list(map(self._get, keys, repeat(None), repeat(handle)))
         return list(compress(keys, records)), list(filter(None, records))
 
     def view(self) -> AppliedView:
-        """Return the tables as they are now, for another thread."""
+        """Return a snapshot of the current state, for use by another thread."""
         assert self.hand_over is not None
         if self.changes:
             self.hand_over(self.freeze())
@@ -389,7 +389,7 @@ class WriteTransaction(_Tables):
         return AppliedView(self._environment, self.memtables)
 
     def freeze(self, min_rows: int = 1, forget: bool = False) -> TableChanges:
-        """Return all changes since the last call, of tables that have at least `min_rows`."""
+        """Freeze and return the memtables that have at least `min_rows` changed rows."""
         frozen = {
             table: memtable.freeze(forget)
             for table, memtable in self.memtables.items()
@@ -402,15 +402,16 @@ class WriteTransaction(_Tables):
         self._handed_over = self.changes
 
     def _changed(self, rows: int) -> None:
-        """Count changed rows. An entry that changes very many hands them over part by part: in one dictionary
-        they would cost twice the time, and hold up all other threads when it grows and when it is freed."""
+        """Count changed rows, and freeze them in parts if one entry changes very many. A single huge
+        dictionary would take twice the time, and would stall all other threads when it is resized or
+        freed."""
         self.changes += rows
         if self.changes - self._handed_over >= ROWS_PER_PART and self.hand_over is not None:
             self.hand_over(self.freeze(forget=True))
             self._handed_over = self.changes
 
     def mark_flushed(self, flushed: Iterable[TableChanges]) -> None:
-        """Note that the oldest frozen changes are committed, and read from that commit from now on."""
+        """Drop the oldest immutable memtables, which have been flushed, and switch to a new LMDB snapshot."""
         self.close()
         self.lmdb = self._environment.lmdb.begin()
         self._get = self.lmdb.get
@@ -420,12 +421,12 @@ class WriteTransaction(_Tables):
         self.trim_read_cache()
 
     def trim_read_cache(self) -> None:
-        """Forget rows that were only read, if there are many."""
+        """Evict rows that were only read, if the cache is too large."""
         for memtable in self.memtables.values():
             memtable.trim()
 
     def insert(self, table: str, key: bytes, value: Any) -> None:
-        """Insert a row that does not exist, without looking for it. If it does exist, the commit fails."""
+        """Insert a new row without checking LMDB. If the row does exist there, the flush fails."""
         assert 0 < len(key) <= MAX_KEY_BYTES, _bad_key(table, key)
         memtable = self.memtables[table]
         self.changes += 1
@@ -494,7 +495,7 @@ def _overlaid(
     unflushed: Sequence[bytes],
     overlay: Overlay,
 ) -> Iterator[tuple[Sequence[bytes], Sequence[Any]]]:
-    """Yield columns of the last commit with those rows of the overlay whose keys are `unflushed`."""
+    """Merge batches of flushed rows with the overlay's rows whose keys are `unflushed`."""
     changes, merged = overlay.rows, 0
     for keys, values in flushed:
         up_to = bisect_right(unflushed, keys[-1], merged)
@@ -505,17 +506,17 @@ def _overlaid(
         else:
             rows, changed = dict(zip(keys, values, strict=True)), unflushed[merged:up_to]
             rows.update(zip(changed, map(changes.get, changed), strict=True))
-            yield from _living(rows, sorted(rows))
+            yield from _live_rows(rows, sorted(rows))
         merged = up_to
     while rest := unflushed[merged : merged + MAX_DECODE_ROWS]:
-        yield from _living(changes, rest)
+        yield from _live_rows(changes, rest)
         merged += len(rest)
 
 
-def _living(
+def _live_rows(
     rows: Mapping[bytes, Any], keys: Sequence[bytes]
 ) -> Iterator[tuple[Sequence[bytes], Sequence[Any]]]:
-    """Yield these rows without the deleted ones, unless there are no others."""
+    """Yield the rows that are not deleted as one batch, or nothing if all are deleted."""
     values = [rows[key] for key in keys]
     if None in values:
         keys = [key for key, value in zip(keys, values, strict=True) if value is not None]
@@ -524,8 +525,8 @@ def _living(
         yield keys, values
 
 
-def _at_first(cursor: "lmdb.Cursor", start: bytes, end: bytes | None, reverse: bool) -> bool:
-    """Move to where a scan begins. Return False if there is nothing."""
+def _seek_first(cursor: "lmdb.Cursor", start: bytes, end: bytes | None, reverse: bool) -> bool:
+    """Move the cursor to the first row of a scan. Return False if there is none."""
     if reverse:
         return cursor.prev() if end is not None and cursor.set_range(end) else cursor.last()
     return cursor.set_range(start) if start else cursor.first()
@@ -537,7 +538,7 @@ def _merged(
     unflushed: Sequence[bytes],
     reverse: bool = False,
 ) -> Iterator[tuple[bytes, Any]]:
-    """Yield rows of the last commit as they are now, and between them those with the keys `unflushed`."""
+    """Yield the flushed rows with their current values, merged with the rows whose keys are `unflushed`."""
     if memtable.has_changed_rows:
         flushed = _with_changes(flushed, memtable)
     return _with_unflushed(flushed, unflushed, memtable.value, reverse)
@@ -557,7 +558,7 @@ def _with_unflushed(
 
 
 def _with_changes(flushed: Iterator[tuple[bytes, Any]], memtable: Memtable) -> Iterator[tuple[bytes, Any]]:
-    """Yield the rows of the last commit that are still there, as they are now."""
+    """Yield the flushed rows that still exist, with their current values."""
     for key, value in flushed:
         present = memtable.value(key)
         if present is not None:
