@@ -116,7 +116,7 @@ class LeaderTable:
         view.revision = max(view.revision, update.revision)
         self.compacted(update.compacted_revision)
         self.election_timeout_ms = update.election_timeout_ms or self.election_timeout_ms
-        notable |= self._take_members(update)
+        notable |= self._update_members(update)
         usable = self.is_usable(view, now)
         notable |= usable and not view.was_usable
         view.was_usable = usable
@@ -271,7 +271,7 @@ class LeaderTable:
 
     # Conclusions.
 
-    def _take_members(self, update: TableUpdate) -> bool:
+    def _update_members(self, update: TableUpdate) -> bool:
         if not update.members or (update.members_index, update.term) < self._members_at:
             return False
         members = tuple(sorted(update.members, key=lambda member: member.id))

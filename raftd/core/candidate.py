@@ -1,7 +1,6 @@
-"""The two stages of an election: asking whether one would win (PreVote, thesis §9.6), and asking for
-votes (§5.2).
+"""The two stages of an election: the PreVote (thesis §9.6) and the vote (§5.2).
 
-They count; `Raft` decides what follows.
+These classes request and count votes; `Raft` acts on the result.
 """
 
 from typing import Final
@@ -13,13 +12,13 @@ from raftd.core.replica import Replica
 
 
 class _Campaign:
-    """Counts the grants of one stage, and knows until when to wait for more."""
+    """The votes granted in one stage, and the deadline for that stage."""
 
     __slots__ = ("_granted", "_replica", "deadline")
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
-        assert replica.is_voter, f"{replica.node_id:x} campaigns, but is none of {replica.voters}"
+        assert replica.is_voter, f"{replica.node_id:x} campaigns, but is not among {replica.voters}"
         self._granted = {replica.node_id}
         self.deadline = replica.now + replica.election_timeout()
 
@@ -27,10 +26,10 @@ class _Campaign:
         return len(self._granted) >= majority(len(self._replica.voters))
 
     def on_granted(self, voter: int) -> None:
-        """A repeated grant counts once, and a learner's nowhere. Neither does that of a member whose log was
-        known to go further than this node's: it would refuse if it had not lost entries."""
+        """Count a vote, once per voter. Learners do not count. Neither does a member whose log was known to
+        be ahead of this node's: it would have refused, had it not lost entries."""
         replica, log = self._replica, self._replica.log
-        if replica.known_logs.go_beyond(voter, log.last_index, log.last_term):
+        if replica.known_logs.reached_beyond(voter, log.last_index, log.last_term):
             replica.ignore("vote of a member that has lost entries")
         elif voter in replica.voters:
             self._granted.add(voter)
@@ -40,8 +39,8 @@ class _Campaign:
 
 
 class PreCandidate(_Campaign):
-    """Asks without raising its term, so that a node cut off from the rest disturbs nobody when it returns
-    (hazard 13)."""
+    """Runs a PreVote without incrementing its term, so that a partitioned node does not depose a healthy
+    leader when it returns."""
 
     role: Final = Role.PRE_CANDIDATE
     __slots__ = ()
@@ -54,11 +53,11 @@ class PreCandidate(_Campaign):
         self._replica.send(peer, self._request())
 
     def is_equal(self, rival: RequestVote) -> bool:
-        """True if the other asks for the same term with the same log."""
+        """True if the rival is campaigning for the same term with the same log."""
         return rival == self._request()
 
     def is_ahead_of(self, rival: RequestVote) -> bool:
-        """True if the other cannot have this node's vote, because of its log."""
+        """True if the rival's log is too far behind to get this node's vote."""
         return not self._replica.log.is_up_to_date(rival.last_log_index, rival.last_log_term)
 
     def _request(self) -> RequestVote:
@@ -67,7 +66,7 @@ class PreCandidate(_Campaign):
 
 
 class Candidate(_Campaign):
-    """§5.2: has raised its term and voted for itself; both reach the disk before any request leaves."""
+    """§5.2: has incremented its term and voted for itself. Both are persisted before any request is sent."""
 
     role: Final = Role.CANDIDATE
     __slots__ = ()

@@ -1,6 +1,6 @@
-"""A follower: takes entries and heartbeats from the leader, and asks it for read indexes.
+"""The follower role: accepts entries and heartbeats from the leader, and asks it for read indexes.
 
-It never changes the role itself; `Raft` does, when `deadline` has passed.
+A follower never changes the role itself; `Raft` does when `deadline` has passed.
 """
 
 from typing import Final
@@ -44,26 +44,26 @@ class Follower:
         self._replica = replica
         self._timeout_ticks = replica.election_timeout()
         self._verified_index = replica.log.commit_index
-        """Up to this index the log is known to equal the leader's."""
+        """The log is known to match the leader's up to this index."""
         self.leader = leader
         self.deadline = deadline
-        """The tick at which this node seeks an election of its own."""
+        """The tick at which this node starts an election."""
         self.last_contact = replica.now
         self.is_leader_stream_broken = False
         self.forwarded = forwarded
 
-    # The leader, known or missing.
+    # Tracking the leader.
 
-    def is_content(self) -> bool:
-        """True if this node has a leader that it believes in, and so supports nobody else (thesis §4.2.3,
+    def has_live_leader(self) -> bool:
+        """True if this node believes that its leader is alive, and so rejects candidates (thesis §4.2.3,
         §9.6)."""
         if self.leader is None or self.is_leader_stream_broken:
             return False
         return self._replica.now - self.last_contact < self._replica.config.election_timeout_ticks
 
     def follow(self, leader: int) -> bool:
-        """Take up a message of this term's leader. Return False if another leader is known: then the message
-        is ignored."""
+        """Record contact with this term's leader. Return False if a different leader is known, in which case
+        the message must be ignored."""
         if self.leader is None:
             self.leader = leader
         if self.leader != leader:
@@ -75,12 +75,12 @@ class Follower:
         return True
 
     def postpone_election(self) -> None:
-        """§5.2: contact with the leader, or a vote given, starts the wait anew."""
+        """§5.2: reset the election timer, after contact with the leader or after granting a vote."""
         self.deadline = self._replica.now + self._timeout_ticks
 
     def leader_stream_broken(self) -> None:
-        """Ask for an election very soon, unless the leader is heard again: it may be dead. Once for each
-        break of its stream."""
+        """The leader may be dead: start an election very soon unless it makes contact again. Acts once per
+        break."""
         if self.is_leader_stream_broken:
             return
         self.is_leader_stream_broken = True
@@ -89,7 +89,7 @@ class Follower:
         self.deadline = min(self.deadline, self._replica.now + wait)
 
     def on_leader_message(self, sender: int, message: AppendEntries | Heartbeat | LogEnds | LogStart) -> None:
-        """Handle a message of the leader that this node follows."""
+        """Handle a message from this node's leader."""
         match message:
             case AppendEntries():
                 self._on_append_entries(sender, message)
@@ -103,13 +103,13 @@ class Follower:
     # The log.
 
     def _on_append_entries(self, sender: int, message: AppendEntries) -> None:
-        """The consistency check of §5.3. All replies wait for the disk, refusals too, so that they keep their
+        """The consistency check of §5.3. All replies wait for the disk, even rejections, so that they stay in
         order."""
         log = self._replica.log
         prev_log_index, entries = message.prev_log_index, message.entries
         known = log.commit_index - prev_log_index
         if known >= 0:
-            # The committed part cannot differ (§5.4), and may have left the window: compare from its end on.
+            # Committed entries cannot differ (§5.4) and may no longer be in memory, so compare after them.
             if _contradicts(message, log):
                 self._replica.ignore(OTHER_HISTORY)
                 return
@@ -122,12 +122,12 @@ class Follower:
             and prev_log_index == log.last_index
             and log.lags(2 * self._replica.config.max_uncommitted_bytes)
         ):
-            # Any answer would make the leader send them again at once; without one it waits (hazard 35).
+            # Backpressure: any reply would make the leader resend at once; without one it waits.
             self._replica.ignore("too much waits to be applied")
             return
         cut = log.merge(entries)
         if cut is not None:
-            self._replica.entries_cut(cut)
+            self._replica.entries_truncated(cut)
             self._verified_index = min(self._verified_index, cut - 1)
         self._replica.entries_appended(entries)
         match_index = prev_log_index + len(entries)
@@ -137,7 +137,7 @@ class Follower:
         self._replica.send_after_write(sender, reply)
 
     def _on_log_start(self, sender: int, message: LogStart) -> None:
-        """Ask for a snapshot if the leader no longer has the entries that come next here."""
+        """Request a snapshot if the leader has trimmed the entries that this node needs next."""
         log = self._replica.log
         if message.index > log.commit_index and log.term_at(message.index) != message.index_term:
             self._replica.snapshot_from = sender
@@ -146,7 +146,8 @@ class Follower:
         self._on_append_entries(sender, probe)
 
     def _refuse(self, sender: int, prev_log_index: int) -> None:
-        """§5.3: name the first index of the conflicting term, so that one round trip skips the whole term."""
+        """§5.3: report the first index of the conflicting term, so that one round trip skips the whole
+        term."""
         log = self._replica.log
         if prev_log_index > log.last_index:
             conflict_index, conflict_term = log.last_index + 1, 0
@@ -159,11 +160,10 @@ class Follower:
         self._replica.send_after_write(sender, reply)
 
     def _on_heartbeat(self, sender: int, message: Heartbeat) -> None:
-        """A heartbeat of round 0 only tells of a commit and asks for no answer."""
+        """A heartbeat with round 0 only announces a commit and needs no reply."""
         if message.leader_commit > self._replica.log.last_index:
-            # A correct leader speaks only of entries that this node has acknowledged. If the disk has lost
-            # the log's end, that must not crash the node (hazard 28), and the entries that stand there now
-            # are not to be trusted either.
+            # A correct leader announces only entries that this node has acknowledged, so the disk has lost
+            # the log's tail. Do not crash, and do not trust the entries that are there now.
             self._replica.ignore(LOST_ENTRIES)
         else:
             self._commit_to(message.leader_commit)
@@ -179,7 +179,7 @@ class Follower:
             elif node_id == replica.node_id and (
                 index > log.last_index or log.term_at(index) not in (None, term)
             ):
-                # What is committed here was acknowledged once: then it is the others who have lost it.
+                # If the entry is committed here, it is the other members that have lost it.
                 replica.ignore(LOST_ENTRIES if index > log.commit_index else OTHER_HISTORY)
 
     def _commit_to(self, index: int) -> None:
@@ -201,22 +201,21 @@ class Follower:
             self._replica.ignore("stale read index")
             return
         if not message.refused:
-            # The message carries the leader's commit index, which holds here as far as this log equals the
-            # leader's.
+            # The reply carries the leader's commit index, which is valid here as far as the logs match.
             self._commit_to(min(message.index, self._verified_index))
         for token in tokens:
             self._replica.finish_read(token, None if message.refused else message.index)
 
     def flush(self) -> None:
-        """Send the questions that have gathered since the last Ready."""
+        """Send one ReadIndex request for the reads that arrived since the last Ready."""
         if self.leader is None:
             return
         replica, config = self._replica, self._replica.config
-        question = self.forwarded.ask(
+        request = self.forwarded.ask(
             replica.term, replica.now, config.read_retry_ticks, config.election_timeout_ticks
         )
-        if question is not None:
-            replica.send(self.leader, question)
+        if request is not None:
+            replica.send(self.leader, request)
 
     def tick(self) -> None:
         replica = self._replica
@@ -224,22 +223,22 @@ class Follower:
             return
         for token in self.forwarded.expire(replica.now):
             replica.finish_read(token, None)
-        for question in self.forwarded.retry(replica.term, replica.now, replica.config.read_retry_ticks):
-            replica.send(self.leader, question)
+        for request in self.forwarded.retry(replica.term, replica.now, replica.config.read_retry_ticks):
+            replica.send(self.leader, request)
 
     def next_due_tick(self) -> int:
         read_due = self.forwarded.next_due_tick()
         return self.deadline if read_due is None else min(self.deadline, read_due)
 
     def abandon_reads(self) -> None:
-        """Give up all questions, because the leader is gone or has changed."""
+        """Fail all pending reads, because the leader is gone or has changed."""
         for token in self.forwarded.abandon():
             self._replica.finish_read(token, None)
 
 
 def _contradicts(message: AppendEntries, log: Log) -> bool:
-    """True if the append has another entry in the place of one that is committed here, as far as the window
-    tells. No correct leader sends such an append."""
+    """True if the append conflicts with a committed entry that is still in memory. No correct leader sends
+    such an append."""
     shared = min(log.commit_index - message.prev_log_index, len(message.entries))
     term = message.entries[shared - 1].term if shared else message.prev_log_term
     return log.term_at(message.prev_log_index + shared) not in (None, term)

@@ -1,6 +1,6 @@
-"""A leader: appends, replicates, commits, confirms reads, hands over, and knows when to give up.
+"""The leader role: appends, replicates and commits entries, confirms reads, and transfers leadership.
 
-It never changes the role itself: `tick` says why the leader must step down, and `Raft` does it.
+A leader never changes the role itself: `tick` returns the reason to step down, and `Raft` acts on it.
 """
 
 from collections.abc import Iterable
@@ -32,25 +32,28 @@ from raftd.core.send_delay import SendDelay
 
 @dataclass(slots=True)
 class _Transfer:
-    """A transfer of leadership (thesis §3.10): no proposals are taken, the successor is brought up to date
-    and then told to campaign."""
+    """A leadership transfer (thesis §3.10): proposals are refused, the successor is caught up, and then it is
+    sent TimeoutNow."""
 
     to: int
     deadline: int
-    is_told: bool = False
+    is_timeout_now_sent: bool = False
 
 
 class Leader:
-    """Invariants: it never cuts its own log (§5.3); every entry it appends carries its own term (hazard
-    7); it commits by counting only entries of its own term (§5.4.2); no read is served before its first
-    entry is committed (hazard 36)."""
+    """The state of a leader for one term.
+
+    Invariants: it never truncates its own log (§5.3); every entry that it appends has its own term; it
+    commits by counting replicas only for entries of its own term (§5.4.2); it serves no read before its first
+    entry is committed.
+    """
 
     role: Final = Role.LEADER
     __slots__ = (
-        "_asked_tick",
-        "_entries_follow",
         "_first_index",
         "_heartbeat_tick",
+        "_is_in_burst",
+        "_last_request_tick",
         "_proposed_tick",
         "_replica",
         "_rounds",
@@ -70,30 +73,30 @@ class Leader:
         self._rounds = ReadRounds(config.max_pending_reads, config.max_read_rounds)
         self.transfer: _Transfer | None = None
         self.progress: dict[int, Progress] = {}
-        """That of all other members, in ascending order."""
+        """The progress of all other members, by ascending id."""
         self._voters: list[Progress] = []
-        """That of the other voters."""
-        self._take_members()
+        """The progress of the other voters."""
+        self._update_members()
         self.awaits_own_disk = not self._voters
-        """True if others have acknowledged entries that are not committed: then this node's own copy may make
+        """True if other nodes have acknowledged uncommitted entries, so this node's own write may complete
         the majority."""
         # §8 and thesis §6.4: a no-op, so that entries of earlier terms commit and the commit index is known.
         self._first_index = replica.log.append_new(self._term, EntryKind.NOOP, b"").index
         self._heartbeat_tick = 0
-        self._send_delay = SendDelay(config.gather_ticks)
+        self._send_delay = SendDelay(config.batch_ticks)
         self._proposed_tick = 0
-        self._asked_tick = replica.now
+        self._last_request_tick = replica.now
         """The tick of the last proposal or read."""
-        self._entries_follow = False
-        """True if the last entry came so soon after another that a next one is to be expected."""
+        self._is_in_burst = False
+        """True if the last two entries came in quick succession, so another is expected soon."""
         self.due_tick = 0
-        """The tick at which `tick` or `flush` has something to do even if nothing arrives, as of the last
+        """The next tick at which `tick` or `flush` has work even if nothing arrives, as of the last
         `flush`."""
         self._broadcast_heartbeat()
-        self._tell_log_ends(self.progress)
+        self._send_log_ends(self.progress)
 
-    def _take_members(self) -> None:
-        """Begin with new members where the log ends, and forget those that are gone."""
+    def _update_members(self) -> None:
+        """Update `progress` to the current membership. New members are probed from the end of the log."""
         replica, config = self._replica, self._replica.config
         next_index = replica.log.last_index + 1
         self.progress = {
@@ -108,7 +111,7 @@ class Leader:
     # Proposals.
 
     def change_members(self, payload: bytes) -> Proposed | NotLeader | Overloaded | ChangeInProgress:
-        """Append an entry that adds, removes or promotes one member; it counts at once."""
+        """Append an entry that adds, removes or promotes one member. It takes effect at once."""
         if (
             not self._has_committed_in_term()
             or self._replica.members.changed_at > self._replica.log.commit_index
@@ -118,11 +121,11 @@ class Leader:
         if isinstance(outcome, Proposed):
             self._replica.entries_appended(self._replica.log.entries_after(outcome.index - 1))
             assert self._replica.is_voter, "a leader hands over before it is removed"
-            self._take_members()
+            self._update_members()
         return outcome
 
     def refusal(self, payload_bytes: int) -> NotLeader | Overloaded | None:
-        """Return why `propose` would refuse an entry of this size now."""
+        """Return the refusal that `propose` would give an entry of this size, if any."""
         if self.transfer is not None:
             return NotLeader(None, self._term)
         log, config = self._replica.log, self._replica.config
@@ -137,22 +140,22 @@ class Leader:
             return refusal
         assert self._term == self._replica.term, f"leader of {self._term} in term {self._replica.term}"
         now = self._replica.now
-        self._entries_follow = now - self._proposed_tick <= self._replica.config.gather_ticks
-        self._proposed_tick = self._asked_tick = now
+        self._is_in_burst = now - self._proposed_tick <= self._replica.config.batch_ticks
+        self._proposed_tick = self._last_request_tick = now
         entry = self._replica.log.append_new(self._term, kind, payload)
         return Proposed(entry.index, entry.term)
 
     # Replication (§5.3).
 
     def flush(self) -> None:
-        """Send all that has become due since the last Ready: entries, a round for the reads that wait, news
-        of commits."""
+        """Send everything that became due since the last Ready: entries, a heartbeat round for waiting reads,
+        and commit notifications."""
         now, last_index = self._replica.now, self._replica.log.last_index
         self._send_delay.begin(last_index, now)
         held_until = []
         for peer, progress in self.progress.items():
             while progress.may_send(last_index):
-                if self._may_wait(peer, progress):
+                if self._may_delay(peer, progress):
                     held_until.append(self._send_delay.due_tick)
                     break
                 self._append_to(peer, progress)
@@ -161,19 +164,20 @@ class Leader:
         if self._rounds.waiting and self._rounds.can_begin() and self._has_committed_in_term():
             self._broadcast_heartbeat()
         for peer, progress in self.progress.items():
-            if self._lacks_notice(progress):
-                notice_tick = self._notice_tick(progress)
+            if self._needs_commit_notice(progress):
+                notice_tick = self._commit_notice_tick(progress)
                 if now >= notice_tick:
                     self._send_heartbeat(peer, progress, 0)
                 else:
                     held_until.append(notice_tick)
-        # Heartbeats come often enough for every other check; only what is held back needs a date of its own.
+        # Heartbeats are frequent enough for all other checks; only delayed messages need their own deadline.
         self.due_tick = min([self._heartbeat_tick, *held_until])
 
-    def _may_wait(self, peer: int, progress: Progress) -> bool:
-        """True if others commit without this follower, and nobody there waits for what is committed."""
+    def _may_delay(self, peer: int, progress: Progress) -> bool:
+        """True if the quorum does not need this follower, and it has no reads or watches waiting for
+        commits."""
         return (
-            self._send_delay.spares(peer, self._replica.now)
+            self._send_delay.may_delay(peer, self._replica.now)
             and progress.state is ProgressState.REPLICATE
             and not progress.is_awaited
             and self.transfer is None
@@ -183,7 +187,7 @@ class Leader:
         log, config = self._replica.log, self._replica.config
         prev_log_term = log.term_at(progress.next_index - 1)
         if prev_log_term is None:
-            # Only applied entries leave the window, so entries loaded up to here are committed.
+            # Only applied entries are evicted from memory, so entries loaded up to here are committed.
             progress.log_read_limit = log.base_index
             self._replica.log_reads.append(LogRead(peer, progress.next_index, config.max_append_bytes))
             return
@@ -203,8 +207,8 @@ class Leader:
             progress.commit_sent = max(progress.commit_sent, min(commit_index, last_index))
 
     def log_loaded(self, follower: int, prev_term: int, entries: list[Entry]) -> None:
-        """Send entries that the window no longer holds and that were loaded for a follower. They are dropped
-        if the follower's position has moved meanwhile."""
+        """Send a follower the entries that were loaded from disk for it. They are dropped if its next index
+        has changed meanwhile."""
         progress = self.progress.get(follower)
         if progress is None:
             return
@@ -212,11 +216,11 @@ class Leader:
         if limit is None or entries[0].index != progress.next_index:
             return
         committed = tuple(entry for entry in entries if entry.index <= limit)
-        if committed and progress.has_room():
+        if committed and progress.has_capacity():
             self._send_append(follower, progress, prev_term, committed)
 
     def log_trimmed(self, follower: int, base_index: int, base_term: int) -> None:
-        """Tell a follower that the entries which it needs are no longer in the log, not even on disk."""
+        """Notify a follower that the entries it needs have been trimmed from the log."""
         progress = self.progress.get(follower)
         if progress is None:
             return
@@ -240,8 +244,8 @@ class Leader:
             self._replica.ignore("stale rejection")
 
     def _next_probe(self, message: AppendEntriesReply) -> int:
-        """Return the next index to probe: one step back over the whole conflicting term (§5.3), and always
-        below the rejected index, so that the probing ends."""
+        """Return the next index to probe. It skips the whole conflicting term (§5.3), and is never above the
+        rejected index, so that probing terminates."""
         next_index = message.conflict_index
         if message.conflict_term:
             own_last = self._replica.log.last_index_of_term(message.conflict_term)
@@ -250,9 +254,9 @@ class Leader:
         return min(next_index, message.rejected_index)
 
     def is_old_news(self, sender: int, message: Message) -> bool:
-        """True for an answer that changes nothing now: an acknowledgement of committed entries, if nothing
-        would be sent to its sender, or an answer to a heartbeat that no read waits for. The contact that it
-        proves is counted when it is stepped."""
+        """True for a reply that has no immediate effect: an acknowledgement of committed entries that would
+        trigger no further message, or a heartbeat reply that no read is waiting for. It still counts as
+        contact once it is stepped."""
         progress, log = self.progress.get(sender), self._replica.log
         if progress is None:
             return False
@@ -267,17 +271,19 @@ class Leader:
                 return False
 
     def stream_broken(self) -> None:
-        """A follower's stream is broken; it may be one that was relied on for entries."""
+        """A follower's stream broke. The quorum may have depended on it, so stop delaying entries for the
+        others."""
         self._send_delay.due_tick = 0
 
     def stream_restored(self, peer: int) -> None:
-        """Ask the follower at once how far its log is: messages on the old stream may be lost. It may have
-        come back with an older log, and must know that before it gets what it lacks."""
-        self._tell_log_ends((peer,))
+        """Probe the follower at once, since messages on the old stream may be lost. It may have come back
+        with an older log, and must learn that before it is caught up."""
+        self._send_log_ends((peer,))
         self.progress[peer].probe_again()
 
     def _probe_stalled(self) -> None:
-        """Ask again, without entries: a follower that is only slow is not burdened with them twice."""
+        """Probe stalled followers with an empty append, so that a follower that is merely slow does not get
+        its entries twice."""
         retry_ticks = self._replica.config.append_retry_ticks
         for peer, progress in self.progress.items():
             if not progress.is_stalled(self._replica.now, retry_ticks):
@@ -290,8 +296,8 @@ class Leader:
     # Commitment (§5.3, §5.4.2).
 
     def advance_commit(self) -> None:
-        """Commit as far as a majority has the entries. The leader counts itself only up to what its own disk
-        has."""
+        """Commit up to the highest index that a majority has. The leader counts itself only up to its durable
+        index."""
         log = self._replica.log
         acknowledged = [progress.match_index for progress in self._voters]
         index = reached_by_majority([*acknowledged, log.durable_index])
@@ -315,7 +321,7 @@ class Leader:
         commit_index = self._replica.log.commit_index if self._has_committed_in_term() else None
         number = self._rounds.begin(commit_index)
         now, config = self._replica.now, self._replica.config
-        is_idle = now - self._asked_tick >= config.election_timeout_ticks
+        is_idle = now - self._last_request_tick >= config.election_timeout_ticks
         self._heartbeat_tick = now + (config.idle_heartbeat_ticks if is_idle else config.heartbeat_ticks)
         for peer, progress in self.progress.items():
             self._send_heartbeat(peer, progress, number)
@@ -326,27 +332,27 @@ class Leader:
         progress.commit_sent = min(self._replica.log.commit_index, progress.match_index)
         self._replica.send(peer, Heartbeat(self._term, progress.commit_sent, number))
 
-    def _note_log_ends(self) -> bool:
-        """Remember on whose disks this leader has counted, and how far. Return True if there is news."""
+    def _record_log_ends(self) -> bool:
+        """Record the last committed entry that each member has on disk. Return True if any of them
+        advanced."""
         replica, log = self._replica, self._replica.log
-        has_news = False
+        has_advanced = False
         reached = {peer: progress.match_index for peer, progress in self.progress.items()}
         reached[replica.node_id] = log.durable_index
         for node_id, index in reached.items():
             index = min(index, log.commit_index)
             if term := log.term_at(index):
-                has_news |= replica.known_logs.note(node_id, index, term)
-        return has_news
+                has_advanced |= replica.known_logs.note(node_id, index, term)
+        return has_advanced
 
-    def _tell_log_ends(self, peers: Iterable[int]) -> None:
-        """Tell members how far each log is known to go."""
+    def _send_log_ends(self, peers: Iterable[int]) -> None:
+        """Send these members the known end of every member's log."""
         if (message := self._replica.known_logs.message(self._term)) is not None:
             for peer in peers:
                 self._replica.send(peer, message)
 
     def on_heartbeat_reply(self, sender: int, message: HeartbeatReply) -> None:
-        """An answer proves contact and confirms a round; it says nothing about the follower's log (hazard
-        23)."""
+        """A heartbeat reply proves contact and confirms a round. It says nothing about the follower's log."""
         if message.round > self._rounds.last_round:
             self._replica.ignore("answer to a round that never was")
             return
@@ -370,16 +376,16 @@ class Leader:
                 self._replica.send(request.follower, reply)
 
     def read_index(self, token: int) -> None:
-        self._asked_tick = self._replica.now
+        self._last_request_tick = self._replica.now
         request = ReadRequest(None, token, self._replica.now)
         if not self._rounds.add(request):
             self._fail_read(request)
 
     def on_read_index(self, sender: int, message: ReadIndex) -> None:
-        """Answer a follower's question for a read index. The question itself counts as an answer to a round
-        that began after its reads had arrived: its sender was still of this term, and so had not made another
-        node leader. If the sender and this node are a majority, no heartbeats are needed."""
-        self._asked_tick = self._replica.now
+        """Answer a follower's ReadIndex request. The request itself confirms leadership as of after its reads
+        arrived: the sender was still in this term, so it had not elected another leader. If the sender and
+        this node form a majority, no heartbeat round is needed."""
+        self._last_request_tick = self._replica.now
         self.progress[sender].is_awaited = True
         is_majority = sender in self._replica.voters and majority(len(self._replica.voters)) <= 2
         if self._has_committed_in_term() and is_majority:
@@ -398,15 +404,15 @@ class Leader:
             self._replica.send(request.follower, refusal)
 
     def abandon_reads(self) -> None:
-        """Give up all reads, because this node no longer leads: their clients must ask again elsewhere."""
+        """Fail all pending reads, because this node is no longer the leader. Clients must retry elsewhere."""
         for request in self._rounds.abandon():
             self._fail_read(request)
 
-    # Handing over (thesis §3.10).
+    # Leadership transfer (thesis §3.10).
 
     def transfer_leadership(self, to: int | None) -> bool:
-        """Begin a transfer of leadership, to None: to the follower that is furthest along. Return True if it
-        has begun."""
+        """Start transferring leadership to `to`, or if None, to the most up-to-date follower. Return True if
+        the transfer has started."""
         if self.transfer is not None:
             return to in (None, self.transfer.to)
         voters = self._replica.voters
@@ -421,8 +427,11 @@ class Leader:
         return True
 
     def _hand_over(self, transfer: _Transfer) -> None:
-        if not transfer.is_told and self.progress[transfer.to].match_index == self._replica.log.last_index:
-            transfer.is_told = True
+        if (
+            not transfer.is_timeout_now_sent
+            and self.progress[transfer.to].match_index == self._replica.log.last_index
+        ):
+            transfer.is_timeout_now_sent = True
             self._replica.send(transfer.to, TimeoutNow(self._term))
 
     # Time.
@@ -441,8 +450,8 @@ class Leader:
             self._fail_read(request)
         if self._replica.now >= self._heartbeat_tick:
             self._broadcast_heartbeat()
-            if self._note_log_ends():
-                self._tell_log_ends(self.progress)
+            if self._record_log_ends():
+                self._send_log_ends(self.progress)
         return None
 
     def has_quorum_contact(self) -> bool:
@@ -455,11 +464,11 @@ class Leader:
         return self._replica.now - progress.last_contact < self._replica.config.election_timeout_ticks
 
     def _is_overtaken(self) -> bool:
-        """True if a majority, without this node, has disks that work while this node's does not (hazard 18).
+        """True if a majority without this node is making progress on disk while this node's sync is overdue.
 
-        Entries beyond the sync under way prove it: the others began to write them later and have finished.
-        Entries of that very sync prove less, because the others may have begun before. So where all disks are
-        slow, that must last longer.
+        Acknowledged entries beyond the current sync prove it: the others started writing them later and have
+        finished. Entries within the current sync prove less, because the others may have started earlier and
+        all disks may be slow, so they count only once the sync is hung.
         """
         replica, config = self._replica, self._replica.config
         hung_ticks = config.hung_sync_timeouts * config.election_timeout_ticks
@@ -468,13 +477,13 @@ class Leader:
         ahead = sum(progress.match_index > reached for progress in self._voters)
         return ahead >= majority(len(replica.voters))
 
-    def _notice_tick(self, progress: Progress) -> int:
-        """Return the tick at which a commit is told by a message of its own. Until then the next append may
-        tell of it. Where somebody watches, the events would wait."""
-        if progress.is_awaited or not self._entries_follow:
+    def _commit_notice_tick(self, progress: Progress) -> int:
+        """Return the tick at which a commit is announced in a message of its own. Until then the next append
+        may carry it. There is no delay for a follower with watches, whose events would be held up."""
+        if progress.is_awaited or not self._is_in_burst:
             return 0
-        return self._proposed_tick + self._replica.config.gather_ticks
+        return self._proposed_tick + self._replica.config.batch_ticks
 
-    def _lacks_notice(self, progress: Progress) -> bool:
-        """True if the follower has entries and does not know yet that they are committed."""
+    def _needs_commit_notice(self, progress: Progress) -> bool:
+        """True if the follower has entries that it does not yet know to be committed."""
         return min(self._replica.log.commit_index, progress.match_index) > progress.commit_sent

@@ -1,7 +1,7 @@
-"""The replicated log: the part of it that is held in memory, and how far each stage has come.
+"""The in-memory window of the Raft log, and the indexes up to which it is durable, committed and applied.
 
-This module knows entries and indexes, but neither roles nor messages nor disks. `Replica` owns the log; roles
-read and extend it.
+This module knows nothing about roles, messages or disks. `Replica` owns the log; the roles read and extend
+it.
 """
 
 from bisect import bisect_left, bisect_right
@@ -12,7 +12,7 @@ from raftd.core.messages import Entry, EntryKind
 
 
 def entry_bytes(entry: Entry) -> int:
-    """Return the bytes that an entry counts against every bound."""
+    """Return an entry's size, as counted against all limits."""
     return len(entry.payload) + ENTRY_OVERHEAD_BYTES
 
 
@@ -48,8 +48,8 @@ class Log:
     )
 
     def __init__(self, base_index: int, base_term: int, entries: Sequence[Entry], applied_index: int) -> None:
-        """`entries` are those on disk after `base_index`. Nothing above `applied_index` counts as
-        committed."""
+        """`entries` are those on disk after `base_index`. Entries above `applied_index` start out as
+        uncommitted."""
         self.base_index = base_index
         self.base_term = base_term
         self._entries: list[Entry] = []
@@ -78,7 +78,7 @@ class Log:
         return self.base_term if index == self.base_index else None
 
     def is_up_to_date(self, last_log_index: int, last_log_term: int) -> bool:
-        """§5.4.1: True if a log that ends so is at least as up-to-date as this one."""
+        """§5.4.1: True if a log with this last entry is at least as up-to-date as this log."""
         return (last_log_term, last_log_index) >= (self.last_term, self.last_index)
 
     def slice(self, first_index: int, last_index: int, max_bytes: int) -> tuple[Entry, ...]:
@@ -97,12 +97,12 @@ class Log:
         return tuple(entries[start:end])
 
     def entries_after(self, index: int) -> list[Entry]:
-        """Return the entries from the next one on, all of which must be in memory."""
+        """Return all entries after `index`, which must be in memory."""
         assert index >= self.base_index, f"entry {index + 1} is not in the window after {self.base_index}"
         return self._entries[index - self.base_index :]
 
     def append_new(self, term: int, kind: EntryKind, payload: bytes) -> Entry:
-        """Append an entry of this leader (§5.3: a leader only ever appends)."""
+        """Create an entry and append it, as the leader (§5.3: a leader only ever appends)."""
         entry = Entry(self.last_index + 1, term, kind, payload)
         self.append((entry,))
         return entry
@@ -123,12 +123,12 @@ class Log:
     def merge(self, entries: Sequence[Entry]) -> int | None:
         """Merge a leader's entries, the first of which follows an entry that both logs share.
 
-        Entries that are there already stay: a stale or repeated append must not cut entries that it does not
-        carry (hazard 26). The first entry with another term, and all after it, are replaced (§5.3). Return
-        the first index that was cut, or None.
+        Matching entries are kept, because a delayed or duplicate append must not remove acknowledged entries.
+        The first entry with a different term, and all after it, are replaced (§5.3). Return the first
+        truncated index, or None.
         """
         if not entries or self.term_at(entries[-1].index) == entries[-1].term:
-            return None  # Log Matching: when the last one is here, so are those before it.
+            return None  # Log Matching: if the last entry matches, all earlier ones do.
         if entries[0].index == self.last_index + 1:
             self.append(entries)
             return None
@@ -157,14 +157,14 @@ class Log:
         self.writing_index = min(self.writing_index, self.last_index)
 
     def first_index_of_term_at(self, index: int) -> int:
-        """Return the first uncommitted entry with the same term as the entry at `index` (for the back-off of
-        §5.3)."""
+        """Return the first uncommitted index with the same term as the entry at `index` (for the backtracking
+        of §5.3)."""
         term = self._entries[index - self.base_index - 1].term
         first = self.base_index + 1 + bisect_left(self._entries, term, key=_term)
         return max(first, self.commit_index + 1)
 
     def last_index_of_term(self, term: int) -> int | None:
-        """Return the last entry of that term in memory, if there is one."""
+        """Return the index of the last entry of this term in memory, if any."""
         index = self.base_index + bisect_right(self._entries, term, key=_term)
         return index if self.term_at(index) == term else None
 
@@ -176,19 +176,19 @@ class Log:
         self.commit_index = index
 
     def lags(self, max_bytes: int) -> bool:
-        """True if more bytes than that wait to be applied, and applying lags behind: committed entries need
-        nobody else to be applied."""
+        """True if more than `max_bytes` are unapplied and some of them are committed, so this node can reduce
+        the backlog by itself."""
         return self.waiting_bytes > max_bytes and self.applied_index < self.commit_index
 
     def take_unwritten(self) -> list[Entry]:
-        """Return the entries that nobody has been asked to write yet; each is returned once."""
+        """Return the entries that have not yet been handed out for writing; each is returned once."""
         entries = self._entries[self.writing_index - self.base_index :]
         self.writing_index = self.last_index
         return entries
 
     def last_to_apply(self, max_entries: int) -> int:
-        """Return the index up to which entries may be handed out, if at most `max_entries` are to wait
-        there."""
+        """Return the last index that may be handed out for applying, with at most `max_entries`
+        outstanding."""
         return min(self.commit_index, self.applied_index + max_entries)
 
     def take_committed(self, max_bytes: int, max_entries: int) -> list[Entry]:
@@ -201,12 +201,12 @@ class Log:
         return entries
 
     def mark_durable(self, index: int) -> None:
-        """Note that all entries up to `index` are on disk. They stay there unless a later write cuts them."""
+        """Record that all entries up to `index` are on disk, unless a later write truncates them."""
         assert index <= self.writing_index, f"durable {index}, but written only up to {self.writing_index}"
         self.durable_index = max(self.durable_index, index)
 
     def mark_applied(self, index: int) -> None:
-        """Note that the state machine has applied all entries up to `index`."""
+        """Record that the state machine has applied all entries up to `index`."""
         assert self.applied_index <= index <= self.applying_index, (
             f"applied {self.applied_index} → {index}, but handed out only up to {self.applying_index}"
         )
@@ -215,9 +215,9 @@ class Log:
         self.applied_index = index
 
     def shrink(self, max_bytes: int) -> None:
-        """Forget the oldest entries that are applied and durable, once the window is over `max_bytes`.
+        """Evict the oldest applied and durable entries if the window exceeds `max_bytes`.
 
-        It goes down to three quarters, so that the cost of moving the window is paid rarely.
+        It shrinks to three quarters of that, to amortize the cost of shifting the list.
         """
         if self._window_bytes <= max_bytes:
             return

@@ -1,8 +1,10 @@
-"""How far the log of each member is known to go, so that one which has lost entries is noticed.
+"""Detects members that have lost acknowledged entries, by tracking how far each member's log is known to
+reach.
 
-Raft relies on it that a disk keeps what was acknowledged. An older copy of a disk, such as a machine's image,
-does not. The leader knows on whose disks it has counted, and tells all members, so that this knowledge
-outlasts it."""
+Raft assumes that a disk keeps what was acknowledged. A disk restored from an older copy, such as a machine
+image, does not. The leader knows which acknowledgements it has counted, and broadcasts them so that later
+leaders know too.
+"""
 
 from collections.abc import Iterable
 
@@ -10,36 +12,36 @@ from raftd.core.messages import LogEnds
 
 
 class KnownLogs:
-    """For each member a committed entry that its disk has. Invariant: that entry only moves forward."""
+    """For each member, the last committed entry that it is known to have on disk. These only move forward."""
 
     __slots__ = ("_ends",)
 
     def __init__(self) -> None:
         self._ends: dict[int, tuple[int, int]] = {}
-        """Term and index, which compare as the ends of logs do (§5.4.1)."""
+        """(term, index) pairs, which compare as logs do (§5.4.1)."""
 
     def note(self, node_id: int, index: int, term: int) -> bool:
-        """Note that a member has a committed entry. Return True if that is news."""
+        """Record that a member has a committed entry. Return True if its known end advanced."""
         end = term, index
-        is_news = end > self._ends.get(node_id, (0, 0))
-        if is_news:
+        has_advanced = end > self._ends.get(node_id, (0, 0))
+        if has_advanced:
             self._ends[node_id] = end
-        return is_news
+        return has_advanced
 
-    def forget_others(self, members: Iterable[int]) -> None:
+    def retain_only(self, members: Iterable[int]) -> None:
         """Forget all but these members."""
         self._ends = {node_id: self._ends[node_id] for node_id in members if node_id in self._ends}
 
-    def go_beyond(self, node_id: int, last_log_index: int, last_log_term: int) -> bool:
-        """True if the log of a member was known to go further than this position."""
+    def reached_beyond(self, node_id: int, last_log_index: int, last_log_term: int) -> bool:
+        """True if the member's log was known to reach beyond this position."""
         return (last_log_term, last_log_index) < self._ends.get(node_id, (0, 0))
 
     def index_of(self, node_id: int) -> int:
-        """Return how far the log of a member is known to go; 0 if nobody has told."""
+        """Return the index that the member's log is known to reach; 0 if unknown."""
         _, index = self._ends.get(node_id, (0, 0))
         return index
 
     def message(self, term: int) -> LogEnds | None:
-        """Return what the leader of this term tells about all logs, or None if it knows nothing."""
+        """Return the `LogEnds` message for the leader of this term, or None if nothing is known."""
         ends = tuple((node_id, index, end_term) for node_id, (end_term, index) in self._ends.items())
         return LogEnds(term, ends) if ends else None

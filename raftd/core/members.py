@@ -1,7 +1,8 @@
-"""The members of the cluster as the log names them (thesis §4.1).
+"""The cluster membership according to the log (thesis §4.1).
 
-A change counts from the moment at which its entry is appended, not only when it is committed. If the entry is
-cut again, the members before it count."""
+A change takes effect as soon as its entry is appended, without waiting for the commit. If the entry is
+truncated, the previous membership applies again.
+"""
 
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
@@ -10,43 +11,43 @@ from raftd.core.messages import Entry, EntryKind
 
 
 class Members(NamedTuple):
-    """Learners get entries like voters, and count nowhere (thesis §4.2.1)."""
+    """The ids of the members. Learners receive entries but are part of no quorum (thesis §4.2.1)."""
 
     voters: tuple[int, ...]
     learners: tuple[int, ...] = ()
 
 
 ReadMembers = Callable[[bytes], Members]
-"""Returns the members that the payload of a MEMBERSHIP entry names."""
+"""Decodes the payload of a MEMBERSHIP entry."""
 
 
 class MemberHistory:
-    """Invariant: at most one change is not committed, or it would not be certain that the majorities before
-    and after overlap; leaders see to that."""
+    """The current membership, and earlier ones that a truncation could restore. Leaders keep at most one
+    change uncommitted, so that the old and new majorities overlap."""
 
     __slots__ = ("_changes", "_read")
 
     def __init__(self, members: Members, read: ReadMembers | None) -> None:
-        """Without `read` the members never change."""
+        """Without `read`, the membership never changes."""
         self._read = read
         self._changes: list[tuple[int, Members]] = [(0, members)]
-        """Index and content of changes; the last one counts."""
+        """(index, membership) for each change; the last one is in effect."""
 
     @property
-    def present(self) -> Members:
+    def current(self) -> Members:
         return self._changes[-1][1]
 
     @property
     def changed_at(self) -> int:
-        """The index of the entry that names the present members; 0 for those of the start."""
+        """The index of the current membership's entry; 0 for the membership at startup."""
         return self._changes[-1][0]
 
-    def may_count(self, node_id: int) -> bool:
-        """True for a present member, and for one that is a member again if changes are cut."""
+    def may_be_member(self, node_id: int) -> bool:
+        """True for a current member, and for a node that would be a member again after a truncation."""
         return any(node_id in members.voters or node_id in members.learners for _, members in self._changes)
 
     def appended(self, entries: Sequence[Entry]) -> bool:
-        """Take up the members that these entries name. Return True if there are any."""
+        """Adopt the membership changes among these entries. Return True if there are any."""
         changes = [
             (entry.index, self._read(entry.payload))
             for entry in entries
@@ -56,13 +57,13 @@ class MemberHistory:
         return bool(changes)
 
     def cut(self, first_index: int) -> bool:
-        """Forget changes from that index on. Return True if there were any."""
+        """Undo the changes from this index on. Return True if there were any."""
         before = len(self._changes)
         while self.changed_at >= first_index:
             self._changes.pop()
         return len(self._changes) < before
 
     def committed(self, index: int) -> None:
-        """Forget what an entry that is committed has replaced."""
+        """Drop the memberships that a committed change has superseded."""
         while len(self._changes) > 1 and self._changes[1][0] <= index:
             del self._changes[0]

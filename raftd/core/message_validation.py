@@ -1,7 +1,6 @@
-"""Finds malformed messages. They are counted and dropped before they reach a role.
+"""Detects malformed messages, which are counted and dropped before they reach a role.
 
-This module looks at the shape of a message only; whether it is stale, or allowed now, is decided where it is
-handled.
+Only the shape of a message is checked here. Its handler decides whether it is stale or unexpected.
 """
 
 from raftd.core.config import MAX_TERM_OR_INDEX
@@ -23,7 +22,7 @@ def is_malformed(message: Message) -> bool:
         return True
     match message:
         case AppendEntries():
-            return not _is_sound_append(message)
+            return not _is_valid_append(message)
         case AppendEntriesReply():
             indexes = (message.match_index, message.rejected_index, message.conflict_index)
             return not all(map(_is_index, indexes)) or not 0 <= message.conflict_term <= message.term
@@ -41,7 +40,7 @@ def is_malformed(message: Message) -> bool:
             return False
 
 
-def _is_sound_append(message: AppendEntries) -> bool:
+def _is_valid_append(message: AppendEntries) -> bool:
     if not _is_position(message.prev_log_index, message.prev_log_term, message.term):
         return False
     if not _is_index(message.leader_commit):

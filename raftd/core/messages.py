@@ -1,12 +1,11 @@
 """The messages between Raft nodes, as plain values.
 
-Terms, fields and rules are those of the Raft paper (Figure 2) and of the thesis (§6.4 reads, §9.6 PreVote,
-§3.10 leadership transfer). Heartbeats are a message of their own, apart from AppendEntries, so that they
-never wait behind entries. `raftd.peers.codec` puts messages on the wire.
+Terms, fields and rules follow the Raft paper (Figure 2) and the thesis (§6.4 reads, §9.6 PreVote, §3.10
+leadership transfer). Heartbeats are separate from AppendEntries, so that they never queue behind entries.
+`raftd.peers.codec` serializes the messages.
 
-Messages are tuples, because those are made and packed in C; no two kinds of them are ever compared.
-
-Node ids are unsigned 64-bit integers, never 0. Terms and indexes start at 1; 0 stands for "before the log".
+Messages are tuples, because these are built and packed in C. Messages of different types are never compared.
+Node ids are non-zero unsigned 64-bit integers. Terms and indexes start at 1; 0 means "before the log".
 """
 
 from enum import IntEnum
@@ -14,7 +13,7 @@ from typing import NamedTuple
 
 
 class EntryKind(IntEnum):
-    """The kind of an entry's payload. The numbers stand on the wire and on disk."""
+    """The kind of an entry's payload. The numbers are used on the wire and on disk."""
 
     NOOP = 0
     COMMANDS = 1
@@ -31,7 +30,8 @@ class Entry(NamedTuple):
 
 
 class HardState(NamedTuple):
-    """The state that must be durable before a reply may depend on it; always written together (hazard 1)."""
+    """The state that must be durable before any reply depends on it. Term and vote are always written
+    atomically."""
 
     term: int
     voted_for: int | None
@@ -48,7 +48,7 @@ class RequestVote(NamedTuple):
 
 
 class RequestVoteReply(NamedTuple):
-    """`term` is the voter's; a granted PreVote repeats the term that was asked for."""
+    """`term` is the voter's term, except that a granted PreVote echoes the requested term."""
 
     term: int
     granted: bool
@@ -56,7 +56,7 @@ class RequestVoteReply(NamedTuple):
 
 
 class AppendEntries(NamedTuple):
-    """§5.3. Without entries it is a probe for the place where the logs part."""
+    """§5.3. Without entries, it probes for the point where the logs diverge."""
 
     term: int
     prev_log_index: int
@@ -66,11 +66,11 @@ class AppendEntries(NamedTuple):
 
 
 class AppendEntriesReply(NamedTuple):
-    """On success `match_index` is durable at the sender and equal to the leader's log up to there.
+    """On success, the sender's log is durable and matches the leader's up to `match_index`.
 
-    On refusal `rejected_index` names the append (its prev_log_index), `conflict_index` and `conflict_term`
-    where to look next (§5.3: the first index of the conflicting term; term 0 when the follower's log is too
-    short).
+    On rejection, `rejected_index` is the append's prev_log_index, and `conflict_index` and `conflict_term`
+    say where to probe next (§5.3: the first index of the conflicting term; term 0 if the follower's log is
+    too short).
     """
 
     term: int
@@ -82,8 +82,8 @@ class AppendEntriesReply(NamedTuple):
 
 
 class LogStart(NamedTuple):
-    """The leader's log begins after the entry `index` of term `index_term`. A follower that has not come so
-    far needs a snapshot (§7); any other answers as if this were an append."""
+    """The leader's log begins after the entry `index` of term `index_term`. A follower without that entry
+    needs a snapshot (§7); any other replies as it would to an append."""
 
     term: int
     index: int  # type: ignore[assignment]  # as in Entry
@@ -91,7 +91,8 @@ class LogStart(NamedTuple):
 
 
 class Heartbeat(NamedTuple):
-    """Leadership, commit index (never above what the receiver is known to match) and a ReadIndex round."""
+    """Asserts leadership, and carries the commit index (capped at the receiver's match index) and a ReadIndex
+    round."""
 
     term: int
     leader_commit: int
@@ -99,15 +100,15 @@ class Heartbeat(NamedTuple):
 
 
 class LogEnds(NamedTuple):
-    """How far the log of each member is known to go: (node id, index, term) of a committed entry that its
-    disk has. A member whose log ends earlier has lost entries, and nobody may count on it."""
+    """For each member, (node id, index, term) of the last committed entry that it is known to have on disk. A
+    member whose log ends earlier has lost entries and must not be relied on."""
 
     term: int
     ends: tuple[tuple[int, int, int], ...]
 
 
 class HeartbeatReply(NamedTuple):
-    """`is_awaited` is True if somebody at the sender waits for entries to be applied there."""
+    """`is_awaited` is True if the sender has reads or watches that are waiting for entries to be applied."""
 
     term: int
     round: int
@@ -115,15 +116,16 @@ class HeartbeatReply(NamedTuple):
 
 
 class ReadIndex(NamedTuple):
-    """A follower asks the leader for a safe read index (thesis §6.4); `nonce` is never reused (hazard 37)."""
+    """A follower asks the leader for a safe read index (thesis §6.4). `nonce` is never reused, so an old
+    reply cannot confirm a new read."""
 
     term: int
     nonce: int
 
 
 class ReadIndexReply(NamedTuple):
-    """`refused` is True if the sender does not lead (any more). Otherwise everything committed before the
-    request is ≤ `index`."""
+    """`refused` is True if the sender is not the leader. Otherwise `index` covers everything committed before
+    the request."""
 
     term: int
     nonce: int
@@ -152,8 +154,8 @@ Message = (
 )
 
 REPLIES = (RequestVoteReply, AppendEntriesReply, HeartbeatReply, ReadIndexReply)
-"""Replies return on the stream that brought the question; all other messages leave on a stream that the
-sender dialled."""
+"""Replies travel on the stream that carried the request; all other messages on a stream that their sender
+dialed."""
 
 BULK = (AppendEntries, AppendEntriesReply, LogStart, LogEnds)
 """These messages travel on the data stream, in order; all others on the control stream."""

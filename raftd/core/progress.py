@@ -1,6 +1,6 @@
-"""A leader's knowledge of one follower's log, and the pace at which the leader may send.
+"""A leader's view of one follower's log, with flow control for the appends to it.
 
-This module counts indexes only; `Leader` does the sending.
+This module only tracks indexes; `Leader` does the sending.
 """
 
 from collections import deque
@@ -8,22 +8,22 @@ from enum import Enum
 
 
 class ProgressState(Enum):
-    """The way in which the leader sends entries to a follower."""
+    """How the leader sends entries to a follower."""
 
     PROBE = "probe"
-    """The place where the logs part is not known: one append at a time is sent, until one is accepted."""
+    """The point where the logs diverge is unknown, so one append is sent at a time until one is accepted."""
     REPLICATE = "replicate"
-    """Appends are sent ahead of their acknowledgements, up to a bound."""
+    """Appends are pipelined, up to the in-flight limits."""
     SNAPSHOT = "snapshot"
-    """The log no longer has what the follower needs next. Nothing is appended, but now and then the leader
-    asks how far it is: it may have installed a snapshot."""
+    """The entries that the follower needs have been trimmed. The leader only probes periodically, to see
+    whether it has installed a snapshot."""
 
 
 class Progress:
-    """Figure 2's nextIndex and matchIndex, and what is in flight.
+    """Figure 2's nextIndex and matchIndex, and the appends in flight.
 
-    Invariants: match_index < next_index; match_index never falls (hazard 21) and starts at 0 with each term
-    (hazard 24).
+    Invariants: match_index < next_index; match_index starts at 0 in each term, and never decreases even if
+    replies are reordered.
     """
 
     __slots__ = (
@@ -35,7 +35,7 @@ class Progress:
         "confirmed_round",
         "is_awaited",
         "last_contact",
-        "last_movement",
+        "last_progress_tick",
         "log_read_limit",
         "match_index",
         "max_inflight",
@@ -51,23 +51,24 @@ class Progress:
         self.max_inflight = max_inflight
         self.max_inflight_bytes = max_inflight_bytes
         self._inflight: deque[tuple[int, int]] = deque()
-        """The last index and the bytes of each append that is not acknowledged."""
+        """The last index and the size of each unacknowledged append."""
         self._inflight_bytes = 0
         self._probe_sent = False
         self._probe_end = next_index
-        """What the answer to the present probe says at least."""
+        """The lowest match index that a successful reply to the current probe can report."""
         self.commit_sent = 0
-        """The commit index that this follower has been told of."""
+        """The commit index last sent to this follower."""
         self.confirmed_round = 0
         """The newest heartbeat round it has answered."""
         self.is_awaited = False
-        """True if somebody at this follower waits for committed entries, as far as it has said."""
+        """True if the follower has reported reads or watches that are waiting for commits."""
         self.last_contact = now
         """The tick at which a reply of this term last arrived, for CheckQuorum."""
-        self.last_movement = now
-        """The tick at which an append was last acknowledged, or sent after a silence."""
+        self.last_progress_tick = now
+        """The tick at which an append was last acknowledged, or was sent with none in flight."""
         self.log_read_limit: int | None = None
-        """While entries are being loaded for it: the last index that such a load may carry."""
+        """While entries are being loaded from disk for this follower: the last index that may be sent from
+        them."""
 
     @property
     def inflight(self) -> int:
@@ -77,60 +78,61 @@ class Progress:
         if self.log_read_limit is not None:
             return False
         if self.state is ProgressState.REPLICATE:
-            return self.next_index <= last_index and self.has_room()
+            return self.next_index <= last_index and self.has_capacity()
         return not self._probe_sent
 
     def has_been_sent(self, last_index: int) -> bool:
         """True if all entries up to `last_index` have been sent."""
         return self.state is ProgressState.REPLICATE and self.next_index > last_index
 
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         return len(self._inflight) < self.max_inflight and self._inflight_bytes < self.max_inflight_bytes
 
     def sent(self, last_index: int, size_bytes: int, now: int) -> None:
-        """Note that an append that ends with `last_index` has been sent."""
+        """Record that an append ending at `last_index` has been sent."""
         if self.state is ProgressState.PROBE:
             self._probe_sent = True
             self._probe_end = last_index
-            self.last_movement = now
+            self.last_progress_tick = now
             return
         if not self._inflight:
-            self.last_movement = now
+            self.last_progress_tick = now
         self._inflight.append((last_index, size_bytes))
         self._inflight_bytes += size_bytes
         self.next_index = last_index + 1
 
     def acknowledge(self, match_index: int, now: int) -> bool:
-        """Note that the follower holds all entries up to `match_index`. Return True if that is news; late
-        replies are not."""
-        self.last_movement = now
+        """Record that the follower has all entries up to `match_index`. Return True if the match index
+        advanced."""
+        self.last_progress_tick = now
         inflight = self._inflight
         while inflight and inflight[0][0] <= match_index:
             _, size_bytes = inflight.popleft()
             self._inflight_bytes -= size_bytes
-        is_news = match_index > self.match_index
+        has_advanced = match_index > self.match_index
         self.match_index = max(self.match_index, match_index)
         if self.state is ProgressState.REPLICATE:
             self.next_index = max(self.next_index, self.match_index + 1)
-        elif is_news or match_index >= self._probe_end:
-            # Not for a late answer: each would start a new series of appends, and these bring new answers
-            # (hazard 96).
+        elif has_advanced or match_index >= self._probe_end:
+            # Not for a late reply: each would start a new series of appends, whose replies would multiply in
+            # turn.
             self.state = ProgressState.REPLICATE
             self.next_index = self.match_index + 1
-        return is_news
+        return has_advanced
 
     def is_current_rejection(self, rejected_index: int) -> bool:
-        """True if a refusal concerns an append that is in flight now, and not an earlier one (hazard 25)."""
+        """True if a rejection is for an append now in flight. Acting on a stale one would stall
+        replication."""
         if self.state is ProgressState.REPLICATE:
             return self.match_index < rejected_index < self.next_index
         return rejected_index == self.next_index - 1 and rejected_index > self.match_index
 
     def is_stalled(self, now: int, retry_ticks: int) -> bool:
         is_waiting = bool(self._inflight) if self.state is ProgressState.REPLICATE else self._probe_sent
-        return is_waiting and now - self.last_movement >= retry_ticks
+        return is_waiting and now - self.last_progress_tick >= retry_ticks
 
     def probe_from(self, next_index: int) -> None:
-        """Ask at `next_index` whether the logs agree; appends in flight no longer count."""
+        """Start probing at `next_index`, and discard the appends in flight."""
         assert next_index > self.match_index, f"next {next_index}, but matched up to {self.match_index}"
         self.state = ProgressState.PROBE
         self.next_index = next_index
@@ -140,13 +142,13 @@ class Progress:
         self._probe_end = next_index
 
     def probe_again(self) -> None:
-        """Ask again, because messages in flight may be lost. A search for the place where the logs part
-        continues where it was."""
+        """Probe again, because messages in flight may be lost. A search for the point of divergence resumes
+        where it was."""
         self.probe_from(self.match_index + 1 if self.state is ProgressState.REPLICATE else self.next_index)
 
     def await_snapshot(self, now: int) -> None:
-        """Note that the log no longer has the entry at `next_index`, of which the follower has been told."""
+        """Record that the entry at `next_index` has been trimmed, and that the follower has been notified."""
         self.probe_from(self.next_index)
         self.state = ProgressState.SNAPSHOT
         self._probe_sent = True
-        self.last_movement = now
+        self.last_progress_tick = now

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Proposed:
-    """The entry is in the leader's log. It is decided only when this index is committed *with this term*."""
+    """The entry is in the leader's log. It takes effect only if this index is committed *with this term*."""
 
     index: int
     term: int
@@ -13,13 +13,14 @@ class Proposed:
 
 @dataclass(frozen=True, slots=True)
 class ChangeInProgress:
-    """Surely not done: the leader may change the members only when the change before is committed, and an
-    entry of its own term (thesis §4.1, and its correction: ongaro-bug)."""
+    """Rejected: a leader may change the membership only after the previous change and an entry of its own
+    term are committed (thesis §4.1, and its correction: ongaro-bug)."""
 
 
 @dataclass(frozen=True, slots=True)
 class NotLeader:
-    """Surely not done. `leader` is None when none is known, and while leadership is being handed over."""
+    """Rejected: this node is not the leader. `leader` is None if unknown, and during a leadership
+    transfer."""
 
     leader: int | None
     term: int
@@ -27,6 +28,6 @@ class NotLeader:
 
 @dataclass(frozen=True, slots=True)
 class Overloaded:
-    """Surely not done: too many bytes wait to be committed and applied."""
+    """Rejected: too much is waiting to be committed and applied."""
 
     waiting_bytes: int

@@ -1,7 +1,7 @@
-"""Raft as a step machine: messages, proposals and ticks go in, a `Ready` comes out.
+"""Raft's entry point: messages, proposals and ticks go in, and a `Ready` comes out.
 
-This module decides who plays which role; the roles do the work. It has no clock, no randomness of its own, no
-I/O. The node calls it from one task; the simulation calls it in the same way.
+This module handles role transitions and dispatches to the roles, which do the work. It has no clock,
+randomness or I/O of its own. The node calls it from one task, and the simulation calls it in the same way.
 """
 
 from collections.abc import Sequence
@@ -40,10 +40,10 @@ from raftd.core.status import RaftStatus, status_of
 
 
 class Raft:
-    """One node's part in the protocol.
+    """One node's Raft state machine.
 
-    Wrong calls by the node are assertions. No message of a remote peer can trip one: messages that are
-    malformed, stale or from a stranger are dropped and counted in `status().ignored_messages`.
+    Invalid calls by the node fail assertions. No message from a peer can do so: malformed or stale messages,
+    and those from unknown senders, are dropped and counted in `status().ignored_messages`.
     """
 
     def __init__(
@@ -56,30 +56,30 @@ class Raft:
         entries: Sequence[Entry],
         applied_index: int,
     ) -> None:
-        """`entries` is the durable log after `base_index`. At first only applied entries count as committed;
-        the others wait until a leader says that they are (hazards 28, 39)."""
+        """`entries` is the durable log after `base_index`. Initially only applied entries count as committed;
+        the rest wait for a leader's commit index."""
         log = Log(base_index, base_term, entries, applied_index)
         self._replica = Replica(config, random, hard_state, log)
         if not entries and base_term > hard_state.term:
-            # A snapshot may be of a term that this node has not heard of.
+            # A snapshot may be from a term that this node has not seen.
             self._replica.set_term_and_vote(base_term, None)
         assert log.last_term <= self.term, f"log of term {log.last_term} in term {self.term}"
         self._forwarded = ForwardedReads(
             config.max_pending_reads, config.max_read_rounds, first_nonce=random.getrandbits(62)
         )
         self._lost_elections = 0
-        """Elections lost in a row since a leader was last known: each doubles the wait before the next."""
+        """Consecutive elections lost since a leader was last known. Each doubles the wait before the next."""
         wait = self._replica.election_timeout() if self._replica.peers else 1
         role = Follower(self._replica, None, wait, self._forwarded)
         self._role: Follower | PreCandidate | Candidate | Leader = role
         self._soft_state = SoftState(self.role, self.term, None)
         self._is_flushed = False
-        """True if the role has handled everything that was stepped."""
+        """True if the role has produced its output for all input so far."""
         self._admitted: set[int] = set()
         self.resignation: str | None = None
-        """The reason why this node last ceased to lead; None if it never has."""
+        """Why this node last stepped down as leader; None if it never has."""
 
-    # What a node tells about itself.
+    # Status
 
     @property
     def node_id(self) -> int:
@@ -91,23 +91,22 @@ class Raft:
 
     @property
     def members_changed_at(self) -> int:
-        """The index of the entry that names the present members; 0 if it was applied before the start."""
+        """The index of the current membership's entry; 0 if it was applied before startup."""
         return self._replica.members.changed_at
 
     @property
     def has_lost_entries(self) -> bool:
-        """True if the leader knows of entries that this node has acknowledged, and that it does not have any
-        more."""
+        """True if a leader's message has shown that this node lost entries it had acknowledged."""
         return LOST_ENTRIES in self._replica.ignored
 
     @property
     def has_other_history(self) -> bool:
-        """True if the leader has other entries where this node has committed ones: others have lost them."""
+        """True if a leader's log conflicts with entries committed here, which means that other members have
+        lost them."""
         return OTHER_HISTORY in self._replica.ignored
 
     def known_log_end(self, member: int) -> int:
-        """Return the index up to which the disk of another member is known to have what is committed; 0 if
-        nobody has told."""
+        """Return the last committed index that another member is known to have on disk; 0 if unknown."""
         return self._replica.known_logs.index_of(member)
 
     @property
@@ -132,7 +131,7 @@ class Raft:
 
     @property
     def leader(self) -> int | None:
-        """The node that takes proposals; None also while the leader hands over."""
+        """The node that accepts proposals; None if unknown, or during this node's leadership transfer."""
         match self._role:
             case Follower(leader=leader):
                 return leader
@@ -148,49 +147,52 @@ class Raft:
     # State
 
     def set_awaited(self, is_awaited: bool) -> None:
-        """Say if somebody at this node waits for entries to be applied, a watch or a read. Other followers
-        get their entries later, if the leader can commit without them."""
+        """Declare whether this node has reads or watches waiting for entries to be applied. If not, the
+        leader may delay its entries when the quorum does not need them."""
         self._replica.is_awaited = is_awaited
 
     def awaits_own_disk(self) -> bool:
-        """True if the end of a write of this node would change anything now."""
+        """True if the completion of this node's own write could have an immediate effect."""
         return not isinstance(self._role, Leader) or self._role.awaits_own_disk
 
     def is_old_news(self, sender: int, message: Message) -> bool:
-        """True if `step` may wait until something else happens, at the latest the next heartbeat."""
+        """True if stepping this message can be deferred until the next event, at the latest until the next
+        heartbeat."""
         return isinstance(self._role, Leader) and self._role.is_old_news(sender, message)
 
-    # Requests of the node
+    # Requests from the node
 
     def propose(
         self, payload: bytes, kind: EntryKind = EntryKind.COMMANDS
     ) -> Proposed | NotLeader | Overloaded:
-        """Append to the log, if this node leads. Entries proposed before the next Ready travel together."""
+        """Append an entry, if this node is the leader. Entries proposed before the next Ready are sent
+        together."""
         self._is_flushed = False
         if isinstance(self._role, Leader):
             return self._role.propose(payload, kind)
         return NotLeader(self.leader, self._replica.term)
 
     def refusal(self, payload_bytes: int) -> NotLeader | Overloaded | None:
-        """Return why `propose` would refuse an entry of this size now; None if it would not."""
+        """Return the refusal that `propose` would give an entry of this size, if any."""
         if isinstance(self._role, Leader):
             return self._role.refusal(payload_bytes)
         return NotLeader(self.leader, self._replica.term)
 
     def change_members(self, payload: bytes) -> Proposed | NotLeader | Overloaded | ChangeInProgress:
-        """Append a MEMBERSHIP entry, if this node leads. Its members differ from the present ones by one, and
-        this node stays a voter."""
+        """Append a MEMBERSHIP entry, if this node is the leader. It must change exactly one member, and keep
+        this node a voter."""
         self._is_flushed = False
         if isinstance(self._role, Leader):
             return self._role.change_members(payload)
         return NotLeader(self.leader, self._replica.term)
 
     def admit(self, node_id: int) -> None:
-        """Hear a member that no entry of this node's log names yet, because others have newer ones."""
+        """Accept messages from a member that this node's log does not contain yet, because its log is
+        behind."""
         self._admitted.add(node_id)
 
     def read_index(self, token: int) -> None:
-        """Ask for an index at which a read is linearizable; `Ready.reads` answers, once for each call."""
+        """Request an index at which a read is linearizable. Each call is answered once, in `Ready.reads`."""
         self._is_flushed = False
         match self._role:
             case Leader() | Follower() as role:
@@ -199,13 +201,14 @@ class Raft:
                 self._replica.finish_read(token, None)
 
     def transfer_leadership(self, to: int | None) -> bool:
-        """Begin to hand leadership to `to`, or to the best follower. Return False if that cannot begin. The
-        transfer has succeeded when another node leads, and is given up after an election timeout."""
+        """Start transferring leadership to `to`, or to the most up-to-date follower. Return False if that is
+        not possible. The transfer succeeds when another node leads, and is aborted after an election
+        timeout."""
         self._is_flushed = False
         return isinstance(self._role, Leader) and self._role.transfer_leadership(to)
 
     def stream_broken(self, peer: int) -> None:
-        """Note that the stream from `peer` broke, after all its messages were stepped: it may be dead."""
+        """Report that the stream from `peer` broke, so the peer may be dead. Step all its messages first."""
         self._is_flushed = False
         match self._role:
             case Leader() as leader:
@@ -214,17 +217,17 @@ class Raft:
                 follower.leader_stream_broken()
 
     def stream_restored(self, peer: int) -> None:
-        """Note that a new stream to `peer` stands; messages on the old one may be lost."""
+        """Report that a new stream to `peer` is open. Messages on the old one may be lost."""
         self._is_flushed = False
         if isinstance(self._role, Leader) and peer in self._role.progress:
             self._role.stream_restored(peer)
 
-    # Reports of the node
+    # Completions reported by the node
 
     def written(self, index: int, term: int) -> None:
-        """Note that the write whose last entry was (index, term) is durable; (0, 0) for one without entries.
-        Writes are reported in the order of their Readys, and each implies all before it. If several end
-        alike, the earliest is meant."""
+        """Report that the write ending with entry (index, term) is durable; (0, 0) for a write without
+        entries. Report writes in the order of their Readys; each implies all earlier ones. If several end
+        with the same entry, the earliest is meant."""
         self._is_flushed = False
         self._replica.finish_write(index, term)
         if isinstance(self._role, Leader):
@@ -232,20 +235,20 @@ class Raft:
         self._replica.log.shrink(self._replica.config.log_cache_bytes)
 
     def applied(self, index: int) -> None:
-        """Note that all entries up to `index` are applied."""
+        """Report that all entries up to `index` are applied."""
         self._replica.log.mark_applied(index)
         self._replica.log.shrink(self._replica.config.log_cache_bytes)
 
     def log_loaded(self, follower: int, prev_term: int, entries: Sequence[Entry]) -> None:
-        """Take the answer to a LogRead: at least one entry from its first index on, and the term before."""
+        """Answer a LogRead with at least one entry from its first index on, and the term of the preceding
+        entry."""
         assert entries, f"nothing was loaded for {follower:x}"
         self._is_flushed = False
         if isinstance(self._role, Leader):
             self._role.log_loaded(follower, prev_term, list(entries))
 
     def log_trimmed(self, follower: int, base_index: int, base_term: int) -> None:
-        """Take the other answer to a LogRead: its first entry was trimmed, and the log begins after
-        `base_index`."""
+        """Answer a LogRead whose first entry has been trimmed: the log begins after `base_index`."""
         self._is_flushed = False
         if isinstance(self._role, Leader):
             self._role.log_trimmed(follower, base_index, base_term)
@@ -268,8 +271,7 @@ class Raft:
                 self._seek_election_when_due(campaign)
 
     def ticks_until_due(self) -> int:
-        """Return the ticks for which the node may sleep if nothing arrives, after it has taken every Ready;
-        at least 1."""
+        """Return how many ticks the node may sleep if nothing arrives, at least 1. Take every Ready first."""
         match self._role:
             case Leader(due_tick=due):
                 pass
@@ -286,7 +288,7 @@ class Raft:
             role.deadline = self._replica.now + self._replica.election_timeout()
             return
         if self._replica.is_sync_overdue():
-            # A node whose disk hangs would make a leader that cannot commit (hazard 18).
+            # A node with a hung disk would become a leader that cannot commit.
             role.deadline = self._replica.now + self._replica.election_timeout()
             return
         self._become_pre_candidate()
@@ -294,14 +296,14 @@ class Raft:
     # Transitions
 
     def _become_follower(self, term: int, leader: int | None, wait_ticks: int | None = None) -> None:
-        """Become the follower of a leader, or of nobody yet. The election timer runs on, unless `wait_ticks`
-        sets it: a newer term alone is no reason to wait (§5.2)."""
+        """Become a follower; `leader` may be unknown. The election timer keeps running unless `wait_ticks` is
+        given: a newer term alone does not reset it (§5.2)."""
         replica, role = self._replica, self._role
         assert term >= replica.term, f"term {replica.term} → {term}"
         assert leader != replica.node_id, f"node {leader} follows itself in term {term}"
         if term > replica.term:
             replica.set_term_and_vote(term, None)
-        # Within a term the vote stays; only a newer term erases it (hazard 3).
+        # The vote is kept within a term, or the node could vote twice. Only a newer term clears it.
         self._leave_role()
         if leader is not None:
             self._lost_elections = 0
@@ -349,10 +351,10 @@ class Raft:
     # Messages
 
     def step(self, sender: int, message: Message) -> None:
-        """Take one message from a peer."""
+        """Process one message from a peer."""
         self._is_flushed = False
         replica = self._replica
-        if sender not in replica.peers and (isinstance(message, REPLIES) or not self._hears(sender)):
+        if sender not in replica.peers and (isinstance(message, REPLIES) or not self._may_be_member(sender)):
             replica.ignore("unknown sender")
         elif is_malformed(message):
             replica.ignore("malformed")
@@ -364,13 +366,14 @@ class Raft:
         elif message.term == replica.term or self._enter_newer_term(sender, message):
             self._dispatch(sender, message)
 
-    def _hears(self, stranger: int) -> bool:
-        """True for a node that this one does not count as a member, but others may."""
+    def _may_be_member(self, node_id: int) -> bool:
+        """True for a node that is not a member according to this node, but may be according to others."""
         replica = self._replica
         replica.members.committed(replica.log.commit_index)
-        # One whose removal is not committed may have been elected by others, and then cuts it.
-        is_removal_open = stranger != replica.node_id and replica.members.may_count(stranger)
-        return is_removal_open or stranger in self._admitted
+        # A node whose removal is uncommitted may have been elected by others, and will then truncate the
+        # removal.
+        is_removal_pending = node_id != replica.node_id and replica.members.may_be_member(node_id)
+        return is_removal_pending or node_id in self._admitted
 
     def _dispatch(self, sender: int, message: Message) -> None:
         match self._role, message:
@@ -401,28 +404,28 @@ class Raft:
                 self._replica.ignore("not for this role")
 
     def _enter_newer_term(self, sender: int, message: Message) -> bool:
-        """Adopt a newer term at once, which ends every role but the follower's (§5.1). Return True if the
-        message is to be handled then."""
+        """Adopt a newer term and become a follower (§5.1). Return True if the message should then be
+        handled."""
         match message:
             case RequestVote(pre_vote=True) | RequestVoteReply(pre_vote=True, granted=True):
-                return True  # Its term is that of an election which may never be.
-            case RequestVote(leadership_transfer=False) if self._is_content():
+                return True  # A PreVote's term is only hypothetical.
+            case RequestVote(leadership_transfer=False) if self._has_live_leader():
                 self._replica.ignore("vote asked of a node with a leader")
                 return False
             case AppendEntries() | LogStart() | Heartbeat() | LogEnds():
                 self._become_follower(message.term, sender)
             case RequestVoteReply() if isinstance(self._role, PreCandidate):
-                # Only this node's term was too low: try again soon (hazard 8).
+                # Only this node's term was too low, and the majority may need it: retry soon.
                 self._become_follower(message.term, None, self._short_wait())
             case _:
                 self._become_follower(message.term, None)
         return True
 
-    def _is_content(self) -> bool:
-        """True if this node knows a leader that works, possibly itself (thesis §4.2.3)."""
+    def _has_live_leader(self) -> bool:
+        """True if this node knows of a live leader, possibly itself (thesis §4.2.3)."""
         match self._role:
             case Follower() as follower:
-                return follower.is_content()
+                return follower.has_live_leader()
             case Leader() as leader:
                 return leader.has_quorum_contact()
             case _:
@@ -431,7 +434,8 @@ class Raft:
     # Elections (§5.2, §5.4.1; thesis §9.6).
 
     def _on_pre_vote(self, sender: int, message: RequestVote) -> None:
-        """Say if this node would vote so. That promises nothing, and its own timer runs on (hazard 12)."""
+        """Reply whether this node would grant the vote. This is no promise, and does not reset the election
+        timer."""
         granted = self._would_vote(sender, message)
         match self._role:
             case PreCandidate() as rival if granted and rival.is_equal(message):
@@ -440,7 +444,7 @@ class Raft:
                     self._become_follower(self._replica.term, None, self._short_wait())
                 else:
                     granted = False
-                    rival.ask(sender)  # Again: the first question came too early, or was lost.
+                    rival.ask(sender)  # the first request came too early, or was lost
             case PreCandidate() as rival if rival.is_ahead_of(message):
                 rival.ask(sender)
         term = message.term if granted else self._replica.term
@@ -448,17 +452,17 @@ class Raft:
 
     def _would_vote(self, sender: int, message: RequestVote) -> bool:
         replica = self._replica
-        if self._is_content() or replica.is_sync_overdue():
+        if self._has_live_leader() or replica.is_sync_overdue():
             return False
         if message.term == replica.term and replica.hard_state.voted_for not in (None, sender):
             return False
         return self._has_good_log(sender, message)
 
     def _has_good_log(self, sender: int, message: RequestVote) -> bool:
-        """True if the log of a candidate is at least as up-to-date as this one (§5.4.1), and has lost nothing
-        that it is known to have had."""
+        """True if a candidate's log is at least as up-to-date as this node's (§5.4.1), and has not lost
+        entries that it was known to have."""
         replica, index, term = self._replica, message.last_log_index, message.last_log_term
-        return replica.log.is_up_to_date(index, term) and not replica.known_logs.go_beyond(
+        return replica.log.is_up_to_date(index, term) and not replica.known_logs.reached_beyond(
             sender, index, term
         )
 
@@ -484,7 +488,7 @@ class Raft:
 
     def _on_request_vote_reply(self, candidate: Candidate, sender: int, message: RequestVoteReply) -> None:
         if not message.granted:
-            # Most likely a split vote: try again soon, but later each time.
+            # Most likely a split vote: retry soon, with backoff.
             candidate.retry_within(self._short_wait())
             return
         candidate.on_granted(sender)
@@ -508,16 +512,17 @@ class Raft:
         else:
             self._become_candidate(leadership_transfer=True)
 
-    # Messages of the leader
+    # Messages from the leader
 
     def _follow(self, sender: int) -> Follower | None:
-        """Return this node as the follower of the term's leader `sender`, or None if that cannot be."""
+        """Follow `sender`, this term's leader. Return the follower role, or None if the term has another
+        leader."""
         match self._role:
             case Leader():
                 self._replica.ignore("second leader in one term")
                 return None
             case PreCandidate() | Candidate():
-                # Another node has won the term, or leads it still (§5.2).
+                # Another node has won this term, or still leads it (§5.2).
                 self._become_follower(self._replica.term, sender)
         assert isinstance(self._role, Follower), f"{self.role} follows {sender}"
         self._lost_elections = 0
@@ -526,12 +531,12 @@ class Raft:
     # Output
 
     def has_ready(self) -> bool:
-        """True if `ready()` would hold anything."""
+        """True if `ready()` would return any work."""
         self._flush()
         return self._replica.has_output() or self._new_soft_state() is not None
 
     def ready(self) -> Ready:
-        """Return everything that has become due; each item is handed out once."""
+        """Return all work that has become due. Each item is returned once."""
         self._flush()
         replica, config = self._replica, self._replica.config
         messages, messages_after_write = replica.take_messages()
@@ -560,6 +565,6 @@ class Raft:
                     role.flush()
 
     def _new_soft_state(self) -> SoftState | None:
-        """Return None if nothing of it has changed since the last Ready."""
+        """Return the soft state if it has changed since the last Ready, else None."""
         state = self._role.role, self._replica.hard_state.term, self.leader
         return None if state == self._soft_state else SoftState(*state)

@@ -1,9 +1,9 @@
-"""ReadIndex (thesis §6.4): linearizable reads without a log entry, on the leader and through it on followers.
+"""ReadIndex (thesis §6.4): linearizable reads without a log entry, on the leader and on followers.
 
-A read is safe at index i when i was the leader's commit index at a moment after the read arrived, and the
-leader was still the leader at a later moment. A round of heartbeats proves the latter. **A read joins
-only a round that begins after the read arrived**, here and at the follower: a round under way may have
-fixed its index before a write that the reader has already seen acknowledged.
+A read is safe at index i if i was the leader's commit index at some time after the read arrived, and the
+leader was still the leader at some later time. A round of heartbeats proves the latter. **A read may only
+join a round that starts after the read arrived**, at the leader as well as at a follower: a round in flight
+may have taken its index before a write that the client has already seen acknowledged.
 
 Neither class sends anything; `Leader` and `Follower` do.
 """
@@ -32,8 +32,8 @@ class _Round:
 
 
 class ReadRounds:
-    """The leader's side. Round numbers grow within a term and no node leads a term twice, so that (term,
-    round) never returns and a late reply can confirm nothing new (hazard 37)."""
+    """The leader's side. Round numbers increase within a term, and no node leads a term twice. So (term,
+    round) is unique, and a late reply cannot confirm a newer read."""
 
     __slots__ = ("_max_pending", "_max_rounds", "_pending", "_running", "last_round", "waiting")
 
@@ -50,7 +50,7 @@ class ReadRounds:
         return bool(self._running)
 
     def add(self, request: ReadRequest) -> bool:
-        """Return False if too many reads wait already."""
+        """Queue a read. Return False if too many are pending."""
         if self._pending >= self._max_pending:
             return False
         self._pending += 1
@@ -61,8 +61,8 @@ class ReadRounds:
         return bool(self.waiting) and len(self._running) < self._max_rounds
 
     def begin(self, commit_index: int | None) -> int:
-        """Begin a round and return its number. Waiting reads join it at `commit_index`, unless that is None:
-        then the leader may not serve reads yet."""
+        """Start a round and return its number. Waiting reads join it at `commit_index`, unless that is None
+        because the leader cannot serve reads yet."""
         self.last_round += 1
         if commit_index is not None and self.can_begin():
             self._running.append(_Round(self.last_round, commit_index, self.waiting))
@@ -80,8 +80,8 @@ class ReadRounds:
         return safe
 
     def expire(self, oldest_tick: int) -> list[ReadRequest]:
-        """Return reads that arrived before `oldest_tick` and are still not safe: nobody waits for them any
-        more."""
+        """Remove and return the unconfirmed reads that arrived before `oldest_tick`; their callers have given
+        up."""
         late: list[ReadRequest] = []
         while self._running and self._running[0].requests[-1].arrival_tick < oldest_tick:
             late += self._running.popleft().requests
@@ -92,7 +92,7 @@ class ReadRounds:
         return late
 
     def abandon(self) -> list[ReadRequest]:
-        """Return all reads that were not served."""
+        """Remove and return all pending reads."""
         lost = [request for done in self._running for request in done.requests] + self.waiting
         self._running.clear()
         self.waiting = []
@@ -101,8 +101,8 @@ class ReadRounds:
 
 
 @dataclass(slots=True)
-class _Question:
-    """`nonces` are those under which it was asked; an answer to any of them is valid."""
+class _ForwardedRound:
+    """One ReadIndex request to the leader. Each retry adds a nonce, and a reply to any of them is valid."""
 
     tokens: list[int]
     nonces: list[int]
@@ -111,13 +111,21 @@ class _Question:
 
 
 class ForwardedReads:
-    """The follower's side: reads that wait, and questions to the leader that are out.
+    """The follower's side: waiting reads, and ReadIndex requests in flight.
 
-    `first_nonce` is random, so that a node that restarts within a term does not take an answer to its former
-    self for its own.
+    `first_nonce` is random, so that a node that restarts within a term does not accept a reply meant for its
+    previous process.
     """
 
-    __slots__ = ("_max_pending", "_max_rounds", "_next_nonce", "_out", "_pending", "_questions", "_waiting")
+    __slots__ = (
+        "_by_nonce",
+        "_in_flight",
+        "_max_pending",
+        "_max_rounds",
+        "_next_nonce",
+        "_pending",
+        "_waiting",
+    )
 
     def __init__(self, max_pending: int, max_rounds: int, first_nonce: int) -> None:
         self._max_pending = max_pending
@@ -125,12 +133,12 @@ class ForwardedReads:
         self._pending = 0
         self._next_nonce = first_nonce
         self._waiting: list[int] = []
-        self._questions: dict[int, _Question] = {}
-        """Questions that are out, by nonce."""
-        self._out: list[_Question] = []
+        self._by_nonce: dict[int, _ForwardedRound] = {}
+        """The requests in flight, by nonce."""
+        self._in_flight: list[_ForwardedRound] = []
 
     def add(self, token: int) -> bool:
-        """Return False if too many reads wait already."""
+        """Queue a read. Return False if too many are pending."""
         if self._pending >= self._max_pending:
             return False
         self._pending += 1
@@ -138,56 +146,58 @@ class ForwardedReads:
         return True
 
     def ask(self, term: int, now: int, retry_ticks: int, expiry_ticks: int) -> ReadIndex | None:
-        """Return a question for all waiting reads, unless there are none or too many questions are out."""
-        if not self._waiting or len(self._out) >= self._max_rounds:
+        """Return one request for all waiting reads, or None if there are none or too many requests are in
+        flight."""
+        if not self._waiting or len(self._in_flight) >= self._max_rounds:
             return None
-        question = _Question(self._waiting, [], now + retry_ticks, now + expiry_ticks)
+        pending = _ForwardedRound(self._waiting, [], now + retry_ticks, now + expiry_ticks)
         self._waiting = []
-        self._out.append(question)
-        return ReadIndex(term, self._put(question))
+        self._in_flight.append(pending)
+        return ReadIndex(term, self._assign_nonce(pending))
 
     def answered(self, nonce: int) -> list[int]:
-        """Return the tokens of the question with this nonce; none if it is no longer out."""
-        question = self._questions.get(nonce)
-        if question is None:
+        """Complete the request with this nonce and return its tokens; empty if it is no longer in flight."""
+        pending = self._by_nonce.get(nonce)
+        if pending is None:
             return []
-        for asked_under in question.nonces:
-            del self._questions[asked_under]
-        self._out.remove(question)
-        self._pending -= len(question.tokens)
-        return question.tokens
+        for used_nonce in pending.nonces:
+            del self._by_nonce[used_nonce]
+        self._in_flight.remove(pending)
+        self._pending -= len(pending.tokens)
+        return pending.tokens
 
     def next_due_tick(self) -> int | None:
-        return min([min(it.retry_tick, it.expiry_tick) for it in self._out]) if self._out else None
+        return (
+            min([min(it.retry_tick, it.expiry_tick) for it in self._in_flight]) if self._in_flight else None
+        )
 
     def expire(self, now: int) -> list[int]:
-        """Return the tokens of questions that were out for too long."""
-        late = [question.nonces[0] for question in self._out if question.expiry_tick <= now]
+        """Remove the requests that have timed out, and return their tokens."""
+        late = [pending.nonces[0] for pending in self._in_flight if pending.expiry_tick <= now]
         return [token for nonce in late for token in self.answered(nonce)]
 
     def retry(self, term: int, now: int, retry_ticks: int) -> list[ReadIndex]:
-        """Return questions to repeat, each under a new nonce, because the first message may be lost. An
-        answer to the first one is still valid: it may only take longer than `retry_ticks`, and dropping it
-        would starve the read for ever."""
-        repeated = []
-        for question in self._out:
-            if question.retry_tick <= now:
-                question.retry_tick = now + retry_ticks
-                repeated.append(ReadIndex(term, self._put(question)))
-        return repeated
+        """Return the requests to resend, each with a new nonce. Earlier nonces stay valid: a reply may simply
+        take longer than `retry_ticks`, and dropping it would starve the read forever."""
+        retries = []
+        for pending in self._in_flight:
+            if pending.retry_tick <= now:
+                pending.retry_tick = now + retry_ticks
+                retries.append(ReadIndex(term, self._assign_nonce(pending)))
+        return retries
 
     def abandon(self) -> list[int]:
-        """Return all tokens that were not answered."""
-        lost = [token for question in self._out for token in question.tokens] + self._waiting
-        self._questions.clear()
-        self._out.clear()
+        """Remove all pending reads and return their tokens."""
+        lost = [token for pending in self._in_flight for token in pending.tokens] + self._waiting
+        self._by_nonce.clear()
+        self._in_flight.clear()
         self._waiting = []
         self._pending = 0
         return lost
 
-    def _put(self, question: _Question) -> int:
+    def _assign_nonce(self, pending: _ForwardedRound) -> int:
         nonce = self._next_nonce
         self._next_nonce += 1
-        self._questions[nonce] = question
-        question.nonces.append(nonce)
+        self._by_nonce[nonce] = pending
+        pending.nonces.append(nonce)
         return nonce

@@ -1,6 +1,6 @@
-"""The contract between Raft and the node: what the node must do after it has stepped the core.
+"""The contract between Raft and the node: the work that the node must do after stepping the core.
 
-The node takes one `Ready` per turn and does, in this order or with the allowed overlap:
+The node takes one `Ready` per turn. In this order, or overlapping where allowed, it:
 
 1. sends `messages` at once (a leader's AppendEntries may travel while its own disk writes, thesis §10.2.1);
 2. writes `hard_state` and `entries` durably, in one transaction, in the order in which Readys were taken;
@@ -11,8 +11,8 @@ The node takes one `Ready` per turn and does, in this order or with the allowed 
    `Raft.log_trimmed(...)` if the log no longer has them;
 7. fetches a snapshot from `snapshot_from`, if it is set, and then starts a new `Raft` from it.
 
-If `hard_state` is None and `entries` is empty, there is no write to wait for. `messages_after_write` still
-wait for all *earlier* writes, because they may speak of them.
+If `hard_state` is None and `entries` is empty, there is no write to wait for. `messages_after_write` must
+still wait for all *earlier* writes, because they may depend on them.
 """
 
 from dataclasses import dataclass, field
@@ -30,7 +30,7 @@ class Role(Enum):
 
 
 class SoftState(NamedTuple):
-    """Volatile facts that the node logs and the leader table shows. `leader` is None when none is known."""
+    """Volatile state, for logging and for the leader table. `leader` is None if unknown."""
 
     role: Role
     term: int
@@ -39,8 +39,8 @@ class SoftState(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ReadState:
-    """A read that is safe once `index` is applied. With `index` None the question has failed and must be
-    asked again."""
+    """A read that is safe once `index` is applied. If `index` is None, the request failed and must be
+    retried."""
 
     token: int
     index: int | None
@@ -57,7 +57,7 @@ class LogRead:
 
 @dataclass(slots=True)
 class Ready:
-    """Everything that has become due since the last Ready. `entries` replace the log from `entries[0].index`
+    """All work that has become due since the last Ready. `entries` replace the log from `entries[0].index`
     on."""
 
     hard_state: HardState | None = None
@@ -70,5 +70,5 @@ class Ready:
     soft_state: SoftState | None = None
     """Set if it has changed."""
     snapshot_from: int | None = None
-    """The leader, if its log no longer has what this node lacks. Set again and again until the node has
-    it."""
+    """The leader's id, if it has trimmed entries that this node needs. Set repeatedly until a snapshot is
+    installed."""

@@ -1,7 +1,7 @@
-"""State that all roles share: Figure 2's state of all servers, the clock in ticks, and the content of the
-next Ready.
+"""The state shared by all roles: Figure 2's "state on all servers", the clock in ticks, and the contents of
+the next Ready.
 
-This module does not know which role the node plays. `Raft` owns one replica and lends it to the role objects.
+This module does not know the node's role. `Raft` owns the replica and passes it to the role objects.
 """
 
 from collections import Counter, deque
@@ -17,16 +17,16 @@ from raftd.core.messages import Entry, Envelope, HardState, Message
 from raftd.core.ready import LogRead, ReadState
 
 LOST_ENTRIES = "commit beyond the log"
-"""The reason for which a message is ignored that speaks of entries which this node has acknowledged, and does
-not have any more."""
+"""The reason recorded for ignoring a message that refers to entries which this node acknowledged but no
+longer has."""
 OTHER_HISTORY = "append contradicts a committed entry"
-"""The reason for which a message is ignored whose sender has another entry where this node has a committed
-one. That can only be if a majority has lost entries."""
+"""The reason recorded for ignoring a message that conflicts with a committed entry. This can only happen if a
+majority has lost entries."""
 
 
 @dataclass(slots=True)
 class _Write:
-    """A write that the node was asked for. `durable_index` sinks if a later write cuts its entries."""
+    """A pending write. `durable_index` is lowered if a later write truncates its entries."""
 
     index: int
     term: int
@@ -37,8 +37,8 @@ class _Write:
 class Replica:
     """Term, vote, log, clock and outbox.
 
-    Invariants: the term never falls; within a term the vote is set at most once (§5.2); a message that
-    speaks of a term or vote not yet on disk never leaves before it is (hazards 1–4).
+    Invariants: the term never decreases; the vote is set at most once per term (§5.2); a message that depends
+    on a term or vote is not sent before these are on disk.
     """
 
     __slots__ = (
@@ -72,12 +72,12 @@ class Replica:
         self.members.appended(log.entries_after(log.applied_index))
         self.known_logs = KnownLogs()
         self.peers: tuple[int, ...] = ()
-        """The other members, in ascending order: messages leave in this order, so runs are repeatable."""
+        """The other members, sorted. Messages are sent in this order, so runs are reproducible."""
         self._members_changed()
         self.random = random
         self.now = 0
         self.is_awaited = False
-        """True if somebody at this node waits for entries to be applied."""
+        """True if this node has reads or watches waiting for entries to be applied."""
         self.log = log
         self.hard_state = hard_state
         self.writing_hard_state = hard_state
@@ -85,7 +85,7 @@ class Replica:
         self._writes: deque[_Write] = deque()
         self._sync_started_tick = 0
         self.syncing_index = 0
-        """The last entry of the sync under way, if there is one."""
+        """The last entry of the sync in progress, if there is one."""
         self._messages: list[Envelope] = []
         self._messages_after_write: list[Envelope] = []
         self.reads: list[ReadState] = []
@@ -96,15 +96,15 @@ class Replica:
 
     @property
     def voters(self) -> tuple[int, ...]:
-        return self.members.present.voters
+        return self.members.current.voters
 
     @property
     def is_voter(self) -> bool:
-        """True if this node may vote for itself, as far as its log says."""
+        """True if this node is a voter according to its own log."""
         return self.node_id in self.voters
 
     def entries_appended(self, entries: Sequence[Entry]) -> bool:
-        """Take up members that entries name which have been appended. Return True if there are any."""
+        """Adopt the membership changes among newly appended entries. Return True if there are any."""
         changed = self.members.appended(entries)
         if changed:
             self.members.committed(self.log.commit_index)
@@ -112,17 +112,17 @@ class Replica:
         return changed
 
     def _members_changed(self) -> None:
-        members = self.members.present
-        everybody = {*members.voters, *members.learners}
-        self.peers = tuple(sorted(everybody - {self.node_id}))
-        self.known_logs.forget_others(sorted(everybody))
+        members = self.members.current
+        member_ids = {*members.voters, *members.learners}
+        self.peers = tuple(sorted(member_ids - {self.node_id}))
+        self.known_logs.retain_only(sorted(member_ids))
 
     @property
     def term(self) -> int:
         return self.hard_state.term
 
     def set_term_and_vote(self, term: int, voted_for: int | None) -> None:
-        """Set term and vote, which always change together (hazard 1)."""
+        """Set term and vote, which are persisted together so that a crash cannot allow a second vote."""
         old = self.hard_state
         assert term >= old.term, f"term {old.term} → {term}"
         assert term > old.term or old.voted_for in (None, voted_for), (
@@ -132,19 +132,19 @@ class Replica:
             self.hard_state = HardState(term, voted_for)
 
     def election_timeout(self) -> int:
-        """Return a new random wait in ticks: equal timers would split votes for ever (§5.2, hazard 17)."""
+        """Return a new random timeout in ticks. Equal timeouts would split the vote forever (§5.2)."""
         timeout = self.config.election_timeout_ticks
         return self.random.randrange(timeout, 2 * timeout)
 
     def send(self, to: int, message: Message) -> None:
-        """Send a message at once, unless it would tell of a term that is not on disk yet."""
+        """Send a message at once, or after the write if the term and vote are not on disk yet."""
         if self.hard_state is self.durable_hard_state:
             self._messages.append(Envelope(to, message))
         else:
             self._messages_after_write.append(Envelope(to, message))
 
     def send_after_write(self, to: int, message: Message) -> None:
-        """Send a message that depends on the present log, term and vote, once they are on disk."""
+        """Send a message once the current log, term and vote are on disk."""
         self._messages_after_write.append(Envelope(to, message))
 
     def finish_read(self, token: int, index: int | None) -> None:
@@ -173,7 +173,7 @@ class Replica:
         )
 
     def begin_write(self) -> tuple[HardState | None, list[Entry]]:
-        """Return the content of the next write, which is under way from now on."""
+        """Return the contents of the next write, and record it as pending."""
         changed = self.hard_state is not self.writing_hard_state
         entries = self.log.take_unwritten()
         if changed or entries:
@@ -184,18 +184,19 @@ class Replica:
         self.writing_hard_state = self.hard_state
         return (self.hard_state if changed else None), entries
 
-    def entries_cut(self, first_index: int) -> None:
-        """Note that entries from `first_index` on were replaced. No write under way makes them durable any
-        more, even if an entry with the same index and term returns later (the ABA race of hazard 27)."""
+    def entries_truncated(self, first_index: int) -> None:
+        """Record that the entries from `first_index` on were replaced. No pending write counts for these
+        indexes any more, even if an entry with the same index and term reappears later (an ABA race)."""
         if self.members.cut(first_index):
             self._members_changed()
         for write in self._writes:
             write.durable_index = min(write.durable_index, first_index - 1)
 
     def finish_write(self, index: int, term: int) -> None:
-        """Note that the oldest write under way that ended with this entry, and all before it, are durable."""
+        """Record that the oldest pending write that ends with this entry, and all earlier writes, are
+        durable."""
         assert any(write.index == index and write.term == term for write in self._writes), (
-            f"no write under way ends with entry {index} of term {term}"
+            f"no pending write ends with entry {index} of term {term}"
         )
         while True:
             write = self._writes.popleft()
@@ -207,15 +208,14 @@ class Replica:
             self._begin_sync()
 
     def _begin_sync(self) -> None:
-        """Begin the next sync, which takes everything that was asked for by the end of the last one (group
-        commit)."""
+        """Start timing the next sync, which covers all writes requested so far (group commit)."""
         self._sync_started_tick = self.now
         self.syncing_index = self.log.writing_index
 
     def sync_age_ticks(self) -> int:
-        """Return how long the sync under way has lasted; 0 if there is none."""
+        """Return how long the sync in progress has lasted; 0 if there is none."""
         return self.now - self._sync_started_tick if self._writes else 0
 
     def is_sync_overdue(self) -> bool:
-        """True if the sync under way has lasted an election timeout (hazard 18)."""
+        """True if the sync in progress has lasted an election timeout, so the disk may be hung."""
         return self.sync_age_ticks() >= self.config.election_timeout_ticks

@@ -1,4 +1,4 @@
-"""Answers to messages of an older term (§5.1)."""
+"""Replies to messages from an older term (§5.1)."""
 
 from raftd.core.messages import (
     AppendEntries,
@@ -15,8 +15,8 @@ from raftd.core.messages import (
 
 
 def refusal_of(message: Message, term: int) -> Message | None:
-    """Return the refusal of a request of an older term, which tells the newer one, or None for a reply. Even
-    a healthy leader must be told: this node could not follow it otherwise (hazards 8, 13)."""
+    """Return the rejection of a request from an older term, which carries the newer term; None if the message
+    needs no reply. Even a healthy leader must learn the newer term, or this node could never follow it."""
     match message:
         case RequestVote():
             return RequestVoteReply(term, False, message.pre_vote)

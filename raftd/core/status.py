@@ -1,4 +1,4 @@
-"""The state of a node as people and tests see it."""
+"""A node's Raft status, for operators and tests."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -22,7 +22,7 @@ class FollowerStatus:
 
 @dataclass(frozen=True, slots=True)
 class RaftStatus:
-    """One node at one moment; `followers` is empty unless it leads."""
+    """A snapshot of one node's state. `followers` is empty unless it is the leader."""
 
     node_id: int
     role: Role
@@ -41,7 +41,7 @@ class RaftStatus:
 def status_of(
     replica: Replica, role: Role, leader: int | None, progress: Mapping[int, Progress]
 ) -> RaftStatus:
-    """`progress` is that of a leader, else empty."""
+    """Build the status. `progress` is empty unless the node is the leader."""
     log = replica.log
     return RaftStatus(
         node_id=replica.node_id,

@@ -94,7 +94,7 @@ def _raft_config(configuration: NodeConfiguration, node_id: int, cluster: Cluste
         tick_ms=config.TICK_MS,
         heartbeat_ticks=configuration.heartbeat_interval_ms // config.TICK_MS,
         election_timeout_ticks=configuration.election_timeout_ms // config.TICK_MS,
-        gather_ticks=config.GATHER_TICKS,
+        batch_ticks=config.GATHER_TICKS,
     )
 
 

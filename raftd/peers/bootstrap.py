@@ -145,7 +145,7 @@ class Introductions:
             if cluster_id not in (0, cluster.cluster_id):
                 raise FormationRefused(
                     f"node {name} already belongs to cluster {cluster_id:x}, which this data directory "
-                    f"({self._me.id:x}) is not part of: put the old directory back, or go on without this "
+                    f"({self._me.id:x}) is not part of: put the old directory back, or continue without this "
                     "member"
                 )
         return cluster

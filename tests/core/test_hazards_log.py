@@ -205,7 +205,7 @@ def test_one_report_may_stand_for_several_writes() -> None:
 
 def test_a_report_of_an_unknown_write_is_the_nodes_mistake() -> None:
     raft = follower()
-    with pytest.raises(AssertionError, match="no write under way ends with entry 7 of term 1"):
+    with pytest.raises(AssertionError, match="no pending write ends with entry 7 of term 1"):
         raft.written(7, 1)
 
 

@@ -29,17 +29,17 @@ def read_members(payload: bytes) -> Members:
     return Members(tuple(voters), tuple(learners))
 
 
-def growing(present: Sequence[int], size: int) -> Cluster:
-    """Nodes 1 … size, of which `present` are the members so far; the others are there and know the same."""
+def growing(current: Sequence[int], size: int) -> Cluster:
+    """Nodes 1 … size, of which `current` are the members so far; the others are there and know the same."""
     cluster = Cluster(size, read_members=read_members)
-    others = tuple(node_id for node_id in cluster.voters if node_id not in present)
+    others = tuple(node_id for node_id in cluster.voters if node_id not in current)
     for node_id in cluster.voters:
         replica = cluster[node_id]._replica
-        replica.members._changes = [(0, Members(tuple(present)))]
+        replica.members._changes = [(0, Members(tuple(current)))]
         replica._members_changed()
         for other in others:
             cluster[node_id].admit(other)
-        for member in present:
+        for member in current:
             cluster[node_id].admit(member)
     return cluster
 

@@ -267,7 +267,7 @@ def test_commit_is_told_at_once() -> None:
 
 def test_while_entries_follow_each_other_the_next_one_tells_of_a_commit() -> None:
     """A message of its own would cost each follower a turn more; one that no entry follows has it at once."""
-    cluster = Cluster(3, gather_ticks=2)
+    cluster = Cluster(3, batch_ticks=2)
     cluster.elect(1)
     cluster.tick(5)
 

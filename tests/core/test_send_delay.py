@@ -11,7 +11,7 @@ TICKS = 2
 @pytest.fixture
 def cluster() -> Cluster:
     """Node 1 leads, and has just had an entry committed that went to all, first with the help of node 2."""
-    cluster = Cluster(3, gather_ticks=TICKS)
+    cluster = Cluster(3, batch_ticks=TICKS)
     cluster.elect(1)
     cluster.tick(TICKS)
     cluster.put(1)

@@ -31,7 +31,7 @@ to the age of a write under way."""
 SYNC = {"_sync_started_tick", "syncing_index"}
 """Without a meaning unless a write is under way."""
 TICKS = {
-    *("deadline", "last_contact", "last_movement", "due_tick"),
+    *("deadline", "last_contact", "last_progress_tick", "due_tick"),
     *("_heartbeat_tick", "_proposed_tick", "_sync_started_tick"),
 }
 """Moments, which count by their distance from now."""

@@ -21,7 +21,7 @@ class _ChangesAtOnce(Leader):
         outcome = self.propose(payload, EntryKind.MEMBERSHIP)
         if isinstance(outcome, Proposed):
             self._replica.entries_appended(self._replica.log.entries_after(outcome.index - 1))
-            self._take_members()
+            self._update_members()
         return outcome
 
 
@@ -109,7 +109,7 @@ class _TakesCommittedMembers(Leader):
     __slots__ = ()
 
     def advance_commit(self) -> None:
-        self._take_members()
+        self._update_members()
         super().advance_commit()
 
 
@@ -126,7 +126,7 @@ class HearsRemovedMembers(Mutant):
 
     focus: ClassVar[Mapping[str, Any]] = {**CHANGES, "refuses_removed": False}
 
-    def _is_content(self) -> bool:
+    def _has_live_leader(self) -> bool:
         return False
 
     def _become_pre_candidate(self) -> None:
@@ -139,7 +139,7 @@ class IgnoresALeaderThatItWantedToRemove(Mutant):
     first_seed = 10_022
     focus: ClassVar[Mapping[str, Any]] = {**CHANGES, "faults": ("depose leader",)}
 
-    def _hears(self, stranger: int) -> bool:
+    def _may_be_member(self, stranger: int) -> bool:
         return stranger in self._admitted
 
 

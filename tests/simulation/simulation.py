@@ -127,7 +127,7 @@ class Simulation:
             heartbeat_ticks=mix.heartbeat_ticks,
             election_timeout_ticks=mix.election_timeout_ticks,
             append_retry_ticks=max(2, mix.election_timeout_ticks // 2),
-            gather_ticks=mix.heartbeat_ticks % 3,
+            batch_ticks=mix.heartbeat_ticks % 3,
             max_append_bytes=mix.max_append_bytes,
             max_inflight_appends=mix.max_inflight_appends,
             max_uncommitted_bytes=mix.max_uncommitted_bytes,

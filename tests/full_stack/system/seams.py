@@ -65,14 +65,14 @@ class _OrderedSet(set):
 
     def __init__(self, *items: object) -> None:
         super().__init__(*items)
-        self._paths: dict[object, int] = {}
+        self._places: dict[object, int] = {}
 
     def add(self, item: object) -> None:
         super().add(item)
-        self._paths.setdefault(item, len(self._places))
+        self._places.setdefault(item, len(self._places))
 
     def __iter__(self) -> Iterator[object]:
-        return iter(sorted(super().__iter__(), key=lambda item: self._paths.get(item, -1)))
+        return iter(sorted(super().__iter__(), key=lambda item: self._places.get(item, -1)))
 
 
 def _cheap_salt(*_: object) -> bytes:
