@@ -41,7 +41,7 @@ INTERPRETED = {
     "raftd/kv/schema/write_set.py": "msgspec reads the types of the fields",
     "raftd/kv/schema/tables.py": "protocols cannot inherit from compiled ones",
     "raftd/kv/mvcc/range_tombstone.py": "mypyc has no abstract dataclasses",
-    "raftd/node/read_queue.py": "mypyc has no generic dataclasses",
+    "raftd/node/read.py": "mypyc has no generic dataclasses",
     "raftd/services/locks/wait_queue.py": "mypyc has no asynchronous generators",
     "raftd/shared/session_stream/messages.py": "msgspec reads the types of the fields",
     "raftd/shared/transport/client/channel.py": "mypyc has no asynchronous generators",

@@ -19,21 +19,21 @@ MAX_PENDING_BYTES: Final = 64 * MIB
 MAX_ENTRY_BYTES: Final = 256 * KIB
 MAX_ENTRY_COMMANDS: Final = 4_096
 
-# Reads (raftd.node.reads).
+# Reads (raftd.node.read_scheduler).
 MAX_PENDING_READS: Final = 65_536
 MAX_READ_BATCH: Final = 512
 MAX_READ_BATCH_BYTES: Final = 4 * MIB
 """Bytes of replies; the read that reaches this is the batch's last."""
 GETS_TOGETHER: Final = 32
 """Gets of one message that are read as one. With the largest possible values they take 48 MiB."""
-PAGES_TOGETHER: Final = 16
+MAX_PAGE_BATCH: Final = 16
 """Ranges of at most PAGE_KEYS keys that a thread reads in one go: to change threads costs as much as one."""
 PAGE_KEYS: Final = 500
-PAGE_COST_KEYS: Final = 100
+MIN_PAGE_WEIGHT: Final = 100
 """A page of fewer keys takes about as long as one of so many."""
-KEYS_READ_HERE: Final = 16 * PAGE_KEYS
+INLINE_READ_KEYS: Final = 16 * PAGE_KEYS
 """Small reads of so many keys together are executed without a change of threads."""
-KEYS_COUNTED_HERE: Final = 200_000
+INLINE_RANGE_TABLE_KEYS: Final = 200_000
 """With more keys ranges are read by another thread: to count those behind a page may take milliseconds."""
 MAX_CONCURRENT_SCANS: Final = 2
 """More ranges at once would not be faster, because they share the GIL, and would hold up the node itself."""
@@ -53,12 +53,8 @@ stop."""
 SNAPSHOT_STALLED_S: Final = 60.0
 """A client that takes nothing of its snapshot for so long is refused the rest: the file takes disk space."""
 READ_RETRY_S: Final = 0.01
-COMMIT_WHEN_QUIET_S: Final = 0.2
+IDLE_FLUSH_S: Final = 0.2
 """If nothing was written for so long, and somebody reads, the tables are committed."""
-READS_AHEAD: Final = 64
-"""So many gets of a round may be executed before it has ended."""
-READ_AHEAD_PAUSE_S: Final = 0.1
-"""No read is executed ahead for so long after one that was in vain, because the leader had newer entries."""
 READ_SWEEP_S: Final = 0.1
 
 # Peers (raftd.peers).

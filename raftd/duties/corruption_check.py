@@ -24,8 +24,9 @@ from raftd.backup.snapshot_writer import write_snapshot
 from raftd.core.quorum import majority
 from raftd.duties.alarms import NO_SUCH_CALL, Alarms
 from raftd.kv.mvcc.hashes import HistoryHash, KeyValueHash
+from raftd.kv.schema.tables import Reader
 from raftd.node.node import Node
-from raftd.node.reads import Read, answered
+from raftd.node.read import Budget, Cost, Read, read_nothing, run_read
 from raftd.peers.links import PeerLinks
 from raftd.shared import errors
 from raftd.shared.errors import Status
@@ -34,7 +35,7 @@ from raftd.shared.pb import peer_pb2
 from raftd.shared.pb.peer_pb2 import AGREES, DIFFERS, UNDECIDED, Verdict
 from raftd.snapshots.compact_copy import check_room
 from raftd.snapshots.fetcher import SnapshotFetcher
-from raftd.store import CorruptRecord, ReadTransaction, Store
+from raftd.store import CorruptRecord, Store
 from raftd.store.files.directory import REPLACED_FILE, sync_data
 
 log = get_logger()
@@ -69,7 +70,7 @@ class CorruptionCheck:
         self._hashing = trio.Lock()
         self._has_damage = False
         self._is_saved = False
-        node.reads.damage_found = self._damage_found
+        node.reads.on_corruption = self._damage_found
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
@@ -147,7 +148,7 @@ class CorruptionCheck:
         Status, with DATA_LOSS for a damaged record or a member that has diverged."""
         history, found = HistoryHash(revision), list[KeyValueHash]()
 
-        def step(reader: ReadTransaction) -> bytes:
+        def step(reader: Reader, budget: Budget) -> bytes:
             if self._alarms.own_data.has_diverged:
                 raise Status(*errors.CORRUPT)
             try:
@@ -162,12 +163,12 @@ class CorruptionCheck:
 
         async with self._hashing:
             # The first read shows at least what the leader had when it was asked.
-            read = Read(step, scan=True, internal=True, deadline=deadline)
+            read = Read(step, cost=Cost.SCAN, internal=True, deadline=deadline)
             while not found:
                 began = trio.current_time()
-                await answered(self._node.read, read)
+                await run_read(self._node.read, read)
                 await trio.sleep(config.COMPARISON_PAUSES * (trio.current_time() - began))
-                read = Read(step, linearizable=False, scan=True, internal=True, deadline=deadline)
+                read = Read(step, linearizable=False, cost=Cost.SCAN, internal=True, deadline=deadline)
         return found[0]
 
     def _damage_found(self, damaged: CorruptRecord) -> None:
@@ -194,7 +195,7 @@ class CorruptionCheck:
             elif leader in well:
                 await self._save_own_data()
                 # This node's log may not go back to where an older copy ends.
-                self._fetcher.need(leader, node.tables.committed_index)
+                self._fetcher.need(leader, node.tables.flushed_index)
 
     async def _save_own_data(self) -> None:
         """Save the tables before they are replaced on the word of a majority, which may be the side that is
@@ -202,10 +203,10 @@ class CorruptionCheck:
         if self._is_saved or self._has_damage or self._alarms.own_data.has_diverged:
             return
         self._is_saved = True
-        flushed = Read(lambda _: b"", linearizable=False, scan=True, internal=True)
+        flushed = Read(read_nothing, linearizable=False, cost=Cost.SCAN, internal=True)
         flushed.min_applied_index = self._node.tables.applied_index
         try:
-            await answered(self._node.read, flushed)
+            await run_read(self._node.read, flushed)
             path = await trio.to_thread.run_sync(_save_snapshot, self._store)
         except (Status, CorruptRecord, OSError) as error:
             log.error("the data that are being replaced could not be saved", reason=str(error))

@@ -17,13 +17,13 @@ from raftd.core.messages import Entry, EntryKind
 from raftd.duties.lease_countdown import LeaseCountdown
 from raftd.kv.schema.lease_rows import Lease, LeaseChange
 from raftd.kv.schema.log_entry import Applied, Kind, single
+from raftd.kv.schema.tables import Reader
 from raftd.node.node import Node
 from raftd.node.proposals import Refusal, execute
-from raftd.node.reads import Read, answered
+from raftd.node.read import Budget, Cost, Read, read_nothing, run_read
 from raftd.shared.errors import Status
 from raftd.shared.log import get_logger
 from raftd.shared.pb import session_pb2
-from raftd.store import ReadTransaction
 
 log = get_logger()
 
@@ -59,7 +59,7 @@ class Leases:
         if clock is None:
             return None
         # Until this round is answered, another node may lead and count without this one.
-        await answered(self._node.read, Read(lambda _: b"", confirms_only=True, deadline=deadline))
+        await run_read(self._node.read, Read(read_nothing, confirms_only=True, deadline=deadline))
         if clock is not self._clock_of(term):
             return None
         now_ms = self._node.cluster_time_ms()
@@ -129,12 +129,12 @@ class Leases:
         loaded: list[LeaseCountdown] = []
         now_ms = self._node.cluster_time_ms()
 
-        def load(reader: ReadTransaction) -> bytes:
+        def load(reader: Reader, budget: Budget) -> bytes:
             loaded.append(LeaseCountdown(self._node.state_machine.leases(reader), now_ms, self._grace_ms))
             return b""
 
         try:
-            await answered(self._node.read, Read(load, scan=True, internal=True))
+            await run_read(self._node.read, Read(load, cost=Cost.SCAN, internal=True))
         except Status as refused:
             log.warning("the leases could not be read yet", reason=str(refused))
             await trio.sleep(config.EXPIRY_RETRY_S)

@@ -23,7 +23,7 @@ from raftd.kv.mvcc.hashes import hash_kv, hash_tables
 from raftd.kv.mvcc.lazy_delete import carry_on
 from raftd.kv.mvcc.store import View
 from raftd.kv.mvcc.version_cache import VersionCache
-from raftd.kv.requests.inline_reads import execute_small_range, execute_small_txn
+from raftd.kv.requests.inline_reads import INLINE_REPLY_BYTES, inline_keys_max, is_inline_txn
 from raftd.kv.requests.lessor import execute_leases, execute_time_to_live
 from raftd.kv.requests.ranges import execute_gets, execute_range
 from raftd.kv.requests.split_points import find_split_points
@@ -35,7 +35,7 @@ from raftd.kv.schema.metadata import MEMBERS_KEY, STATE, State
 from raftd.kv.schema.tables import BlockReader, Reader, Transaction
 from raftd.kv.schema.version_rows import REVISIONS
 from raftd.kv.sessions import RESULTS, SESSION_AGES, SESSIONS
-from raftd.shared.errors import Status
+from raftd.shared.errors import REPLY_TOO_LARGE, Status
 from raftd.shared.etcd.transactions import is_read_only
 from raftd.shared.pb import rpc_pb2
 
@@ -135,17 +135,22 @@ class StateMachine:
         self,
         reader: Reader,
         request: rpc_pb2.RangeRequest,
-        likely_bytes_max: float = math.inf,
+        expected_bytes_max: float = math.inf,
         user: str | None = None,
+        inline: bool = False,
     ) -> list[bytes]:
         """Serve a Range from the reader's snapshot. Return the serialized response in parts; `header` has the
-        revision only. Raises Status, REPLY_TOO_LARGE also if more than `likely_bytes_max` are to be
+        revision only. Raises Status, REPLY_TOO_LARGE also if more than `expected_bytes_max` are to be
         expected."""
         check_range(request)
         view = self._view_of_range(reader, user, request)
-        return execute_range(view, request, self.limits.max_reply_bytes, likely_bytes_max)
+        if not inline:
+            return execute_range(view, request, self.limits.max_reply_bytes, expected_bytes_max)
+        if (keys_max := inline_keys_max(view, request)) < 0:
+            raise Status(*REPLY_TOO_LARGE)
+        return execute_range(view, request, INLINE_REPLY_BYTES, INLINE_REPLY_BYTES, keys_max)
 
-    def borders(
+    def split_points(
         self, reader: BlockReader, request: rpc_pb2.RangeRequest, parts: int, user: str | None = None
     ) -> bytes | None:
         """Return the serialized response of `find_split_points`."""
@@ -170,30 +175,19 @@ class StateMachine:
         self,
         reader: Reader,
         request: rpc_pb2.TxnRequest,
-        likely_bytes_max: float = math.inf,
+        expected_bytes_max: float = math.inf,
         user: str | None = None,
+        inline: bool = False,
     ) -> list[bytes]:
         """The same for a Txn that changes nothing."""
         assert is_read_only(request)
         check_txn(request, self.limits)
         view = self._view_for(reader, user, lambda it: it.check_txn(request))
-        return execute_read_txn(view, request, self.limits.max_reply_bytes, likely_bytes_max)
-
-    def small_range(
-        self, reader: Reader, request: rpc_pb2.RangeRequest, user: str | None = None
-    ) -> list[bytes] | None:
-        """Return what `range` returns, or None if that would take long. Raises Status."""
-        if request.revision > 0:
-            return None
-        view = self._view_of_range(reader, user, request)
-        return execute_small_range(view, request)
-
-    def small_read_txn(
-        self, reader: Reader, request: rpc_pb2.TxnRequest, user: str | None = None
-    ) -> list[bytes] | None:
-        """Return what `read_txn` returns, or None if that may take long. Raises Status."""
-        view = self._view_for(reader, user, lambda it: it.check_txn(request))
-        return execute_small_txn(view, request)
+        if not inline:
+            return execute_read_txn(view, request, self.limits.max_reply_bytes, expected_bytes_max)
+        if not is_inline_txn(request):
+            raise Status(*REPLY_TOO_LARGE)
+        return execute_read_txn(view, request, INLINE_REPLY_BYTES, INLINE_REPLY_BYTES)
 
     def lease_time_to_live(
         self, reader: Reader, request: rpc_pb2.LeaseTimeToLiveRequest, user: str | None = None

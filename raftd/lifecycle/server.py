@@ -207,7 +207,7 @@ class Server:
                     serve,
                     application=ClientPort(gateway, monitoring),
                     guard=self._security.clients,
-                    unsent=self.node.reads.unsent,
+                    unsent=self.node.reads.send_buffers,
                     grace_s=config.SHUTDOWN_DRAIN_S,
                     traffic=self.metrics.traffic,
                     receive_bytes=max(RECEIVE_BYTES, self._config.limits.max_request_bytes + MIB),

@@ -7,7 +7,7 @@ from prometheus_client import Metric
 from raftd.monitoring.liveness import why_not_alive
 from raftd.monitoring.metrics import NodeMetrics, of_disk
 from raftd.node.node import Node
-from raftd.node.reads import Read, answered
+from raftd.node.read import Read, read_nothing, run_read
 from raftd.shared import errors
 from raftd.shared.process.monitoring import SERIALIZABLE_READ, Check, Monitoring
 from raftd.store import Store
@@ -66,7 +66,7 @@ class NodeMonitoring:
 
     async def _read(self, *, linearizable: bool) -> str:
         assert self._node is not None
-        await answered(self._node.read, Read(lambda _: b"", linearizable=linearizable, internal=True))
+        await run_read(self._node.read, Read(read_nothing, linearizable=linearizable, internal=True))
         return ""
 
     async def _not_stopping(self) -> str:

@@ -17,14 +17,14 @@ class ApplyProgress:
     def __init__(
         self, applied_index: int, applied_term: int, state_machine: StateMachine, reader: ReadTransaction
     ) -> None:
-        self.submitted_index = self.applied_index = self.committed_index = applied_index
-        self.committed_revision = state_machine.current_revision(reader)
+        self.submitted_index = self.applied_index = self.flushed_index = applied_index
+        self.flushed_revision = state_machine.current_revision(reader)
         """Every read transaction that begins from now on sees at least this revision."""
-        self.applied_revision = self.committed_revision
+        self.applied_revision = self.flushed_revision
         self.awaited_revision = 0
         """Somebody waits until this revision is committed."""
-        self.revision_committed = trio.Event()
-        """Set, and replaced, when `committed_revision` has grown."""
+        self.revision_flushed = trio.Event()
+        """Set, and replaced, when `flushed_revision` has grown."""
         self.cluster_time_ms = state_machine.cluster_time_ms(reader)
         """That of the last entry that was applied."""
         self.compacted_revision = state_machine.compacted_revision(reader)
@@ -56,11 +56,11 @@ class ApplyProgress:
 
     def committed(self, index: int) -> None:
         """Entries up to `index` are in LMDB."""
-        self.committed_index = index
-        reached = self.committed_revision
+        self.flushed_index = index
+        reached = self.flushed_revision
         while self._uncommitted and self._uncommitted[0][0] <= index:
             _, reached = self._uncommitted.popleft()
-        if reached > self.committed_revision:
-            self.committed_revision = reached
-            committed, self.revision_committed = self.revision_committed, trio.Event()
+        if reached > self.flushed_revision:
+            self.flushed_revision = reached
+            committed, self.revision_flushed = self.revision_flushed, trio.Event()
             committed.set()

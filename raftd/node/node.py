@@ -30,7 +30,8 @@ from raftd.kv.schema.log_entry import DECIDED_FORMAT, PAYLOAD_FORMAT, USERS_FORM
 from raftd.node.apply_progress import ApplyProgress
 from raftd.node.clocks import ClusterClock, QuorumWatch, TurnClock
 from raftd.node.proposals import Proposals, Submission
-from raftd.node.reads import Read, Reads
+from raftd.node.read import Read
+from raftd.node.read_scheduler import ReadScheduler
 from raftd.node.writer_link import Report, StartWriter, WriterLink
 from raftd.shared.log import get_logger
 from raftd.store import (
@@ -87,7 +88,7 @@ class Node:
     _settled_term = 0
     """Term of the last no-op that was applied. Until it is applied, a leader knows neither the revision
     nor the leases."""
-    _commit_asked_index = 0
+    _flush_requested_index = 0
     """The last index up to which the tables were to be committed at once."""
     _nursery: trio.Nursery | None = None
     """None while no turns can be taken."""
@@ -128,17 +129,13 @@ class Node:
             self.policy = state_machine.policy(reader)
             """Users, roles and permissions, as far as this node has applied the log."""
         self._evaluator = Evaluator(state_machine.limits, LeaderCache(self._committed), self.policy)
-        self._evaluator.latest.committed(recovered.applied_index, self.tables.committed_revision)
+        self._evaluator.latest.committed(recovered.applied_index, self.tables.flushed_revision)
         self._clock = TurnClock(raft_config)
         self.quorum = QuorumWatch(raft_config)
         self._writer = WriterLink(start_writer, self._turn_now)
-        self.proposals = Proposals(self._evaluator, recovered.applied_index, self.tables.committed_revision)
-        self.reads = Reads(
-            store,
-            state_machine.current_revision,
-            self._clock.wake,
-            lambda read: self._writer.submit(WriteJob(read=read)),
-            self._turn_now,
+        self.proposals = Proposals(self._evaluator, recovered.applied_index, self.tables.flushed_revision)
+        self.reads = ReadScheduler(
+            store, self.tables, lambda read: self._writer.submit(WriteJob(read=read)), self._clock.wake
         )
         self._look_at_size()
 
@@ -213,7 +210,7 @@ class Node:
         else:
             self._clock.wake()
 
-    def await_commit(self, revision: int) -> None:
+    def await_flush(self, revision: int) -> None:
         """Have the tables committed as soon as they have this revision; `tables` tells when it is done."""
         self.tables.awaited_revision = max(self.tables.awaited_revision, revision)
         self._clock.wake()
@@ -243,7 +240,7 @@ class Node:
     @property
     def has_left_store(self) -> bool:
         """True if after `run` no thread of this node uses the store any more."""
-        return not self._writer.hangs and not self.reads.is_in_threads
+        return not self._writer.hangs and not self.reads.executors.uses_store
 
     @property
     def leads(self) -> bool:
@@ -373,29 +370,31 @@ class Node:
                 self._log.error("a command could not be decided beforehand", exception=mistake)
         if self.reads.pending:
             self.reads.expire()
-            self.reads.begin_round(self.raft, self.tables.submitted_index)
+            self.reads.begin_round(self.raft)
         while self.raft.has_ready():
             self._act_on(self.raft.ready(), nursery)
         self._take_table_reports()
-        self._commit_if_awaited()
+        if has_reads := self.reads.pending > 0:
+            self.reads.dispatch()
+        self._flush_if_awaited(has_reads and self.reads.wants_flush)
         writer.awaits_results = self._is_more_awaited()
         writer.awaits_log = self.raft.awaits_own_disk()
         self.raft.set_awaited(writer.awaits_results or bool(self.proposals))
         if writer.has_awaited_reports:
             self._clock.wake()
 
-    def _commit_if_awaited(self) -> None:
+    def _flush_if_awaited(self, is_wanted_by_reads: bool) -> None:
         """Have the tables committed at once if somebody waits for it, or if a compaction has ended: after the
         commit its space can be used, and the log be trimmed."""
         tables = self.tables
         is_awaited = (
-            (self.reads.pending > 0 and self.reads.release(tables.submitted_index, tables.committed_index))
-            or tables.awaited_revision > tables.committed_revision
+            is_wanted_by_reads
+            or tables.awaited_revision > tables.flushed_revision
             or self._evaluator.awaited_index > 0
-            or tables.compaction_ended_index > max(tables.committed_index, self._commit_asked_index)
+            or tables.compaction_ended_index > max(tables.flushed_index, self._flush_requested_index)
         )
-        if is_awaited and self._commit_asked_index < tables.submitted_index:
-            self._commit_asked_index = tables.submitted_index
+        if is_awaited and self._flush_requested_index < tables.submitted_index:
+            self._flush_requested_index = tables.submitted_index
             self._writer.submit(WriteJob(flush_now=True))
 
     def _is_more_awaited(self) -> bool:
@@ -450,7 +449,7 @@ class Node:
         else:
             assert not isinstance(report, Exception), "the link raises exceptions"
             self.tables.committed(report.applied_index)
-            self._evaluator.latest.committed(report.applied_index, self.tables.committed_revision)
+            self._evaluator.latest.committed(report.applied_index, self.tables.flushed_revision)
             self._look_at_size()
 
     def _look_at_size(self) -> None:

@@ -12,9 +12,9 @@ from raftd import config
 from raftd.kv import StateMachine
 from raftd.kv.requests.lessor import UNKNOWN_LEASE_TTL_S
 from raftd.kv.schema.tables import Reader
-from raftd.node.reads import Read
+from raftd.node.read import Budget, Cost, Read
 from raftd.services.keepalive_forwarding import KeepAliveForwarder
-from raftd.services.request_decoding import range_read, txn_read
+from raftd.services.reads import range_read, txn_read
 from raftd.services.response_header import Headers
 from raftd.services.unary import Unary
 from raftd.services.writes import Writes
@@ -60,7 +60,9 @@ class NodeBackend:
         machine = self._state_machine
         if isinstance(parsed, rpc_pb2.RangeRequest):
             parts = _number(call, RANGE_PARTS)
-            read = range_read(machine, parsed, call.user, parts, config.LARGE_RANGE_CALL_BYTES)
+            read = range_read(
+                machine, parsed, call.user, parts=parts, large_bytes=config.LARGE_RANGE_CALL_BYTES
+            )
         else:
             read = await off_trio_if_large(
                 (request,), txn_read, machine, parsed, call.user, self._unary.limits
@@ -72,10 +74,10 @@ class NodeBackend:
     async def renew(self, leases: list[int], call: Call) -> list[rpc_pb2.LeaseKeepAliveResponse]:
         if not self._unary.is_unrestricted(call.user):
 
-            def check(reader: Reader) -> bytes:
+            def check(reader: Reader, budget: Budget) -> bytes:
                 return b"%d" % self._state_machine.check_keep_alives(reader, leases, call.user)
 
-            read = Read(check, run_early=check, internal=True)
+            read = Read(check, needs_flush=False, internal=True)
             leases = leases[: int(await self._unary.answered(read, call.deadline))]
         # The revision is taken first: a lease that was alive at a revision must not be reported alive at a
         # later one.
@@ -96,10 +98,10 @@ class NodeBackend:
     ) -> rpc_pb2.LeaseTimeToLiveResponse:
         self._unary.check_leader_wanted(call)
         read = Read(
-            lambda transaction: self._state_machine.lease_time_to_live(
+            lambda transaction, _: self._state_machine.lease_time_to_live(
                 transaction, request, call.user
             ).SerializeToString(),
-            scan=request.keys,
+            cost=Cost.SCAN if request.keys else Cost.POINT,
         )
         found = parse(rpc_pb2.LeaseTimeToLiveResponse, await self._unary.read(read, call.deadline))
         if found.TTL == UNKNOWN_LEASE_TTL_S:
@@ -115,8 +117,10 @@ class NodeBackend:
     async def leases(self, request: bytes, call: Call) -> bytes:
         self._unary.check_leader_wanted(call)
         read = Read(
-            lambda transaction: self._state_machine.lease_leases(transaction, call.user).SerializeToString(),
-            scan=True,
+            lambda transaction, _: self._state_machine.lease_leases(
+                transaction, call.user
+            ).SerializeToString(),
+            cost=Cost.SCAN,
         )
         return await self._unary.read(read, call.deadline)
 

@@ -2,32 +2,24 @@
 and the session stream use the same functions.
 """
 
-import math
 import random
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
-from raftd import config
-from raftd.kv import StateMachine
 from raftd.kv.evaluate.parser import parse_single_key_write
 from raftd.kv.limits import ADMITTED, Limits
-from raftd.kv.requests.ranges import is_by_key
 from raftd.kv.requests.validation import (
     check_delete_range,
     check_lease_grant,
     check_put,
-    check_range,
     check_size,
     check_txn,
 )
 from raftd.kv.schema.log_entry import Command, Group
-from raftd.kv.schema.tables import Reader
-from raftd.node.reads import Read
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.etcd.transactions import has_put, is_read_only, is_serializable
+from raftd.shared.etcd.transactions import has_put
 from raftd.shared.frontend.parsing import parse
-from raftd.shared.http2.chunks import Chunks, Serialized, joined
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.session_stream.fast_codec import plain_get, plain_put
 from raftd.shared.session_stream.messages import Batch, Kind, Outcome, Result
@@ -164,86 +156,3 @@ def completed(kind: int, serialized: bytes) -> bytes:
             request.ID = random.randrange(1, 1 << 63)
             return request.SerializeToString()
     return serialized
-
-
-def read_of(state_machine: StateMachine, serialized: bytes, is_txn: bool, user: str) -> Read[Serialized]:
-    """Return the read that answers a request on a session stream. Raises Status."""
-    if is_txn:
-        return txn_read(state_machine, parse(rpc_pb2.TxnRequest, serialized), user)
-    return range_read(state_machine, parse(rpc_pb2.RangeRequest, serialized), user)
-
-
-def range_read(
-    state_machine: StateMachine,
-    request: rpc_pb2.RangeRequest,
-    user: str,
-    parts: int = 1,
-    large_bytes: int = config.LARGE_REPLY_BYTES,
-) -> Read[Serialized]:
-    """Return the read that answers a user's RangeRequest; the caller sets `done` and `deadline`. Instead of a
-    reply of more than `large_bytes` it gives the borders of so many `parts`, if the range can be divided.
-    Raises Status."""
-    check_range(request)
-    linearizable = not request.serializable
-    if not request.range_end:
-
-        def get(reader: Reader) -> bytes:
-            return b"".join(state_machine.range(reader, request, user=user))
-
-        return Read(get, linearizable=linearizable, run_early=get if request.revision <= 0 else None)
-    read = _scan(
-        lambda reader, likely: state_machine.range(reader, request, likely, user),
-        lambda reader: state_machine.small_range(reader, request, user),
-        linearizable,
-        large_bytes,
-    )
-    read.is_page = 0 < request.limit <= config.PAGE_KEYS and request.revision <= 0 and is_by_key(request)
-    if read.is_page:
-        read.cost_keys = max(request.limit, config.PAGE_COST_KEYS)
-    if parts > 1 and (run_whole := read.run_large) is not None:
-        read.run_large = lambda reader: (
-            state_machine.borders(reader, request, parts, user) or run_whole(reader)
-        )
-    return read
-
-
-def txn_read(
-    state_machine: StateMachine, request: rpc_pb2.TxnRequest, user: str, limits: Limits = ADMITTED
-) -> Read[Serialized]:
-    """Return the read that answers a user's TxnRequest that changes nothing. Raises Status."""
-    if not is_read_only(request):
-        raise Status(errors.INVALID_ARGUMENT, "a transaction that writes is not a read")
-    check_txn(request, limits)
-    linearizable = not is_serializable(request)
-    return _scan(
-        lambda reader, likely: state_machine.read_txn(reader, request, likely, user),
-        lambda reader: state_machine.small_read_txn(reader, request, user),
-        linearizable,
-        config.LARGE_REPLY_BYTES,
-    )
-
-
-def _scan(
-    answer: Callable[[Reader, float], list[bytes]],
-    small_answer: Callable[[Reader], list[bytes] | None],
-    linearizable: bool,
-    large_bytes: int,
-) -> Read[Serialized]:
-    """Return a read whose reply may have more than `large_bytes`. `answer` gets the bytes above which it is
-    to refuse one that it expects; `small_answer` is for `Read.run_early`."""
-
-    def run_early(reader: Reader) -> Serialized | None:
-        parts = small_answer(reader)
-        return None if parts is None else b"".join(parts)
-
-    def run(reader: Reader) -> Serialized:
-        return joined(answer(reader, large_bytes))
-
-    return Read(
-        run,
-        linearizable=linearizable,
-        scan=True,
-        run_early=run_early,
-        run_applied=run,
-        run_large=lambda reader: Chunks(answer(reader, math.inf)),
-    )

@@ -14,16 +14,17 @@ import trio
 from raftd import config
 from raftd.kv import StateMachine
 from raftd.kv.schema.log_entry import Group, GroupResults, Written
+from raftd.kv.schema.tables import Reader
 from raftd.node.membership import Membership
 from raftd.node.node import Node
 from raftd.node.proposals import Refusal, Submission, in_entries, refusal_status
-from raftd.node.reads import Read
+from raftd.node.read import Budget, Read
+from raftd.services.reads import range_read, txn_read
 from raftd.services.request_decoding import (
     Get,
     ReadGroup,
     check_batch,
     plain_gets,
-    read_of,
     without_changes,
     without_new_data,
 )
@@ -31,11 +32,11 @@ from raftd.services.response_header import Headers
 from raftd.services.writes import Writes
 from raftd.shared import limits
 from raftd.shared.errors import OK, PERMISSION_DENIED_ERROR, Status
-from raftd.shared.frontend.parsing import off_trio_if_large
+from raftd.shared.frontend.parsing import off_trio_if_large, parse
 from raftd.shared.frontend.session_stream import SessionFrontend
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.limits import SMALL_REPLIES
-from raftd.shared.pb import session_pb2
+from raftd.shared.pb import rpc_pb2, session_pb2
 from raftd.shared.session_stream.messages import (
     Batch,
     Kind,
@@ -176,10 +177,16 @@ class SessionStream(SessionFrontend):
 
     def _checked_reads(self, requests: Sequence[ReadRequest]) -> list[Read[Serialized] | Status]:
         """Return the read for each request, or why it is refused. Any thread may call this."""
+        machine, refuses_large = self._service.state_machine, self._wants_small_replies
         checked: list[Read[Serialized] | Status] = []
         for request in requests:
             try:
-                checked.append(read_of(self._service.state_machine, request.request, request.txn, self._user))
+                if request.txn:
+                    txn = parse(rpc_pb2.TxnRequest, request.request)
+                    checked.append(txn_read(machine, txn, self._user, refuses_large=refuses_large))
+                else:
+                    asked = parse(rpc_pb2.RangeRequest, request.request)
+                    checked.append(range_read(machine, asked, self._user, refuses_large=refuses_large))
             except Status as refused:
                 checked.append(refused)
         return checked
@@ -196,11 +203,9 @@ class SessionStream(SessionFrontend):
                 self._replies.add_read_results([ReadResult(read_id, read.code, read.text)])
                 self._schedule()
                 continue
-            if self._wants_small_replies:
-                read.run_large = None
             read.deadline = self._deadline(remaining_ms)
             read.min_revision = min_revision
-            read.has_room = self._has_room_for_reads
+            read.has_capacity = self._has_room_for_reads
             read.client = self, client
             read.done = partial(self._finish_read, read_id, read)
             reads.append(read)
@@ -214,19 +219,21 @@ class SessionStream(SessionFrontend):
         for (is_serializable, min_revision, client), its_gets in gets.items():
             for first in range(0, len(its_gets), config.GETS_TOGETHER):
                 ids, keys, remaining_ms = zip(*its_gets[first : first + config.GETS_TOGETHER], strict=True)
-                run = partial(self._service.state_machine.get_all, keys=keys, user=self._user)
                 read = Read(
-                    run,
+                    partial(self._get_all, keys),
                     count=len(keys),
                     linearizable=not is_serializable,
-                    run_early=run,
-                    has_room=self._has_room_for_reads,
+                    needs_flush=False,
+                    has_capacity=self._has_room_for_reads,
                     client=(self, client),
                     min_revision=min_revision,
                     deadline=self._deadline(max(remaining_ms) if all(remaining_ms) else 0),
                 )
                 read.done = partial(self._finish_reads, ids, read)
                 yield read
+
+    def _get_all(self, keys: Sequence[bytes], reader: Reader, budget: Budget) -> list[bytes]:
+        return self._service.state_machine.get_all(reader, keys, self._user)
 
     def _deadline(self, remaining_ms: int) -> float:
         caller_s = remaining_ms / 1000 if remaining_ms else math.inf
@@ -325,7 +332,7 @@ class SessionStream(SessionFrontend):
     def _make_room(self) -> None:
         if self._holds_reads and self._replies.room_bytes >= 0:
             self._holds_reads = False
-            self._node.reads.go_on()
+            self._node.reads.resume()
         super()._make_room()
 
     async def _watch_leadership(self) -> None:

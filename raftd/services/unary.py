@@ -9,7 +9,7 @@ import trio
 from raftd.kv.auth.policy import Access
 from raftd.kv.limits import Limits
 from raftd.node.node import Node
-from raftd.node.reads import R, Read, answered
+from raftd.node.read import R, Read, run_read
 from raftd.services.request_decoding import check_command, completed
 from raftd.services.response_header import Headers
 from raftd.services.writes import Writes
@@ -79,7 +79,7 @@ class Unary:
         if not read.linearizable:
             read.min_revision = max(read.min_revision, self._written_revision)
         read.deadline = self._writes.deadline(deadline)
-        return await answered(self._node.read, read)
+        return await run_read(self._node.read, read)
 
     def is_unrestricted(self, user: str) -> bool:
         """True if a user may do everything, as far as this node knows."""

@@ -10,7 +10,7 @@ from raftd.kv.auth.policy import Access
 from raftd.kv.schema.metadata import State
 from raftd.kv.schema.tables import Reader
 from raftd.node.node import Node
-from raftd.node.reads import Read, answered
+from raftd.node.read import Budget, Read, read_nothing, run_read
 from raftd.services.response_header import Headers
 from raftd.shared import errors, limits
 from raftd.shared.errors import Status
@@ -77,7 +77,7 @@ class Watch:
         """
         deadline = trio.current_time() + config.WATCH_PRESENT_TIMEOUT_S
         try:
-            await answered(self.node.read, Read(lambda _: b"", internal=True, deadline=deadline))
+            await run_read(self.node.read, Read(read_nothing, internal=True, deadline=deadline))
         except Status as failed:
             if (failed.code, failed.text) == errors.TOO_MANY_REQUESTS:
                 raise
@@ -91,13 +91,15 @@ class Watch:
         It may be applied and not committed here: nothing is read that a client sees.
         """
 
-        def read(reader: Reader) -> bytes:
+        def read(reader: Reader, budget: Budget) -> bytes:
             return b"%d" % State.load(reader).revision
 
         deadline = trio.current_time() + config.WATCH_PRESENT_TIMEOUT_S
         try:
             return int(
-                await answered(self.node.read, Read(read, run_early=read, internal=True, deadline=deadline))
+                await run_read(
+                    self.node.read, Read(read, needs_flush=False, internal=True, deadline=deadline)
+                )
             )
         except Status:
             return 0

@@ -7,14 +7,14 @@ import trio
 from raftd import config
 from raftd.kv import TABLES
 from raftd.node.node import Node
-from raftd.node.reads import Read, answered
+from raftd.node.read import Read, read_nothing, run_read
 from raftd.peers.links import PeerLinks
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.log import get_logger
 from raftd.snapshots.compact_copy import copy_into
 from raftd.snapshots.fetcher import SnapshotFetcher
-from raftd.store import ReadTransaction, Store
+from raftd.store import Store
 from raftd.store.files.directory import SNAPSHOT_PART_FILE
 from raftd.store.snapshot import stage_snapshot
 
@@ -72,12 +72,14 @@ class Defragmenter:
         tables = self._node.tables
         with trio.move_on_after(config.COMPACTED_TIMEOUT_S):
             # This member may be behind the one that has answered the compaction.
-            await answered(self._node.read, Read(_nothing, internal=True))
+            await run_read(self._node.read, Read(read_nothing, internal=True))
             # An event would cost every entry that is applied something, for a rare call.
             while tables.compaction_pending:  # noqa: ASYNC110
                 await trio.sleep(config.COMPACTED_POLL_S)
-            read = Read(_nothing, linearizable=False, min_applied_index=tables.applied_index, internal=True)
-            await answered(self._node.read, read)
+            read = Read(
+                read_nothing, linearizable=False, min_applied_index=tables.applied_index, internal=True
+            )
+            await run_read(self._node.read, read)
 
     async def _until_others_are_well(self) -> None:
         """Wait until all other members have been connected for longer than a restart takes to begin: whoever
@@ -103,7 +105,3 @@ class Defragmenter:
         check = partial(stage_snapshot, store.directory, TABLES, store.identity.member_id)
         check(copy.last_index, term, copy.crc)
         return copy.last_index
-
-
-def _nothing(reader: ReadTransaction) -> bytes:
-    return b""

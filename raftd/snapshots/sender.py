@@ -12,14 +12,14 @@ from google.protobuf.message import Message
 from raftd import config
 from raftd.core.progress import ProgressState
 from raftd.node.node import Node
-from raftd.node.reads import Read, answered
+from raftd.node.read import Read, read_nothing, run_read
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
 from raftd.shared.transport.call import Call
 from raftd.snapshots.compact_copy import Copy, make_copy
-from raftd.store import ReadTransaction, Store
+from raftd.store import Store
 
 log = get_logger()
 
@@ -111,8 +111,8 @@ class CopySender:
 
     async def _offer(self) -> _Offered:
         # This read ends when the tables on disk have everything that is applied by now.
-        read = Read(_nothing, linearizable=False, min_applied_index=self._node.tables.applied_index)
-        await answered(self._node.read, read)
+        read = Read(read_nothing, linearizable=False, min_applied_index=self._node.tables.applied_index)
+        await run_read(self._node.read, read)
         trimming = self._store.trimming
         with trimming.pinned_unless_failed(self, trimming.flushed_index):
             copy = await trio.to_thread.run_sync(make_copy, self._store)
@@ -139,7 +139,3 @@ async def _delete(copy: Copy) -> None:
     """Give its disk space back, which blocks for a while if it is large."""
     with trio.CancelScope(shield=True):
         await trio.to_thread.run_sync(copy.file.close)
-
-
-def _nothing(reader: ReadTransaction) -> bytes:
-    return b""

@@ -112,7 +112,7 @@ class Member:
         self._daemon.hurried = True
         self._daemon.shutdown_requested.set()
         if self._node is not None:
-            for connection in self._node.reads.unsent.connections:
+            for connection in self._node.reads.send_buffers.connections:
                 connection.close()
 
     def advance_clock(self, seconds: float) -> None:

@@ -44,7 +44,7 @@ class WatchedNode(Protocol):
     @property
     def revision(self) -> int: ...
 
-    def await_commit(self, revision: int) -> None: ...
+    def await_flush(self, revision: int) -> None: ...
 
 
 class Publisher:
@@ -130,7 +130,7 @@ class Publisher:
             self._recent.clear()
             return
         self._recent.append(batch)
-        while self._recent and self._recent[0].last <= self._node.tables.committed_revision:
+        while self._recent and self._recent[0].last <= self._node.tables.flushed_revision:
             self._recent.popleft()
 
     async def _catch_up(self) -> None:
@@ -181,9 +181,9 @@ class Publisher:
         """Return events from the tables, from `first` on, up to `last` or as far as they are committed. Those
         that are not wanted may be left out."""
         tables = self._node.tables
-        while (committed := tables.committed_revision) < first:
-            changed = tables.revision_committed
-            self._node.await_commit(first)
+        while (committed := tables.flushed_revision) < first:
+            changed = tables.revision_flushed
+            self._node.await_flush(first)
             await changed.wait()
 
         def read() -> Batch:

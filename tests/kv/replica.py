@@ -24,7 +24,7 @@ from raftd.kv.schema.log_entry import (
     encode_payload,
 )
 from raftd.kv.schema.tables import Reader
-from raftd.shared.errors import TOO_MUCH_TO_READ, Status
+from raftd.shared.errors import REPLY_TOO_LARGE, TOO_MUCH_TO_READ, Status
 from raftd.shared.etcd.transactions import is_read_only
 from raftd.shared.pb import kv_pb2, rpc_pb2
 from tests.support.memory_transaction import MemoryTransaction
@@ -59,6 +59,15 @@ class Replica:
     def step_compaction(self) -> None:
         """The commands that a leader proposes while they are due."""
         self.apply((Kind.COMPACT_STEP, 0, 0, b""))
+
+    def inline(self, read, request):
+        """Return the reply of a read on the event loop, or None if it is too costly for that."""
+        try:
+            return read(self.transaction, request, inline=True)
+        except Status as refused:
+            if (refused.code, refused.text) != REPLY_TOO_LARGE:
+                raise
+            return None
 
     def tables(self) -> dict[str, dict[bytes, Any]]:
         return self.transaction.snapshot()
@@ -102,7 +111,7 @@ class Replica:
     def _range(self, request: rpc_pb2.RangeRequest) -> rpc_pb2.RangeResponse:
         """Read, and also as the thread that applies entries would: both must say the same."""
         reply = b"".join(self.machine.range(self.transaction, request))
-        small = self.machine.small_range(self.transaction, request)
+        small = self.inline(self.machine.range, request)
         assert small is None or b"".join(small) == reply
         return rpc_pb2.RangeResponse.FromString(reply)
 
@@ -110,7 +119,7 @@ class Replica:
         """Read, and also executed as a command: both must say the same and change nothing."""
         try:
             reply = b"".join(self.machine.read_txn(self.transaction, request))
-            small = self.machine.small_read_txn(self.transaction, request)
+            small = self.inline(self.machine.read_txn, request)
             assert small is None or b"".join(small) == reply
             answer: rpc_pb2.TxnResponse | Status = rpc_pb2.TxnResponse.FromString(reply)
             assert answer.SerializeToString() == reply, "not as protobuf writes it"

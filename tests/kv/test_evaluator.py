@@ -92,7 +92,7 @@ class Leader:
         self.proposals = Proposals(self.decisions, 1, 1)
         self.log = Log(self.random)
         self.time_ms = 0
-        self.committed_index = self.applied_index = 1
+        self.flushed_index = self.applied_index = 1
         self.groups: dict[int, list[Group]] = {}
         """Those of each entry that is not applied, in order."""
         self.next_number: dict[int, int] = {}
@@ -206,9 +206,9 @@ class Leader:
             self.executed += len(proposed.executed)
 
     def commit(self) -> None:
-        if self.committed_index <= len(self.log.entries):
-            self.proposals.committed(self.log.entries[self.committed_index - 1])
-            self.committed_index += 1
+        if self.flushed_index <= len(self.log.entries):
+            self.proposals.committed(self.log.entries[self.flushed_index - 1])
+            self.flushed_index += 1
 
     def append(self, kind: EntryKind) -> None:
         """Append an entry without commands: a change of the members, or the no-op of a new term."""
@@ -221,7 +221,7 @@ class Leader:
 
     def apply(self) -> None:
         """Apply the next entry, and execute its commands beside it."""
-        if self.applied_index == self.committed_index:
+        if self.applied_index == self.flushed_index:
             return
         entry = self.log.entries[self.applied_index - 1]
         self.applied_index += 1

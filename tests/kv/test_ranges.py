@@ -3,7 +3,7 @@
 import pytest
 
 from raftd.kv.limits import Limits
-from raftd.kv.requests.inline_reads import SMALL_RANGE_KEYS, SMALL_REPLY_BYTES
+from raftd.kv.requests.inline_reads import INLINE_RANGE_KEYS, INLINE_REPLY_BYTES
 from raftd.shared.errors import REPLY_TOO_LARGE, Status
 from raftd.shared.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse
 from tests.kv.replica import Replica
@@ -54,12 +54,12 @@ def test_what_a_range_names(replica: Replica, key: bytes, range_end: bytes, expe
 
 def test_only_small_ranges_are_read_while_others_wait() -> None:
     store = Replica()
-    for number in range(SMALL_RANGE_KEYS + 1):
+    for number in range(INLINE_RANGE_KEYS + 1):
         store.call(PutRequest(key=b"%04d" % number))
-    store.call(PutRequest(key=b"large", value=bytes(SMALL_REPLY_BYTES)))
+    store.call(PutRequest(key=b"large", value=bytes(INLINE_REPLY_BYTES)))
 
     def is_read(**fields: object) -> bool:
-        return store.machine.small_range(store.transaction, RangeRequest(**fields)) is not None
+        return store.inline(store.machine.range, RangeRequest(**fields)) is not None
 
     assert is_read(key=b"0001", range_end=b"1")
     assert not is_read(key=b"0000", range_end=b"2")

@@ -1,120 +1,73 @@
-"""`Reads` between stand-ins for Raft and the store, which a test moves by hand. The threads are real, the
-clock is not."""
+"""A `ReadScheduler` between fakes of Raft and the store, which a test drives by hand. The threads are real,
+the clock is not."""
 
-from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
-from typing import Any, cast
+from types import SimpleNamespace
 
 import trio
 
-from raftd.core.raft import Raft
 from raftd.core.ready import ReadState
-from raftd.node.reads import Read, Reads
-from raftd.shared.errors import Status
-from raftd.store import ReadTransaction, Store, WriteTransaction
+from raftd.node.read import Read, read_nothing
+from raftd.node.read_scheduler import ReadScheduler
 
 
-class Data:
-    """A store with nothing in it but how far it is."""
+class FakeTables:
+    """Stands in for the store, and for its transactions and views."""
 
-    def __init__(self) -> None:
-        self.revision = 1
+    def __init__(self):
         self.opened = 0
-        self.applied_index = 0
         self.keys = 0
-        self.views = 0
-        """Those that are not closed."""
+        self.open_views = 0
 
-    def count(self, table: str) -> int:
+    def count(self, table):
         return self.keys
 
-    def view(self) -> "Data":
-        self.views += 1
+    def view(self):
+        self.open_views += 1
         return self
 
-    def close(self) -> None:
-        self.views -= 1
+    def close(self):
+        self.open_views -= 1
 
     @contextmanager
-    def read(self) -> Iterator["Data"]:
+    def read(self):
         self.opened += 1
         yield self
 
 
-class Leadership:
-    """As much of Raft as `Reads` asks: begins a round, whose end is for the test to say."""
-
-    def __init__(self) -> None:
-        self.leader: int | None = 1
-        self.voters = {1, 2, 3}
-        self.rounds: list[int] = []
-
-    def read_index(self, token: int) -> None:
-        self.rounds.append(token)
-
-
-class Desk:
-    def __init__(self) -> None:
-        self.data = Data()
-        self.applied = Data()
-        """What the thread that applies entries sees."""
-        self.raft = Leadership()
-        self.wakes = 0
-        self.woken = trio.Event()
-        self.reads = Reads(
-            cast(Store, self.data),
-            lambda reader: cast(Data, reader).revision,
-            self._count_wake,
-            self._read_applied,
-            self._count_turn,
+class Harness:
+    def __init__(self):
+        self.data = FakeTables()
+        """The flushed state."""
+        self.applied = FakeTables()
+        """The state that the apply thread sees."""
+        self.apply_thread_jobs = 0
+        self.rounds = []
+        self.raft = SimpleNamespace(leader=1, read_index=self.rounds.append)
+        self.tables = SimpleNamespace(
+            submitted_index=0, flushed_index=0, applied_revision=1, flushed_revision=1
         )
-        self.is_applying = False
-        """True while the thread that applies entries has other work: its reads wait for `finish_applying`."""
-        self._waiting: list[Callable[[WriteTransaction], None]] = []
-        self.turns = 0
-        self.answers: dict[str, bytes | Status] = {}
+        self.reads = ReadScheduler(self.data, self.tables, self._on_apply_thread, lambda: None)
+        self.answers = {}
         self.answered = trio.Event()
 
-    def _count_wake(self) -> None:
-        self.wakes += 1
-        woken, self.woken = self.woken, trio.Event()
-        woken.set()
+    def _on_apply_thread(self, function):
+        self.apply_thread_jobs += 1
+        function(self.applied)
 
-    def _count_turn(self) -> None:
-        self.turns += 1
+    def advance(self, submitted_index, flushed_index, **revisions):
+        """Set the progress of the tables, and return True if the reads want a flush."""
+        vars(self.tables).update(submitted_index=submitted_index, flushed_index=flushed_index, **revisions)
+        self.reads.dispatch()
+        return self.reads.wants_flush
 
-    def _read_applied(self, read: Callable[[WriteTransaction], None]) -> None:
-        self._waiting.append(read)
-        if not self.is_applying:
-            self.finish_applying()
-
-    def finish_applying(self) -> None:
-        self.is_applying = False
-        while self._waiting:
-            self._waiting.pop(0)(cast(WriteTransaction, self.applied))
-
-    async def put_off(self, times: int) -> None:
-        """Until so many reads have found the state behind and wait."""
-        while self.wakes < times:
-            await self.woken.wait()
-
-    def ask(
-        self,
-        name: str,
-        run: Callable[[ReadTransaction], bytes] = lambda _: b"",
-        **options: Any,
-    ) -> Read[bytes]:
+    def ask(self, name, run=read_nothing, **options):
         read = self.read(name, run, **options)
         self.reads.add([read])
         return read
 
-    def read(
-        self,
-        name: str,
-        run: Callable[[ReadTransaction], bytes] = lambda _: b"",
-        **options: Any,
-    ) -> Read[bytes]:
-        def done(answer: bytes | Status) -> None:
+    def read(self, name, run=read_nothing, **options):
+        def done(answer):
             assert name not in self.answers, f"{name} is answered twice"
             self.answers[name] = answer
             answered, self.answered = self.answered, trio.Event()
@@ -122,32 +75,32 @@ class Desk:
 
         return Read(run, done, **options)
 
-    def begin_round(self, applying_index: int = 0) -> int | None:
-        """The token of the round that begins now, if one does."""
-        before = len(self.raft.rounds)
-        self.reads.begin_round(cast(Raft, self.raft), applying_index)
-        begun = self.raft.rounds[before:]
+    def begin_round(self):
+        """Return the token of the round that begins now, if one does."""
+        before = len(self.rounds)
+        self.reads.begin_round(self.raft)
+        begun = self.rounds[before:]
         assert len(begun) <= 1
         return begun[0] if begun else None
 
-    def end_round(self, token: int, index: int | None) -> None:
+    def end_round(self, token, index):
         self.reads.round_ended(ReadState(token, index))
 
-    def confirm(self, index: int) -> None:
+    def confirm(self, index):
         """Begin a round and end it at this index."""
         token = self.begin_round()
         assert token is not None
         self.end_round(token, index)
 
-    async def all_answered(self, *names: str) -> None:
+    async def all_answered(self, *names):
         while not set(names) <= set(self.answers):
             await self.answered.wait()
         assert set(self.answers) == set(names)
 
 
 @asynccontextmanager
-async def desk() -> AsyncIterator[Desk]:
-    made = Desk()
+async def harness():
+    made = Harness()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(made.reads.run)
         yield made

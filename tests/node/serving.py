@@ -17,7 +17,7 @@ from proxyd.options import ProxyConfiguration
 from raftd.core.messages import Envelope
 from raftd.lifecycle import startup
 from raftd.node.node import Node
-from raftd.node.reads import Read, answered
+from raftd.node.read import Cost, Read, read_nothing, run_read
 from raftd.options import NodeConfiguration
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.process.daemon import Daemon
@@ -97,7 +97,7 @@ class Member:
 
     async def commit_tables(self) -> None:
         """Return when all that is applied is on this member's disk."""
-        await answered(self.node.read, Read(lambda _: b"", scan=True))
+        await run_read(self.node.read, Read(read_nothing, cost=Cost.SCAN))
 
     async def stop(self) -> None:
         """As SIGTERM does."""

@@ -119,13 +119,13 @@ async def test_space_is_there_again_soon(tmp_path: Path, autojump_clock: MockClo
             nodes.start_soon(Compactor(node, None).run)
         await write(nodes, puts)
         leader = await nodes.leader()
-        assert leader.tables.committed_index < leader.tables.applied_index
+        assert leader.tables.flushed_index < leader.tables.applied_index
         compaction = rpc_pb2.CompactionRequest(revision=leader.revision)
         assert not isinstance(await submit(leader, Kind.COMPACT, compaction.SerializeToString()), Refusal)
         await nodes.until(lambda: all(node.tables.compacted_revision > 0 for node in nodes.all))
         await nodes.until(lambda: not any(node.tables.compaction_pending for node in nodes.all))
         end = leader.tables.applied_index
-        await nodes.until(lambda: all(node.tables.committed_index >= end for node in nodes.all))
+        await nodes.until(lambda: all(node.tables.flushed_index >= end for node in nodes.all))
 
 
 class BusyNode:

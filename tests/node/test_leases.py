@@ -15,7 +15,7 @@ from raftd.duties.leases import Leases
 from raftd.kv.schema.log_entry import Applied, Result
 from raftd.node.node import Node
 from raftd.node.proposals import Refusal
-from raftd.node.reads import Read, answered
+from raftd.node.read import Read, run_read
 from raftd.shared import errors
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.session_stream.messages import Kind
@@ -67,17 +67,17 @@ class Cluster:
     async def granted_ids(self) -> list[int]:
         leader = await self.nodes.leader()
         read = Read(
-            lambda transaction: leader.state_machine.lease_leases(transaction).SerializeToString(),
+            lambda transaction, _: leader.state_machine.lease_leases(transaction).SerializeToString(),
             deadline=math.inf,
         )
-        found = rpc_pb2.LeaseLeasesResponse.FromString(await answered(leader.read, read))
+        found = rpc_pb2.LeaseLeasesResponse.FromString(await run_read(leader.read, read))
         return [lease.ID for lease in found.leases]
 
     async def value_is_there(self, key: bytes) -> bool:
         leader = await self.nodes.leader()
         request = rpc_pb2.RangeRequest(key=key)
-        read = Read(lambda reader: b"".join(leader.state_machine.range(reader, request)))
-        return rpc_pb2.RangeResponse.FromString(await answered(leader.read, read)).count == 1
+        read = Read(lambda reader, _: b"".join(leader.state_machine.range(reader, request)))
+        return rpc_pb2.RangeResponse.FromString(await run_read(leader.read, read)).count == 1
 
     async def lose_leader(self) -> Node:
         old = await self.nodes.leader()
@@ -190,9 +190,9 @@ async def test_the_time_that_a_new_leader_takes_to_read_the_leases_does_not_coun
 
     async def answered_late(*arguments):
         await may_read.wait()
-        return await answered(*arguments)
+        return await run_read(*arguments)
 
-    with mock.patch("raftd.duties.leases.answered", answered_late):
+    with mock.patch("raftd.duties.leases.run_read", answered_late):
         async with cluster_of(tmp_path) as cluster:
             await cluster.grant(1)
             await trio.sleep(TTL_S)

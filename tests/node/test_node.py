@@ -12,7 +12,7 @@ from trio.testing import MockClock
 from raftd.kv.schema.log_entry import Command, Group, GroupResults, Kind, Written
 from raftd.node.node import Node
 from raftd.node.proposals import Refusal, Submission
-from raftd.node.reads import Read, answered
+from raftd.node.read import Read, read_nothing, run_read
 from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2, session_pb2
 from tests.node.harness import LazyWriter, running_nodes, submit
@@ -34,7 +34,7 @@ async def read(node: Node, key: bytes, *, linearizable: bool = True) -> bytes | 
     request = rpc_pb2.RangeRequest(key=key)
     node.read(
         Read(
-            lambda reader: b"".join(node.state_machine.range(reader, request)),
+            lambda reader, _: b"".join(node.state_machine.range(reader, request)),
             done,
             linearizable=linearizable,
         )
@@ -172,8 +172,8 @@ async def test_an_idle_node_sleeps(
     async with running_nodes(tmp_path) as nodes:
         leader = await nodes.leader()
         await submit(leader, Kind.PUT, put(b"k", b"v"))
-        read = Read(lambda _: b"", deadline=trio.current_time() + 1)
-        assert await answered(leader.read, read) == b""
+        read = Read(read_nothing, deadline=trio.current_time() + 1)
+        assert await run_read(leader.read, read) == b""
         before = turns
         await trio.sleep(10)
         heartbeats = 10 * 1000 // (10 * 5)
@@ -220,8 +220,8 @@ async def test_a_lone_survivor_serves_serializable_reads(tmp_path: Path) -> None
         leader = await nodes.leader()
         await submit(leader, Kind.PUT, put(b"k", b"v"))
         survivor = next(node for node in nodes.all if node is not leader)
-        survivor.await_commit(leader.tables.applied_revision)
-        await nodes.until(lambda: survivor.tables.committed_index == leader.tables.applied_index)
+        survivor.await_flush(leader.tables.applied_revision)
+        await nodes.until(lambda: survivor.tables.flushed_index == leader.tables.applied_index)
         for node in nodes.all:
             if node is not survivor:
                 nodes.network.isolate(node.raft.node_id)

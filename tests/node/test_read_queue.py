@@ -10,24 +10,23 @@ import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from raftd import config
-from raftd.node.reads import Read
+from raftd.node.read import Cost, Read, read_nothing
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.store import ReadTransaction
-from tests.node.read_harness import desk
+from tests.node.read_harness import harness
 
 
 async def test_a_slow_scan_does_not_delay_points(mock_clock: MockClock) -> None:
     release = threading.Event()
 
-    def hold(_: ReadTransaction) -> bytes:
+    def hold(*_) -> bytes:
         assert release.wait(60)
         return b""
 
-    async with desk() as it:
+    async with harness() as it:
         for number in range(config.MAX_CONCURRENT_SCANS):
-            it.ask(f"scan {number}", hold, scan=True, linearizable=False)
-        it.ask("one scan more", scan=True, linearizable=False)
+            it.ask(f"scan {number}", hold, cost=Cost.SCAN, linearizable=False)
+        it.ask("one scan more", cost=Cost.SCAN, linearizable=False)
         it.ask("point", linearizable=False)
         await it.all_answered("point")
         release.set()
@@ -37,16 +36,16 @@ async def test_a_slow_scan_does_not_delay_points(mock_clock: MockClock) -> None:
 
 async def test_scans_run_beside_each_other_time_and_again(mock_clock: MockClock) -> None:
     """As many as may, also after quiet: a task that sleeps through its wake-up would be lost for good."""
-    async with desk() as it:
+    async with harness() as it:
         for turn in range(3):
             meeting = threading.Barrier(config.MAX_CONCURRENT_SCANS)
 
-            def meet(_: ReadTransaction, meeting: threading.Barrier = meeting) -> bytes:
+            def meet(*_, meeting: threading.Barrier = meeting) -> bytes:
                 meeting.wait(60)
                 return b""
 
             for number in range(config.MAX_CONCURRENT_SCANS):
-                it.ask(f"{turn} {number}", meet, scan=True, linearizable=False)
+                it.ask(f"{turn} {number}", meet, cost=Cost.SCAN, linearizable=False)
                 await wait_all_tasks_blocked()
             names = [f"{a} {b}" for a in range(turn + 1) for b in range(config.MAX_CONCURRENT_SCANS)]
             await it.all_answered(*names)
@@ -54,9 +53,9 @@ async def test_scans_run_beside_each_other_time_and_again(mock_clock: MockClock)
 
 async def test_a_batch_is_bounded_in_bytes(mock_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(config, "MAX_READ_BATCH_BYTES", 10)
-    async with desk() as it:
+    async with harness() as it:
         for number in range(6):
-            it.ask(f"{number}", lambda _: bytes(6), linearizable=False)
+            it.ask(f"{number}", lambda *_: bytes(6), linearizable=False)
         await it.all_answered(*map(str, range(6)))
         assert list(it.answers) == ["0", "1", "2", "3", "4", "5"]
         assert it.data.opened == 3
@@ -71,13 +70,13 @@ async def test_who_asks_much_waits_for_himself(
     monkeypatch.setattr(config, "MAX_CONCURRENT_SCANS", 1)  # or threads would overtake one another
     order: list[str] = []
 
-    def run(name: str) -> Callable[[ReadTransaction], bytes]:
-        return lambda _: order.append(name) or b"x"
+    def run(name: str) -> Callable[..., bytes]:
+        return lambda *_: order.append(name) or b"x"
 
     many = 10
-    options: dict[str, Any] = {"linearizable": False, "scan": kind == "scan"}
+    options: dict[str, Any] = {"linearizable": False, "cost": Cost[kind.upper()]}
     names = [f"heavy {number}" for number in range(many)]
-    async with desk() as it:
+    async with harness() as it:
         reads = [it.read(name, run(name), client="heavy", **options) for name in names]
         it.reads.add([*reads, it.read("light", run("light"), client="light", **options)])
         await it.all_answered(*names, "light")
@@ -87,13 +86,13 @@ async def test_who_asks_much_waits_for_himself(
 
 async def test_who_leaves_at_anothers_answer_is_counted_once(mock_clock: MockClock) -> None:
     """Else the bound on pending reads would come to mean less and less."""
-    async with desk() as it:
+    async with harness() as it:
         leaving = it.read("leaving", linearizable=False)
 
         def leave(_: object) -> None:
             leaving.abandoned = True
 
-        late = Read(lambda _: b"", leave, linearizable=False, deadline=trio.current_time())
+        late = Read(read_nothing, leave, linearizable=False, deadline=trio.current_time())
         it.reads.add([late, leaving])
         await wait_all_tasks_blocked()
         it.ask("last", linearizable=False)
@@ -105,12 +104,12 @@ async def test_what_comes_together_may_be_of_all_kinds(
     mock_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(config, "MAX_PENDING_READS", 4)
-    async with desk() as it:
+    async with harness() as it:
         it.reads.add(
             [
                 it.read("linearizable"),
                 it.read("local", linearizable=False),
-                it.read("scan", linearizable=False, scan=True),
+                it.read("scan", linearizable=False, cost=Cost.SCAN),
                 it.read("behind", linearizable=False, min_applied_index=7),
                 it.read("too many", linearizable=False),
             ]
@@ -120,15 +119,14 @@ async def test_what_comes_together_may_be_of_all_kinds(
         token = it.begin_round()
         assert token is not None
         it.end_round(token, 7)
-        assert it.reads.release(7, 6), "a commit would serve both"
-        it.data.applied_index = 7
-        it.reads.release(7, 7)
+        assert it.advance(7, 6), "a commit would serve both"
+        it.advance(7, 7)
         await it.all_answered("too many", "local", "scan", "linearizable", "behind")
 
 
 async def test_too_many_are_refused_at_once(mock_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(config, "MAX_PENDING_READS", 1)
-    async with desk() as it:
+    async with harness() as it:
         it.ask("one")
         it.ask("two")
         refused = it.answers["two"]
@@ -137,7 +135,7 @@ async def test_too_many_are_refused_at_once(mock_clock: MockClock, monkeypatch: 
         token = it.begin_round()
         assert token is not None
         it.end_round(token, 1)
-        it.reads.release(1, 1)
+        it.advance(1, 1)
         await it.all_answered("one", "two")
         it.ask("three", linearizable=False)
         await it.all_answered("one", "two", "three")
@@ -146,16 +144,16 @@ async def test_too_many_are_refused_at_once(mock_clock: MockClock, monkeypatch: 
 async def test_a_read_that_goes_wrong_ends_alone(mock_clock: MockClock) -> None:
     """Else one client could end one node after another with one request."""
 
-    def refuse(_: ReadTransaction) -> bytes:
+    def refuse(*_) -> bytes:
         raise Status(*errors.FUTURE_REVISION)
 
-    def fail(_: ReadTransaction) -> bytes:
+    def fail(*_) -> bytes:
         raise MemoryError
 
-    async with desk() as it:
+    async with harness() as it:
         it.ask("refused", refuse, linearizable=False)
         it.ask("fails", fail, linearizable=False)
-        it.ask("good", lambda _: b"good", linearizable=False)
+        it.ask("good", lambda *_: b"good", linearizable=False)
         await it.all_answered("refused", "fails", "good")
         answers = it.answers
         refused, failed = answers["refused"], answers["fails"]
@@ -168,11 +166,11 @@ async def test_a_read_that_goes_wrong_ends_alone(mock_clock: MockClock) -> None:
 async def test_a_storage_error_ends_the_node(mock_clock: MockClock) -> None:
     """Hazard 61: it says nothing of the request and all of the disk."""
 
-    def fail(_: ReadTransaction) -> bytes:
+    def fail(*_) -> bytes:
         raise lmdb.DiskError("cannot read")
 
     with pytest.RaisesGroup(lmdb.DiskError, flatten_subgroups=True):
-        async with desk() as it:
+        async with harness() as it:
             it.ask("one", fail, linearizable=False)
             await trio.sleep_forever()
     assert not it.answers
@@ -182,16 +180,16 @@ async def test_a_thread_that_is_left_behind_is_known(mock_clock: MockClock) -> N
     """A scan may outlast the time there is to stop; the store must not be closed under it."""
     reading, release = threading.Event(), threading.Event()
 
-    def hold(_: ReadTransaction) -> bytes:
+    def hold(*_) -> bytes:
         reading.set()
         assert release.wait(60)
         return b""
 
-    async with desk() as it:
-        it.ask("slow", hold, scan=True, linearizable=False)
+    async with harness() as it:
+        it.ask("slow", hold, cost=Cost.SCAN, linearizable=False)
         await trio.to_thread.run_sync(reading.wait, 60)
-    assert it.reads.is_in_threads
+    assert it.reads.executors.uses_store
     release.set()
     with trio.fail_after(60):
-        while it.reads.is_in_threads:
+        while it.reads.executors.uses_store:
             await trio.lowlevel.checkpoint()

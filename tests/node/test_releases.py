@@ -149,7 +149,7 @@ async def test_users_and_their_commands_are_there_again(tmp_path, autojump_clock
     assert "ann" in {user for it in entries if it.payload for user in decode_payload(it.payload).users}
     async with nodes_of([store]) as nodes:
         leader = await nodes.leader()
-        await nodes.until(lambda: leader.tables.committed_revision >= 25)
+        await nodes.until(lambda: leader.tables.flushed_revision >= 25)
         assert leader.policy.enabled
         assert leader.policy.permits("ann", Access.READ, b"a/", b"a0")
         assert not leader.policy.permits("ann", Access.READ, b"b")

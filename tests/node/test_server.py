@@ -305,7 +305,7 @@ async def test_a_sync_that_hangs_ends_the_signs_of_life(tmp_path: Path) -> None:
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(store.data, "commit", hang)
             await (await members.leader()).put(b"k", b"v")
-            member.node.await_commit(2)
+            member.node.await_flush(2)
             await until(is_hanging.is_set)
             assert member.process.why_not_alive() == ""
             patch.setattr(config, "SYNC_OVERDUE_S", 0.0)

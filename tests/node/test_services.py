@@ -11,7 +11,7 @@ from raftd import config
 from raftd.core.messages import AppendEntriesReply
 from raftd.kv import StateMachine
 from raftd.kv.requests import validation
-from raftd.node.reads import Read, answered
+from raftd.node.read import Read, run_read
 from raftd.shared import errors, limits
 from raftd.shared.errors import NOT_DONE_OUTCOME, UNKNOWN_OUTCOME, Status
 from raftd.shared.etcd.version import ETCD_VERSION
@@ -80,8 +80,8 @@ async def test_a_local_read_sees_all_that_its_node_has_applied(tmp_path: Path) -
         member = await members.leader()
         for _ in range(5):
             written = (await member.put(b"k", b"v")).header.revision
-            read = Read(lambda reader: b"%d" % StateMachine().current_revision(reader), linearizable=False)
-            assert await answered(member.node.read, read) == b"%d" % written
+            read = Read(lambda reader, _: b"%d" % StateMachine().current_revision(reader), linearizable=False)
+            assert await run_read(member.node.read, read) == b"%d" % written
 
 
 async def test_a_client_that_stays_at_one_node_sees_what_it_wrote(tmp_path: Path) -> None:
@@ -108,6 +108,7 @@ async def test_a_large_transaction_is_checked_off_the_trio_thread(tmp_path, monk
         validation.check_txn(request, limits)
 
     monkeypatch.setattr("raftd.services.request_decoding.check_txn", check_txn)
+    monkeypatch.setattr("raftd.services.reads.check_txn", check_txn)
     monkeypatch.setattr(limits, "CHECKED_AT_ONCE_BYTES", 512)
     reads = rpc_pb2.TxnRequest(
         success=[rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=b"k")) for _ in range(128)]

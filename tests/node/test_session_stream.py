@@ -361,6 +361,7 @@ async def test_a_large_transaction_is_checked_off_the_trio_thread(tmp_path, monk
         checked_by.append(threading.current_thread())
 
     monkeypatch.setattr("raftd.services.request_decoding.check_txn", check_txn)
+    monkeypatch.setattr("raftd.services.reads.check_txn", check_txn)
     operation = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=b"k"))
     reads = rpc_pb2.TxnRequest(success=[operation] * 128)
     writes = rpc_pb2.TxnRequest(success=[operation] * 127)

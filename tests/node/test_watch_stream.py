@@ -298,7 +298,7 @@ async def test_an_event_does_not_wait_for_a_commit_of_the_tables(tmp_path: Path)
             await client.create(b"k")
             revision = await put(nodes, b"k")
             assert await client.events(1) == [(revision, b"k")]
-            assert node.tables.committed_revision < revision
+            assert node.tables.flushed_revision < revision
 
 
 @pytest.mark.parametrize("bound", ["", "WATCH_ENTRY_BYTES", "WATCH_QUEUED_BYTES"])

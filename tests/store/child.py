@@ -42,15 +42,15 @@ def write(store: Store, count: int) -> None:
         written = entry(index, b"key%d=" % index + bytes([index % 256]) * 5000, term=index)
         hard_state = HardState(index, index)
         writer.submit(hard_state=hard_state, entries=[written], committed=[written], flush_now=True)
-        is_logged, committed_index = False, 0
-        while not is_logged or committed_index < index:
+        is_logged, flushed_index = False, 0
+        while not is_logged or flushed_index < index:
             for report in writer.next_reports():
                 if isinstance(report, Exception):
                     print(f"readers {are_readers_served(store)}", flush=True)
                     writer.writer.close()
                     raise report
                 if isinstance(report, Flushed):
-                    committed_index = report.applied_index
+                    flushed_index = report.applied_index
                 elif isinstance(report, Logged):
                     is_logged = True
                     print(f"durable {index}", flush=True)

@@ -53,7 +53,7 @@ BUGS = (
     Edit(
         39,
         "a node answers reads without asking the leader",
-        "raftd/services/request_decoding.py",
+        "raftd/services/reads.py",
         "linearizable = not request.serializable",
         "linearizable = False",
         f"{CLUSTER} partition",

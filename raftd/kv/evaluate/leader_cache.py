@@ -50,7 +50,7 @@ class LeaderCache:
         self._read = read
         self._reading: AbstractContextManager[View] | None = None
         self._view: View | None = None
-        self._committed_index = self._committed_revision = 0
+        self._flushed_index = self._flushed_revision = 0
         self._lacks_through = 0
         """Nobody has noted what the entries up to this one have changed, so they must be committed first. An
         index, because a lease comes and goes without a revision."""
@@ -86,11 +86,11 @@ class LeaderCache:
     @property
     def awaited_index(self) -> int:
         """Return the entry that must be committed before anything can be looked up; 0 if there is none."""
-        return self._lacks_through if self._committed_index < self._lacks_through else 0
+        return self._lacks_through if self._flushed_index < self._lacks_through else 0
 
     def committed(self, index: int, revision: int) -> None:
         """The last commit has all entries up to `index`, and all changes up to `revision`."""
-        self._committed_index, self._committed_revision = index, revision
+        self._flushed_index, self._flushed_revision = index, revision
         if self._was_asked or revision < self._noted_revision:
             self._take_up_changes()
         else:
@@ -194,7 +194,7 @@ class LeaderCache:
         size = len(self._versions) + len(self._puts_over_unknown)
         if size <= self._versions_max and self._values_bytes <= self._values_max_bytes:
             return
-        committed = self._committed_revision
+        committed = self._flushed_revision
         self._versions = {key: it for key, it in self._versions.items() if it.mod_revision > committed}
         self._puts_over_unknown = {
             key: puts for key, puts in self._puts_over_unknown.items() if puts[-1].revision > committed

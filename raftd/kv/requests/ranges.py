@@ -46,12 +46,12 @@ def execute_range(
     view: View,
     request: rpc_pb2.RangeRequest,
     bytes_max: float = math.inf,
-    likely_bytes_max: float = math.inf,
+    expected_bytes_max: float = math.inf,
     keys_max: float = math.inf,
 ) -> list[bytes]:
     """Return the serialized response in parts, with `header.revision`. `request` has passed `check_range`.
     Raises Status for the revision, and REPLY_TOO_LARGE if there are more than `bytes_max` to send, if the
-    first keys let expect more than `likely_bytes_max`, or if the range has more than `keys_max`."""
+    first keys let expect more than `expected_bytes_max`, or if the range has more than `keys_max`."""
     is_page = 0 < request.limit <= KEYS_OF_A_PAGE
     revision = view.readable(request.revision)
     selection = RangeScan(view, request.key, request.range_end, revision, view.counts, is_page=is_page)
@@ -73,7 +73,7 @@ def execute_range(
     reply = [header_only(view.revision)]
     if not request.count_only:
         left = request.limit if request.limit > 0 else sys.maxsize
-        found = _Found(min(left, count), bytes_max, likely_bytes_max)
+        found = _Found(min(left, count), bytes_max, expected_bytes_max)
         for some_physicals, some_lives in columns or _in_order(view, selection, request, left):
             sent = some_lives[:left]
             left -= len(sent)
@@ -93,9 +93,9 @@ def execute_range(
 class _Found:
     """The keys of a response. The methods raise Status when they are, or will be, too many bytes."""
 
-    def __init__(self, expected_keys: int, bytes_max: float, likely_bytes_max: float) -> None:
+    def __init__(self, expected_keys: int, bytes_max: float, expected_bytes_max: float) -> None:
         self._expected_keys = expected_keys
-        self._bytes_max, self._likely_bytes_max = bytes_max, likely_bytes_max
+        self._bytes_max, self._expected_bytes_max = bytes_max, expected_bytes_max
         self._keys = self._size_bytes = 0
         self._keys_at_once = KEYS_READ_FIRST
         self.parts: list[bytes] = []
@@ -119,7 +119,7 @@ class _Found:
         self._size_bytes += len(self.parts[-1])
         keys = self._expected_keys if self._keys >= KEYS_TO_JUDGE_BY else self._keys
         expected_bytes = self._size_bytes * keys / self._keys
-        if self._size_bytes > self._bytes_max or expected_bytes > self._likely_bytes_max:
+        if self._size_bytes > self._bytes_max or expected_bytes > self._expected_bytes_max:
             raise Status(*REPLY_TOO_LARGE)
 
 

@@ -8,7 +8,7 @@ from raftd import config
 from raftd.duties.member_changes import MemberChanges
 from raftd.node.membership import Membership
 from raftd.node.node import Node
-from raftd.node.reads import Read, answered
+from raftd.node.read import Read, read_nothing, run_read
 from raftd.peers.links import PeerLinks
 from raftd.services.response_header import Headers
 from raftd.services.writes import Writes
@@ -57,7 +57,7 @@ class Cluster:
         majority."""
         if request.linearizable:
             deadline = self._writes.deadline(call.deadline)
-            await answered(self._node.read, Read(lambda _: b"", internal=True, deadline=deadline))
+            await run_read(self._node.read, Read(read_nothing, internal=True, deadline=deadline))
         return rpc_pb2.MemberListResponse(header=self._headers.header(), members=self._members())
 
     async def member_add(self, request: rpc_pb2.MemberAddRequest, call: Call) -> rpc_pb2.MemberAddResponse:

@@ -7,7 +7,7 @@ import trio
 from raftd import config
 from raftd.kv import StateMachine
 from raftd.node.node import Node
-from raftd.node.reads import Read
+from raftd.node.read import Cost, Read
 from raftd.services.admin.alarm import AlarmCalls
 from raftd.services.admin.downgrade import refusal
 from raftd.services.admin.snapshots import Snapshots
@@ -104,18 +104,18 @@ class Maintenance:
 
     async def hash(self, request: bytes, call: Call) -> bytes:
         return await self._sum(
-            Read(lambda reader: self._state_machine.hash(reader).SerializeToString()), call
+            Read(lambda reader, _: self._state_machine.hash(reader).SerializeToString()), call
         )
 
     async def hash_kv(self, request: bytes, call: Call) -> bytes:
         parsed = parse(rpc_pb2.HashKVRequest, request)
-        read = Read(lambda reader: self._state_machine.hash_kv(reader, parsed).SerializeToString())
+        read = Read(lambda reader, _: self._state_machine.hash_kv(reader, parsed).SerializeToString())
         return await self._sum(read, call)
 
     async def _sum(self, read: Read[bytes], call: Call) -> bytes:
         """Compute a sum over this node's own state, so that it can be compared with the other nodes', as in
         etcd."""
-        read.linearizable, read.scan = False, True
+        read.linearizable, read.cost = False, Cost.SCAN
         read.internal = True  # answered by a member with wrong data too: that is what it is for
         read.min_applied_index = self._node.answered_index
         async with self._hashing:

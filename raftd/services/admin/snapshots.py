@@ -9,7 +9,7 @@ import trio
 
 from raftd import config
 from raftd.backup.snapshot_writer import write_snapshot
-from raftd.node.reads import Read
+from raftd.node.read import Read, read_nothing
 from raftd.services.response_header import Headers
 from raftd.services.unary import Unary
 from raftd.shared.pb import rpc_pb2
@@ -33,7 +33,7 @@ class Snapshots:
         """Send the keys with everything that has been answered before; without a quorum, all that this
         node has applied."""
         # This read ends when the tables of this node have all of that.
-        await self._unary.read_latest(Read(lambda _: b"", internal=True), call.deadline)
+        await self._unary.read_latest(Read(read_nothing, internal=True), call.deadline)
         async with self._making:
             file, left_bytes = await trio.to_thread.run_sync(self._make)
         with file:

@@ -18,7 +18,7 @@ from raftd.kv.auth.token_renewals import expiry_s, renewed_until_s
 from raftd.kv.schema.log_entry import Applied
 from raftd.kv.schema.tables import Reader
 from raftd.node.node import Node
-from raftd.node.reads import Read
+from raftd.node.read import Budget, Read
 from raftd.services.auth.token_renewals import TokenRenewals
 from raftd.services.auth.tokens import verified
 from raftd.services.unary import Unary
@@ -169,11 +169,11 @@ class Authenticator:
         node has them. Also loads the last renewal of `token`. Raises Status."""
         found: list[tuple[Policy, int]] = []
 
-        def look(reader: Reader) -> bytes:
+        def look(reader: Reader, budget: Budget) -> bytes:
             found.append((self._state_machine.policy(reader), renewed_until_s(reader, token) if token else 0))
             return b""
 
-        await self._unary.read_latest(Read(look, run_early=look, internal=True), deadline)
+        await self._unary.read_latest(Read(look, needs_flush=False, internal=True), deadline)
         policy, renewed_s = found[-1]
         if not policy.enabled:
             if 0 < len(token) <= TOKEN_CACHED_BYTES:

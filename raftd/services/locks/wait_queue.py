@@ -15,7 +15,7 @@ import trio
 
 from raftd import config
 from raftd.kv import StateMachine
-from raftd.services.request_decoding import range_read
+from raftd.services.reads import range_read
 from raftd.services.unary import Unary
 from raftd.shared import errors
 from raftd.shared.errors import Status

@@ -36,7 +36,7 @@ class Life:
         """Whatever a start finds is promised from then on, because a node answers by it."""
         self._store, self._trace, self._random = store, trace, random
         recovered = store.recover()
-        self._committed_index = recovered.applied_index
+        self._flushed_index = recovered.applied_index
         self._uncommitted = recovered.entries
         self._promises = Promises(store.identity.member_id, recovered.applied_index)
         self._intend(LogState.of(recovered))
@@ -70,7 +70,7 @@ class Life:
             vote, count = HardState(self._log.hard_state.term + 1, self._random.choice([None, 7])), count - 1
             if count:
                 del self._uncommitted[self._random.randint(0, len(self._uncommitted)) :]
-        hard_state, first = vote or self._log.hard_state, self._committed_index + len(self._uncommitted) + 1
+        hard_state, first = vote or self._log.hard_state, self._flushed_index + len(self._uncommitted) + 1
         entries = [entry_at(index, hard_state.term) for index in range(first, first + count)]
         self._uncommitted += entries
         terms = tuple(entry.term for entry in self._uncommitted) or self._log.terms
@@ -80,12 +80,12 @@ class Life:
     def _commit(self, writer: WriterUnderTest) -> None:
         count = self._random.randint(0, len(self._uncommitted))
         committed, self._uncommitted = self._uncommitted[:count], self._uncommitted[count:]
-        self._committed_index += count
+        self._flushed_index += count
         writer.submit(committed=committed, flush_now=True)
 
     def _await_reports(self, writer: WriterUnderTest) -> None:
         promises = self._promises
-        while len(promises.logs) > 1 or promises.applied_index < self._committed_index:
+        while len(promises.logs) > 1 or promises.applied_index < self._flushed_index:
             for report in writer.next_reports():
                 match report:
                     case Logged():

@@ -1,0 +1,89 @@
+"""A read request as services submit it to the node: one body, a cost class, and the state it must see."""
+
+import math
+from collections.abc import Callable, Hashable
+from dataclasses import dataclass
+from enum import Enum
+from typing import Generic, TypeVar
+
+from raftd import config
+from raftd.kv.schema.tables import Reader
+from raftd.shared import errors
+from raftd.shared.errors import Status
+from raftd.shared.http2.chunks import Serialized
+from raftd.shared.tasks.future import Future
+
+R = TypeVar("R", bytes, list[bytes], Serialized)
+
+
+class Cost(Enum):
+    """How much work a read may be, as far as its request tells."""
+
+    POINT = "a few keys"
+    PAGE = "a range with a small limit"
+    RANGE = "a range or transaction of unknown size"
+    SCAN = "a whole table"
+
+
+class Budget(Enum):
+    """How much work one attempt may do. A read that exceeds it is retried with the next larger budget."""
+
+    INLINE = "the event loop or the apply thread is blocked meanwhile"
+    WORKER = "any amount of time, but no large reply"
+    UNLIMITED = "large replies too, built one at a time"
+
+
+@dataclass(slots=True, eq=False)
+class Read(Generic[R]):
+    run: Callable[[Reader, Budget], R | None]
+    """Returns the serialized reply, or None if that would exceed the budget. Called on any thread."""
+    done: Callable[[R | Exception], None] = lambda _: None
+    """Called once on the Trio thread, with the reply or with what `run` raised."""
+    cost: Cost = Cost.POINT
+    count: int = 1
+    """The number of requests that `run` answers together."""
+    weight: int = config.PAGE_KEYS
+    """The estimated work of an inline attempt, in keys."""
+    linearizable: bool = True
+    confirms_only: bool = False
+    """Skip `run`, and reply b"" as soon as a quorum has confirmed the leader."""
+    needs_flush: bool = True
+    """Wait until the state is in LMDB, instead of reading the memtables too."""
+    min_revision: int = 0
+    """For read-your-writes."""
+    min_applied_index: int = 0
+    """Likewise, and it also covers writes that make no revision."""
+    deadline: float = math.inf
+    """On Trio's clock. It is lifted when execution starts."""
+    client: Hashable = None
+    """Clients are served round-robin."""
+    has_capacity: Callable[[], bool] = lambda: True
+    """Backpressure: while it returns False, the read waits for `ReadScheduler.resume`."""
+    internal: bool = False
+    """The read serves this process: it is not counted, and runs even if the node's data are wrong."""
+    abandoned: bool = False
+    """Set by a caller that no longer waits; `done` is then not called."""
+
+
+def read_nothing(reader: Reader, budget: Budget) -> bytes:
+    """The body of a barrier: a read that only waits for its state."""
+    return b""
+
+
+async def run_read(submit: Callable[[Read[R]], None], read: Read[R]) -> R:
+    """Submit a read and return its reply. Raises what the read raises, or Status at its deadline."""
+    future = Future[R | Exception]()
+    read.done = future.set
+    deadline = read.deadline
+    submit(read)
+    try:
+        result = await future.wait(deadline)
+        if result is None and read.deadline == math.inf:
+            result = await future.wait()
+    finally:
+        read.abandoned = future.value is None
+    if result is None:
+        raise Status(*errors.TIMEOUT)
+    if isinstance(result, Exception):
+        raise result
+    return result
