@@ -73,7 +73,7 @@ class ClientWatch:
         self.scope: trio.CancelScope | None = None
 
     @property
-    def is_timeout_now_sent(self) -> bool:
+    def is_confirmed(self) -> bool:
         """True if what the feeds' node says of its progress includes this watch."""
         return self.feed is not None and self.feed.confirmed
 

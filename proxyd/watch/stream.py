@@ -209,17 +209,13 @@ class WatchStream(WatchFrontend):
         if self._owes_notifications:
             self._owes_notifications = False
             for watch in self._watches.values():
-                if (
-                    watch.progress_notify
-                    and watch.is_timeout_now_sent
-                    and watch.next_revision <= revision + 1
-                ):
+                if watch.progress_notify and watch.is_confirmed and watch.next_revision <= revision + 1:
                     if watch.is_quiet:
                         self._outbox.put(control_response(self._header(revision), watch.id))
                     watch.is_quiet = True
         if not self._owed_progress or not self._is_synced:
             return 0
-        if not all(watch.is_timeout_now_sent for watch in self._watches.values()):
+        if not all(watch.is_confirmed for watch in self._watches.values()):
             return revision  # asked before the node had been told of a watch
         wanted = max(watch.next_revision for watch in self._watches.values()) - 1
         if wanted > revision:

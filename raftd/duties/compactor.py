@@ -1,6 +1,5 @@
-"""Compaction, as far as it is the leader's duty: it compacts by the configured retention, and carries on the
-compactions that were asked for, one bounded command after the other.
-"""
+"""The leader's part in compaction: it compacts according to the configured retention, and drives each
+compaction to its end with a series of bounded step commands."""
 
 import trio
 
@@ -19,13 +18,13 @@ log = get_logger()
 
 
 class Compactor:
-    """Runs on every node, so that a new leader knows what to do; only the leader proposes."""
+    """Runs on every node, so that a new leader can take over; only the leader proposes."""
 
     def __init__(self, node: Node, retention: Retention | None) -> None:
         self._node = node
         self._retention = retention
-        self._begun = trio.Event()
-        node.applied.append(self._follow)
+        self._wakeup = trio.Event()
+        node.applied.append(self._on_applied)
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
@@ -34,43 +33,43 @@ class Compactor:
             if self._retention is not None:
                 nursery.start_soon(self._compact_by_retention, self._retention)
 
-    def _follow(self, entry: Entry, applied: Applied) -> None:
+    def _on_applied(self, entry: Entry, applied: Applied) -> None:
         if applied.compaction_pending:
-            self._begun.set()
+            self._wakeup.set()
 
     async def _watch_leadership(self) -> None:
-        """A new leader carries on the compaction that the old one began."""
+        """Make a new leader resume a compaction that its predecessor started."""
         while True:
             changed = self._node.soft_state_changed
             if self._node.leads:
-                self._begun.set()
+                self._wakeup.set()
             await changed.wait()
 
     async def _remove_old_versions(self) -> None:
         node = self._node
         while True:
-            await self._begun.wait()
-            self._begun = trio.Event()
+            await self._wakeup.wait()
+            self._wakeup = trio.Event()
             steps = 1
             while node.leads and node.tables.compaction_pending:
                 started_at = trio.current_time()
-                has_failed = await self._take(steps)
-                # A busy cluster answers late, and it is the one that makes the most old versions.
+                has_failed = await self._propose_steps(steps)
+                # A busy cluster replies slowly and also creates the most old versions, so take more steps.
                 late = int((trio.current_time() - started_at) / config.COMPACTION_STEP_S)
                 steps = min(1 + late, config.COMPACTION_STEPS_TOGETHER)
-                # Other commands need the writer too; and what fails once is likely to fail again.
+                # Leave the writer to other commands for a while, and back off after a failure.
                 await trio.sleep(config.COMPACTION_RETRY_S if has_failed else config.COMPACTION_PAUSE_S)
 
-    async def _take(self, steps: int) -> bool:
-        """Take so many steps at once. Return True if one has failed."""
+    async def _propose_steps(self, steps: int) -> bool:
+        """Propose this many steps concurrently. Return True if any failed."""
         answers: list[Result | Refusal] = []
 
-        async def take_one() -> None:
+        async def propose_step() -> None:
             answers.append(await execute(self._node, single(Kind.COMPACT_STEP, b"")))
 
         async with trio.open_nursery() as nursery:
             for _ in range(steps):
-                nursery.start_soon(take_one)
+                nursery.start_soon(propose_step)
         return any(not isinstance(answer, Refusal) and answer.code != errors.OK for answer in answers)
 
     async def _compact_by_retention(self, retention: Retention) -> None:

@@ -1,4 +1,4 @@
-"""Persists what is known about a member's data, and so whether it has etcd's alarm CORRUPT."""
+"""etcd's CORRUPT alarm: persists the verdict on whether this member's data is correct."""
 
 import threading
 from typing import Final
@@ -13,11 +13,12 @@ _MARKS: Final = {
     (DIFFERS, True): "behind",
     (UNDECIDED, True): "ahead",
 }
-"""The content of the mark, by `verdict` and `has_diverged`."""
+"""The contents of the marker file, by `verdict` and `has_diverged`."""
 
 
 class CorruptAlarm:
-    """The alarm of one member. It outlasts restarts, until there is another verdict, or other data."""
+    """One member's CORRUPT alarm. It survives restarts, until a new verdict arrives or the data is
+    replaced."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -25,8 +26,8 @@ class CorruptAlarm:
         self._mark = store.directory / CORRUPT_FILE
         self.verdict: Verdict.ValueType = AGREES
         self.has_diverged = False
-        """True if the verdict follows from a log entry that did not fit the tables. No majority overrules
-        that: most members may have diverged in the same way."""
+        """True if the verdict came from a log entry that was inconsistent with the tables. A majority cannot
+        overrule that, because most members may have diverged in the same way."""
         if self._mark.exists():
             text = self._mark.read_text("ascii", "replace").strip()
             states = {mark: state for state, mark in _MARKS.items()}

@@ -1,13 +1,13 @@
-"""Finds members whose data silently differ from the others', and gives them those of the others.
+"""Detects members whose data silently differs from the others', and repairs them.
 
-The leader asks all voters for etcd's HashKV at one revision. A member that differs from a majority, or finds
-a damaged record, gets the alarm CORRUPT, answers no reads any more, fetches the leader's tables and starts
-anew with them. It votes and replicates meanwhile, for its log is not concerned. If members differ and no
-majority agrees, nobody knows which data are right: then all that were compared get the alarm, and the cluster
-takes no writes.
+The leader asks all voters for etcd's HashKV at one revision. A member that differs from the majority, or
+finds a corrupt record, gets a CORRUPT alarm. It stops serving reads, fetches the leader's tables and restarts
+with them. Meanwhile it still votes and replicates, since its log is unaffected. If members differ and no
+majority agrees, the correct data is unknown: all compared members get the alarm, and the cluster refuses
+writes.
 
-A member may also find by itself that it has diverged, when a log entry does not fit its tables
-(`raftd.duties.alarms`). Its hash then does not count, and it is repaired in the same way if it is behind.
+A member may also detect divergence by itself, when a log entry is inconsistent with its tables
+(`raftd.duties.alarms`). Its hash is then ignored, and it is repaired in the same way if it is behind.
 """
 
 import math
@@ -40,17 +40,18 @@ from raftd.store.files.directory import REPLACED_FILE, sync_data
 
 log = get_logger()
 
-Sum = tuple[int, int]
-"""The compacted revision, and the hash, which depends on it."""
-_DAMAGED: Final[Sum] = (0, -1)
-"""Stands for the sum of a member that has a damaged record."""
+MemberHash = tuple[int, int]
+"""The compacted revision and the hash, which depends on it."""
+_DAMAGED: Final[MemberHash] = (0, -1)
+"""The placeholder hash of a member with a corrupt record."""
 
 
 class CorruptionCheck:
-    """Runs on every node; only the leader compares, every `interval_s` seconds, or never if that is 0.
+    """Runs on every node, but only the leader compares: every `interval_s` seconds, or never if that is 0.
 
-    It does so earlier when a member has come back: if several have, with older copies of their data, their
-    log may fit the others' although its content differs."""
+    It compares sooner after a member has reconnected. If several return with old copies of their data, their
+    logs may appear to match the others' although the contents differ.
+    """
 
     def __init__(
         self,
@@ -74,7 +75,7 @@ class CorruptionCheck:
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._mend)
+            nursery.start_soon(self._repair)
             if self._interval_s:
                 nursery.start_soon(self._compare_regularly)
 
@@ -89,31 +90,31 @@ class CorruptionCheck:
                 compared_at = trio.current_time()
             arrived = self._links.arrivals
             if self._node.leads and (is_due or self._alarms.corrupt()) and await self.compare():
-                arrivals = arrived  # a member that did not answer yet is still to be compared
+                arrivals = arrived  # only now, since every member has answered
 
     async def compare(self) -> bool:
-        """Compare the voters, and tell each what follows for it. Return True if all have answered. Does
-        nothing if one runs a release that cannot be asked."""
+        """Compare the voters' hashes and deliver the verdicts. Return True if all voters answered. Does
+        nothing if one runs a release without this call."""
         for _ in range(config.COMPARISON_ATTEMPTS):
             voters, revision = self._node.raft.voters, self._node.revision
             if len(voters) == 1:
                 if not self._alarms.own_data.has_diverged:
-                    await self._tell(dict.fromkeys(voters, AGREES), revision)
+                    await self._deliver_verdicts(dict.fromkeys(voters, AGREES), revision)
                 return True
-            answers = await self._sums(voters, revision)
+            answers = await self._collect_hashes(voters, revision)
             failures = {member: it for member, it in answers.items() if isinstance(it, Status)}
             if any(failed.code in NO_SUCH_CALL for failed in failures.values()) or not self._node.leads:
                 return False
-            sums = {member: it for member, it in answers.items() if not isinstance(it, Status)}
+            hashes = {member: it for member, it in answers.items() if not isinstance(it, Status)}
             is_compacted = any((it.code, it.text) == errors.COMPACTED for it in failures.values())
-            if not is_compacted and len({compacted for compacted, _ in {*sums.values()} - {_DAMAGED}}) <= 1:
-                await self._tell(verdicts(voters, sums), revision)
+            if not is_compacted and len({compacted for compacted, _ in {*hashes.values()} - {_DAMAGED}}) <= 1:
+                await self._deliver_verdicts(verdicts(voters, hashes), revision)
                 return not failures
-        log.info("the members' data were not compared: a compaction came between", revision=revision)
+        log.info("the members' data were not compared: a compaction intervened", revision=revision)
         return False
 
-    async def _sums(self, voters: Collection[int], revision: int) -> dict[int, Sum | Status]:
-        answers: dict[int, Sum | Status] = {}
+    async def _collect_hashes(self, voters: Collection[int], revision: int) -> dict[int, MemberHash | Status]:
+        answers: dict[int, MemberHash | Status] = {}
 
         async def ask(member: int) -> None:
             deadline = trio.current_time() + config.COMPARISON_TIMEOUT_S
@@ -132,7 +133,7 @@ class CorruptionCheck:
                 nursery.start_soon(ask, member)
         return answers
 
-    async def _tell(self, found: Mapping[int, Verdict.ValueType], revision: int) -> None:
+    async def _deliver_verdicts(self, found: Mapping[int, Verdict.ValueType], revision: int) -> None:
         if len(found) > 1 and set(found.values()) == {AGREES}:
             log.info("the members' data agree", revision=revision, members=len(found))
         known = self._alarms.corrupt()
@@ -141,11 +142,11 @@ class CorruptionCheck:
                 try:
                     await self._alarms.judge(member, verdict, trio.current_time() + config.ALARM_CALL_S)
                 except Status as failed:
-                    log.warning("a member was not told about its data", reason=failed.text)
+                    log.warning("could not deliver a verdict to a member", reason=failed.text)
 
     async def hash(self, revision: int, deadline: float) -> KeyValueHash:
-        """Compute HashKV of this member in small steps with pauses, so that nobody has to wait for it. Raises
-        Status, with DATA_LOSS for a damaged record or a member that has diverged."""
+        """Compute this member's HashKV in small steps with pauses, so as not to delay other requests. Raises
+        Status, with DATA_LOSS if a record is corrupt or the member has diverged."""
         history, found = HistoryHash(revision), list[KeyValueHash]()
 
         def step(reader: Reader, budget: Budget) -> bytes:
@@ -154,7 +155,7 @@ class CorruptionCheck:
             try:
                 done = history.step(reader)
             except CorruptRecord as damaged:
-                # Raised as it is it would end this node, and perhaps others at the same time.
+                # Letting it propagate would stop this node, and perhaps others at the same time.
                 log.error("a record is damaged", reason=damaged.text)
                 raise Status(errors.DATA_LOSS, damaged.text) from damaged
             if done is not None:
@@ -162,7 +163,7 @@ class CorruptionCheck:
             return b""
 
         async with self._hashing:
-            # The first read shows at least what the leader had when it was asked.
+            # The first read is linearizable, so it covers what the leader had when it asked.
             read = Read(step, cost=Cost.SCAN, internal=True, deadline=deadline)
             while not found:
                 began = trio.current_time()
@@ -172,15 +173,16 @@ class CorruptionCheck:
         return found[0]
 
     def _damage_found(self, damaged: CorruptRecord) -> None:
-        """Have the data replaced while this member votes on. Raises the error if nobody else has them."""
+        """Schedule a repair, during which this member keeps voting. Raises the error if there is no other
+        voter."""
         if set(self._node.raft.voters) <= {self._node.raft.node_id}:
             raise damaged
         if not self._has_damage:
             log.error("a record is damaged", reason=damaged.text)
         self._has_damage = True
 
-    async def _mend(self) -> None:
-        """Get another member's data if this one's differ."""
+    async def _repair(self) -> None:
+        """Fetch another member's data whenever this member's differs."""
         node, alarms = self._node, self._alarms
         while True:
             await trio.sleep(config.MEND_CHECK_S)
@@ -188,18 +190,17 @@ class CorruptionCheck:
                 await alarms.judge(node.raft.node_id, DIFFERS, math.inf)
             if alarms.own_data.verdict != DIFFERS:
                 continue
-            wrong, leader = alarms.corrupt(), node.soft_state.leader
-            well = [voter for voter in node.raft.voters if voter not in wrong]
-            if node.leads and well:
-                node.transfer_leadership(random.choice(well))
-            elif leader in well:
+            corrupt_members, leader = alarms.corrupt(), node.soft_state.leader
+            healthy = [voter for voter in node.raft.voters if voter not in corrupt_members]
+            if node.leads and healthy:
+                node.transfer_leadership(random.choice(healthy))
+            elif leader in healthy:
                 await self._save_own_data()
-                # This node's log may not go back to where an older copy ends.
+                # The copy must not end before this node's flushed index, because the log cannot go back.
                 self._fetcher.need(leader, node.tables.flushed_index)
 
     async def _save_own_data(self) -> None:
-        """Save the tables before they are replaced on the word of a majority, which may be the side that is
-        wrong."""
+        """Back up the tables before replacing them, because the majority may be the side that is wrong."""
         if self._is_saved or self._has_damage or self._alarms.own_data.has_diverged:
             return
         self._is_saved = True
@@ -228,16 +229,16 @@ def _save_snapshot(store: Store) -> Path:
     return path
 
 
-def verdicts(voters: Collection[int], sums: Mapping[int, Sum]) -> dict[int, Verdict.ValueType]:
-    """Judge the voters that have answered. A sum is right if a majority of all voters has it, or if nothing
-    but damage speaks against it. Nothing is said where too few have answered to tell."""
-    counted = Counter(it for it in sums.values() if it != _DAMAGED)
+def verdicts(voters: Collection[int], hashes: Mapping[int, MemberHash]) -> dict[int, Verdict.ValueType]:
+    """Return a verdict for each voter that answered. A hash is correct if a majority of all voters has it, or
+    if all other answers report corruption. Returns no verdicts if too few voters answered."""
+    counted = Counter(it for it in hashes.values() if it != _DAMAGED)
     if not counted:
         return {}
-    right, count = counted.most_common(1)[0]
+    correct, count = counted.most_common(1)[0]
     if count < majority(len(voters)):
         if len(counted) > 1:
-            return dict.fromkeys(sums, UNDECIDED)
-        if len(sums) == count:
+            return dict.fromkeys(hashes, UNDECIDED)
+        if len(hashes) == count:
             return {}
-    return {member: AGREES if it == right else DIFFERS for member, it in sums.items()}
+    return {member: AGREES if it == correct else DIFFERS for member, it in hashes.items()}

@@ -1,9 +1,9 @@
-"""Counts down the time that each lease has left, for the leader. It has no clock or timer of its own.
+"""The leader's countdown of each lease's remaining time. It has no clock or timer of its own.
 
-Times are cluster time in milliseconds, which stands still between two leaders, and are handed in. A renewal
-changes a deadline and nothing else: the heap keeps the old one, and when that is reached, the new one takes
-its place. So a hundred thousand idle leases cost nothing, and a renewal costs a dictionary access.
-`raftd.duties.leases` keeps a lease clock while its node leads.
+The caller passes in cluster time in milliseconds, which does not advance while there is no leader. A renewal
+only updates the lease's deadline. The heap keeps the old deadline, and the lease is reinserted when that is
+reached. So a hundred thousand idle leases cost nothing, and a renewal costs one dictionary lookup.
+`raftd.duties.leases` keeps a countdown while its node is the leader.
 """
 
 import heapq
@@ -13,21 +13,21 @@ from raftd.kv.schema.lease_rows import Lease, LeaseChange
 
 
 class _Countdown:
-    __slots__ = ("deadline_ms", "is_over", "lease")
+    __slots__ = ("deadline_ms", "is_expired", "lease")
 
     def __init__(self, lease: Lease, deadline_ms: int) -> None:
         self.lease = lease
         self.deadline_ms = deadline_ms
-        self.is_over = False
-        """True if its revocation has been proposed: then it cannot be renewed."""
+        self.is_expired = False
+        """True once its revocation has been proposed, after which it cannot be renewed."""
 
 
 class LeaseCountdown:
-    """Invariant: every countdown that is not over is in the heap exactly once, with its deadline or an
-    earlier time."""
+    """The deadlines of all leases. Invariant: every unexpired lease is in the heap exactly once, with its
+    deadline or an earlier time."""
 
     def __init__(self, leases: Iterable[Lease], now_ms: int, grace_ms: int) -> None:
-        """Give each lease its full time and `grace_ms` more."""
+        """Give each lease its full TTL plus `grace_ms`."""
         self._countdowns = {lease.id: _Countdown(lease, now_ms + _ms(lease) + grace_ms) for lease in leases}
         self._heap = [
             (countdown.deadline_ms, lease_id, countdown.lease.grant)
@@ -39,13 +39,12 @@ class LeaseCountdown:
         return len(self._countdowns)
 
     def postpone(self, by_ms: int) -> None:
-        """Give each lease so much more time."""
+        """Extend all deadlines by `by_ms`."""
         for countdown in self._countdowns.values():
             countdown.deadline_ms += by_ms
 
     def follow(self, change: LeaseChange, now_ms: int) -> None:
-        """Take up that a lease was granted or revoked. A change that is known already may be repeated, in
-        order."""
+        """Record that a lease was granted or revoked. Replaying known changes in order is harmless."""
         lease = change.lease
         known = self._countdowns.get(lease.id)
         if not change.granted:
@@ -57,9 +56,9 @@ class LeaseCountdown:
             heapq.heappush(self._heap, (deadline_ms, lease.id, lease.grant))
 
     def renew(self, lease_id: int, now_ms: int) -> int:
-        """Begin the lease's time anew and return it in seconds, or 0 if there is no such lease."""
+        """Restart the lease's countdown and return its TTL in seconds, or 0 if there is no such lease."""
         countdown = self._countdowns.get(lease_id)
-        if countdown is None or countdown.is_over:
+        if countdown is None or countdown.is_expired:
             return 0
         countdown.deadline_ms = max(countdown.deadline_ms, now_ms + _ms(countdown.lease))
         return countdown.lease.ttl_s
@@ -67,16 +66,17 @@ class LeaseCountdown:
     def remaining_s(self, lease_id: int, now_ms: int) -> int:
         """Return the whole seconds that a lease has left, or -1 if there is no such lease."""
         countdown = self._countdowns.get(lease_id)
-        if countdown is None or countdown.is_over:
+        if countdown is None or countdown.is_expired:
             return -1
         return max(0, (countdown.deadline_ms - now_ms) // 1000)
 
     def due_at_ms(self) -> int | None:
-        """Return a time before which no lease ends; None if there is no lease."""
+        """Return a lower bound for the next expiry; None if there are no leases."""
         return self._heap[0][0] if self._heap else None
 
     def take_due(self, now_ms: int, limit: int) -> Sequence[Lease]:
-        """Return leases whose time is over, after at most `limit` steps. They stay known, as over."""
+        """Mark due leases as expired and return them, examining at most `limit` heap entries. They stay known
+        until they are revoked."""
         due = []
         for _ in range(limit):
             if not self._heap or self._heap[0][0] > now_ms:
@@ -88,13 +88,12 @@ class LeaseCountdown:
             if countdown.deadline_ms > now_ms:
                 heapq.heappush(self._heap, (countdown.deadline_ms, lease_id, grant))
             else:
-                countdown.is_over = True
+                countdown.is_expired = True
                 due.append(countdown.lease)
         return due
 
     def put_back(self, leases: Sequence[Lease], now_ms: int) -> None:
-        """Keep leases that could not be revoked, to be returned again from `now_ms` on. Their time stays
-        over."""
+        """Requeue leases whose revocation failed, to be due again at `now_ms`. They stay expired."""
         for lease in leases:
             countdown = self._countdowns.get(lease.id)
             if countdown is not None and countdown.lease.grant == lease.grant:

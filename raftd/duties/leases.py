@@ -1,11 +1,10 @@
-"""The leader's duties for leases: it counts their time down, renews them, and has them revoked when it is
-over.
+"""Lease expiry on the leader: counts down TTLs, renews leases, and revokes the expired ones.
 
-A new leader reads all leases once the no-op of its term is applied, and gives each one its full time and an
-election timeout more, because it cannot know which of them its predecessor has renewed. A renewal is answered
-only after a round of heartbeats that began after the renewal arrived: until then another node may lead, and
-count without it (hazard 38). Leases are revoked by a command in the log that names this term and is void in
-any other. So a lease never ends early; it may end late.
+A new leader loads all leases once its no-op is applied. It gives each its full TTL plus an election timeout,
+because it cannot know which ones its predecessor renewed. A renewal is acknowledged only after a heartbeat
+round that started after it arrived, since otherwise another node might be leading and counting down without
+it. Leases are revoked by a log command that names this term and is void in any other. So a lease may expire
+late, but never early.
 """
 
 from collections.abc import Sequence
@@ -29,36 +28,36 @@ log = get_logger()
 
 
 class Leases:
-    """`_clock` belongs to `_term`. Changes between the no-op of the term and the end of loading gather in
-    `_gathered` and are taken up after the loaded leases; a change that both have does no harm."""
+    """`_clock` is the countdown for `_term`. Changes applied between the term's no-op and the end of loading
+    are buffered in `_buffered` and replayed afterwards; a change that was also loaded is harmless."""
 
     def __init__(self, node: Node, election_timeout_ms: int) -> None:
         self._node = node
         self._grace_ms = election_timeout_ms
         self._term = 0
         self._clock: LeaseCountdown | None = None
-        self._gathered: list[LeaseChange] = []
+        self._buffered: list[LeaseChange] = []
         self._changed = trio.Event()
-        node.applied.append(self._follow)
+        node.applied.append(self._on_applied)
 
     async def run(self) -> None:
-        """Run until cancelled. Raises the errors of the store, which end the node."""
+        """Run until cancelled. Store errors propagate and stop the node."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._load_when_leading)
             nursery.start_soon(self._expire_when_leading)
             nursery.start_soon(self._watch_leadership)
 
-    # For the services, here and through calls of other nodes.
+    # For this node's services, and for calls forwarded by other nodes.
 
     async def times(self, ids: Sequence[int], *, renew: bool, deadline: float) -> list[int] | None:
-        """Return seconds for each id. With `renew`: the time that was granted and begins anew, or 0 if there
-        is no such lease. Otherwise: the time left, or -1. Return None if this node does not lead, or no
-        longer in the same term. Raises Status at the deadline."""
+        """Return seconds for each id: with `renew`, the restarted TTL, or 0 for an unknown lease; otherwise
+        the remaining time, or -1. Return None if this node is not the leader throughout. Raises Status at the
+        deadline."""
         term = self._node.raft.term
         clock = await self._clock_when_loaded(term, deadline)
         if clock is None:
             return None
-        # Until this round is answered, another node may lead and count without this one.
+        # Confirm leadership first, or another leader may be counting down without this renewal.
         await run_read(self._node.read, Read(read_nothing, confirms_only=True, deadline=deadline))
         if clock is not self._clock_of(term):
             return None
@@ -79,30 +78,30 @@ class Leases:
         node = self._node
         return self._clock if node.leads and node.raft.term == term == self._term else None
 
-    # Following the log.
+    # Tracking applied entries.
 
-    def _follow(self, entry: Entry, applied: Applied) -> None:
+    def _on_applied(self, entry: Entry, applied: Applied) -> None:
         node = self._node
         if entry.kind is EntryKind.NOOP and node.leads and entry.term == node.raft.term:
             self._term = entry.term
             self._clock = None
-            self._gathered = []
-            self._ring()
+            self._buffered = []
+            self._notify()
         elif applied.lease_changes and self._term == node.raft.term and node.leads:
             if self._clock is None:
-                self._gathered += applied.lease_changes
+                self._buffered += applied.lease_changes
             else:
-                self._take_up(self._clock, applied.lease_changes)
+                self._apply_changes(self._clock, applied.lease_changes)
 
-    def _take_up(self, clock: LeaseCountdown, changes: Sequence[LeaseChange]) -> None:
+    def _apply_changes(self, clock: LeaseCountdown, changes: Sequence[LeaseChange]) -> None:
         due_ms = clock.due_at_ms()
         now_ms = self._node.cluster_time_ms()
         for change in changes:
             clock.follow(change, now_ms)
         if clock.due_at_ms() != due_ms:
-            self._ring()
+            self._notify()
 
-    def _ring(self) -> None:
+    def _notify(self) -> None:
         changed, self._changed = self._changed, trio.Event()
         changed.set()
 
@@ -119,13 +118,14 @@ class Leases:
                 continue
             loaded_term = term
             if self._term == term:
-                self._take_up(clock, self._gathered)
-                self._gathered = []
+                self._apply_changes(clock, self._buffered)
+                self._buffered = []
                 self._clock = clock
-                self._ring()
+                self._notify()
 
     async def _load(self) -> LeaseCountdown | None:
-        """Return a clock with all leases, from a state that has the no-op of this term."""
+        """Load all leases into a countdown, from a state that includes this term's no-op. Return None on
+        failure."""
         loaded: list[LeaseCountdown] = []
         now_ms = self._node.cluster_time_ms()
 
@@ -139,14 +139,14 @@ class Leases:
             log.warning("the leases could not be read yet", reason=str(refused))
             await trio.sleep(config.EXPIRY_RETRY_S)
             return None
-        # Meanwhile nobody could renew a lease, and some were granted. Time may go back in another term.
+        # No lease could be renewed while loading, so add that time. Cluster time may go back in a new term.
         loaded[0].postpone(max(0, self._node.cluster_time_ms() - now_ms))
         return loaded[0]
 
     async def _watch_leadership(self) -> None:
         while True:
             changed = self._node.soft_state_changed
-            self._ring()
+            self._notify()
             await changed.wait()
 
     # Expiry.

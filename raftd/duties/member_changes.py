@@ -1,5 +1,5 @@
-"""The leader's duty for the members: it changes them one after the other, and makes voters of those that have
-joined and caught up."""
+"""Membership changes on the leader: executes them one at a time, and promotes joining members that have
+caught up."""
 
 import random
 from collections.abc import Callable, Collection
@@ -30,15 +30,15 @@ class MemberChanges:
         self, node: Node, membership: Membership, links: PeerLinks, election_timeout_ms: int
     ) -> None:
         self.lack_space: Callable[[], Collection[int]] = tuple
-        """Returns the members that are not to vote yet, because their disks are too small."""
+        """Returns the members that must not be promoted yet because they are out of space."""
         self._node = node
         self._membership = membership
         self._links = links
-        self._patience_ticks = election_timeout_ms // config.TICK_MS
+        self._election_timeout_ticks = election_timeout_ms // config.TICK_MS
         self._changing = trio.Lock()
 
     async def run(self) -> None:
-        """Promote members that were added to become voters, until cancelled."""
+        """Promote joining members to voters, until cancelled."""
         while True:
             changed = self._membership.changed
             joining = [member.id for member in self._membership.members if member.role is MemberRole.JOINING]
@@ -57,7 +57,7 @@ class MemberChanges:
                         )
 
     async def execute(self, change: peer_pb2.MemberChange, deadline: float) -> peer_pb2.MemberChangeReply:
-        """Make the change, or answer that this node does not lead. Raises Status with an outcome."""
+        """Make the change, or reply `not_leader`. Raises Status with an outcome."""
         async with self._changing:
             while self._node.leads:
                 await self._wait_for_last_change(deadline)
@@ -66,7 +66,7 @@ class MemberChanges:
                     return self._reply(member_id)
                 self._check_releases()
                 if change.action == change.REMOVE and member_id == self._node.raft.node_id:
-                    await self._hand_over(deadline)
+                    await self._transfer_leadership(deadline)
                     break
                 match await self._propose(encode_membership(after), deadline):
                     case Proposed() as proposed:
@@ -90,9 +90,9 @@ class MemberChanges:
 
     def _situation(self) -> Situation:
         followers = self._node.raft.status().followers
-        heard = [it.node_id for it in followers if it.ticks_since_contact < self._patience_ticks]
+        in_contact = [it.node_id for it in followers if it.ticks_since_contact < self._election_timeout_ticks]
         new_id = random.SystemRandom().getrandbits(64) or 1
-        return Situation([self._node.raft.node_id, *heard], self._caught_up(), new_id)
+        return Situation([self._node.raft.node_id, *in_contact], self._caught_up(), new_id)
 
     def _caught_up(self) -> list[int]:
         status = self._node.raft.status()
@@ -101,12 +101,12 @@ class MemberChanges:
             for follower in status.followers
             if follower.state is ProgressState.REPLICATE
             and follower.node_id not in self.lack_space()
-            and follower.ticks_since_contact < self._patience_ticks
+            and follower.ticks_since_contact < self._election_timeout_ticks
             and status.commit_index - follower.match_index < config.CAUGHT_UP_ENTRIES
         ]
 
     def _check_releases(self) -> None:
-        """Refuse changes that some member would not understand."""
+        """Refuse changes while any member runs a release that does not support them."""
         if old := self._links.too_old_for_changes():
             text = f"raftd: upgrade {', '.join(old)} first: their release cannot change members"
             raise Status(errors.FAILED_PRECONDITION, text, NOT_DONE_OUTCOME)
@@ -122,7 +122,7 @@ class MemberChanges:
         return answer.value
 
     async def _wait_for_last_change(self, deadline: float) -> None:
-        """Wait until this node has applied the last change, on which the next one is based."""
+        """Wait until this node has applied the previous change, on which the next one is based."""
         node = self._node
         with trio.move_on_at(deadline):
             while node.leads and node.raft.members_changed_at > node.tables.applied_index:
@@ -131,16 +131,17 @@ class MemberChanges:
         raise Status(*errors.TIMEOUT, outcome=NOT_DONE_OUTCOME)
 
     async def _wait_until_applied(self, proposed: Proposed, deadline: float) -> None:
-        """Raises Status if this node ceases to lead before: another leader decides then."""
-        node, place = self._node, (proposed.index, proposed.term)
+        """Wait until the change is applied. Raises Status with an unknown outcome if leadership is lost
+        first."""
+        node, position = self._node, (proposed.index, proposed.term)
         with trio.move_on_at(deadline):
-            while self._membership.changed_at != place and node.leads and node.raft.term == proposed.term:
+            while self._membership.changed_at != position and node.leads and node.raft.term == proposed.term:
                 await any_of(self._membership.changed, node.soft_state_changed)
-        if self._membership.changed_at != place:
+        if self._membership.changed_at != position:
             raise Status(*errors.LEADER_CHANGED, outcome=UNKNOWN_OUTCOME)
 
-    async def _hand_over(self, deadline: float) -> None:
-        """Let another node lead, which then can remove this one."""
+    async def _transfer_leadership(self, deadline: float) -> None:
+        """Transfer leadership to another node, which can then remove this one."""
         with trio.move_on_at(deadline):
             while self._node.leads:
                 self._node.transfer_leadership()

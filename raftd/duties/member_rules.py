@@ -1,4 +1,4 @@
-"""Which changes of the members are allowed, and what they result in. The texts of refusals are etcd's."""
+"""Validates membership changes and computes the resulting membership. The error texts are etcd's."""
 
 from collections.abc import Collection
 from dataclasses import dataclass, replace
@@ -16,20 +16,20 @@ from raftd.store import ClusterIdentity, Member, MemberRole
 
 @dataclass(frozen=True, slots=True)
 class Situation:
-    """The facts that decide, as the leader knows them."""
+    """What the leader knows that bears on a change."""
 
     reachable: Collection[int]
-    """Voters that the leader hears, itself included."""
+    """The members that the leader is in contact with, including itself."""
     caught_up: Collection[int]
     """Members that have almost all entries."""
     new_id: int
-    """For a member that is added."""
+    """The id to give a member that is added."""
 
 
 def changed(
     cluster: ClusterIdentity, change: MemberChange, situation: Situation
 ) -> tuple[ClusterIdentity, int]:
-    """Return the cluster after the change, and the id of the member that it concerns. Raises Status."""
+    """Return the cluster after the change, and the id of the affected member. Raises Status."""
     match change.action:
         case MemberChange.ADD:
             return _added(cluster, change, situation.new_id)
@@ -51,7 +51,7 @@ def changed(
                 raise _refused(*errors.LEARNER_NOT_READY)
             after = cluster.with_member(replace(member, role=MemberRole.VOTER))
         case _:
-            after = _moved(cluster, member, change)
+            after = _with_new_urls(cluster, member, change)
     return after, member.id
 
 
@@ -66,8 +66,8 @@ def _added(cluster: ClusterIdentity, change: MemberChange, new_id: int) -> tuple
 
 
 def _joined(cluster: ClusterIdentity, change: MemberChange) -> tuple[ClusterIdentity, int]:
-    """Let a data directory take the place of a member that was added under its address. The same directory
-    may ask again."""
+    """Bind a data directory to the member that was added with its peer URL. Idempotent for the same
+    directory."""
     if change.directory_id in cluster.removed:
         raise _refused(errors.NOT_FOUND, removed_text(change.directory_id))
     for member in cluster.members:
@@ -99,8 +99,8 @@ def _joined(cluster: ClusterIdentity, change: MemberChange) -> tuple[ClusterIden
 def _replaced(
     cluster: ClusterIdentity, change: MemberChange, situation: Situation
 ) -> tuple[ClusterIdentity, int]:
-    """Remove a member that has lost its log, and add one in its place. That is a single change, because only
-    one voter goes. Its node may ask again until it has joined."""
+    """Remove a member that has lost its log, and add a new one in its place. This counts as a single change,
+    because the voters change by only one. Its node may retry until it has joined."""
     urls = set(change.peer_urls)
     member = next((member for member in cluster.members if member.name == change.name), None)
     if member is None:
@@ -110,8 +110,8 @@ def _replaced(
     if member is None or change.id not in (0, member.id):
         raise _refused(errors.NOT_FOUND, removed_text(change.id))
     if member.id in situation.reachable:
-        # It has just stopped; or another node runs under its name, and must not lose its place.
-        text = f"member {change.name} is not silent: only one node may have this name"
+        # It has only just stopped, or another node is running under its name and must not be evicted.
+        text = f"member {change.name} is still active: only one node may have this name"
         raise _refused(errors.FAILED_PRECONDITION, text)
     after = cluster.without(member.id)
     _check_majority(after, situation)
@@ -121,8 +121,8 @@ def _replaced(
     return after.with_member(added), added.id
 
 
-def _moved(cluster: ClusterIdentity, member: Member, change: MemberChange) -> ClusterIdentity:
-    """Change what is given: the addresses for members, or those for clients."""
+def _with_new_urls(cluster: ClusterIdentity, member: Member, change: MemberChange) -> ClusterIdentity:
+    """Update the peer URLs, the client URLs, or both."""
     if change.peer_urls:
         member = replace(member, peer_urls=_free_urls(cluster, member.id, change.peer_urls))
     if change.client_urls:
@@ -131,22 +131,22 @@ def _moved(cluster: ClusterIdentity, member: Member, change: MemberChange) -> Cl
 
 
 def _free_urls(cluster: ClusterIdentity, member_id: int, urls: Collection[str]) -> tuple[str, ...]:
-    """Return the addresses for a member as its node's flags spell them. Raises Status if one is no address,
-    or another member's."""
+    """Return the peer URLs, normalized as in the node's flags. Raises Status if one is invalid or belongs to
+    another member."""
     try:
-        spelled = tuple(url(each) for each in urls if urlsplit(each).port)
+        normalized = tuple(url(each) for each in urls if urlsplit(each).port)
     except ValueError:
-        spelled = ()
-    if not spelled or len(spelled) < len(urls):
+        normalized = ()
+    if not normalized or len(normalized) < len(urls):
         raise _refused(*errors.MEMBER_BAD_URLS)
     taken = {each for member in cluster.members if member.id != member_id for each in member.peer_urls}
-    if taken & set(spelled):
+    if taken & set(normalized):
         raise _refused(*errors.PEER_URL_EXISTS)
-    return spelled
+    return normalized
 
 
 def _check_majority(after: ClusterIdentity, situation: Situation) -> None:
-    """Refuse a change after which the rest could commit nothing."""
+    """Refuse a change that would leave the cluster without a reachable quorum."""
     reachable = set(after.voters) & set(situation.reachable)
     if not after.voters or len(reachable) < majority(len(after.voters)):
         raise _refused(*errors.MEMBER_NOT_ENOUGH_STARTED)

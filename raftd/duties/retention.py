@@ -1,7 +1,8 @@
-"""Retention: how much history `--auto-compaction-mode` and `--auto-compaction-retention` ask to keep.
+"""Retention policies: how much history to keep, as set by `--auto-compaction-mode` and
+`--auto-compaction-retention`.
 
-Without a clock: the time is handed in. `raftd.duties.compactor` takes samples on every node and compacts
-where it leads, so that a new leader knows as much as the old one.
+The caller passes in the time. `raftd.duties.compactor` takes samples on every node, so that a new leader
+knows as much as the old one, but compacts only on the leader.
 """
 
 from collections import deque
@@ -12,7 +13,7 @@ from raftd.shared.settings.configuration import seconds_of
 REVISION_CHECK_S: Final = 300.0
 """etcd's interval in mode `revision`."""
 SAMPLES_PER_PERIOD: Final = 10
-"""In mode `periodic`, for periods up to an hour; longer ones have so many samples per hour, as in etcd."""
+"""For mode `periodic`. As in etcd, periods longer than an hour get this many samples per hour."""
 SAMPLE_MIN_S: Final = 0.1
 HOUR_S: Final = 3600.0
 
@@ -48,15 +49,15 @@ class KeepPeriod:
 
     def target(self, now_s: float, revision: int) -> int:
         self._samples.append((now_s, revision))
-        # A timer may fire early by the last bits of its float.
+        # Allow for a timer that fires early because of float rounding.
         while self._samples and self._samples[0][0] <= now_s - self._period_s + 1e-6:
             _, self._reached = self._samples.popleft()
         return self._reached
 
 
 def retention(mode: str, value: str) -> Retention | None:
-    """Return what the flags ask for, or None where they ask for no compaction. Raises ValueError, which says
-    what a valid value is."""
+    """Return the policy that the flags select, or None for no automatic compaction. Raises ValueError with a
+    description of the valid values."""
     if mode == "revision":
         if not value.isdecimal() or not value.isascii():
             raise ValueError("a number of revisions, as --auto-compaction-mode is revision")

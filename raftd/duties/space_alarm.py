@@ -1,42 +1,43 @@
-"""Decides whether a member lacks space, and so has etcd's alarm NOSPACE."""
+"""etcd's NOSPACE alarm: decides whether this member is out of space."""
 
 from raftd import config
 from raftd.store import Space
 
 
 class SpaceAlarm:
-    """The alarm of one member. It is raised above the quota or with little room on the disk, and cleared when
-    there is clearly enough again; or an operator has raised it, and then only an operator clears it."""
+    """One member's NOSPACE alarm. It is raised when the quota is exceeded or the disk is nearly full, and
+    cleared with hysteresis. An alarm raised by an operator can only be cleared by an operator."""
 
     def __init__(self, quota_bytes: int) -> None:
         self.quota_bytes = quota_bytes
-        self._is_ordered = False
+        self._is_raised_manually = False
         self._lacks_space = False
 
     @property
     def is_raised(self) -> bool:
-        return self._is_ordered or self._lacks_space
+        return self._is_raised_manually or self._lacks_space
 
-    def judge(self, space: Space) -> None:
-        """Take up how much space there is now."""
-        spare_room = min(config.SPARE_ROOM_BYTES, space.disk_bytes // config.SPARE_ROOM_PART)
+    def update(self, space: Space) -> None:
+        """Update the alarm from the current disk usage."""
+        spare_capacity = min(config.SPARE_ROOM_BYTES, space.disk_bytes // config.SPARE_ROOM_PART)
         spare_disk = min(config.SPARE_DISK_BYTES, space.disk_bytes // config.SPARE_DISK_PART)
         share = config.SPACE_REGAINED_SHARE if self._lacks_space else 1.0
         self._lacks_space = (
             space.used_bytes > share * self.quota_bytes
-            or share * space.available_bytes < spare_room
+            or share * space.available_bytes < spare_capacity
             or share * space.free_bytes < spare_disk
         )
 
     def check_after_s(self, space: Space) -> float:
-        """Return when to look again: before a fast disk could take half of what is left."""
+        """Return the delay until the next check: less than a fast disk needs to fill half the remaining
+        space."""
         available_bytes = min(space.free_bytes, space.available_bytes)
         soon_s = config.SPACE_CHECK_S * available_bytes / (2 * config.SPARE_ROOM_BYTES)
         return min(config.SPACE_CHECK_S, max(soon_s, config.SPACE_CHECK_MIN_S))
 
-    def order(self, *, raised: bool) -> None:
-        """Do as an operator wishes. After an order to clear it, the next `judge` raises the alarm again only
-        if a bound is still exceeded."""
-        self._is_ordered = raised
+    def set_manually(self, *, raised: bool) -> None:
+        """Raise or clear the alarm for an operator. After it is cleared, the next `update` raises it again
+        only if a limit is still exceeded."""
+        self._is_raised_manually = raised
         if not raised:
             self._lacks_space = False

@@ -1,2 +1,2 @@
-"""The services of a node: etcd's API, the session stream, the leader table. Each one decodes a request, asks
-the node and answers."""
+"""A node's gRPC services: etcd's API, the session stream and the leader table. Each decodes a request, calls
+the node and sends the reply."""

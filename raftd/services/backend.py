@@ -1,8 +1,7 @@
-"""A node's answers to the unary calls of the front, leader or not.
+"""The node's backend for the frontend's unary calls, on leaders and followers alike.
 
-Requests are checked before they cost a log entry. A write becomes a command without a session: a stock client
-that is connected to a node repeats writes by itself, at least once, as with etcd. Keepalives and questions
-for a lease's time go to the leader.
+Requests are validated before they cost a log entry. A write becomes a command without a session, so a stock
+client that retries gets at-least-once semantics, as with etcd. Keepalives and TTL queries go to the leader.
 """
 
 from collections.abc import Callable
@@ -36,7 +35,7 @@ class NodeBackend:
         unary: Unary,
         writes: Writes,
         renewals: KeepAliveForwarder,
-        questions: KeepAliveForwarder,
+        ttl_queries: KeepAliveForwarder,
         state_machine: StateMachine,
         headers: Headers,
         applied_revision: Callable[[], int],
@@ -44,7 +43,7 @@ class NodeBackend:
         self._unary = unary
         self._writes = writes
         self._renewals = renewals
-        self._questions = questions
+        self._ttl_queries = ttl_queries
         self._state_machine = state_machine
         self._headers = headers
         self._applied_revision = applied_revision
@@ -59,7 +58,7 @@ class NodeBackend:
         self._unary.check_leader_wanted(call)
         machine = self._state_machine
         if isinstance(parsed, rpc_pb2.RangeRequest):
-            parts = _number(call, RANGE_PARTS)
+            parts = _metadata_number(call, RANGE_PARTS)
             read = range_read(
                 machine, parsed, call.user, parts=parts, large_bytes=config.LARGE_RANGE_CALL_BYTES
             )
@@ -68,7 +67,7 @@ class NodeBackend:
                 (request,), txn_read, machine, parsed, call.user, self._unary.limits
             )
         read.client = call.peer
-        read.min_revision = _number(call, MIN_REVISION)
+        read.min_revision = _metadata_number(call, MIN_REVISION)
         return await self._unary.read_any(read, call.deadline)
 
     async def renew(self, leases: list[int], call: Call) -> list[rpc_pb2.LeaseKeepAliveResponse]:
@@ -79,7 +78,7 @@ class NodeBackend:
 
             read = Read(check, needs_flush=False, internal=True)
             leases = leases[: int(await self._unary.answered(read, call.deadline))]
-        # The revision is taken first: a lease that was alive at a revision must not be reported alive at a
+        # Take the revision first: a lease that was alive at one revision must not be reported alive at a
         # later one.
         header = self._headers.header(self._applied_revision())
         deadline = self._writes.deadline(call.deadline)
@@ -106,8 +105,8 @@ class NodeBackend:
         found = parse(rpc_pb2.LeaseTimeToLiveResponse, await self._unary.read(read, call.deadline))
         if found.TTL == UNKNOWN_LEASE_TTL_S:
             return found
-        (left_s,) = await self._questions.ask([request.ID], self._writes.deadline(call.deadline))
-        if left_s == UNKNOWN_LEASE_TTL_S:  # its time was over just now
+        (left_s,) = await self._ttl_queries.ask([request.ID], self._writes.deadline(call.deadline))
+        if left_s == UNKNOWN_LEASE_TTL_S:  # it has just expired
             return rpc_pb2.LeaseTimeToLiveResponse(
                 header=found.header, ID=request.ID, TTL=UNKNOWN_LEASE_TTL_S
             )
@@ -125,7 +124,7 @@ class NodeBackend:
         return await self._unary.read(read, call.deadline)
 
 
-def _number(call: Call, name: str) -> int:
-    """Return a number in the metadata of a proxy's call; 0 for other callers."""
-    named = call.metadata.get(name, "")
-    return int(named) if named.isdecimal() and len(named) <= DIGITS_MAX else 0
+def _metadata_number(call: Call, name: str) -> int:
+    """Return a number from the metadata of a proxy's call; 0 if it is absent or invalid."""
+    text = call.metadata.get(name, "")
+    return int(text) if text.isdecimal() and len(text) <= DIGITS_MAX else 0

@@ -1,9 +1,8 @@
-"""Sends keepalives, and questions for the time that leases have left, from all streams of this node to the
-leader.
+"""Batches the keepalives and TTL queries of all this node's streams, and forwards them to the leader.
 
-While one batch is under way the next one gathers, so that any number of clients costs a few calls between
-nodes. A batch is sent to the leader and never forwarded again. If there is no leader it is repeated until its
-callers' deadlines; renewing a lease twice does no harm.
+While one batch is in flight the next one fills, so any number of clients costs only a few peer calls. A batch
+travels at most one hop. Without a leader it is retried until its callers' deadlines, which is safe because
+renewing a lease twice is harmless.
 """
 
 from collections import deque
@@ -23,40 +22,41 @@ from raftd.shared.tasks.future import Future
 
 
 @dataclass(slots=True, eq=False)
-class _Question:
+class _Pending:
     ids: Sequence[int]
     deadline: float
     answer: Future[list[int] | Exception] = field(default_factory=Future)
 
 
 class KeepAliveForwarder:
-    """`run` is a task of the node; any task may call `ask`."""
+    """Forwards either renewals or TTL queries, depending on `renew`. The node runs `run`; any task may call
+    `ask`."""
 
     def __init__(self, node: Node, links: PeerLinks, leases: Leases, *, renew: bool) -> None:
         self._node = node
         self._links = links
         self._leases = leases
         self._renew = renew
-        self._waiting: deque[_Question] = deque()
+        self._waiting: deque[_Pending] = deque()
         self._pending = 0
         self._arrival = trio.lowlevel.ParkingLot()
 
     async def ask(self, ids: Sequence[int], deadline: float) -> list[int]:
-        """Return one number for each id, as `Leases.times` does. Raises what `Leases.times` does, and Status
-        at the deadline."""
+        """Return the result of `Leases.times` for these ids. Raises the same errors, and Status at the
+        deadline."""
         assert len(ids) <= config.MAX_LEASE_BATCH, len(ids)
         if self._pending + len(ids) > config.MAX_PENDING_LEASE_CALLS:
             raise Status(*errors.TOO_MANY_REQUESTS)
-        question = _Question(ids, deadline)
+        pending = _Pending(ids, deadline)
         self._pending += len(ids)
-        self._waiting.append(question)
+        self._waiting.append(pending)
         self._arrival.unpark()
         try:
-            times = await question.answer.wait(deadline)
+            times = await pending.answer.wait(deadline)
         finally:
             self._pending -= len(ids)
-            if question.answer.value is None and question in self._waiting:
-                self._waiting.remove(question)
+            if pending.answer.value is None and pending in self._waiting:
+                self._waiting.remove(pending)
         if times is None:
             raise Status(*(errors.NO_LEADER if self._node.soft_state.leader is None else errors.TIMEOUT))
         if isinstance(times, Exception):
@@ -70,22 +70,22 @@ class KeepAliveForwarder:
             batch = self._next_batch()
             try:
                 answers = await self._exchange(batch)
-            except Exception as error:  # it concerns those who asked, and nobody else
-                for question in batch:
-                    question.answer.set(error)
+            except Exception as error:  # fail only this batch's callers
+                for pending in batch:
+                    pending.answer.set(error)
                 continue
             if answers is None:
                 self._waiting.extendleft(reversed(batch))
                 with trio.move_on_after(config.LEASE_RETRY_S):
                     await self._node.soft_state_changed.wait()
-                self._drop_late()
+                self._drop_expired()
                 continue
             start = 0
-            for question in batch:
-                question.answer.set(answers[start : start + len(question.ids)])
-                start += len(question.ids)
+            for pending in batch:
+                pending.answer.set(answers[start : start + len(pending.ids)])
+                start += len(pending.ids)
 
-    def _next_batch(self) -> list[_Question]:
+    def _next_batch(self) -> list[_Pending]:
         batch = [self._waiting.popleft()]
         size = len(batch[0].ids)
         while self._waiting and size + len(self._waiting[0].ids) <= config.MAX_LEASE_BATCH:
@@ -93,15 +93,15 @@ class KeepAliveForwarder:
             batch.append(self._waiting.popleft())
         return batch
 
-    def _drop_late(self) -> None:
-        """Drop questions whose callers have left already."""
+    def _drop_expired(self) -> None:
+        """Drop the requests whose deadline has passed."""
         now = trio.current_time()
-        self._waiting = deque([question for question in self._waiting if question.deadline > now])
+        self._waiting = deque([pending for pending in self._waiting if pending.deadline > now])
 
-    async def _exchange(self, batch: Sequence[_Question]) -> list[int] | None:
-        """Return the leader's answers, or None if there was no leader to ask or it could not answer."""
+    async def _exchange(self, batch: Sequence[_Pending]) -> list[int] | None:
+        """Return the leader's answers, or None if there is no leader or it could not answer."""
         node = self._node
-        ids = [lease_id for question in batch for lease_id in question.ids]
+        ids = [lease_id for pending in batch for lease_id in pending.ids]
         deadline = trio.current_time() + config.LEASE_EXCHANGE_S
         try:
             if node.leads:

@@ -49,12 +49,12 @@ class LeaderTable(TableFrontend):
             compacted_revision=self._node.tables.compacted_revision,
             policy=policy.revision if policy.enabled else 0,
             alarms=table_pb2.TableAlarms(raised=raised),
-            members=map(_shown, self._membership.members) if with_members else None,
+            members=map(_to_proto, self._membership.members) if with_members else None,
             members_index=self._membership.changed_at.entry if with_members else 0,
         )
 
 
-def _shown(member: Member) -> table_pb2.TableMember:
+def _to_proto(member: Member) -> table_pb2.TableMember:
     return table_pb2.TableMember(
         id=member.id, name=member.name, client_urls=member.client_urls, peer_urls=member.peer_urls
     )

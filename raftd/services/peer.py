@@ -1,7 +1,7 @@
-"""The services of a node's peer port: Raft's streams, forwarded commands, and the node's identity.
+"""The services on a node's peer port: Raft's streams, forwarded commands, and the node's identity.
 
-The port is open before the node knows its cluster, because forming the cluster needs it; until then only
-`Identify` has an answer.
+The port opens before the node knows its cluster, because bootstrapping needs it. Until then, only `Identify`
+is served.
 """
 
 from typing import NamedTuple
@@ -26,11 +26,11 @@ from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
 from raftd.snapshots.sender import CopySender
 
-_FROM_OUTSIDE = (peer_pb2.MemberChange.JOIN, peer_pb2.MemberChange.REPLACE)
+_NON_MEMBER_ACTIONS = (peer_pb2.MemberChange.JOIN, peer_pb2.MemberChange.REPLACE)
 
 
 class MemberParts(NamedTuple):
-    """The parts of a member that answer its peers."""
+    """The components of a member that serve its peers."""
 
     links: PeerLinks
     writes: Writes
@@ -42,7 +42,7 @@ class MemberParts(NamedTuple):
 
 
 class PeerService:
-    """Handlers of raftd.peer.Peer. The node takes part in the cluster once `parts` are set."""
+    """Handlers of raftd.peer.Peer. All but `Identify` are unavailable until `parts` is set."""
 
     def __init__(self, introductions: Introductions) -> None:
         self._introductions = introductions
@@ -72,13 +72,14 @@ class PeerService:
         await self._joined().links.accept(Plane.DATA, call)
 
     async def forward(self, request: peer_pb2.ForwardRequest, call: Call) -> peer_pb2.ForwardReply:
-        """Execute a command here, or answer that this is not the leader: a command travels one hop, never
-        two."""
+        """Execute a forwarded command, or reply that this node is not the leader. A command travels at most
+        one hop."""
         parts = self._for_member(call)
         Reply = peer_pb2.ForwardReply
         deadline = trio.current_time() + request.remaining_ms / 1000
         try:
-            if request.kind not in (Kind.AUTH, Kind.RENEW_TOKENS):  # which clients cannot send as they are
+            # Internal kinds, which clients cannot send.
+            if request.kind not in (Kind.AUTH, Kind.RENEW_TOKENS):
                 await off_trio_if_large(
                     (request.request,), check_command, request.kind, request.request, parts.writes.limits
                 )
@@ -97,8 +98,8 @@ class PeerService:
         return Reply(outcome=Reply.DECIDED, code=answer.code, text=answer.text, body=answer.body)
 
     async def leases(self, request: peer_pb2.LeasesRequest, call: Call) -> peer_pb2.LeasesReply:
-        """Renew leases, or tell the time they have left, as the leader; or answer that this is not the
-        leader. Raises Status."""
+        """As the leader, renew leases or report their remaining TTL; otherwise reply `not_leader`. Raises
+        Status."""
         parts = self._for_member(call)
         deadline = trio.current_time() + request.remaining_ms / 1000
         ttls = await parts.leases.times(request.ids, renew=request.renew, deadline=deadline)
@@ -109,30 +110,31 @@ class PeerService:
         await self._for_member(call).copies.send(request, call)
 
     async def alarm(self, request: peer_pb2.AlarmRequest, call: Call) -> peer_pb2.AlarmReply:
-        """Take up a member's alarm as the leader, or raise or clear this member's own. Raises Status."""
+        """Receive a member's alarm report as the leader, or raise or clear this member's own alarm. Raises
+        Status."""
         return await self._for_member(call).alarms.take(request)
 
     async def hash(self, request: peer_pb2.HashRequest, call: Call) -> peer_pb2.HashReply:
-        """Compute a sum over this member's data, for the leader. Raises Status."""
+        """Compute the hash of this member's data for the leader. Raises Status."""
         found = await self._for_member(call).comparison.hash(request.revision, call.deadline)
         return peer_pb2.HashReply(hash=found.hash, compacted_revision=found.compacted_revision)
 
     async def change_members(self, request: peer_pb2.MemberChange, call: Call) -> peer_pb2.MemberChangeReply:
-        """Change the members as the leader, or answer that this is not the leader. A node that wants a place
-        in the cluster may ask any member. Raises Status."""
+        """As the leader, change the membership; otherwise reply `not_leader`. A node that wants to join may
+        call any member, which forwards the request. Raises Status."""
         parts = self._joined()
         deadline = trio.current_time() + request.remaining_ms / 1000
-        if request.action in _FROM_OUTSIDE and request.cluster_token:
+        if request.action in _NON_MEMBER_ACTIONS and request.cluster_token:
             if call.identity is not None and call.identity.name != request.name:
                 text = f"the certificate is of {call.identity.name}, not of {request.name}"
                 raise Status(errors.PERMISSION_DENIED, text)
-            request.cluster_token = ""  # the leader is asked by a member
+            request.cluster_token = ""  # forward it as a member's request
             return await parts.cluster.change(request, deadline)
         parts.links.check_member(call)
         return await parts.cluster.change_here(request, deadline)
 
     def _for_member(self, call: Call) -> MemberParts:
-        """Return the parts. Raises Status unless the call comes from a member."""
+        """Return `parts`. Raises Status unless the caller is a member."""
         parts = self._joined()
         parts.links.check_member(call)
         return parts

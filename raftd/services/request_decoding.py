@@ -1,6 +1,5 @@
-"""Serialized etcd requests, checked and turned into the commands and reads that the node takes. Unary calls
-and the session stream use the same functions.
-"""
+"""Validates serialized etcd requests and turns them into the node's commands and reads. Shared by unary calls
+and the session stream."""
 
 import random
 from collections.abc import Callable, Mapping, Sequence
@@ -31,12 +30,12 @@ _LEASE_GRANT: Final = int(Kind.LEASE_GRANT)
 
 
 def check_command(kind: int, serialized: bytes, limits: Limits = ADMITTED) -> None:
-    """Check everything about a command that needs no state, in etcd's order. Raises Status."""
+    """Run all stateless checks on a command, in the same order as etcd. Raises Status."""
     write = parse_single_key_write(kind, serialized)
     if write is None or write.size > limits.max_txn_operations:
         _check_fields(kind, serialized, limits)
-    # Checked last and for every kind: repeated and unknown fields go into the log as well, and no entry may
-    # get larger than a link carries (hazard 90).
+    # Check the size last, and for every kind: duplicate and unknown fields go into the log too, and no entry
+    # may exceed what a peer link accepts.
     check_size(len(serialized), limits)
 
 
@@ -63,13 +62,13 @@ def _check_fields(kind: int, serialized: bytes, limits: Limits) -> None:
 Get = tuple[int, bytes, int]
 """The id of a get, its key, and `remaining_ms`."""
 ReadGroup = tuple[bool, int, int]
-"""What gets must share to be read together: `serializable`, `min_revision` and their client."""
+"""What gets must have in common to be batched: `serializable`, `min_revision` and the client."""
 
 
 def plain_gets(
     requests: Sequence[ReadRequest],
 ) -> tuple[Mapping[ReadGroup, Sequence[Get]], Sequence[ReadRequest]]:
-    """Separate reads of the latest version of one key, which most are, from all other reads."""
+    """Separate the common case, a get of one key's latest version, from all other reads."""
     gets: dict[ReadGroup, list[Get]] = {}
     others = []
     for request in requests:
@@ -83,7 +82,7 @@ def plain_gets(
 
 
 def check_batch(batch: Batch, limits: Limits = ADMITTED) -> tuple[Group, Sequence[Result]]:
-    """Return the valid commands of a batch, and the refusals of the others."""
+    """Return the valid commands of a batch, and error results for the rest."""
     session, refused = batch.session, []
     sequences, kinds, keys, requests = [], [], [], []
     for sequence, kind, request in zip(batch.sequences, batch.kinds, batch.requests, strict=True):
@@ -102,33 +101,33 @@ def check_batch(batch: Batch, limits: Limits = ADMITTED) -> tuple[Group, Sequenc
 
 
 def _checked(session: int, kind: int, serialized: bytes, limits: Limits) -> bytes:
-    """Return a request of a session stream as it goes into the log. Raises Status."""
+    """Validate a request from a session stream, and return it in its logged form. Raises Status."""
     if (kind == _REGISTER) != (session == 0):
         raise Status(errors.INVALID_ARGUMENT, "session 0 is for commands that register a session, only")
     check_command(kind, serialized, limits)
-    return completed(kind, serialized)
+    return assign_lease_id(kind, serialized)
 
 
 def adds_data(kind: int, serialized: bytes) -> bool:
-    """True if a command makes the data grow, so that it is refused while a member lacks space. A delete frees
-    more than it takes, once it is compacted."""
+    """True if a command grows the data, and so is refused during a NOSPACE alarm. A delete frees more than it
+    takes, once it is compacted."""
     if kind == Kind.TXN:
         return has_put(rpc_pb2.TxnRequest.FromString(serialized))
     return kind in (Kind.PUT, Kind.LEASE_GRANT)
 
 
 def changes_data(kind: int, serialized: bytes) -> bool:
-    """True if a command is refused while nobody knows which members' data are right."""
+    """True if a command is refused while it is unknown which members' data is correct."""
     return kind not in (Kind.REGISTER, Kind.CLOSE)
 
 
 def without_new_data(group: Group) -> tuple[Group, Sequence[Result]]:
-    """Return the commands of a group that add no data, and the refusals of the others."""
+    """Return the commands of a group that add no data, and error results for the rest."""
     return _without(group, adds_data, errors.NO_SPACE)
 
 
 def without_changes(group: Group) -> tuple[Group, Sequence[Result]]:
-    """Return the commands of a group that change no data, and the refusals of the others."""
+    """Return the commands of a group that change no data, and error results for the rest."""
     return _without(group, changes_data, errors.CORRUPT)
 
 
@@ -146,10 +145,10 @@ def _without(
     return Group.of(group.session, group.first_outstanding, accepted), refused
 
 
-def completed(kind: int, serialized: bytes) -> bytes:
-    """Return the request as it goes into the log. A lease that the client has not named gets its id here,
-    from the first node that sees the request, because applying an entry must not depend on chance. The
-    request has passed `check_command`."""
+def assign_lease_id(kind: int, serialized: bytes) -> bytes:
+    """Give a lease grant without an id a random one; return any other request unchanged. The first node to
+    see the request does this, because applying an entry must be deterministic. The request must have passed
+    `check_command`."""
     if kind == _LEASE_GRANT:
         request = rpc_pb2.LeaseGrantRequest.FromString(serialized)
         if request.ID == 0:

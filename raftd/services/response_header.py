@@ -1,8 +1,8 @@
-"""The header of every reply. A stored result carries only its revision; the answering node adds cluster,
-member and term.
+"""Fills in the response header. A stored result has only the revision; the node that replies adds the cluster
+id, member id and term.
 
-Protobuf merges a message field that occurs twice, so the node's part is put in front of the serialized reply
-without parsing it (protobuf encoding guide, "Last One Wins": embedded messages are merged).
+Protobuf merges a message field that occurs twice, so the node's fields are prepended to the serialized reply
+without parsing it (protobuf encoding guide, "Last One Wins").
 """
 
 from raftd.node.node import Node
@@ -12,7 +12,7 @@ from raftd.shared.session_stream.fast_codec import header_prefix
 
 
 class Headers:
-    """Completes serialized replies with this node's part of the header."""
+    """Adds this node's header fields to serialized replies."""
 
     def __init__(self, node: Node, cluster_id: int, node_id: int) -> None:
         self._node = node
@@ -23,7 +23,7 @@ class Headers:
 
     @property
     def prefix(self) -> bytes:
-        """Bytes that complete any serialized etcd response whose header has at most the revision."""
+        """The bytes to prepend to a serialized etcd response whose header has at most the revision."""
         if self._term != self._node.raft.term:
             self._term = self._node.raft.term
             self._prefix = header_prefix(self._cluster_id, self._node_id, self._term)
@@ -33,7 +33,7 @@ class Headers:
         return self.prefix + body
 
     def complete_any(self, body: Serialized) -> Serialized:
-        """The same for a body that may be large."""
+        """Like `complete`, for a body that may be in chunks."""
         return self.complete(body) if isinstance(body, bytes) else Chunks([self.prefix, *body.pieces])
 
     def header(self, revision: int = 0) -> rpc_pb2.ResponseHeader:

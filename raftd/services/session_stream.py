@@ -1,7 +1,7 @@
-"""The session stream on a node: batches of numbered commands and reads come in, their results go out.
+"""The node's end of the session stream: batches of numbered commands and reads come in, and results go out.
 
-A node that does not lead, or stops leading, answers commands with `not_leader` and forgets them: their sender
-repeats them at the leader, under the same numbers.
+A node that is not the leader, or loses leadership, replies `not_leader` and drops the pending commands. The
+client retries them at the leader with the same sequence numbers.
 """
 
 import math
@@ -71,7 +71,7 @@ class SessionStreams:
         self._membership = membership
 
     def client_urls(self, member_id: int) -> Sequence[str]:
-        """Return the addresses of a member for clients; none if it is not known."""
+        """Return a member's client URLs; empty for an unknown member."""
         member = self._membership.cluster.member(member_id)
         return () if member is None else member.client_urls
 
@@ -85,8 +85,8 @@ class SessionStreams:
 class SessionStream(SessionFrontend):
     """One client's stream.
 
-    `_epoch` counts how often the pending commands were given back with `not_leader`. Results of an earlier
-    epoch are dropped, because the sender has taken those commands to another node.
+    `_epoch` increases whenever the pending commands are rejected with `not_leader`. Results from an earlier
+    epoch are dropped, because the client has resent those commands to another node.
     """
 
     def __init__(self, service: SessionStreams, stream: ServedStream) -> None:
@@ -95,18 +95,18 @@ class SessionStream(SessionFrontend):
         self._node = service.node
         self._user = stream.user
         self._wants_small_replies = stream.metadata.get(SMALL_REPLIES) == "true"
-        self._is_end_of_turn_awaited = False
-        """True while the node is going to call `_end_turn`."""
+        self._is_end_turn_scheduled = False
+        """True while `_end_turn` is scheduled."""
         self._epoch = 0
         self._pending_commands = 0
         self._reads: set[Read[Any]] = set()
         self._pending_reads = 0
-        """Requests that `_reads` answer: gets of one message are read together."""
-        self._holds_reads = False
-        """True if reads wait until the client has taken earlier answers."""
+        """The number of requests behind `_reads`, which batches the gets of one message."""
+        self._are_reads_paused = False
+        """True while reads are paused because the client has not consumed earlier replies (backpressure)."""
 
     async def serve(self) -> None:
-        """Serve until the client ends its side; commands and reads that are still pending go unanswered."""
+        """Serve until the client closes its side. Commands and reads that are still pending get no reply."""
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._replies.run)
@@ -126,9 +126,9 @@ class SessionStream(SessionFrontend):
 
     def _start_commands(self, batch: Batch) -> bool:
         if not self._node.leads:
-            self._give_back()
+            self._redirect_to_leader()
             return True
-        # Only a transaction takes the longer to check, the larger it is.
+        # Only for transactions does the validation time grow with the size.
         is_large = Kind.TXN in batch.kinds and max(map(len, batch.requests)) > limits.CHECKED_AT_ONCE_BYTES
         if is_large or self._has_alarm():
             return False
@@ -150,12 +150,12 @@ class SessionStream(SessionFrontend):
         return group
 
     async def _allowed(self, group: Group) -> Group:
-        """Return the commands that may be done in spite of the alarms; the others are refused."""
+        """Return the commands that the active alarms permit, and refuse the rest."""
         select = without_changes if self._node.is_corrupt else without_new_data
         return self._checked(*await off_trio_if_large(group.requests, select, group))
 
     def _submit(self, group: Group) -> None:
-        """Submit commands, in as many parts as the bounds of a log entry demand."""
+        """Submit commands, split as needed to fit the limits of a log entry."""
         if not group.kinds:
             return
         for part, size_bytes in in_entries(group):
@@ -176,7 +176,7 @@ class SessionStream(SessionFrontend):
         self._read(gets, others, await off_trio_if_large(requests, self._checked_reads, others))
 
     def _checked_reads(self, requests: Sequence[ReadRequest]) -> list[Read[Serialized] | Status]:
-        """Return the read for each request, or why it is refused. Any thread may call this."""
+        """Return the `Read` or the error for each request. Thread-safe."""
         machine, refuses_large = self._service.state_machine, self._wants_small_replies
         checked: list[Read[Serialized] | Status] = []
         for request in requests:
@@ -214,11 +214,11 @@ class SessionStream(SessionFrontend):
         self._node.read(*reads)
 
     def _gets(self, gets: Mapping[ReadGroup, Sequence[Get]]) -> Iterator[Read[list[bytes]]]:
-        """Yield one read for many gets, so that each costs no more than its key and its reply. The latest
-        deadline counts for all of them: each caller watches its own."""
-        for (is_serializable, min_revision, client), its_gets in gets.items():
-            for first in range(0, len(its_gets), config.GETS_TOGETHER):
-                ids, keys, remaining_ms = zip(*its_gets[first : first + config.GETS_TOGETHER], strict=True)
+        """Batch gets into few `Read`s, so that each get costs little more than its key and reply. A batch
+        uses its latest deadline; each caller enforces its own."""
+        for (is_serializable, min_revision, client), group in gets.items():
+            for first in range(0, len(group), config.GETS_TOGETHER):
+                ids, keys, remaining_ms = zip(*group[first : first + config.GETS_TOGETHER], strict=True)
                 read = Read(
                     partial(self._get_all, keys),
                     count=len(keys),
@@ -239,8 +239,8 @@ class SessionStream(SessionFrontend):
         caller_s = remaining_ms / 1000 if remaining_ms else math.inf
         return self._service.writes.deadline(trio.current_time() + caller_s)
 
-    # Results. The state machine's replies lack this node's part of the header; protobuf merges it with theirs
-    # when it stands before them (`Headers`).
+    # Results. The state machine's replies lack this node's header fields, which are prepended (see
+    # `Headers`).
 
     @ends_its_call
     def _finish(self, epoch: int, group: Group, answer: GroupResults | Refusal) -> None:
@@ -256,7 +256,7 @@ class SessionStream(SessionFrontend):
                 ]
             )
         elif isinstance(answer, Refusal):
-            self._give_back()
+            self._redirect_to_leader()
         elif isinstance(answer, Written):
             self._replies.add_written(answer._replace(header=self._service.headers.prefix))
             self._schedule()
@@ -296,8 +296,8 @@ class SessionStream(SessionFrontend):
         self._replies.add_read_results(results)
         self._schedule()
 
-    def _give_back(self) -> None:
-        """Tell the client that this node does not decide its pending commands, and who leads."""
+    def _redirect_to_leader(self) -> None:
+        """Reject all pending commands with `not_leader`, naming the leader if it is known."""
         self._epoch += 1
         self._pending_commands = 0
         leader = self._node.soft_state.leader
@@ -311,27 +311,27 @@ class SessionStream(SessionFrontend):
         self._schedule()
 
     def _schedule(self) -> None:
-        """Send the results of one turn of the node in one message, at its end."""
-        if self._is_end_of_turn_awaited or self._replies.is_due:
+        """Send all results of the node's current turn in one message, at the end of the turn."""
+        if self._is_end_turn_scheduled or self._replies.is_due:
             return
-        self._is_end_of_turn_awaited = self._node.after_results(self._end_turn)
-        if not self._is_end_of_turn_awaited:
+        self._is_end_turn_scheduled = self._node.after_results(self._end_turn)
+        if not self._is_end_turn_scheduled:
             self._replies.send_soon()
 
     @ends_its_call
     def _end_turn(self) -> None:
-        self._is_end_of_turn_awaited = False
+        self._is_end_turn_scheduled = False
         self._replies.send_now()
 
     @ends_its_call
     def _has_room_for_reads(self) -> bool:
         has_room = self._replies.room_bytes >= 0
-        self._holds_reads |= not has_room
+        self._are_reads_paused |= not has_room
         return has_room
 
     def _make_room(self) -> None:
-        if self._holds_reads and self._replies.room_bytes >= 0:
-            self._holds_reads = False
+        if self._are_reads_paused and self._replies.room_bytes >= 0:
+            self._are_reads_paused = False
             self._node.reads.resume()
         super()._make_room()
 
@@ -339,5 +339,5 @@ class SessionStream(SessionFrontend):
         while True:
             changed = self._node.soft_state_changed
             if self._pending_commands and not self._node.leads:
-                self._give_back()
+                self._redirect_to_leader()
             await changed.wait()

@@ -1,5 +1,5 @@
-"""Executes one write or one read for a unary call of any service: checks it, runs it, and completes the reply
-with this node's header."""
+"""Executes one write or read for a unary call of any service: validates it, runs it, and adds this node's
+header to the reply."""
 
 import math
 from dataclasses import replace
@@ -10,7 +10,7 @@ from raftd.kv.auth.policy import Access
 from raftd.kv.limits import Limits
 from raftd.node.node import Node
 from raftd.node.read import R, Read, run_read
-from raftd.services.request_decoding import check_command, completed
+from raftd.services.request_decoding import assign_lease_id, check_command
 from raftd.services.response_header import Headers
 from raftd.services.writes import Writes
 from raftd.shared import errors
@@ -24,14 +24,15 @@ from raftd.shared.transport.call import Call
 
 
 class Unary:
-    """Requests and replies are serialized messages. Each call raises Status, for a write with an outcome."""
+    """Requests and replies are serialized messages. Every method may raise Status, which for a write carries
+    an outcome."""
 
     def __init__(self, node: Node, writes: Writes, headers: Headers) -> None:
         self._node = node
         self._writes = writes
         self._headers = headers
         self._written_revision = 0
-        """The highest revision that a write of this node's clients was answered with."""
+        """The highest revision returned for a write through this node."""
 
     @property
     def limits(self) -> Limits:
@@ -44,10 +45,10 @@ class Unary:
             await off_trio_if_large((request,), check_command, kind, request, self._writes.limits)
         except Status as refused:
             raise Status(refused.code, refused.text, errors.NOT_DONE_OUTCOME) from None
-        return await self.write_checked(kind, completed(kind, request), deadline, user)
+        return await self.write_checked(kind, assign_lease_id(kind, request), deadline, user)
 
     async def write_checked(self, kind: Kind, request: bytes, deadline: float, user: str) -> bytes:
-        """The same for a request that is as it will stand in the log."""
+        """Like `write`, for a request that is already validated and in its logged form."""
         result = await self._writes.execute(kind, request, self._writes.deadline(deadline), user)
         if result.code != errors.OK:
             raise Status(result.code, result.text, errors.NOT_DONE_OUTCOME)
@@ -57,16 +58,16 @@ class Unary:
         return self._headers.complete(result.body)
 
     async def read(self, read: Read[bytes], deadline: float = math.inf) -> bytes:
-        """Execute a read. A serializable one shows at least what was written through this node, as in etcd,
-        so that a client that stays at this node does not go back in time."""
+        """Execute a read. As in etcd, a serializable read sees at least the writes made through this node, so
+        a client that stays on one node never goes back in time."""
         return self._headers.complete(await self.answered(read, deadline))
 
     async def read_any(self, read: Read[Serialized], deadline: float = math.inf) -> Serialized:
-        """The same for a read whose reply may be large."""
+        """Like `read`, for a reply that may be in chunks."""
         return self._headers.complete_any(await self.answered(read, deadline))
 
     async def read_latest(self, read: Read[bytes], deadline: float = math.inf) -> bytes:
-        """Execute a read linearizably or, once the quorum is lost, on all that this node has applied."""
+        """Execute a read linearizably or, if the quorum is lost, on everything that this node has applied."""
         with trio.CancelScope() as scope, self._node.quorum.cancelling(scope):
             return await self.answered(replace(read), deadline)
         applied_index = self._node.tables.applied_index
@@ -75,7 +76,7 @@ class Unary:
         )
 
     async def answered(self, read: Read[R], deadline: float) -> R:
-        """Execute a read, and return its result as it is."""
+        """Execute a read and return its result without adding the header."""
         if not read.linearizable:
             read.min_revision = max(read.min_revision, self._written_revision)
         read.deadline = self._writes.deadline(deadline)
@@ -92,6 +93,5 @@ class Unary:
         return not policy.enabled or policy.permits(user, Access.READ, key, range_end)
 
     def check_leader_wanted(self, call: Call) -> None:
-        """Raise an error instead of waiting for a leader, if the client asks for that by metadata `hasleader:
-        true`."""
+        """Fail instead of waiting for a leader, if the client has sent the metadata `hasleader: true`."""
         check_leader_wanted(self._node, call.metadata)

@@ -1,4 +1,4 @@
-"""The watches of a node's clients, leader or not: joins each stream of the front to the hub."""
+"""The Watch service of a node, leader or follower: connects each frontend stream to the hub."""
 
 import random
 from collections.abc import Sequence
@@ -53,11 +53,11 @@ class Watch:
         self.election_timeout_s = election_timeout_ms / 1000
         self._progress_s = progress_s
         self.is_restored = is_restored
-        """True if the cluster began with a backup. Who then watches from a revision that it has not reached
-        has seen what the backup lacks, and would miss all that is written until then."""
+        """True if the cluster was restored from a backup. A client that watches from a future revision has
+        then seen history that the backup lacks, and would miss all writes up to that revision."""
 
     def next_progress_at(self) -> float:
-        """Return when a watcher that wants it is told how far it is, if it has seen nothing until then."""
+        """Return the time of the next progress notification for idle watchers."""
         return trio.current_time() + self._progress_s * random.uniform(*limits.WATCH_NOTIFY_JITTER)
 
     def service(self) -> Service:
@@ -66,14 +66,13 @@ class Watch:
     async def watch(self, call: Call) -> None:
         await WatchStream(self, call).serve()
 
-    async def reach_present(self) -> bool:
-        """Wait until this node has applied every write that was answered before this call. Return False if
-        that cannot be.
+    async def catch_up(self) -> bool:
+        """Wait until this node has applied every write acknowledged before this call. Return False on
+        failure.
 
-        Followers apply an entry some milliseconds after the leader has answered it: a watch that began at
-        their present revision would show writes that are older than the watch, and would not know of the
-        latest compaction. Without a leader the watch begins at what this node has, as in etcd. Raises Status
-        when the node has too much to do.
+        Followers apply an entry a few milliseconds after the leader has replied. A watch starting at their
+        current revision would report writes that precede it, and could miss the latest compaction. Without a
+        leader, the watch starts from this node's state, as in etcd. Raises Status if the node is overloaded.
         """
         deadline = trio.current_time() + config.WATCH_PRESENT_TIMEOUT_S
         try:
@@ -85,10 +84,10 @@ class Watch:
         return True
 
     async def latest_revision(self) -> int:
-        """Return the revision of the latest write that any member had answered before this call, or 0 if
-        there is no leader to ask.
+        """Return the revision of the latest write that any member acknowledged before this call, or 0 if
+        there is no leader.
 
-        It may be applied and not committed here: nothing is read that a client sees.
+        This does not wait for a flush, because no data is returned to a client.
         """
 
         def read(reader: Reader, budget: Budget) -> bytes:
@@ -113,13 +112,13 @@ class WatchStream(WatchFrontend):
         self._service = service
         self._hub = service.publisher.hub
         self._outbox = WatchersOutbox(self._ring, self._send_at_once)
-        self._is_present: bool | None = None
+        self._is_caught_up: bool | None = None
         self._latest_revision: int | None = None
         self._is_notifying = False
-        stream.rights_changed = self._end_forbidden
+        stream.rights_changed = self._cancel_forbidden
 
     async def serve(self) -> None:
-        """Serve until the client leaves. Raises Status."""
+        """Serve until the client disconnects. Raises Status."""
         check_leader_wanted(self._service.node, self._stream.metadata)
         try:
             await self._serve(self._outbox, self._outbox.watchers)
@@ -129,14 +128,14 @@ class WatchStream(WatchFrontend):
     # Requests.
 
     def _requests_arrived(self) -> None:
-        self._is_present = self._latest_revision = None
+        self._is_caught_up = self._latest_revision = None
 
     async def _look_at_store(self, request: rpc_pb2.WatchCreateRequest) -> None:
-        if self._is_present is None:
-            self._is_present = await self._service.reach_present()
+        if self._is_caught_up is None:
+            self._is_caught_up = await self._service.catch_up()
 
     async def _ask_progress(self) -> None:
-        # Who has read something here or elsewhere waits for a watch that has come as far.
+        # A client that has read a revision, on any node, may be waiting for its watch to reach it.
         if self._latest_revision is None:
             self._latest_revision = await self._service.latest_revision()
         self._hub.ask_progress(self._outbox, self._latest_revision)
@@ -150,7 +149,7 @@ class WatchStream(WatchFrontend):
         if self._may_watch(key_range(request.key, request.range_end)):
             return ""
         if (
-            not self._is_present
+            not self._is_caught_up
         ):  # this node may have missed a grant, and clients never resume a refused watch
             raise Status(*errors.NO_LEADER)
         return MAY_NOT
@@ -166,7 +165,7 @@ class WatchStream(WatchFrontend):
             request.progress_notify,
         )
         self._hub.add(watcher)
-        if self._service.is_restored and self._is_present and request.start_revision > next_revision:
+        if self._service.is_restored and self._is_caught_up and request.start_revision > next_revision:
             self._hub.cancel(watcher, compact_revision=next_revision)
         if request.progress_notify and not self._is_notifying:
             self._is_notifying = True
@@ -178,8 +177,8 @@ class WatchStream(WatchFrontend):
             self._stream.user, Access.READ, start, NO_END if end is None else end
         )
 
-    def _end_forbidden(self) -> None:
-        """End the watches of keys that the user may not read any more."""
+    def _cancel_forbidden(self) -> None:
+        """Cancel the watches on keys that the user may no longer read."""
         for watcher in list(self._outbox.watchers.values()):
             if not self._may_watch(watcher.key_range):
                 self._hub.cancel(watcher, reason=MAY_NOT)

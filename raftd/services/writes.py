@@ -1,9 +1,9 @@
-"""Brings a single write to the log: on this node, or at the leader in one hop.
+"""Submits a single write to the log, either on this node or by forwarding it to the leader.
 
-A forwarded command is never sent twice and never forwarded again (hazard 88): if the node that it reaches
-does not lead, it comes back. A command that is surely not done may wait for the next leader. A command that
-stands in some log is waited for until the deadline, and then its outcome is unknown (hazards 82, 87). The
-unary services call this module, and the peer service does for forwarded commands.
+A forwarded command travels at most one hop, which rules out loops: a node that is not the leader rejects it.
+A command is retried only if it was certainly not executed. If it may be in some log, the caller waits until
+the deadline, after which the outcome is unknown. Used by the unary services, and by the peer service for
+forwarded commands.
 """
 
 import trio
@@ -28,21 +28,21 @@ class Writes:
         self._admitted = admitted
         self._node = node
         self._links = links
-        self._patience_s = limits.REQUEST_TIMEOUT_S + 2 * election_timeout_ms / 1000
+        self._timeout_s = limits.REQUEST_TIMEOUT_S + 2 * election_timeout_ms / 1000
 
     @property
     def limits(self) -> Limits:
-        """The bounds of requests that this node lets into the log. Raised ones wait until no member is left
-        that would refuse such an entry when it applies it."""
+        """The limits on requests that this node admits to the log. Raised limits take effect only when no
+        member is left that would refuse to apply such an entry."""
         return ADMITTED if self._links.too_old_for_large_requests() else self._admitted
 
     def deadline(self, deadline: float) -> float:
-        """Return when waiting must end, given the caller's deadline (Trio's clock, infinite for none)."""
-        return min(deadline - limits.DEADLINE_MARGIN_S, trio.current_time() + self._patience_s)
+        """Return the effective deadline, given the caller's (on Trio's clock; infinite for none)."""
+        return min(deadline - limits.DEADLINE_MARGIN_S, trio.current_time() + self._timeout_s)
 
     async def execute(self, kind: int, request: bytes, deadline: float, user: str = "") -> Result:
-        """Return the result of a command. Raises Status with an outcome if it was not done, or may not have
-        been."""
+        """Execute a command and return its result. Raises Status with an outcome if it was not executed, or
+        may not have been."""
         while True:
             leader = await self._leader(deadline)
             if trio.current_time() >= deadline:
@@ -59,8 +59,7 @@ class Writes:
                 await self._node.soft_state_changed.wait()
 
     async def execute_here(self, command: Group, deadline: float, user: str = "") -> Result | Refusal:
-        """Execute a command on this node or not at all, for another node that has forwarded it. Raises Status
-        with an outcome."""
+        """Execute a command on this node, without forwarding it. Raises Status with an outcome."""
         if self._node.is_corrupt:
             raise Status(*errors.CORRUPT, outcome=NOT_DONE_OUTCOME)
         if self._node.lacks_space:
@@ -79,7 +78,7 @@ class Writes:
     async def _forward(
         self, leader: int, kind: int, request: bytes, deadline: float, user: str
     ) -> Result | Refusal:
-        # The leader gives up a little earlier, so that its verdict on the outcome still arrives here.
+        # The leader times out slightly earlier, so that its report of the outcome still arrives in time.
         remaining_s = deadline - trio.current_time() - limits.DEADLINE_MARGIN_S
         remaining_ms = max(1, int(remaining_s * 1000))
         forwarded = peer_pb2.ForwardRequest(kind=kind, request=request, remaining_ms=remaining_ms, user=user)

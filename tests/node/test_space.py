@@ -80,19 +80,19 @@ def test_an_alarm_is_raised_at_a_bound_and_cleared_below(
         (not_cleared_by, True),
         (cleared_by, False),
     ):
-        alarm.judge(space)
+        alarm.update(space)
         assert alarm.is_raised is is_raised
 
 
 def test_an_operator_clears_what_no_bound_demands() -> None:
     alarm = SpaceAlarm(QUOTA_BYTES)
     for space, stays in ((mib(950, 5000), False), (mib(1001, 5000), True)):
-        alarm.judge(mib(1001, 5000))
-        alarm.order(raised=False)
-        alarm.judge(space)
+        alarm.update(mib(1001, 5000))
+        alarm.set_manually(raised=False)
+        alarm.update(space)
         assert alarm.is_raised is stays
-    alarm.order(raised=True)
-    alarm.judge(PLENTY)
+    alarm.set_manually(raised=True)
+    alarm.update(PLENTY)
     assert alarm.is_raised, "only an operator clears it"
 
 
@@ -292,7 +292,7 @@ async def test_a_leader_of_any_release_learns_of_an_alarm_without_a_member(
     node.soft_state = SoftState(Role.FOLLOWER, 5, 2)
     store = SimpleNamespace(directory=tmp_path)
     alarms = Alarms(node, SimpleNamespace(alarm=alarm), store, SpaceAlarm(QUOTA_BYTES))
-    await alarms.raise_common()
+    await alarms.raise_cluster_wide()
     assert alarms.raised() == [0 if knows_it else 1]
     assert node.lacks_space
 
@@ -309,7 +309,7 @@ async def test_who_kept_an_alarm_without_a_member_tells_the_leader_of_its_end(tm
     node.soft_state = SoftState(Role.FOLLOWER, 5, 2)
     store = SimpleNamespace(directory=tmp_path)
     alarms = Alarms(node, SimpleNamespace(alarm=alarm), store, SpaceAlarm(QUOTA_BYTES))
-    await alarms.raise_common()
+    await alarms.raise_cluster_wide()
     await alarms.take(AlarmRequest(action=AlarmRequest.TELL, sender=2, ends_common=True))
     assert told == [True, False]
 
@@ -361,7 +361,7 @@ async def test_deleting_and_compacting_ends_the_alarm(
 def test_a_small_disk_need_not_have_as_much_left() -> None:
     alarm = SpaceAlarm(QUOTA_BYTES)
     for free, is_raised in ((40, False), (31, True), (33, True), (40, False)):
-        alarm.judge(Space(used_bytes=0, size_bytes=0, free_bytes=free * MIB, disk_bytes=256 * MIB))
+        alarm.update(Space(used_bytes=0, size_bytes=0, free_bytes=free * MIB, disk_bytes=256 * MIB))
         assert alarm.is_raised is is_raised
 
 
@@ -372,7 +372,7 @@ def test_a_larger_disk_takes_more_data() -> None:
         """The data in MiB that it takes until the alarm."""
         for used in range(disk):
             alarm = SpaceAlarm(config.QUOTA_BYTES)
-            alarm.judge(Space(used * MIB, used * MIB, (disk - used) * MIB, disk * MIB))
+            alarm.update(Space(used * MIB, used * MIB, (disk - used) * MIB, disk * MIB))
             if alarm.is_raised:
                 return used
         return disk

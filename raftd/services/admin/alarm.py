@@ -1,6 +1,6 @@
-"""The method Alarm of etcd's Maintenance service. An operator may clear every alarm, and raise NOSPACE."""
+"""The Alarm method of etcd's Maintenance service. An operator may clear any alarm, but raise only NOSPACE."""
 
-from raftd.duties.alarms import NOBODY, Alarms
+from raftd.duties.alarms import CLUSTER_WIDE, Alarms
 from raftd.node.membership import Membership
 from raftd.peers.links import PeerLinks
 from raftd.services.writes import Writes
@@ -30,15 +30,15 @@ class AlarmCalls:
         return self._alarms.own.quota_bytes
 
     def raised(self) -> list[rpc_pb2.AlarmMember]:
-        """Return the alarms that this node knows."""
+        """Return the alarms that this node knows of."""
         return [
-            *(_of(member, rpc_pb2.NOSPACE) for member in self._alarms.raised()),
-            *(_of(member, rpc_pb2.CORRUPT) for member in self._alarms.corrupt()),
+            *(_alarm_member(member, rpc_pb2.NOSPACE) for member in self._alarms.raised()),
+            *(_alarm_member(member, rpc_pb2.CORRUPT) for member in self._alarms.corrupt()),
         ]
 
     async def answer(self, request: Request, call: Call) -> list[rpc_pb2.AlarmMember]:
-        """Return the alarms that are raised, or those that the request has raised or cleared. NOSPACE without
-        a member is an alarm of its own. Raises Status."""
+        """Return the active alarms, or those that the request raised or cleared. NOSPACE without a member id
+        is a separate, cluster-wide alarm. Raises Status."""
         await self._alarms.exchange()
         if request.action == _GET:
             return [it for it in self.raised() if request.alarm in (rpc_pb2.NONE, it.alarm)]
@@ -47,36 +47,36 @@ class AlarmCalls:
         member = request.memberID
         deadline = self._writes.deadline(call.deadline)
         if request.action == _ACTIVATE and request.alarm == rpc_pb2.NOSPACE:
-            await self._order(member, deadline, raised=True)
-            return [_of(member, rpc_pb2.NOSPACE)]
+            await self._set_no_space(member, deadline, raised=True)
+            return [_alarm_member(member, rpc_pb2.NOSPACE)]
         if request.action != _DEACTIVATE:
             text = "raftd: the only alarm that can be raised is NOSPACE"
             raise Status(errors.UNIMPLEMENTED, text, NOT_DONE_OUTCOME)
         if request.alarm == rpc_pb2.CORRUPT:
-            return await self._count_as_right(member or self._own_id, deadline)
+            return await self._clear_corrupt(member or self._own_id, deadline)
         if member not in self._alarms.raised():
             return []
-        await self._order(member, deadline, raised=False)
-        return [_of(member, rpc_pb2.NOSPACE)] if member not in self._alarms.raised() else []
+        await self._set_no_space(member, deadline, raised=False)
+        return [_alarm_member(member, rpc_pb2.NOSPACE)] if member not in self._alarms.raised() else []
 
-    async def _count_as_right(self, member: int, deadline: float) -> list[rpc_pb2.AlarmMember]:
-        """Clear the alarm CORRUPT of a member."""
+    async def _clear_corrupt(self, member: int, deadline: float) -> list[rpc_pb2.AlarmMember]:
+        """Clear a member's CORRUPT alarm."""
         if member not in self._alarms.corrupt():
             return []
         try:
             await self._alarms.judge(member, peer_pb2.AGREES, deadline)
         except Status as failed:
-            raise self._unanswered(member, failed) from failed
-        return [_of(member, rpc_pb2.CORRUPT)]
+            raise self._unreachable(member, failed) from failed
+        return [_alarm_member(member, rpc_pb2.CORRUPT)]
 
-    async def _order(self, member: int, deadline: float, *, raised: bool) -> None:
-        """Have a member raise or clear its own alarm; or do it for that of nobody."""
-        if member == NOBODY:
+    async def _set_no_space(self, member: int, deadline: float, *, raised: bool) -> None:
+        """Raise or clear a member's NOSPACE alarm, or the cluster-wide one."""
+        if member == CLUSTER_WIDE:
             if raised:
-                await self._alarms.raise_common()
+                await self._alarms.raise_cluster_wide()
             else:
                 others = [it.id for it in self._membership.cluster.members if it.id != self._own_id]
-                await self._alarms.end_common(others)
+                await self._alarms.clear_cluster_wide(others)
             return
         if member == self._own_id:
             await self._alarms.order(raised=raised)
@@ -89,17 +89,17 @@ class AlarmCalls:
                 member, Order(action=Order.ACTIVATE if raised else Order.DEACTIVATE), deadline
             )
         except Status as failed:
-            raise self._unanswered(member, failed) from failed
+            raise self._unreachable(member, failed) from failed
         await self._alarms.exchange()
 
-    def _unanswered(self, member: int, failed: Status) -> Status:
-        # Without a connection the links speak of the leader, which is what they are asked for most.
-        is_away = (failed.code, failed.text) == errors.LEADER_CHANGED
-        reason = "there is no connection to it" if is_away else failed.text
-        # Not UNAVAILABLE: a proxy would ask again until the caller's time is over.
+    def _unreachable(self, member: int, failed: Status) -> Status:
+        # The links report any missing connection as a leader change, since they mostly call the leader.
+        is_disconnected = (failed.code, failed.text) == errors.LEADER_CHANGED
+        reason = "there is no connection to it" if is_disconnected else failed.text
+        # Not UNAVAILABLE, or a proxy would retry until the caller's deadline.
         text = f"raftd: member {self._membership.name_of(member)} does not answer: {reason}"
         return Status(errors.FAILED_PRECONDITION, text, failed.outcome)
 
 
-def _of(member: int, alarm: rpc_pb2.AlarmType.ValueType) -> rpc_pb2.AlarmMember:
+def _alarm_member(member: int, alarm: rpc_pb2.AlarmType.ValueType) -> rpc_pb2.AlarmMember:
     return rpc_pb2.AlarmMember(memberID=member, alarm=alarm)

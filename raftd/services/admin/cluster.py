@@ -1,4 +1,4 @@
-"""etcd's Cluster service: lists the members, and has the leader change them."""
+"""etcd's Cluster service: lists the members, and sends membership changes to the leader."""
 
 from collections.abc import Sequence
 
@@ -53,16 +53,16 @@ class Cluster:
         )
 
     async def member_list(self, request: rpc_pb2.MemberListRequest, call: Call) -> rpc_pb2.MemberListResponse:
-        """List the members as this node knows them, or with `linearizable` as the cluster does, which takes a
-        majority."""
+        """List the members known to this node. With `linearizable`, catch up with the cluster first, which
+        needs a quorum."""
         if request.linearizable:
             deadline = self._writes.deadline(call.deadline)
             await run_read(self._node.read, Read(read_nothing, internal=True, deadline=deadline))
         return rpc_pb2.MemberListResponse(header=self._headers.header(), members=self._members())
 
     async def member_add(self, request: rpc_pb2.MemberAddRequest, call: Call) -> rpc_pb2.MemberAddResponse:
-        """Add a member. It becomes a voter by itself once it has joined and caught up, unless it is to stay a
-        learner."""
+        """Add a member. Unless it is added as a learner, it is promoted automatically once it has joined and
+        caught up."""
         change = _Change(action=_Change.ADD, peer_urls=request.peerURLs, is_learner=request.isLearner)
         member_id = await self._change(change, call)
         members = self._members()
@@ -73,14 +73,14 @@ class Cluster:
         self, request: rpc_pb2.MemberRemoveRequest, call: Call
     ) -> rpc_pb2.MemberRemoveResponse:
         await self._change(_Change(action=_Change.REMOVE, id=request.ID), call)
-        # Of its own removal this node learns by being refused, and not from the log.
+        # A node learns of its own removal from its peers' refusals, not from the log.
         members = [member for member in self._members() if member.ID != request.ID]
         return rpc_pb2.MemberRemoveResponse(header=self._headers.header(), members=members)
 
     async def member_update(
         self, request: rpc_pb2.MemberUpdateRequest, call: Call
     ) -> rpc_pb2.MemberUpdateResponse:
-        """Change the addresses for members."""
+        """Change a member's peer URLs."""
         if not request.peerURLs:
             raise Status(*errors.MEMBER_BAD_URLS, outcome=NOT_DONE_OUTCOME)
         await self._change(_Change(action=_Change.UPDATE, id=request.ID, peer_urls=request.peerURLs), call)
@@ -93,10 +93,10 @@ class Cluster:
         return rpc_pb2.MemberPromoteResponse(header=self._headers.header(), members=self._members())
 
     async def _change(self, change: peer_pb2.MemberChange, call: Call) -> int:
-        """Have the change made, and return the member that it concerns. Raises Status."""
+        """Make a change and return the id of the affected member. Raises Status."""
         reply = await self.change(change, self._writes.deadline(call.deadline))
         with trio.move_on_at(self._writes.deadline(call.deadline)):
-            # The reply shows this node's members. If it was removed, it learns of no more changes.
+            # The reply lists this node's members, so wait for the change, unless this node has been removed.
             while (
                 self._membership.changed_at.entry < reply.members_index
                 and not self._links.is_removed.is_set()
@@ -105,7 +105,7 @@ class Cluster:
         return reply.id
 
     async def change(self, change: peer_pb2.MemberChange, deadline: float) -> peer_pb2.MemberChangeReply:
-        """Have the leader, whoever it is, make a change. Raises Status."""
+        """Make a change through the current leader. Raises Status."""
         while trio.current_time() < deadline:
             leader = self._node.soft_state.leader
             if self._node.leads:
@@ -113,7 +113,7 @@ class Cluster:
             elif leader is not None:
                 remaining_s = deadline - trio.current_time() - limits.DEADLINE_MARGIN_S
                 change.remaining_ms = max(1, int(remaining_s * 1000))
-                reply = await self._asked(leader, change, deadline)
+                reply = await self._forward(leader, change, deadline)
             else:
                 reply = _NOT_DONE
             if not reply.not_leader:
@@ -123,35 +123,35 @@ class Cluster:
         raise Status(*errors.TIMEOUT, outcome=NOT_DONE_OUTCOME)
 
     async def change_here(self, change: peer_pb2.MemberChange, deadline: float) -> peer_pb2.MemberChangeReply:
-        """Make a change that another member has passed on, if this node leads. Raises Status."""
+        """Make a change that another member has forwarded, if this node is the leader. Raises Status."""
         return await self._changes.execute(change, deadline)
 
-    async def _asked(
+    async def _forward(
         self, leader: int, change: peer_pb2.MemberChange, deadline: float
     ) -> peer_pb2.MemberChangeReply:
         try:
             return await self._links.change_members(leader, change, deadline)
         except Status as failed:
-            # Other addresses of the leader end the connection to it, and the answer may be lost with it. An
-            # update may be asked for again.
-            may_repeat = failed.outcome == NOT_DONE_OUTCOME or change.action == _Change.UPDATE
-            if may_repeat and failed.code == errors.UNAVAILABLE:
+            # Changing the leader's URLs closes the connection to it, which may lose the reply. An update is
+            # safe to retry.
+            may_retry = failed.outcome == NOT_DONE_OUTCOME or change.action == _Change.UPDATE
+            if may_retry and failed.code == errors.UNAVAILABLE:
                 return _NOT_DONE
             if change.action == _Change.REMOVE and change.id == self._node.raft.node_id:
-                # The others end their connections with a removed member, and the answer is lost with them.
+                # Peers disconnect from a removed member, which loses the reply.
                 with trio.move_on_at(deadline):
                     await self._links.is_removed.wait()
                     return peer_pb2.MemberChangeReply(id=change.id, leader=leader)
             raise
 
     def _members(self) -> Sequence[rpc_pb2.Member]:
-        return [_shown(member) for member in self._membership.members]
+        return [_to_proto(member) for member in self._membership.members]
 
 
 _NOT_DONE = peer_pb2.MemberChangeReply(not_leader=True)
 
 
-def _shown(member: Member) -> rpc_pb2.Member:
+def _to_proto(member: Member) -> rpc_pb2.Member:
     return rpc_pb2.Member(
         ID=member.id,
         name=member.name,

@@ -1,8 +1,7 @@
-"""The method Downgrade of etcd's Maintenance service, which prepares a cluster for an earlier release of
-etcd.
+"""The Downgrade method of etcd's Maintenance service, which prepares a cluster for an earlier etcd release.
 
-There is none that opens raftd's data (docs/formats.md). So what etcd would allow is refused with the way that
-does work, and everything else as etcd refuses it.
+No etcd release can open raftd's data (docs/formats.md). So a request that etcd would accept is refused with a
+hint at what does work, and any other gets etcd's own error.
 """
 
 import re
@@ -18,7 +17,7 @@ _VERSION: Final = re.compile(r"(\d+)\.(\d+)(\.\d+([-+][\w.+-]+)?)?", re.ASCII)
 
 
 def refusal(request: Request) -> Status:
-    """Return the answer to a request."""
+    """Return the error for a request."""
     if request.action == Request.CANCEL:
         return Status(*errors.NO_DOWNGRADE, outcome=NOT_DONE_OUTCOME)
     if request.action not in (Request.VALIDATE, Request.ENABLE):

@@ -25,7 +25,7 @@ from raftd.store import Store
 
 
 class Maintenance:
-    """`warnings` returns problems that Status reports beside a missing leader."""
+    """Handlers of etcdserverpb.Maintenance. `warnings` returns further problems for Status to report."""
 
     def __init__(
         self,
@@ -50,7 +50,7 @@ class Maintenance:
         self._warnings = warnings
         self._snapshots = Snapshots(unary, headers, store, lambda: node.revision)
         self._hashing = trio.Lock()
-        """One sum at a time, because each reads the whole store: several would take all threads from range
+        """One hash at a time: each reads the whole store, and several would leave no threads for range
         reads."""
 
     def service(self) -> Service:
@@ -97,26 +97,25 @@ class Maintenance:
         return rpc_pb2.AlarmResponse(header=self._headers.header(self._node.revision), alarms=alarms)
 
     async def defragment(self, request: rpc_pb2.DefragmentRequest, call: Call) -> rpc_pb2.DefragmentResponse:
-        """Give unused disk space back. The node uses it again by itself; so that is worth it only if others
-        want it."""
+        """Return unused disk space to the file system. The node reuses free pages anyway, so this only helps
+        if something else needs the space."""
         await self._defragment()
         return rpc_pb2.DefragmentResponse()
 
     async def hash(self, request: bytes, call: Call) -> bytes:
-        return await self._sum(
+        return await self._compute_hash(
             Read(lambda reader, _: self._state_machine.hash(reader).SerializeToString()), call
         )
 
     async def hash_kv(self, request: bytes, call: Call) -> bytes:
         parsed = parse(rpc_pb2.HashKVRequest, request)
         read = Read(lambda reader, _: self._state_machine.hash_kv(reader, parsed).SerializeToString())
-        return await self._sum(read, call)
+        return await self._compute_hash(read, call)
 
-    async def _sum(self, read: Read[bytes], call: Call) -> bytes:
-        """Compute a sum over this node's own state, so that it can be compared with the other nodes', as in
-        etcd."""
+    async def _compute_hash(self, read: Read[bytes], call: Call) -> bytes:
+        """Compute a hash of this node's own state, for comparison with other nodes, as in etcd."""
         read.linearizable, read.cost = False, Cost.SCAN
-        read.internal = True  # answered by a member with wrong data too: that is what it is for
+        read.internal = True  # a corrupt member must answer too: that is the point
         read.min_applied_index = self._node.answered_index
         async with self._hashing:
             return await self._unary.read(read, call.deadline)
@@ -133,7 +132,7 @@ class Maintenance:
             return rpc_pb2.MoveLeaderResponse()
         with trio.move_on_at(self._writes.deadline(call.deadline)):
             while self._node.soft_state.leader != request.targetID:
-                # Repeated, because Raft declines while it has not heard of a node that has just come back.
+                # Retry, because Raft declines until it has had contact with a node that has just returned.
                 self._node.transfer_leadership(request.targetID)
                 with trio.move_on_after(config.TRANSFER_RETRY_S):
                     await self._node.soft_state_changed.wait()
@@ -142,6 +141,7 @@ class Maintenance:
 
 
 def _as_text(alarm: rpc_pb2.AlarmMember) -> str:
-    """Return etcd's text, up to the last space. An alarm of no member has none."""
+    """Format an alarm exactly as etcd does, including the trailing space. A cluster-wide alarm has no member
+    id."""
     member = f"memberID:{alarm.memberID} " if alarm.memberID else ""
     return f"{member}alarm:{rpc_pb2.AlarmType.Name(alarm.alarm)} "

@@ -1,4 +1,4 @@
-"""Sends clients a backup: a snapshot in etcd's format, which `etcdctl snapshot restore` takes."""
+"""Streams a backup to a client: a snapshot in etcd's format, which `etcdctl snapshot restore` accepts."""
 
 import tempfile
 from collections.abc import Callable
@@ -20,7 +20,7 @@ from raftd.store import Store
 
 
 class Snapshots:
-    """One snapshot is made at a time: each takes a core and disk space for a while."""
+    """Creates one snapshot at a time, because each occupies a core and disk space for a while."""
 
     def __init__(self, unary: Unary, headers: Headers, store: Store, revision: Callable[[], int]) -> None:
         self._unary = unary
@@ -30,9 +30,9 @@ class Snapshots:
         self._making = trio.Lock()
 
     async def snapshot(self, request: rpc_pb2.SnapshotRequest, call: Call) -> None:
-        """Send the keys with everything that has been answered before; without a quorum, all that this
+        """Send a snapshot that includes all acknowledged writes or, without a quorum, everything that this
         node has applied."""
-        # This read ends when the tables of this node have all of that.
+        # This read returns once those writes are flushed on this node.
         await self._unary.read_latest(Read(read_nothing, internal=True), call.deadline)
         async with self._making:
             file, left_bytes = await trio.to_thread.run_sync(self._make)
@@ -44,8 +44,8 @@ class Snapshots:
                 await send_part(call, part)
 
     def _make(self) -> tuple[BinaryIO, int]:
-        """Return the file, which has no name and so goes with this process, and its length. Raises Status if
-        the disk has no room, or trio.Cancelled if the client has left."""
+        """Write the snapshot to an unnamed temporary file, and return the file and its size. Raises Status if
+        the disk is too full, or trio.Cancelled if the client has disconnected."""
         check_room(self._store)
         with ExitStack() as stack:
             file = cast(BinaryIO, stack.enter_context(tempfile.TemporaryFile(dir=self._store.directory)))

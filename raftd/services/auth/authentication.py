@@ -1,8 +1,8 @@
-"""Says which user a call is for, and if that user may call the method at all.
+"""Authenticates each call, and checks that its user may call the method.
 
-A call brings a token, or comes from the holder of a certificate whose common name is a user's. Rights to keys
-are checked where the keys are read and written (`raftd.kv.auth.authorization`). Without authentication
-everybody may call everything, as far as certificates allow it.
+A call carries a token, or a client certificate whose common name is a user name. Permissions on keys are
+checked where the keys are read and written (`raftd.kv.auth.authorization`). With authentication disabled,
+only certificate roles restrict what may be called.
 """
 
 from collections.abc import Mapping
@@ -34,13 +34,13 @@ TOKEN_CACHED_BYTES: Final = 1024
 
 
 class Need(Enum):
-    """What a caller needs while authentication is enabled."""
+    """What a method requires of its caller while authentication is enabled."""
 
     NOTHING = "nothing"
     KEYS = "rights to the keys it names"
-    """It may be called without a user, for whom each request is refused."""
+    """The method may be called without a user, but each request is then refused."""
     USER = "a user"
-    """Whatever else the method asks for, its handler checks."""
+    """Any further checks are up to the handler."""
     ROOT = "root"
 
 
@@ -69,7 +69,7 @@ NEEDS: Final[Mapping[str, Need]] = {
         *("Defragment", "Hash", "HashKV", "Snapshot", "MoveLeader", "Downgrade"),
     ),
     **_rows("etcdserverpb.Auth", Need.NOTHING, "Authenticate"),
-    # Users may look at themselves and their roles; the handlers check it.
+    # Users may query themselves and their own roles; the handlers check this.
     **_rows("etcdserverpb.Auth", Need.USER, "UserGet", "RoleGet"),
     **_rows(
         "etcdserverpb.Auth",
@@ -78,29 +78,29 @@ NEEDS: Final[Mapping[str, Need]] = {
         *("UserAdd", "UserList", "UserDelete", "UserChangePassword", "UserGrantRole", "UserRevokeRole"),
         *("RoleAdd", "RoleList", "RoleDelete", "RoleGrantPermission", "RoleRevokePermission"),
     ),
-    # They tell who leads and how the node is, and no keys.
+    # These reveal the leader and the node's health, but no keys.
     **_rows("raftd.table.LeaderTable", Need.NOTHING, "Watch", "Counters"),
     **_rows("grpc.health.v1.Health", Need.NOTHING, "Check", "List", "Watch"),
     **_rows("grpc.reflection.v1.ServerReflection", Need.NOTHING, "ServerReflectionInfo"),
     **_rows("grpc.reflection.v1alpha.ServerReflection", Need.NOTHING, "ServerReflectionInfo"),
 }
-"""Every method of a client port. One that is missing here cannot be served."""
+"""The requirement for every method of the client port. A method that is missing here cannot be served."""
 
 
-_DECIDE_THEMSELVES: Final = frozenset(
+_PARTLY_ROOT_ONLY: Final = frozenset(
     {"/etcdserverpb.Auth/UserGet", "/etcdserverpb.Auth/RoleGet", "/etcdserverpb.Maintenance/Alarm"}
 )
-"""Some requests of these methods are root's alone."""
+"""Methods whose handlers restrict some requests to root."""
 
 
-_WAITING: Final = frozenset({"/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign"})
-"""Unary methods that answer when their caller's turn comes."""
+_BLOCKING: Final = frozenset({"/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign"})
+"""Unary methods that block until it is the caller's turn."""
 
 
 @dataclass(slots=True)
 class _Token:
-    """A token that was verified with `key`. `expires_s` is in cluster time, and includes the renewals that
-    this node has asked for. `user` is empty if the token was seen while authentication was surely off."""
+    """A token verified with `key`. `expires_s` is in cluster time, and includes the renewals that this node
+    has requested. `user` is empty if the token was seen while authentication was certainly disabled."""
 
     key: bytes
     user: str
@@ -108,7 +108,7 @@ class _Token:
 
 
 def _generation(policy: Policy) -> tuple[int, bool]:
-    """Return what orders policies. As in etcd, enabling authentication does not raise the revision."""
+    """Return a sort key for policies. As in etcd, enabling authentication does not increment the revision."""
     return policy.revision, policy.enabled
 
 
@@ -122,58 +122,62 @@ class Authenticator:
         self._renewals = renewals
         self._policy = node.policy
         self._expiry_s = expiry_s(node.tables.cluster_time_ms)
-        """When a token that is used now expires."""
-        self._lasting: dict[Call, Need] = {}
-        """Streams and other calls in flight that may last, each with what its method needs."""
+        """The expiry time for a token that is used now."""
+        self._long_calls: dict[Call, Need] = {}
+        """The open streams and other long-running calls, each with its method's requirement."""
         self._tokens: dict[str, _Token] = {}
         node.applied.append(self._applied)
 
     def guarded(self, service: Service) -> Service:
-        """Return a service whose handlers find the user in `call.user`, and are called only for those who may
-        call them."""
+        """Wrap a service's handlers so that they run only for permitted callers, with the user in
+        `call.user`."""
         for name, (method, handler) in service.methods.items():
             need = NEEDS[method.path]
             if handler is not None and need is not Need.NOTHING:
-                asks_others = need is Need.ROOT or method.path in _DECIDE_THEMSELVES
-                lasts = method.is_stream or method.path in _WAITING
-                guarded = self._guarded(method.path, handler, need, lasts=lasts, asks_others=asks_others)
+                linearizable = need is Need.ROOT or method.path in _PARTLY_ROOT_ONLY
+                is_long = method.is_stream or method.path in _BLOCKING
+                guarded = self._guarded(
+                    method.path, handler, need, is_long=is_long, linearizable=linearizable
+                )
                 service.methods[name] = method, guarded
         return service
 
-    def _guarded(self, path: str, handler: Handler, need: Need, *, lasts: bool, asks_others: bool) -> Handler:
-        """With `asks_others` it does not do that this node knew who may call a moment ago: what the handler
-        does is not checked again."""
+    def _guarded(
+        self, path: str, handler: Handler, need: Need, *, is_long: bool, linearizable: bool
+    ) -> Handler:
+        """Wrap one handler. With `linearizable`, the check uses the cluster's latest policy instead of this
+        node's, because nothing checks the handler's action again later."""
 
         async def answer(*arguments: Any) -> Any:
             call: Call = arguments[-1]
             try:
-                policy = await self._admit(call, need, asks_others=asks_others)
+                policy = await self._admit(call, need, linearizable=linearizable)
             except Status as refused:
                 if path != WATCH_METHOD:
                     raise
                 return await refuse_watches(call, refused)
-            if asks_others:
+            if linearizable:
                 call.is_root = not policy.enabled or policy.is_root(call.user)
-            if not lasts:
+            if not is_long:
                 return await handler(*arguments)
-            self._lasting[call] = need
+            self._long_calls[call] = need
             try:
                 return await handler(*arguments)
             finally:
-                del self._lasting[call]
+                del self._long_calls[call]
 
         return answer
 
-    async def present_policy(self, deadline: float, token: str = "") -> Policy:
-        """Return users and roles after every change that was acknowledged before; without a quorum, as this
-        node has them. Also loads the last renewal of `token`. Raises Status."""
+    async def latest_policy(self, deadline: float, token: str = "") -> Policy:
+        """Return the policy including all acknowledged changes or, without a quorum, this node's. Also loads
+        the latest renewal of `token`. Raises Status."""
         found: list[tuple[Policy, int]] = []
 
-        def look(reader: Reader, budget: Budget) -> bytes:
+        def load(reader: Reader, budget: Budget) -> bytes:
             found.append((self._state_machine.policy(reader), renewed_until_s(reader, token) if token else 0))
             return b""
 
-        await self._unary.read_latest(Read(look, needs_flush=False, internal=True), deadline)
+        await self._unary.read_latest(Read(load, needs_flush=False, internal=True), deadline)
         policy, renewed_s = found[-1]
         if not policy.enabled:
             if 0 < len(token) <= TOKEN_CACHED_BYTES:
@@ -182,30 +186,32 @@ class Authenticator:
             known.expires_s = max(known.expires_s, renewed_s)
         return policy
 
-    async def _admit(self, call: Call, need: Need, *, asks_others: bool) -> Policy:
+    async def _admit(self, call: Call, need: Need, *, linearizable: bool) -> Policy:
         """Set `call.user`, and return the policy that admits the call. Raises Status.
 
-        This node's policy may lag behind a change that the caller knows of, so it never refuses a call."""
+        This node's policy may lag behind a change that the caller has seen, so a refusal is always confirmed
+        with the latest policy.
+        """
         policy = self._node.policy
-        if not (asks_others and self._node.has_leader) and self._refusal(call, need, policy) is None:
+        if not (linearizable and self._node.has_leader) and self._refusal(call, need, policy) is None:
             return policy
         try:
-            policy = await self.present_policy(call.deadline, token_in(call.metadata))
+            policy = await self.latest_policy(call.deadline, token_in(call.metadata))
         except Status as failed:
             raise Status(failed.code, failed.text, errors.NOT_DONE_OUTCOME) from None
         refusal = self._refusal(call, need, policy)
         is_no_user = refusal == errors.PERMISSION_DENIED_ERROR and need is not Need.ROOT
         if (is_no_user or refusal == errors.INVALID_AUTH_TOKEN) and self._node.quorum.is_lost:
-            refusal = errors.NO_LEADER  # other members may know the user, or have issued or renewed the token
+            refusal = errors.NO_LEADER  # other members may know the user or the token
         if refusal is not None:
             raise Status(*refusal, outcome=errors.NOT_DONE_OUTCOME)
-        # The policy may have changed during the read, and `_applied` did not know this call yet.
+        # The policy may have changed during the read, before `_applied` could know of this call.
         if _generation(self._node.policy) <= _generation(policy):
             return policy
-        return await self._admit(call, need, asks_others=False)
+        return await self._admit(call, need, linearizable=False)
 
     def _refusal(self, call: Call, need: Need, policy: Policy) -> errors.Error | None:
-        """Set `call.user`, and return why the policy does not admit the call."""
+        """Set `call.user`, and return the error if the policy does not admit the call."""
         user = self._user_of(policy, call)
         if user is None:
             return errors.INVALID_AUTH_TOKEN
@@ -214,7 +220,7 @@ class Authenticator:
             return None
         if not user:
             return errors.USER_EMPTY
-        # A certificate may name somebody who is no user.
+        # A certificate's name need not be a user.
         is_permitted = policy.is_root(user) if need is Need.ROOT else policy.name_of(user) in policy.users
         return None if is_permitted else errors.PERMISSION_DENIED_ERROR
 
@@ -223,56 +229,56 @@ class Authenticator:
         if (expires_s := expiry_s(applied.cluster_time_ms)) > self._expiry_s:
             self._expiry_s = expires_s
             if before.enabled:
-                for call in self._lasting:
-                    self._user_of(before, call)  # an open stream is a use of its token
+                for call in self._long_calls:
+                    self._user_of(before, call)  # an open stream keeps its token alive
         if policy is not None and policy is not before:
             self._policy = policy
             if _generation(policy) != _generation(before):
-                self._node.announce()  # proxies go by it
+                self._node.announce()  # proxies depend on it
                 self._recheck_streams(was_enabled=before.enabled)
 
     def _recheck_streams(self, *, was_enabled: bool) -> None:
-        """End streams whose users may not have them any more, and have the others look at their watches."""
+        """End the streams whose user is no longer valid, and make the others recheck their watches."""
         policy = self._policy
-        for call, need in list(self._lasting.items()):
-            present = self._user_of(policy, call) if policy.enabled else call.user
-            is_nobody = policy.enabled and not present and (not was_enabled or need is not Need.KEYS)
-            if present != call.user or is_nobody:
-                # Clients retry the call, and are told then if they have to sign in.
+        for call, need in list(self._long_calls.items()):
+            current_user = self._user_of(policy, call) if policy.enabled else call.user
+            is_anonymous = policy.enabled and not current_user and (not was_enabled or need is not Need.KEYS)
+            if current_user != call.user or is_anonymous:
+                # Clients retry the call, and then learn whether they must authenticate.
                 call.fail(Status(*errors.USERS_CHANGED))
             elif call.rights_changed is not None:
                 call.rights_changed()
 
     def _user_of(self, policy: Policy, call: Call) -> str | None:
-        """Return the user, as `Policy` takes it: nothing if the caller names none, None if its token is not
-        known to be valid."""
+        """Return the user in the form that `Policy` expects: empty for an anonymous caller, None if the token
+        is not known to be valid."""
         token = token_in(call.metadata)
         if not token:
             name = "" if call.identity is None else call.identity.user
-            # Also while authentication is off here: it may have been enabled a moment ago.
+            # Even if authentication is disabled on this node: it may just have been enabled.
             return policy.certified(name) if policy.enabled or name in policy.users else ""
         if not policy.enabled:
             known = self._tokens.get(token)
-            # The token may be newer than this node's policy, unless it was seen while authentication was off.
-            is_void = (
+            # The token may be newer than this node's policy, unless it was seen with authentication disabled.
+            is_ignored = (
                 not policy.users or len(token) > TOKEN_CACHED_BYTES or (known is not None and not known.user)
             )
-            return "" if is_void else None
+            return "" if is_ignored else None
         known = self._verified(policy, token)
         if known is None:
             return None
         if known.expires_s < self._expiry_s:
-            if known.expires_s * 1000 <= self._node.tables.cluster_time_ms and call not in self._lasting:
+            if known.expires_s * 1000 <= self._node.tables.cluster_time_ms and call not in self._long_calls:
                 return None
             known.expires_s = self._expiry_s
             self._renewals.add(token)
         return known.user
 
     def _verified(self, policy: Policy, token: str) -> _Token | None:
-        """Return a token unless it is forged or revoked; it may have expired."""
+        """Verify a token; None if it is forged or revoked. Expiry is not checked."""
         known = self._tokens.get(token)
         if known is not None and known.user:
-            # With thousands of streams, verifying each token after each change would stall the node.
+            # With thousands of streams, reverifying every token after each change would stall the node.
             is_unrevoked = known.key == policy.token_key and policy.name_of(known.user) is not None
             if is_unrevoked:
                 return known

@@ -1,10 +1,10 @@
-"""Hashes and checks passwords, by bcrypt as etcd does, off the Trio thread.
+"""Hashes and verifies passwords with bcrypt, as etcd does, in worker threads.
 
-A check takes some 60 ms of a core, so checks queue, and the queues are fair: hosts take turns, and so do the
-user names within a host. A host that sends many wrong passwords thus delays another sign-in by one check. A
-connection that was wrong waits a second for its answer.
+A check takes about 60 ms of CPU, so checks are queued fairly: round robin among hosts, and among the user
+names of one host. A host that sends many wrong passwords thus delays other sign-ins by only one check. The
+reply to a wrong password is delayed by a second.
 
-Go's client signs in for each stream that it opens, so a password that was right skips bcrypt the next time.
+Go's client authenticates for every stream that it opens, so correct passwords are cached and skip bcrypt.
 """
 
 import hmac
@@ -23,23 +23,24 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 
 HASH_ROUNDS: Final = 10
-"""etcd's default, as the logarithm of the number of rounds."""
+"""etcd's default cost: the logarithm of the number of rounds."""
 PASSWORD_BYTES_MAX: Final = 72
-"""bcrypt looks at no more."""
-CHECKS_AT_ONCE: Final = 2
+"""bcrypt ignores anything beyond this."""
+CONCURRENT_CHECKS: Final = 2
 CHECK_S: Final = 0.06
 WAITING_PER_QUEUE: Final = 4096
 VERIFIED_CACHED: Final = 16_384
 PAUSE_AFTER_FAILURE_S: Final = 1.0
 
-_NOBODY: Final = bcrypt.hashpw(b"", bcrypt.gensalt(HASH_ROUNDS))
-"""Checked instead of a user who does not exist, so that the time does not tell."""
+_DUMMY_HASH: Final = bcrypt.hashpw(b"", bcrypt.gensalt(HASH_ROUNDS))
+"""Checked in place of a missing user's hash, so that timing does not reveal which users exist."""
 
 
 UNUSABLE_HASH: Final = b64encode(b"!").decode()
-"""No password matches it. Unlike a user who was added without a password, this one can be given another."""
+"""A hash that no password matches. Unlike a user added without a password, its user can be given one
+later."""
 _HASH: Final = re.compile(rb"\$2[aby]\$(0[4-9]|1[0-6])\$[./A-Za-z0-9]{53}")
-"""A check at cost 16 takes 4 s, and each further step doubles that."""
+"""A check at cost 16 takes 4 s, and each increment doubles that."""
 
 
 class Caller(NamedTuple):
@@ -55,32 +56,32 @@ class _Queue:
 
 class Passwords:
     def __init__(self) -> None:
-        self._limiter = trio.CapacityLimiter(CHECKS_AT_ONCE)
+        self._limiter = trio.CapacityLimiter(CONCURRENT_CHECKS)
         self._queues: dict[tuple[str, ...], _Queue] = {}
         self._secret = secrets.token_bytes()
         self._verified: dict[bytes, bytes] = {}
-        """By bcrypt hash: an HMAC of the password that matched it."""
+        """For each bcrypt hash, an HMAC of the password that matched it."""
 
     async def hashed(self, password: str) -> str:
-        """Return the hash in the form of etcd's requests. Raises Status."""
+        """Hash a password, in the Base64 form used in etcd's requests. Raises Status."""
         data = password.encode()
         if len(data) > PASSWORD_BYTES_MAX:
             text = f"raftd: a password has at most {PASSWORD_BYTES_MAX} bytes, this one has {len(data)}"
             raise Status(errors.INVALID_ARGUMENT, text)
-        made = await trio.to_thread.run_sync(
+        hashed_password = await trio.to_thread.run_sync(
             lambda: bcrypt.hashpw(data, bcrypt.gensalt(HASH_ROUNDS)), limiter=self._limiter
         )
-        return b64encode(made).decode()
+        return b64encode(hashed_password).decode()
 
     async def check(self, caller: Caller, name: str, password: str, hashed: bytes) -> bool:
-        """Return True if the password is right. `hashed` is empty if there is no such user, or none with a
-        password. Raises Status if too many checks are waiting."""
+        """Return True if the password is correct. `hashed` is empty if the user does not exist or has no
+        password. Raises Status if too many checks are queued."""
         async with self._turn("connection", caller.connection):
             async with self._turn("name", caller.host, name):
-                is_right = await self._verify(caller.host, password.encode(), hashed)
-            if not is_right:
+                is_correct = await self._verify(caller.host, password.encode(), hashed)
+            if not is_correct:
                 await trio.sleep(PAUSE_AFTER_FAILURE_S)
-        return is_right
+        return is_correct
 
     async def _verify(self, host: str, password: bytes, hashed: bytes) -> bool:
         digest = hmac.digest(self._secret, hashed + password, "sha256")
@@ -89,10 +90,10 @@ class Passwords:
         missed_at = trio.current_time()
         try:
             async with self._turn("host", host):
-                if not await trio.to_thread.run_sync(_is_right, password, hashed, limiter=self._limiter):
+                if not await trio.to_thread.run_sync(_matches, password, hashed, limiter=self._limiter):
                     return False
         except trio.Cancelled:
-            # A cache miss shows in the timing, so hanging up on it must not allow the next guess any sooner.
+            # Timing reveals a cache miss, so disconnecting early must not allow the next guess any sooner.
             with trio.CancelScope(shield=True):
                 await trio.sleep_until(missed_at + CHECK_S)
             raise
@@ -125,10 +126,10 @@ def check_hash(encoded: str) -> None:
     raise Status(errors.INVALID_ARGUMENT, text)
 
 
-def _is_right(password: bytes, hashed: bytes) -> bool:
+def _matches(password: bytes, hashed: bytes) -> bool:
     if len(password) > PASSWORD_BYTES_MAX:
         return False
     try:
-        return bcrypt.checkpw(password, hashed or _NOBODY) and bool(hashed)
-    except ValueError:  # not a hash that bcrypt knows
+        return bcrypt.checkpw(password, hashed or _DUMMY_HASH) and bool(hashed)
+    except ValueError:  # not a valid bcrypt hash
         return False

@@ -1,7 +1,7 @@
-"""etcd's Auth service on a node, leader or not.
+"""etcd's Auth service, on leaders and followers alike.
 
-Changes of users, roles and permissions are commands in the log; passwords are hashed before they get there.
-Questions are linearizable reads.
+Changes to users, roles and permissions are commands in the log; passwords are hashed first. Queries are
+linearizable reads.
 """
 
 from contextlib import suppress
@@ -35,13 +35,19 @@ _UNVERIFIED: Final = errors.Error(
 
 
 class Auth:
-    """Handlers of etcdserverpb.Auth. `raftd.services.auth.authentication` has checked who may call them."""
+    """Handlers of etcdserverpb.Auth. `raftd.services.auth.authentication` has already authorized the
+    caller."""
 
     def __init__(
-        self, node: Node, callers: Authenticator, unary: Unary, renewals: TokenRenewals, headers: Headers
+        self,
+        node: Node,
+        authenticator: Authenticator,
+        unary: Unary,
+        renewals: TokenRenewals,
+        headers: Headers,
     ) -> None:
         self._node = node
-        self._callers = callers
+        self._authenticator = authenticator
         self._unary = unary
         self._renewals = renewals
         self._headers = headers
@@ -51,7 +57,7 @@ class Auth:
         return Service(
             auth_pb2.DESCRIPTOR.services_by_name["Auth"],
             {
-                **{method: self._changing(method) for method in CHANGING_METHODS},
+                **{method: self._change_handler(method) for method in CHANGING_METHODS},
                 "Authenticate": self.authenticate,
                 "AuthStatus": self.status,
                 "UserGet": self.user_get,
@@ -61,7 +67,7 @@ class Auth:
             },
         )
 
-    def _changing(self, method: str) -> Handler:
+    def _change_handler(self, method: str) -> Handler:
         reply_type = _REPLIES[method]
 
         async def change(request: Any, call: Call) -> Message:
@@ -71,7 +77,7 @@ class Auth:
             command = encode_change(method, request.SerializeToString())
             reply = await self._unary.write_checked(Kind.AUTH, command, call.deadline, call.user)
             if method in ("UserAdd", "AuthEnable"):
-                with suppress(Status):  # the change is done, and the leader completes the rest by itself
+                with suppress(Status):  # the change is done, and the leader catches up on the rest
                     await self._renewals.prepare(await self._policy(call), call.deadline)
             return reply_type.FromString(reply)
 
@@ -93,7 +99,7 @@ class Auth:
             request.hashedPassword = ""
         elif request.hashedPassword:
             check_hash(request.hashedPassword)
-        elif password or is_new:  # etcd, too, lets a new user have the empty password
+        elif password or is_new:  # like etcd, allow an empty password for a new user
             request.hashedPassword = await self._passwords.hashed(password)
         else:
             request.hashedPassword = UNUSABLE_HASH
@@ -102,15 +108,15 @@ class Auth:
         self, request: auth_pb2.AuthenticateRequest, call: Call
     ) -> auth_pb2.AuthenticateResponse:
         hashed = _hash_of(await self._policy(call), request.name)
-        is_right = await self._passwords.check(_caller(call), request.name, request.password, hashed)
-        # The check may have waited for long, and a token is valid for the password in its policy.
+        is_correct = await self._passwords.check(_caller(call), request.name, request.password, hashed)
+        # The check may have queued for long, and a token is bound to the password in its policy.
         policy = await self._policy(call)
-        if is_right and not policy.token_key:
+        if is_correct and not policy.token_key:
             await self._renewals.prepare(policy, call.deadline)
             policy = await self._policy(call)
-        if _hash_of(policy, request.name) != hashed or (is_right and not policy.token_key):
+        if _hash_of(policy, request.name) != hashed or (is_correct and not policy.token_key):
             raise Status(*errors.USERS_CHANGED)
-        if not is_right:
+        if not is_correct:
             raise Status(*(_UNVERIFIED if self._node.quorum.is_lost else errors.AUTH_FAILED))
         return auth_pb2.AuthenticateResponse(
             header=self._headers.header(self._node.revision),
@@ -173,25 +179,27 @@ class Auth:
         return auth_pb2.AuthRoleListResponse(header=header, roles=sorted(policy.roles))
 
     async def _policy_of_user(self, call: Call) -> Policy:
-        """Raises Status if authentication has been enabled since the call was admitted without a user."""
+        """Return the latest policy. Raises Status if the call was admitted anonymously and authentication has
+        been enabled since."""
         policy = await self._policy(call)
         if policy.enabled and not call.user:
             raise Status(*errors.USERS_CHANGED, outcome=errors.NOT_DONE_OUTCOME)
         return policy
 
     async def _policy(self, call: Call) -> Policy:
-        return await self._callers.present_policy(call.deadline)
+        return await self._authenticator.latest_policy(call.deadline)
 
 
 def _hash_of(policy: Policy, name: str) -> bytes:
-    """Return the hash of a user's password; nothing if there is no such user. Raises Status."""
+    """Return a user's password hash, or empty if there is no such user. Raises Status."""
     if not policy.enabled:
         raise Status(*errors.AUTH_NOT_ENABLED)
     return policy.users[name].password if name in policy.users else b""
 
 
 def _caller(call: Call) -> Caller:
-    """Return who signs in. The address that a proxy names counts unless a certificate shows a client."""
+    """Identify the client for fair queuing. An address forwarded by a proxy is trusted, unless the
+    certificate shows that the caller is no proxy."""
     identity = call.identity
     may_be_proxy = identity is None or identity.role is Role.PROXY or not identity.name
     address = (may_be_proxy and call.metadata.get(CALLER_METADATA)) or call.peer

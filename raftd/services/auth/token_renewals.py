@@ -1,4 +1,4 @@
-"""Replicates what tokens need: their signing key, their renewals, and a current cluster time."""
+"""Replicates the state that tokens depend on: the signing key, renewals, and an up-to-date cluster time."""
 
 import math
 import secrets
@@ -19,7 +19,7 @@ from raftd.shared.errors import Status
 
 
 class TokenRenewals:
-    """`run` is a task of every node."""
+    """Every node runs `run`."""
 
     def __init__(self, node: Node, writes: Writes) -> None:
         self._node = node
@@ -28,13 +28,15 @@ class TokenRenewals:
         self._added = trio.Event()
 
     def add(self, token: str) -> None:
-        """Renew a valid token in the background, as soon as there is a leader and all members can."""
+        """Renew a valid token in the background, as soon as there is a leader and all members support
+        renewals."""
         if len(self._due) < config.TOKENS_CACHED:
             self._due[token] = None
             self._added.set()
 
     async def prepare(self, policy: Policy, deadline: float) -> None:
-        """Upgrade a policy that has users, and give it a signing key if it is enabled. Raises Status."""
+        """Upgrade the policy's format if it has users, and create a signing key if authentication is enabled.
+        Raises Status."""
         if policy.users and policy.version < POLICY_VERSION and self._node.knows_renewals:
             await self._write(Kind.RENEW_TOKENS, b"", deadline)
         if policy.enabled and not policy.token_key:
@@ -62,14 +64,15 @@ class TokenRenewals:
             await self._write(Kind.RENEW_TOKENS, encode_renewals(tokens), math.inf)
         except Status:
             return False
-        if period == expiry_s(self._node.tables.cluster_time_ms):  # or else some may be due again already
+        if period == expiry_s(self._node.tables.cluster_time_ms):  # otherwise some may be due again
             for token in tokens:
                 del self._due[token]
         return True
 
     async def _lead(self) -> None:
-        """Members judge tokens by the cluster time of their last entry. So even an idle leader writes one in
-        each period: otherwise the next write would expire tokens that were issued or used a moment ago."""
+        """Keep the cluster time current. Members check expiry against the time of their last entry, so even
+        an idle leader writes one per period. Otherwise the next write would expire tokens that were just
+        issued or used."""
         node = self._node
         while True:
             changed = node.soft_state_changed

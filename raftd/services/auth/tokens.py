@@ -1,9 +1,9 @@
-"""The tokens of users who have signed in: a name and an expiry, signed by a key that all members have.
+"""Auth tokens: a user name and an expiry time, signed with a key that all members share.
 
-So every member accepts a token that another one has issued, also after a restart. The signature covers the
-hash of the password: changing it revokes all earlier tokens. Use extends a token beyond its signed expiry
-(`raftd.kv.auth.token_renewals`). A user's sign-ins within one period get the same token, so a proxy batches
-their calls.
+Every member therefore accepts the others' tokens, even after a restart. The signature covers the password
+hash, so a password change revokes all earlier tokens. Using a token extends it beyond its signed expiry
+(`raftd.kv.auth.token_renewals`). All sign-ins of a user within one period get the same token, which lets a
+proxy batch their calls.
 """
 
 import hmac
@@ -19,7 +19,7 @@ EXPIRY_DIGITS_MAX: Final = 16
 
 
 def token_of(policy: Policy, name: str, now_ms: int) -> str:
-    """Return a token for a user whose password was right. `now_ms` is the cluster time."""
+    """Return a token for an authenticated user. `now_ms` is the cluster time."""
     return _token(policy, name, expiry_s(now_ms))
 
 
@@ -29,8 +29,8 @@ def verified(policy: Policy, token: str) -> tuple[str, int] | None:
     expires = token.partition(".")[2].partition(".")[0][:EXPIRY_DIGITS_MAX]
     if name is None or name not in policy.users or not policy.token_key or not expires.isdecimal():
         return None
-    is_right = hmac.compare_digest(token.encode(), _token(policy, name, int(expires)).encode())
-    return (name, int(expires)) if is_right else None
+    is_valid = hmac.compare_digest(token.encode(), _token(policy, name, int(expires)).encode())
+    return (name, int(expires)) if is_valid else None
 
 
 def _token(policy: Policy, name: str, expires_s: int) -> str:

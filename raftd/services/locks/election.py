@@ -1,4 +1,4 @@
-"""etcd's Election service: candidates stand in a queue of keys, and the first one leads."""
+"""etcd's Election service: candidates form a queue of keys, and the first one is the leader."""
 
 from raftd.services.locks.wait_queue import KeyQueues, QueueEntry
 from raftd.shared import errors
@@ -37,28 +37,28 @@ class Election:
     ) -> election_pb2.CampaignResponse:
         queues = self._queues
         lease = await queues.lease(request.lease, call)
-        place = await queues.enter(request.name, lease, request.value, call)
-        if place.value != request.value:
-            await self._proclaim(place, request.value, call)
-        if await queues.wait_for_turn(request.name, place, call) is None:
+        entry = await queues.enter(request.name, lease, request.value, call)
+        if entry.value != request.value:
+            await self._proclaim(entry, request.value, call)
+        if await queues.wait_for_turn(request.name, entry, call) is None:
             raise Status(errors.UNKNOWN, EXPIRED_TEXT)
         return election_pb2.CampaignResponse(
-            header=place.header,
+            header=entry.header,
             leader=election_pb2.LeaderKey(
-                name=request.name, key=place.key, rev=place.revision, lease=place.lease
+                name=request.name, key=entry.key, rev=entry.revision, lease=entry.lease
             ),
         )
 
-    async def _proclaim(self, place: QueueEntry, value: bytes, call: Call) -> None:
-        if not await self._queues.change(place.key, place.revision, place.lease, value, call):
+    async def _proclaim(self, entry: QueueEntry, value: bytes, call: Call) -> None:
+        if not await self._queues.change(entry.key, entry.revision, entry.lease, value, call):
             raise Status(errors.UNKNOWN, NOT_LEADER_TEXT)
 
     async def proclaim(
         self, request: election_pb2.ProclaimRequest, call: Call
     ) -> election_pb2.ProclaimResponse:
         leader = _leader_of(request)
-        place = QueueEntry(leader.key, leader.rev, rpc_pb2.ResponseHeader(), b"", leader.lease)
-        await self._proclaim(place, request.value, call)
+        entry = QueueEntry(leader.key, leader.rev, rpc_pb2.ResponseHeader(), b"", leader.lease)
+        await self._proclaim(entry, request.value, call)
         header, _ = await self._queues.first(leader.name, call)
         return election_pb2.ProclaimResponse(header=header)
 
@@ -95,7 +95,7 @@ class Election:
                     return
 
     async def _follow(self, leader: kv_pb2.KeyValue, header: rpc_pb2.ResponseHeader, call: Call) -> None:
-        """Send each value of this leader until it no longer leads."""
+        """Send each new value of this leader, until its key is deleted."""
         async with self._queues.watching([(leader.key, b"")], header.revision + 1) as events:
             while True:
                 reply = await events.receive()

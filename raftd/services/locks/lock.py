@@ -1,4 +1,4 @@
-"""etcd's Lock service: a lock is a queue of keys, and the caller who is first holds it."""
+"""etcd's Lock service: a lock is a queue of keys, and the first caller in the queue holds it."""
 
 from raftd.services.locks.wait_queue import KeyQueues
 from raftd.shared import errors
@@ -24,11 +24,11 @@ class Lock:
 
     async def lock(self, request: lock_pb2.LockRequest, call: Call) -> lock_pb2.LockResponse:
         lease = await self._queues.lease(request.lease, call)
-        place = await self._queues.enter(request.name, lease, b"", call)
-        header = await self._queues.wait_for_turn(request.name, place, call)
+        entry = await self._queues.enter(request.name, lease, b"", call)
+        header = await self._queues.wait_for_turn(request.name, entry, call)
         if header is None:
             raise Status(errors.UNKNOWN, EXPIRED_TEXT)
-        return lock_pb2.LockResponse(header=header, key=place.key)
+        return lock_pb2.LockResponse(header=header, key=entry.key)
 
     async def unlock(self, request: lock_pb2.UnlockRequest, call: Call) -> lock_pb2.UnlockResponse:
         delete = rpc_pb2.DeleteRangeRequest(key=request.key).SerializeToString()

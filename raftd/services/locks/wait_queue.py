@@ -1,7 +1,7 @@
-"""Queues of keys under one name: the caller who came first holds the name, the others wait for those before
-them.
+"""The wait queue behind locks and elections: keys under a common prefix, ordered by create revision. The
+first one owns the name, and the others wait for their predecessors.
 
-Locks and elections are such queues. A node follows `raftd.shared.etcd.lock_recipe` for its callers.
+The node runs `raftd.shared.etcd.lock_recipe` on behalf of its callers.
 """
 
 import math
@@ -28,13 +28,13 @@ from raftd.watch.publisher import Publisher
 from raftd.watch.range_index import key_range
 
 DEFAULT_TTL_S: Final = 60
-"""Time to live of the lease that a caller without a lease gets; as in etcd."""
+"""The TTL of the lease created for a caller that has none, as in etcd."""
 
 
 @dataclass(frozen=True, slots=True)
 class QueueEntry:
-    """A caller's place in a queue. It is lost when the key is deleted, for instance at the end of the
-    lease."""
+    """A caller's position in a queue. It is lost when the key is deleted, for example when its lease
+    expires."""
 
     key: bytes
     revision: int
@@ -45,7 +45,7 @@ class QueueEntry:
 
 
 class KeyQueues:
-    """The queues of a node. All calls raise Status."""
+    """A node's queue operations. All of them may raise Status."""
 
     def __init__(self, unary: Unary, state_machine: StateMachine, publisher: Publisher) -> None:
         self.unary = unary
@@ -53,7 +53,7 @@ class KeyQueues:
         self._publisher = publisher
 
     async def lease(self, lease: int, call: Call) -> int:
-        """Return the caller's lease, or a new one that nobody renews."""
+        """Return the caller's lease, or grant a new one, which is never renewed."""
         if lease:
             return lease
         grant = rpc_pb2.LeaseGrantRequest(TTL=DEFAULT_TTL_S).SerializeToString()
@@ -61,7 +61,7 @@ class KeyQueues:
         return rpc_pb2.LeaseGrantResponse.FromString(reply).ID
 
     async def enter(self, name: bytes, lease: int, value: bytes, call: Call) -> QueueEntry:
-        """Stand at the end of the queue. A caller that stands in it already keeps its place and value."""
+        """Join the end of the queue. A caller that is already queued keeps its position and value."""
         key = lock_recipe.key_of(name, lease)
         reply = await self.execute(lock_recipe.entry(key, lease, value), call.deadline, call.user)
         if reply.succeeded:
@@ -70,22 +70,22 @@ class KeyQueues:
         return QueueEntry(key, found.create_revision, reply.header, found.value, lease)
 
     async def wait_for_turn(
-        self, name: bytes, place: QueueEntry, call: Call
+        self, name: bytes, entry: QueueEntry, call: Call
     ) -> rpc_pb2.ResponseHeader | None:
-        """Wait until nobody stands before the place, and return the header of the reply that shows it.
+        """Wait until the entry is first in the queue, and return the header of the read that showed this.
 
-        Return None as soon as the place is lost: its lease may end while the caller waits. A caller that is
-        cancelled meanwhile leaves the queue, unless its turn has come.
+        Return None as soon as the entry is lost, for example because its lease expired. If cancelled, leave
+        the queue, unless the entry is already first.
         """
         read = partial(self.range, deadline=call.deadline, user=call.user)
         try:
             return await lock_recipe.wait_for_turn(
-                name, place.key, place.revision, read, partial(self._until_deleted, place.key)
+                name, entry.key, entry.revision, read, partial(self._until_deleted, entry.key)
             )
         except trio.Cancelled:
             with trio.move_on_after(config.LEAVE_QUEUE_S, shield=True):
                 await self.execute(
-                    lock_recipe.withdrawal(name, place.key, place.revision), math.inf, call.user
+                    lock_recipe.withdrawal(name, entry.key, entry.revision), math.inf, call.user
                 )
             raise
 
@@ -98,17 +98,17 @@ class KeyQueues:
                     return
 
     async def leave(self, key: bytes, revision: int, deadline: float, user: str) -> rpc_pb2.ResponseHeader:
-        """Give the place up; does nothing if it is lost already."""
+        """Leave the queue. Does nothing if the entry is already lost."""
         reply = await self.execute(lock_recipe.release(key, revision), deadline, user)
         return reply.header
 
     async def change(self, key: bytes, revision: int, lease: int, value: bytes, call: Call) -> bool:
-        """Set a new value at the same place. Return False if the place is lost."""
+        """Change an entry's value, keeping its position. Return False if the entry is lost."""
         reply = await self.execute(lock_recipe.change(key, revision, lease, value), call.deadline, call.user)
         return reply.succeeded
 
     async def first(self, name: bytes, call: Call) -> tuple[rpc_pb2.ResponseHeader, kv_pb2.KeyValue | None]:
-        """Return the key of the caller who is first."""
+        """Return the response header and the first key in the queue, if any."""
         found = await self.range(lock_recipe.first(name), call.deadline, call.user)
         return found.header, found.kvs[0] if found.kvs else None
 
@@ -124,7 +124,7 @@ class KeyQueues:
     async def watching(
         self, ranges: Sequence[tuple[bytes, bytes]], start_revision: int
     ) -> "AsyncIterator[Events]":
-        """Watch ranges within this process: keys, each with the end of its range."""
+        """Watch ranges, given as (key, range_end), from within this process."""
         events = Events(self._publisher)
         try:
             for number, (key, range_end) in enumerate(ranges):
@@ -145,8 +145,8 @@ class Events:
         self.outbox = WatchersOutbox(lambda: self._filled.set())
 
     async def receive(self) -> rpc_pb2.WatchResponse:
-        """Return the next response of any kind. After one with `canceled`, as when revisions are compacted,
-        there are no more. Raises Status if the watch has failed."""
+        """Return the next response of any kind. A response with `canceled`, for example after a compaction,
+        is the last. Raises Status if the watch has failed."""
         while not len(self.outbox):
             self._publisher.room_made()
             self._filled = trio.Event()
