@@ -70,9 +70,8 @@ KEYS_OF_A_SMALL_RANGE: Final = 1000
 """A range with a limit of up to so many keys is read on the stream that reads share."""
 LARGE_REPLIES_BYTES: Final = 1024 * MIB
 """While clients have so much to take, ranges without such a limit wait."""
-READ_RETRY_S: Final = 0.05
-"""A read that every node has refused waits so long before it asks them again, unless the table changes
-first."""
+RETRY_PAUSE_S: Final = 0.05
+"""The pause after every node has failed a request, unless the leader table changes first."""
 MAX_CONNECTIONS_REMEMBERED: Final = 10_000
 """Client connections whose node and revision are remembered; the least recently used is forgotten first."""
 

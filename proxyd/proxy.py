@@ -19,9 +19,11 @@ from proxyd.cluster.leader_watch import LeaderWatch
 from proxyd.cluster.permanent_errors import Refused, ignore
 from proxyd.cluster.user_links import UserLinks
 from proxyd.cluster.user_streams import UserLeaderLink
+from proxyd.routing.connection_state import ConnectionStates
 from proxyd.routing.keepalives import KeepAlives
 from proxyd.routing.large_ranges import LargeRanges
-from proxyd.routing.reads import ConnectionStates, Reads
+from proxyd.routing.read_counters import ReadCounters
+from proxyd.routing.reads import Reads
 from proxyd.routing.unary_calls import Nodes
 from proxyd.routing.writes import Writes
 from proxyd.security import Security
@@ -85,11 +87,11 @@ class Proxy:
 
     def _make_routing(self, user: UserOf | None) -> None:
         links, security = self._links, self._security
-        self.reads = Reads(self.table, links.links)
+        self.read_counters = ReadCounters(self.table)
+        self.large_ranges: LargeRanges = LargeRanges(self.table, links, self.read_counters)
+        self.reads = Reads(self.table, links.links, self.large_ranges, self.read_counters)
         connections = ConnectionStates()
         self.writes = Writes(self.table, self.leader_link.pipeline, connections)
-        self.large_ranges: LargeRanges = LargeRanges(self.table, links, self.reads)
-        self.reads.fetch = self.large_ranges.fetch
         self.nodes = Nodes(self.table, links, forwards=security is not None and security.forwards)
         self.keep_alives = KeepAlives(self.table, self.nodes, ignore if user is None else user.refused)
         self.backend: ClusterBackend = ClusterBackend(
@@ -177,9 +179,9 @@ class Proxy:
 
     def _own_counters(self) -> dict[str, int]:
         return {
-            "reads_by_followers": self.reads.by_followers,
-            "reads_by_leader": self.reads.by_leader,
-            "reads_moved": self.reads.moved,
+            "reads_by_followers": self.read_counters.by_followers,
+            "reads_by_leader": self.read_counters.by_leader,
+            "reads_moved": self.read_counters.retried,
             "writes": self.writes.executed,
             "commands_relayed": self.relay.relayed,
             "commands_pending": len(self.leader_link.pipeline),

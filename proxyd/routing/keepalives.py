@@ -15,6 +15,7 @@ from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.node_link import NodeLink
 from proxyd.cluster.permanent_errors import Refused, ignore, is_permanent
 from proxyd.routing.deadlines import timeout_error
+from proxyd.routing.failover import pause
 from proxyd.routing.unary_calls import Nodes
 from raftd.shared import errors, limits
 from raftd.shared.errors import Status
@@ -200,7 +201,7 @@ class KeepAlives:
                 await self._work.wait()
             links = self._nodes.links_to_leader()
             if not (links and await self._follow(links[0])):
-                await self._nodes.wait_change()
+                await pause(self._table)
 
     async def _follow(self, link: NodeLink) -> bool:
         """Use the stream until it ends, or another node leads. Return True if it has ended with a refusal

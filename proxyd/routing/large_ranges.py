@@ -14,11 +14,13 @@ from typing import Final
 import trio
 
 from proxyd import config
-from proxyd.cluster.leader_table import LeaderTable
+from proxyd.cluster.leader_table import LeaderTable, NodeView
 from proxyd.cluster.node_link import HasLinks
 from proxyd.cluster.node_selection import NodeSelector
-from proxyd.routing.deadlines import timeout_error, waiting_deadline
-from proxyd.routing.reads import ConnectionState, Reads
+from proxyd.routing.connection_state import ConnectionState
+from proxyd.routing.deadlines import waiting_deadline
+from proxyd.routing.failover import with_failover
+from proxyd.routing.read_counters import ReadCounters
 from proxyd.routing.split_ranges import PARTS_MAX, joined_replies, parts_of, split_points_of
 from raftd.shared import errors
 from raftd.shared.errors import Status
@@ -63,10 +65,10 @@ def _reads_in(request: rpc_pb2.TxnRequest) -> list[_Read]:
 class LargeRanges:
     """`unsent` counts what clients have to take: while it is too much, the next range waits."""
 
-    def __init__(self, table: LeaderTable, endpoints: HasLinks, reads: Reads) -> None:
+    def __init__(self, table: LeaderTable, endpoints: HasLinks, counters: ReadCounters) -> None:
         self._table = table
         self._endpoints = endpoints
-        self._reads = reads
+        self._counters = counters
         self._choice = NodeSelector(table, endpoints.links)
         self.unsent = SendBuffers()
 
@@ -112,31 +114,27 @@ class LargeRanges:
         deadline = waiting_deadline(self._table, caller_deadline)
         if has_many:
             await self.unsent.wait_below(config.LARGE_REPLIES_BYTES, deadline)
-        while trio.current_time() < deadline:
-            for view in self._choice.in_turn(connection.node if serializable else 0):
-                link = self._endpoints.links.get(view.address)
-                if link is None:  # it was lost while the node before was asked
-                    continue
-                metadata = {MIN_REVISION: str(connection.revision)} if serializable else None
-                if parts > 1:
-                    metadata = {RANGE_PARTS: str(parts)}
-                try:
-                    reply: Serialized = await link.unary(
-                        _TXN if txn else _RANGE, request, caller_deadline, metadata, keeps_parts=True
-                    )
-                except Status as status:
-                    if status.code != errors.UNAVAILABLE:
-                        raise
-                    self._reads.moved += 1
-                else:
-                    if serializable:
-                        connection.node = view.member_id
-                    self._reads.count(view.member_id, 1)
-                    connection.saw((beginning(reply),))
-                    return reply
-            with trio.move_on_at(min(deadline, trio.current_time() + config.READ_RETRY_S)):
-                await self._table.wait_change()
-        raise Status(*timeout_error(self._table))
+        metadata = {MIN_REVISION: str(connection.revision)} if serializable else None
+        if parts > 1:
+            metadata = {RANGE_PARTS: str(parts)}
+
+        async def attempt(view: NodeView) -> Serialized:
+            link = self._endpoints.links[view.address]
+            try:
+                reply: Serialized = await link.unary(
+                    _TXN if txn else _RANGE, request, caller_deadline, metadata, keeps_parts=True
+                )
+            except Status as status:
+                self._counters.retried += status.code == errors.UNAVAILABLE
+                raise
+            if serializable:
+                connection.node = view.member_id
+            self._counters.answered(view.member_id, 1)
+            connection.saw((beginning(reply),))
+            return reply
+
+        candidates = partial(self._choice.in_turn, connection.node if serializable else 0)
+        return await with_failover(self._table, candidates, attempt, deadline)
 
 
 async def _all_of(reads: Sequence[Callable[[], Awaitable[Serialized]]]) -> list[Serialized]:

@@ -10,9 +10,8 @@ There is no task per read: `Reads.start` takes a callback, and `Reads.run` looks
 """
 
 import itertools
-import random
-from collections import OrderedDict, deque
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final
@@ -24,34 +23,20 @@ from proxyd import config
 from proxyd.cluster.leader_table import LeaderTable, NodeView
 from proxyd.cluster.node_link import NodeLink
 from proxyd.cluster.node_selection import NodeSelector
+from proxyd.routing.connection_state import ConnectionState
 from proxyd.routing.deadlines import timeout_error
+from proxyd.routing.failover import next_node, pause
+from proxyd.routing.large_ranges import LargeRanges
+from proxyd.routing.read_counters import ReadCounters
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.http2.chunks import Serialized, beginning
 from raftd.shared.limits import REQUEST_BYTES_MAX
-from raftd.shared.session_stream.fast_codec import revision_of
 from raftd.shared.session_stream.messages import ReadResult
 from raftd.shared.tasks.future import Future
 
 SERIALIZABLE_TAG: Final = b"\x38"
 """The tag of `RangeRequest.serializable`: without it in the bytes, a request need not be parsed."""
-
-
-@dataclass(slots=True, eq=False)
-class ConnectionState:
-    """The node of one client connection, and the highest revision that it has seen. At the nodes connections
-    take turns, by `number`."""
-
-    node: int = 0
-    revision: int = 0
-    reads: int = 0
-    """Linearizable ones that are under way."""
-    number: int = field(default_factory=partial(next, itertools.count(1)))
-
-    def saw(self, replies: Iterable[bytes]) -> None:
-        """Note serialized etcd replies that go to the client."""
-        for reply in replies:
-            self.revision = max(self.revision, revision_of(reply))
 
 
 @dataclass(slots=True, eq=False)
@@ -94,41 +79,26 @@ class _Batch:
     """The length of an answer to one of them, if they were dropped once."""
 
 
-class ConnectionStates:
-    """The connections of unary callers by peer address, up to a bound."""
-
-    def __init__(self) -> None:
-        self._by_peer: OrderedDict[str, ConnectionState] = OrderedDict()
-
-    def of(self, peer: str) -> ConnectionState:
-        connection = self._by_peer.get(peer)
-        if connection is None:
-            connection = self._by_peer[peer] = ConnectionState()
-            if len(self._by_peer) > config.MAX_CONNECTIONS_REMEMBERED:
-                self._by_peer.popitem(last=False)
-        else:
-            self._by_peer.move_to_end(peer)
-        return connection
-
-
 class Reads:
     """Invariant: a read that was started is in `_waiting`, held by its reader or on exactly one link until it
     has its result."""
 
-    def __init__(self, table: LeaderTable, links: Mapping[str, NodeLink]) -> None:
+    def __init__(
+        self,
+        table: LeaderTable,
+        links: Mapping[str, NodeLink],
+        large_ranges: LargeRanges,
+        counters: ReadCounters,
+    ) -> None:
         self._table = table
         self._links = links
         self._waiting: dict[Reader, list[_Batch]] = {}
         self._waiting_reads = 0
         self._arrived = trio.Event()
         self._choice = NodeSelector(table, links)
-        self.fetch: Callable[[bytes, ConnectionState, bool, bool], Awaitable[Serialized]] | None = None
-        """Makes a read by a call of its own: request, connection, whether it is a transaction, and whether it
-        is serializable. For replies that are too large to share a stream."""
+        self._large_ranges = large_ranges
+        self._counters = counters
         self._tasks: trio.Nursery | None = None
-        self.by_leader = 0
-        self.by_followers = 0
-        self.moved = 0
 
     def __len__(self) -> int:
         """Return the number of reads that wait for a node."""
@@ -179,13 +149,6 @@ class Reads:
         reader.held.clear()
         self._waiting_reads -= sum(len(batch.reads) for batch in self._waiting.pop(reader, ()))
 
-    def count(self, member_id: int, reads: int) -> None:
-        """Count reads that a member has answered."""
-        if self._table.leader is not None and member_id == self._table.leader.member_id:
-            self.by_leader += reads
-        else:
-            self.by_followers += reads
-
     async def run(self) -> None:
         """Send waiting reads again when the table changes or some time has passed, until cancelled."""
         async with trio.open_nursery() as self._tasks:
@@ -195,9 +158,7 @@ class Reads:
                 while self._waiting:
                     batches = itertools.chain.from_iterable(self._waiting.values())
                     nearest = min(read.deadline for batch in batches for read in batch.reads)
-                    pause_s = config.READ_RETRY_S * random.uniform(*config.REDIAL_JITTER)
-                    with trio.move_on_at(min(nearest, trio.current_time() + pause_s)):
-                        await self._table.wait_change()
+                    await pause(self._table, nearest)
                     self._retry()
 
     def _retry(self) -> None:
@@ -264,7 +225,7 @@ class Reads:
         if bodies and not reader.has_room():
             self._hold(batch, results)
             return
-        self.count(member_id, len(bodies))
+        self._counters.answered(member_id, len(bodies))
         reader.saw(results)
         if results:
             reader.finish(results)
@@ -274,7 +235,7 @@ class Reads:
     ) -> list[ReadResult]:
         """Ask again for what another node, or a call of its own, may answer. Return the other results."""
         large: set[int] = set()
-        if self._tasks is not None and self.fetch is not None:
+        if self._tasks is not None:
             large = {it.id for it in results if (it.code, it.text) == errors.REPLY_TOO_LARGE}
             for read in batch.reads:
                 if read.id in large:
@@ -282,16 +243,15 @@ class Reads:
         refused = {it.id for it in results if it.code == errors.UNAVAILABLE}
         now = trio.current_time()
         moved = [read for read in batch.reads if read.id in refused and read.deadline > now]
-        self.moved += len(moved)
+        self._counters.retried += len(moved)
         self._start(replace(batch, reads=moved, refused_by=batch.refused_by | {member_id}))
         asked_again = large | {read.id for read in moved}
         return [result for result in results if result.id not in asked_again]
 
     async def _read_alone(self, reader: Reader, read: WaitingRead, serializable: bool) -> None:
         """Make a read whose reply is too large for the stream."""
-        assert self.fetch is not None
         try:
-            reply = await self.fetch(read.request, reader.connection, read.txn, serializable)
+            reply = await self._large_ranges.fetch(read.request, reader.connection, read.txn, serializable)
             reader.saw([ReadResult(read.id, body=beginning(reply))])
             if not reader.left:
                 reader.finish_large(read.id, reply)
@@ -314,7 +274,7 @@ class Reads:
         if self._table.leader is None and not batch.serializable:
             return None
         nodes = self._choice.in_turn(batch.reader.connection.node if batch.serializable else 0)
-        return next((view for view in nodes if view.member_id not in batch.refused_by), None)
+        return next_node(nodes, batch.refused_by)
 
 
 def _end(reader: Reader, reads: Iterable[WaitingRead], error: errors.Error) -> None:

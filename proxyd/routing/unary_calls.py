@@ -13,9 +13,10 @@ from google.protobuf.message import Message
 
 from clientctl.errors import never_sent
 from proxyd.cluster.leader_table import LeaderTable, NodeView
-from proxyd.cluster.node_link import HasLinks, NodeLink, redial_pause_s
+from proxyd.cluster.node_link import HasLinks, NodeLink
 from proxyd.cluster.node_selection import NodeSelector
 from proxyd.routing.deadlines import check_leader_wanted, timeout_error, waiting_deadline
+from proxyd.routing.failover import pause, with_failover
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.transport.call import Call
@@ -23,7 +24,7 @@ from raftd.shared.transport.stream import MessageStream
 from raftd.shared.transport.tls.identity import forwarded
 
 _Order = Callable[[], list[NodeView]]
-_TRY_ANOTHER = (errors.UNAVAILABLE, errors.DEADLINE_EXCEEDED)
+_RETRYABLE = (errors.UNAVAILABLE, errors.DEADLINE_EXCEEDED)
 
 
 class Nodes:
@@ -59,17 +60,17 @@ class Nodes:
         """Return the first answer of the nodes in `order`, by default the best first. Nodes that do not
         answer are passed over until the deadline."""
         deadline = waiting_deadline(self._table, deadline)
+
+        async def attempt(view: NodeView) -> bytes:
+            reply: bytes = await self._endpoints.links[view.address].unary(
+                method, request, deadline, metadata
+            )
+            return reply
+
         with trio.move_on_at(deadline):
-            while True:
-                for link in self._links((order or self._choice.in_turn)()):
-                    try:
-                        reply: bytes = await link.unary(method, request, deadline, metadata)
-                    except Status as status:
-                        if status.code not in _TRY_ANOTHER:
-                            raise
-                    else:
-                        return reply
-                await self.wait_change()
+            return await with_failover(
+                self._table, order or self._choice.in_turn, attempt, deadline, _RETRYABLE
+            )
         raise Status(*timeout_error(self._table), outcome=errors.NOT_DONE_OUTCOME)
 
     async def call_leader(
@@ -88,7 +89,7 @@ class Nodes:
                     raise
             else:
                 return reply
-            await self.wait_change()
+            await pause(self._table)
 
     @asynccontextmanager
     async def stream_of_any(
@@ -99,7 +100,7 @@ class Nodes:
         while not (links := self._links(self._choice.in_turn())):
             if trio.current_time() >= deadline:
                 raise Status(*timeout_error(self._table))
-            await self.wait_change()
+            await pause(self._table)
         async with links[0].stream(method, request, metadata=self.on_behalf_of(call)) as stream:
             yield stream
 
@@ -110,7 +111,7 @@ class Nodes:
                 for link in self.links_to_leader():
                     if link.connected:
                         return link
-                await self.wait_change()
+                await pause(self._table)
         raise Status(*timeout_error(self._table), outcome=errors.NOT_DONE_OUTCOME)
 
     def on_behalf_of(self, call: Call) -> Mapping[str, str] | None:
@@ -121,18 +122,13 @@ class Nodes:
         """Return the link to the leader, if one is known and connected."""
         return [] if self._table.leader is None else self._links(self._leader_first())
 
-    async def wait_change(self) -> None:
-        """Wait until the table changes, or the pause before another attempt is over."""
-        with trio.move_on_after(redial_pause_s()):
-            await self._table.wait_change()
-
     def _links(self, views: list[NodeView]) -> list[NodeLink]:
         links = self._endpoints.links
         return [links[view.address] for view in views if view.address in links]
 
     def _leader_first(self) -> list[NodeView]:
         leader = self._table.leader
-        nodes = self._table.live_nodes()
+        nodes = [view for view in self._table.live_nodes() if view.address in self._endpoints.links]
         if leader is None:
             return nodes
         # While a leader is known only that node is asked: another node's answer would be taken for the

@@ -14,8 +14,9 @@ from clientctl.session_stream.reads import WaitingRead
 from proxyd import config
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.routing.batching import BatchWindow
+from proxyd.routing.connection_state import ConnectionState, ConnectionStates
 from proxyd.routing.deadlines import waiting_deadline
-from proxyd.routing.reads import ConnectionState, ConnectionStates, Reader, Reads
+from proxyd.routing.reads import Reader, Reads
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.http2.chunks import Serialized

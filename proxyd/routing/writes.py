@@ -16,8 +16,8 @@ from clientctl.session_stream.session import Session
 from proxyd import config
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.routing.batching import BatchWindow
+from proxyd.routing.connection_state import ConnectionStates
 from proxyd.routing.deadlines import check_leader_wanted, timeout_error, waiting_deadline
-from proxyd.routing.reads import ConnectionStates
 from raftd.shared import errors
 from raftd.shared.errors import NOT_DONE_OUTCOME, UNKNOWN_OUTCOME, Status
 from raftd.shared.limits import REQUEST_BYTES_MAX

@@ -9,10 +9,11 @@ from functools import partial
 from typing import Final
 
 from proxyd.cluster.leader_table import LeaderTable
+from proxyd.routing.connection_state import ConnectionStates
 from proxyd.routing.deadlines import check_leader_wanted, waiting_deadline
 from proxyd.routing.keepalives import KeepAlives
 from proxyd.routing.large_ranges import LargeRanges, may_have_many, may_take_long
-from proxyd.routing.reads import ConnectionStates, Reads
+from proxyd.routing.reads import Reads
 from proxyd.routing.unary_calls import Nodes
 from proxyd.routing.unary_reads import UnaryReads
 from proxyd.routing.writes import Writes

@@ -12,6 +12,7 @@ from google.protobuf.descriptor import MethodDescriptor
 
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.node_link import HasLinks
+from proxyd.routing.failover import pause
 from proxyd.routing.unary_calls import Nodes
 from raftd.shared import errors
 from raftd.shared.errors import Status
@@ -142,4 +143,4 @@ class Forwarded:
             except Status as status:
                 if status.code != errors.UNAVAILABLE:
                     raise
-            await self._nodes.wait_change()
+            await pause(self._table)

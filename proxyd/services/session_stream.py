@@ -18,8 +18,9 @@ from clientctl.session_stream.pipeline import Pipeline
 from clientctl.session_stream.reads import WaitingRead
 from proxyd import config
 from proxyd.cluster.leader_table import LeaderTable
+from proxyd.routing.connection_state import ConnectionState
 from proxyd.routing.deadlines import timeout_error, waiting_deadline
-from proxyd.routing.reads import SERIALIZABLE_TAG, ConnectionState, Reader, Reads
+from proxyd.routing.reads import SERIALIZABLE_TAG, Reader, Reads
 from proxyd.services.latency import Latencies, StreamSample
 from raftd.shared import errors
 from raftd.shared.errors import Status

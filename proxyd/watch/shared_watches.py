@@ -14,7 +14,8 @@ from proxyd import config
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.node_link import NodeLink
 from proxyd.cluster.permanent_errors import Refused, ignore
-from proxyd.routing.reads import ConnectionState, Reads
+from proxyd.routing.connection_state import ConnectionState
+from proxyd.routing.reads import Reads
 from proxyd.watch.feed import ClientWatch, Feed, Kept, KeyRange
 from proxyd.watch.upstream import LOST_TEXT, Sources, Upstream
 from raftd.shared import errors, limits

@@ -18,7 +18,7 @@ BY_KEY = {"keys_only": True, "sort_order": RangeRequest.ASCEND}
 def read(replica, request, meanwhile=lambda: None):
     """As a proxy reads it: the number of parts, and the reply. `meanwhile` is called between the borders and
     the parts."""
-    named = replica.machine.borders(replica.transaction, request, parts=4)
+    named = replica.machine.split_points(replica.transaction, request, parts=4)
     if named is None:
         return 1, replica.call(request)
     found = split_points_of(named)

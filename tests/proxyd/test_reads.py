@@ -8,7 +8,7 @@ import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from proxyd import config
-from proxyd.routing.reads import ConnectionState, ConnectionStates
+from proxyd.routing.connection_state import ConnectionState, ConnectionStates
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.etcd.transactions import is_read_only, is_serializable

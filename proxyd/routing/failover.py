@@ -1,0 +1,54 @@
+"""The retry policy for requests that any node can answer: try each candidate once, pause, and start over."""
+
+import math
+import random
+from collections.abc import Awaitable, Callable, Container, Iterable
+from typing import TypeVar
+
+import trio
+
+from proxyd import config
+from proxyd.cluster.leader_table import LeaderTable, NodeView
+from proxyd.routing.deadlines import timeout_error
+from raftd.shared import errors
+from raftd.shared.errors import Status
+
+_T = TypeVar("_T")
+
+
+def next_node(candidates: Iterable[NodeView], failed: Container[int]) -> NodeView | None:
+    """Return the first candidate whose member id is not among the failed; None means it is time to
+    `pause`."""
+    return next((view for view in candidates if view.member_id not in failed), None)
+
+
+async def pause(table: LeaderTable, deadline: float = math.inf) -> None:
+    """Wait before the next pass over the nodes, but not beyond a change of the table or the deadline."""
+    pause_s = config.RETRY_PAUSE_S * random.uniform(*config.REDIAL_JITTER)
+    with trio.move_on_at(min(deadline, trio.current_time() + pause_s)):
+        await table.wait_change()
+
+
+async def with_failover(
+    table: LeaderTable,
+    candidates: Callable[[], list[NodeView]],
+    attempt: Callable[[NodeView], Awaitable[_T]],
+    deadline: float,
+    retryable: Container[int] = (errors.UNAVAILABLE,),
+) -> _T:
+    """Return the result of the first attempt that does not fail with a retryable status code. No attempt
+    starts after the deadline. Raises Status."""
+    failed: set[int] = set()
+    while trio.current_time() < deadline:
+        view = next_node(candidates(), failed)
+        if view is None:
+            await pause(table, deadline)
+            failed.clear()
+            continue
+        try:
+            return await attempt(view)
+        except Status as status:
+            if status.code not in retryable:
+                raise
+        failed.add(view.member_id)
+    raise Status(*timeout_error(table), outcome=errors.NOT_DONE_OUTCOME)
