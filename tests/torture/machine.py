@@ -39,8 +39,8 @@ class Machine:
         self.has_lost_data = False
         self._runtime = self.log.with_suffix(".run")
         self._runtime.mkdir()
-        variables = {"RUNTIME_DIRECTORY": self._runtime, **(environment_of(packages) if packages else {})}
-        self._prefix = (*namespace, *self._hardware.prefix, *(f"{it}={variables[it]}" for it in variables))
+        self._namespace = namespace
+        self.packages = packages
         self.child: subprocess.Popen[bytes] | None = None
 
     @property
@@ -50,7 +50,12 @@ class Machine:
     def start(self) -> None:
         """Start on the files as the trace has them: a kill may have come between a write and its record."""
         lay_out(self.disk.cached(), self._hardware.directory)
-        self.child = process.start(self.record.argv, self.log, prefix=self._prefix)
+        variables = {
+            "RUNTIME_DIRECTORY": self._runtime,
+            **(environment_of(self.packages) if self.packages else {}),
+        }
+        prefix = (*self._namespace, *self._hardware.prefix, *(f"{it}={variables[it]}" for it in variables))
+        self.child = process.start(self.record.argv, self.log, prefix=prefix)
         self.may_end = False
 
     def end(self, number: signal.Signals = signal.SIGKILL) -> None:

@@ -45,7 +45,9 @@ class StorageErrors:
         itself if it indicates a bug; otherwise `Fenced`, after writing the mark."""
         if isinstance(error, (lmdb.BadValsizeError, lmdb.ReadersFullError)):
             return error
-        if isinstance(error, DAMAGE):
+        # LMDB swallows the error of a bad root page when it opens a table, and only invalidates the
+        # transaction. An I/O error does that too, but has fenced the store before.
+        if isinstance(error, DAMAGE) or (isinstance(error, lmdb.BadTxnError) and self._fenced is None):
             return Damaged(f"a database in {self._directory} is damaged: {error}")
         with self._lock:
             if self._fenced is None:
