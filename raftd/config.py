@@ -1,5 +1,5 @@
-"""Every bound of raftd, in one place. Its flags are in `raftd.options`, the core's bounds in
-`raftd.core.config`, the state machine's in `raftd.kv.limits`, the store's in `raftd.store.limits`."""
+"""raftd's limits and tuning constants. Its flags are in `raftd.options`; the core, the state machine and the
+store have their own limits in `raftd.core.config`, `raftd.kv.limits` and `raftd.store.limits`."""
 
 from typing import Final
 
@@ -9,13 +9,12 @@ from raftd.store.limits import MAP_SIZE_BYTES
 TICK_MS: Final = 5
 """The unit of Raft's clock."""
 HEARTBEATS_PER_ELECTION_TIMEOUT: Final = 5
-"""A follower may miss at least so many heartbeats before it doubts its leader; etcd demands the same."""
+"""The election timeout must span at least this many heartbeats, as in etcd."""
 
-# Commands that are not decided yet (raftd.node.proposals). Above these bounds a write is refused before the
-# log.
+# Pending commands (raftd.node.proposals). Above these limits, a write is refused before it reaches the log.
 MAX_PENDING_COMMANDS: Final = 32_768
 MAX_PENDING_BYTES: Final = 64 * MIB
-# One log entry. A single larger command travels alone.
+# One log entry. A larger command gets an entry of its own.
 MAX_ENTRY_BYTES: Final = 256 * KIB
 MAX_ENTRY_COMMANDS: Final = 4_096
 
@@ -23,44 +22,48 @@ MAX_ENTRY_COMMANDS: Final = 4_096
 MAX_PENDING_READS: Final = 65_536
 MAX_READ_BATCH: Final = 512
 MAX_READ_BATCH_BYTES: Final = 4 * MIB
-"""Bytes of replies; the read that reaches this is the batch's last."""
-GETS_TOGETHER: Final = 32
-"""Gets of one message that are read as one. With the largest possible values they take 48 MiB."""
+"""A batch ends with the read whose reply reaches this total size."""
+GETS_PER_BATCH: Final = 32
+"""Gets from one message that are executed as one read. With the largest values, they take 48 MiB."""
 MAX_PAGE_BATCH: Final = 16
-"""Ranges of at most PAGE_KEYS keys that a thread reads in one go: to change threads costs as much as one."""
+"""Ranges of up to PAGE_KEYS keys that a thread reads in one batch; a thread switch costs as much as one
+range."""
 PAGE_KEYS: Final = 500
 MIN_PAGE_WEIGHT: Final = 100
-"""A page of fewer keys takes about as long as one of so many."""
+"""A smaller page takes about as long as a page of this many keys."""
 INLINE_READ_KEYS: Final = 16 * PAGE_KEYS
-"""Small reads of so many keys together are executed without a change of threads."""
+"""Small reads are executed inline, without a thread switch, up to this many keys in total."""
 INLINE_RANGE_TABLE_KEYS: Final = 200_000
-"""With more keys ranges are read by another thread: to count those behind a page may take milliseconds."""
+"""With more keys than this, ranges run in a worker thread: counting the keys after a page may take
+milliseconds."""
 MAX_CONCURRENT_SCANS: Final = 2
-"""More ranges at once would not be faster, because they share the GIL, and would hold up the node itself."""
+"""More concurrent scans would be no faster, because they share the GIL, and would slow down the event
+loop."""
 LARGE_REPLY_BYTES: Final = 1 * MIB
-"""A range whose reply is larger begins again when it is its turn: one after the other, so that their memory
-has a bound and small ranges do not wait for them."""
+"""A range with a larger reply is restarted in a queue that runs one at a time. This bounds memory, and keeps
+small ranges from waiting behind large ones."""
 LARGE_RANGE_CALL_BYTES: Final = 4 * MIB
-"""The same for a range with a call of its own, which holds up nobody on a stream. Kubernetes' pages have
-up to about as much, and to begin again takes a fifth of their time."""
+"""The same limit for a unary range call, which blocks no shared stream. Kubernetes' pages reach about this
+size, and a restart would add a fifth to their time."""
 LARGE_REPLIES_BYTES: Final = 512 * MIB
-"""While clients have so much to take, the next large reply waits."""
+"""The next large reply waits while this many bytes are waiting to be sent to clients."""
 SNAPSHOT_MESSAGE_BYTES: Final = 256 * 1024
-"""A part of a snapshot that a client is sent at a time."""
+"""The size of one message of a snapshot stream."""
 SNAPSHOT_SPARE_BYTES: Final = 256 * MIB
-"""Free disk space that a snapshot leaves, or SPARE_ROOM_PART of a small disk: without any the node would
-stop."""
+"""The free disk space that a snapshot must leave, since a full disk stops the node. On a small disk, its size
+divided by RESERVED_DIVISOR is enough."""
 SNAPSHOT_STALLED_S: Final = 60.0
-"""A client that takes nothing of its snapshot for so long is refused the rest: the file takes disk space."""
+"""A snapshot stream is aborted if its client reads nothing for this long, because the file takes disk
+space."""
 READ_RETRY_S: Final = 0.01
 IDLE_FLUSH_S: Final = 0.2
-"""If nothing was written for so long, and somebody reads, the tables are committed."""
+"""If there are readers, the tables are flushed after this long without writes."""
 READ_SWEEP_S: Final = 0.1
 
 # Peers (raftd.peers).
-GATHER_TICKS: Final = 10
-"""For so long a follower may lack entries that a majority commits without it. Each append costs it a turn and
-a sync, and a message that only tells of a commit costs another turn."""
+FOLLOWER_BATCH_TICKS: Final = 10
+"""How long entries may be delayed for a follower that the quorum does not need. Each append costs it a turn
+and a sync, and a separate commit notification costs another turn."""
 
 PEER_FORMAT: Final = 4
 REDIAL_MIN_S: Final = 0.02
@@ -72,7 +75,7 @@ IDENTIFY_RETRY_S: Final = 0.1
 MAX_MEMBERS: Final = 15
 """Each member costs its leader messages for every entry."""
 CAUGHT_UP_ENTRIES: Final = 1_000
-"""A member that lacks fewer entries can become a voter without holding the others up."""
+"""A member that is fewer entries behind can be promoted without slowing down commits."""
 PROMOTION_CHECK_S: Final = 0.2
 PROMOTION_TIMEOUT_S: Final = 5.0
 JOIN_TIMEOUT_S: Final = 5.0
@@ -80,136 +83,140 @@ JOIN_RETRY_S: Final = 1.0
 
 # Snapshots for other members (raftd.snapshots).
 COPY_SYNCED_BYTES: Final = 8 * MIB
-"""A copy of the tables goes to the disk in steps of this size: the log's syncs would wait for more."""
-COPY_KEPT_S: Final = 600.0
-"""A copy that nobody has read for so long is deleted even if a follower has not come back with it: the log
-cannot be trimmed meanwhile."""
+"""A copy of the tables is synced in steps of this size; larger syncs would delay the log's."""
+COPY_TTL_S: Final = 600.0
+"""A copy that has not been read for this long is deleted, even if a follower has yet to catch up, because it
+keeps the log from being trimmed."""
 COPY_SWEEP_S: Final = 2.0
-"""So often the leader looks if the copy is still needed."""
+"""How often the leader checks whether the copy is still needed."""
 SNAPSHOT_BYTES_PER_S: Final = 64 * MIB
-"""The most that one follower is sent, so that the network has room for everything else."""
+"""The rate limit per follower, which leaves bandwidth for other traffic."""
 SNAPSHOT_SILENCE_S: Final = 600.0
-"""A leader that sends nothing for so long is asked again. Before the first part it writes a copy, which takes
-some seconds per GiB."""
+"""The fetch is retried if the leader sends nothing for this long. Before the first part, the leader writes a
+copy, which takes a few seconds per GiB."""
 SNAPSHOT_RETRY_S: Final = 1.0
-"""Pause after a connection that broke, or a refusal."""
+"""The pause after a broken connection or a refusal."""
 SNAPSHOT_PROGRESS_S: Final = 10.0
-"""Between two lines of the log about the progress."""
+"""The interval between progress log lines."""
 DEFRAGMENT_GAIN_BYTES: Final = 64 * MIB
-"""For less unused space in the data file a node does not start anew."""
+"""Defragmenting, which restarts the node, is skipped if it would free less than this."""
 COMPACTED_TIMEOUT_S: Final = 30.0
-"""A defragmentation waits so long for a compaction that is under way."""
+"""How long a defragmentation waits for a compaction in progress."""
 COMPACTED_POLL_S: Final = 0.05
-"""So often it looks whether the compaction has ended."""
-OTHERS_WELL_S: Final = 4.0
-"""A node that was told to stop ends its connections within half of this."""
-OTHERS_WELL_TIMEOUT_S: Final = 60.0
-"""A defragmentation waits so long for members that are away, and then is refused."""
+"""How often it checks whether the compaction has finished."""
+PEERS_STABLE_S: Final = 4.0
+"""How long all peers must have been connected before a defragmentation. A stopping node disconnects within
+half of this."""
+PEERS_STABLE_TIMEOUT_S: Final = 60.0
+"""A defragmentation fails if other members stay disconnected for this long."""
 MAX_TERMS_REMEMBERED: Final = 1_000
-"""Terms of applied entries, to tell the one of a snapshot's last entry."""
+"""How many terms of applied entries are kept, to look up the term of a snapshot's last entry."""
 
 # Services (raftd.services).
 TRANSFER_RETRY_S: Final = 0.1
 MAX_STREAM_READS: Final = 16_384
-"""Unanswered reads of one session stream; above it nothing more is taken from the stream."""
+"""Pending reads per session stream; above this, the node stops reading from the stream."""
 
 # Space (raftd.duties.space_alarm, raftd.duties.alarms).
 QUOTA_BYTES: Final = MAP_SIZE_BYTES
-"""The most that a member's data may take, unless its operator wants another bound: the disk decides. With a
-lower one an upgrade would stop the writes of large clusters."""
-SPARE_ROOM_BYTES: Final = 512 * MIB
-"""With less room for its data a member lacks space. Deletes and compactions need some too, and the log may
-still grow."""
+"""The default quota, which in effect leaves the disk as the only limit. With a lower default, an upgrade
+would block the writes of large clusters."""
+RESERVED_BYTES: Final = 512 * MIB
+"""A member with less space available for data raises NOSPACE. Deletes and compactions need space too, and the
+log may still grow."""
 SPARE_DISK_BYTES: Final = 128 * MIB
-"""So much of that room must be on the disk itself: the log cannot use what data have left, and a large value
-finds no place in single free pages."""
-SPARE_ROOM_PART: Final = 8
-SPARE_DISK_PART: Final = 16
-"""On a small disk such parts of it are enough, or it could take little data or none."""
+"""This much of it must be free on the file system: the log cannot use the tables' free pages, and a large
+value does not fit into scattered ones."""
+RESERVED_DIVISOR: Final = 8
+SPARE_DISK_DIVISOR: Final = 16
+"""On a small disk, the two reserves are the disk size divided by these, or it could hold little or no
+data."""
 SPACE_REGAINED_SHARE: Final = 0.9
-"""A member that lacks space has enough again when it is below this share of its bounds."""
+"""NOSPACE is cleared when the member is back below this share of its limits."""
 SPACE_CHECK_S: Final = 1.5
-"""So often a member looks at its space and tells the leader: within that time a fast disk takes less than
-SPARE_ROOM_BYTES. With little room it looks more often."""
+"""How often a member checks its space and reports to the leader. In this time, a fast disk fills less than
+RESERVED_BYTES. When space is low, it checks more often."""
 SPACE_CHECK_MIN_S: Final = 0.05
 ALARM_CALL_S: Final = 1.0
-"""Time for telling the leader; then it is told again."""
-ALARM_KEPT_S: Final = 5.0
-"""For so long a member's alarm counts after it was last told of: a member that is gone holds up nobody."""
+"""The timeout for one alarm report to the leader."""
+ALARM_TTL_S: Final = 5.0
+"""A member's alarm expires this long after its last report, so that a dead member does not block the
+cluster."""
 
 # Comparison of the members' data (raftd.duties.corruption_check).
-COMPARED_AGAIN_S: Final = 60.0
-"""While some member has the alarm CORRUPT, the members are compared so often."""
-RETURNED_COMPARED_S: Final = 600.0
-"""After a member has come back, the members are compared if they were not for so long."""
+RECOMPARE_INTERVAL_S: Final = 60.0
+"""The comparison interval while any member has a CORRUPT alarm."""
+RECONNECT_COMPARE_INTERVAL_S: Final = 600.0
+"""After a member reconnects, the members are compared unless they were within this time."""
 COMPARISON_PAUSES: Final = 4.0
-"""Pauses between the steps of a sum, as a multiple of their duration: a sum takes a fifth of a processor."""
+"""The pause between hashing steps, as a multiple of their duration: hashing uses a fifth of a CPU."""
 COMPARISON_TIMEOUT_S: Final = 3600.0
 COMPARISON_ATTEMPTS: Final = 3
-"""If a compaction comes between, the sums cannot be compared."""
-MEND_CHECK_S: Final = 1.0
-"""So often a member whose data are wrong tries to get others."""
+"""A concurrent compaction makes the hashes incomparable."""
+REPAIR_CHECK_S: Final = 1.0
+"""How often a corrupt member tries to fetch correct data."""
 
 # Watches (raftd.watch).
 WATCH_OUTBOX_BYTES: Final = 256 * KIB
-"""Bytes that wait for one stream's client; above it the stream's watchers are served from the history."""
+"""Bytes queued for one stream's client. Above this, the stream's watchers fall behind and catch up from the
+history."""
 WATCH_SLICE_WATCHERS: Final = 200
-"""Deliveries without a break: about a millisecond of the Trio thread."""
+"""Deliveries between two yields to the event loop: about a millisecond."""
 WATCH_CATCH_UP_WATCHERS: Final = 512
 WATCH_READ_BYTES: Final = 1 * MIB
-"""Events in one reading of the history; it ends with the revision that reaches this."""
+"""The size of one history read, which ends with the revision that reaches this."""
 WATCH_ENTRY_BYTES: Final = 4 * MIB
-"""Events of one log entry that go to the watchers from memory; more are read from the tables."""
+"""A log entry's events are delivered from memory up to this size; larger ones are read from the tables."""
 WATCH_QUEUED_BYTES: Final = 16 * MIB
-"""Events in memory that have not been published yet; above it, too, they are read from the tables."""
+"""The limit for unpublished events in memory; further ones are read from the tables."""
 MAX_KEPT_BATCHES: Final = 4
-"""Batches that are read ahead of a compaction, for watchers that have not been shown them yet."""
+"""Batches that are read just before a compaction, for watchers that have not received them yet."""
 WATCH_CHANGE_OVERHEAD_BYTES: Final = 200
 WATCH_STALLED_S: Final = 60.0
-"""A stream whose client takes nothing for so long is ended (hazard 93)."""
-WATCH_PRESENT_TIMEOUT_S: Final = 1.0
-"""A new watch waits so long for the leader's commit index; then it begins at what this node has."""
+"""A stream is closed if its client reads nothing for this long, since it holds memory."""
+WATCH_CATCH_UP_TIMEOUT_S: Final = 1.0
+"""How long a new watch waits for the leader's commit index, before it starts from this node's state."""
 MAX_STREAM_WATCHES: Final = 10_000
-"""Watches on one stream; etcd has no such bound."""
+"""Watches per stream; etcd has no such limit."""
 
-# Leases (raftd.duties.leases, raftd.services.lease).
+# Leases (raftd.duties.leases, raftd.services.keepalive_forwarding).
 MAX_EXPIRED_LEASES: Final = 256
-"""Leases that one command revokes, and steps of the countdown without a break."""
+"""Leases revoked by one command, and heap entries examined between two yields."""
 EXPIRY_RETRY_S: Final = 0.1
 MAX_LEASE_BATCH: Final = 4_096
-"""Keepalives and questions that go to the leader together."""
+"""Keepalives or TTL queries sent to the leader in one batch."""
 MAX_PENDING_LEASE_CALLS: Final = 65_536
 LEASE_EXCHANGE_S: Final = 1.0
-"""Time for one batch at the leader; then it is tried again, perhaps at another leader."""
+"""The timeout for one batch; it is then retried, possibly at a new leader."""
 LEASE_RETRY_S: Final = 0.02
 
 LEAVE_QUEUE_S: Final = 1.0
-"""Time for taking the key of a caller that has left out of its queue (raftd.services.locks.wait_queue)."""
+"""The timeout for removing a cancelled caller's key from its queue (raftd.services.locks.wait_queue)."""
 COMPACTION_PAUSE_S: Final = 0.005
 """Pause between two steps of a compaction (raftd.duties.compactor)."""
 COMPACTION_STEP_S: Final = 0.02
-"""For each such time that the last step took, one more is taken at once: 25,000 old versions per second go,
-however late the answers are."""
-COMPACTION_STEPS_TOGETHER: Final = 4
+"""One more step is proposed concurrently for each multiple of this that the last round took. So 25,000 old
+versions per second are removed, however slow the replies."""
+MAX_CONCURRENT_COMPACTION_STEPS: Final = 4
 COMPACTION_RETRY_S: Final = 60.0
-"""Pause after a step that has failed."""
+"""The pause after a failed step."""
 
-READS_LEFT_POLL_S: Final = 0.05
-READS_LEFT_POLLS: Final = 600
-"""A node that starts anew from a snapshot looks so often, and that many times, if threads still read the old
-tables."""
+READERS_POLL_S: Final = 0.05
+READERS_POLLS: Final = 600
+"""Before restarting from a snapshot, a node polls at this interval, this many times, until no thread reads
+the old tables."""
 SHUTDOWN_TRANSFER_S: Final = 1.0
 SHUTDOWN_SETTLE_S: Final = 0.1
-"""A former leader goes on serving for so long: its clients take up the successor first, and are not cut
-off."""
+"""A former leader keeps serving for this long, so that its clients can switch to the successor without
+errors."""
 SHUTDOWN_DRAIN_S: Final = 2.0
 WRITER_CLOSE_S: Final = 5.0
-# Signs that a node hangs (raftd.monitoring.liveness).
+# Detecting a hung node (raftd.monitoring.liveness).
 SYNC_OVERDUE_S: Final = 10.0
 TURN_OVERDUE_S: Final = 10.0
 """A node takes a turn at least every three heartbeats."""
 MAX_NAMED_PROBLEMS: Final = 3
-"""Problems of a damaged directory that are named in the one line that refuses it."""
+"""How many problems of a damaged directory are listed in its one-line error."""
 
 # Users (raftd.services.auth.authentication, raftd.services.auth.token_renewals).
 QUORUM_LOST_TIMEOUTS: Final = 3

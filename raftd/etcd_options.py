@@ -1,8 +1,7 @@
-"""Options of an etcd member that raftd takes as well, by flag, by `ETCD_…` variable and from etcd's YAML
-file.
+"""etcd's options, which raftd also accepts as flags, as `ETCD_…` variables and from etcd's YAML file.
 
-Most have the same names and meanings (`raftd.options`). The others are listed here: what has no effect is
-said in the log, and what would change who may connect, or which cluster a member joins, is refused.
+Most have the same name and meaning in raftd (`raftd.options`). The rest are listed here. An option without
+effect is logged; one that would change who may connect, or which cluster a member joins, is refused.
 """
 
 from typing import Final
@@ -11,8 +10,8 @@ from raftd.shared.settings.configuration import Foreign
 
 _OWN_TRANSPORT = "the transport has its own bounds"
 _OWN_LOGS = "the log goes to standard output"
-_OWN_STORE = "the tables are committed and compacted in another way"
-_ALWAYS = "it is always so"
+_OWN_STORE = "the tables are flushed and compacted differently"
+_ALWAYS = "it is always enabled"
 _NO_V2 = "there is no v2 API"
 _RUN_PROXYD = "run proxyd for a proxy"
 _TLS_VERSIONS = "clients and members choose TLS 1.2 or 1.3"
@@ -44,7 +43,7 @@ _ONCE_EXPERIMENTAL: Final = {
     "warning-apply-duration": _SLOW,
     "warning-unary-request-duration": _SLOW,
 }
-"""Options without effect that begin with `experimental-` up to etcd 3.5."""
+"""Options without effect that had the prefix `experimental-` up to etcd 3.5."""
 
 ETCD: Final = Foreign(
     prefix="ETCD",
@@ -67,7 +66,7 @@ ETCD: Final = Foreign(
         "experimental-compact-hash-check-enabled": _COMPARED,
         "experimental-stop-grpc-service-on-defrag": "a member serves while it is defragmented",
         "feature-gates": "raftd has other features; --verify-data checks the data before serving",
-        "wal-dir": "the log lies in --data-dir",
+        "wal-dir": "the log is stored in --data-dir",
         "unsafe-no-fsync": "every write is synced",
         "initial-election-tick-advance": _ALWAYS,
         "strict-reconfig-check": _ALWAYS,

@@ -1,4 +1,4 @@
-"""Entry of the program `raftd`, one data node."""
+"""The entry point of `raftd`, the data node."""
 
 import sys
 
@@ -17,7 +17,7 @@ EXIT_STATUSES = {
     NewerFormat: daemon.EXIT_STORAGE_REFUSED,
     FormationRefused: daemon.EXIT_STORAGE_REFUSED,
     Fenced: daemon.EXIT_FENCED,
-    NotValidYet: daemon.EXIT_FAILURE,  # systemd then tries again, until the clock is right
+    NotValidYet: daemon.EXIT_FAILURE,  # systemd then retries until the clock is right
 }
 
 

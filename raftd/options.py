@@ -1,4 +1,4 @@
-"""raftd's flags, under etcd's names. Each also comes from the environment (`RAFTD_…`) or the TOML file."""
+"""raftd's flags, named as in etcd. Each can also be set in the environment (`RAFTD_…`) or the TOML file."""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
@@ -46,7 +46,8 @@ PEER_TLS: Final = ("peer-cert-file", "peer-key-file", "peer-trusted-ca-file")
 def member_urls(value: str) -> tuple[tuple[str, str], ...]:
     """Parse n1=http://HOST:PORT,n2=… into the (name, URL) of every member.
 
-    A member without a name is left out: so `etcdctl member add` prints those that have not started yet.
+    Members without a name are skipped; `etcdctl member add` prints them for members that have not started
+    yet.
     """
     parts = [part.strip().partition("=") for part in text(value).split(",")]
     if not any(name for name, _, _ in parts) or not all(equals for _, equals, _ in parts):
@@ -56,14 +57,14 @@ def member_urls(value: str) -> tuple[tuple[str, str], ...]:
 
 
 def quota(value: str) -> int:
-    """Parse a number of bytes. A negative one is etcd's way to say that there is no quota."""
+    """Parse a number of bytes. As in etcd, a negative number means no quota."""
     return max(0, integer(-ANY_NUMBER, MAP_SIZE_BYTES)(value))
 
 
 @dataclass(frozen=True, kw_only=True)
 class NodeConfiguration(Configuration):
-    """The configuration of one node. URLs are http://HOST:PORT, times milliseconds. An etcd member's will
-    do."""
+    """The configuration of one node; an etcd member's configuration works too. URLs are http://HOST:PORT, and
+    times are in milliseconds."""
 
     foreign: ClassVar = ETCD
 
@@ -90,10 +91,10 @@ class NodeConfiguration(Configuration):
         default=("http://127.0.0.1:2380",),
     )
     client_stream_port: int | None = retired(
-        "client-stream-port", port_if_any, "streams go by the ports of --listen-client-urls.", "PORT"
+        "client-stream-port", port_if_any, "streams use the ports of --listen-client-urls.", "PORT"
     )
     peer_stream_port: int | None = retired(
-        "peer-stream-port", port_if_any, "streams go by the ports of --listen-peer-urls.", "PORT"
+        "peer-stream-port", port_if_any, "streams use the ports of --listen-peer-urls.", "PORT"
     )
     initial_advertise_peer_urls: tuple[str, ...] = option(
         "initial-advertise-peer-urls",
@@ -124,8 +125,8 @@ class NodeConfiguration(Configuration):
     force_new_cluster: bool = option(
         "force-new-cluster",
         boolean,
-        "Go on with this member alone, because the majority is lost for good. What only the others had "
-        "is lost too.",
+        "Continue with this member alone, after the majority is permanently lost. Writes that only the "
+        "others had are lost.",
         default=False,
     )
     restore: Path | None = file_option(
@@ -136,7 +137,7 @@ class NodeConfiguration(Configuration):
     bump_revision: int = option(
         "bump-revision",
         integer(0, BUMP_REVISION_MAX),
-        "With --restore and --mark-compacted, to go back to a backup: the new cluster begins so many "
+        "With --restore and --mark-compacted, to go back to a backup: the new cluster starts this many "
         "revisions later, more than have been written since the backup.",
         "REVISIONS",
         default=0,
@@ -144,35 +145,35 @@ class NodeConfiguration(Configuration):
     mark_compacted: bool = option(
         "mark-compacted",
         boolean,
-        "With --bump-revision: all revisions before count as compacted, so that who watches is told.",
+        "With --bump-revision: mark all earlier revisions as compacted, so that watchers are notified.",
         default=False,
     )
     snapshot_count: int = option(
         "snapshot-count",
         integer(1, 1_000_000_000),
-        "Entries that stay in the log when their data is on disk too. A member that lacks more "
-        "than these gets all data anew.",
+        "Entries that the log retains after they are flushed. A member that is further behind "
+        "gets a snapshot.",
         default=KEPT_ENTRIES,
     )
     quota_backend_bytes: int = option(
         "quota-backend-bytes",
         quota,
-        "The most that the data of this member may take; above it the cluster takes no new data. "
-        "0, or less: only the disk bounds them.",
+        "The maximum size of this member's data; above it the cluster accepts no new data. "
+        "0 or less: limited only by the disk.",
         "BYTES",
         default=0,
     )
     max_txn_operations: int = option(
         "max-txn-ops",
         integer(1, ANY_NUMBER),
-        f"The most operations in a transaction; {LIMITS.max_txn_operations} at most.",
+        f"The maximum number of operations in a transaction; {LIMITS.max_txn_operations} at most.",
         "NUMBER",
         default=ADMITTED.max_txn_operations,
     )
     max_request_bytes: int = option(
         "max-request-bytes",
         integer(1, ANY_NUMBER),
-        f"The largest request that writes; {LIMITS.max_request_bytes} at most.",
+        f"The maximum size of a write request; {LIMITS.max_request_bytes} at most.",
         "BYTES",
         default=ADMITTED.max_request_bytes,
     )
@@ -185,7 +186,7 @@ class NodeConfiguration(Configuration):
     heartbeat_interval_ms: int = option(
         "heartbeat-interval",
         integer(config.TICK_MS, 10_000),
-        "Milliseconds between a leader's heartbeats; up to twice that while no client asks.",
+        "Milliseconds between a leader's heartbeats; up to twice that while idle.",
         "MS",
         default=50,
     )
@@ -224,7 +225,7 @@ class NodeConfiguration(Configuration):
     )
     key_file: Path | None = file_option("key-file", "The key of --cert-file, readable by its owner alone.")
     trusted_ca_file: Path | None = file_option(
-        "trusted-ca-file", "The authorities whose certificates clients and proxies must have."
+        "trusted-ca-file", "The CAs that must have signed client and proxy certificates."
     )
     client_cert_auth: bool = option(
         "client-cert-auth",
@@ -243,7 +244,7 @@ class NodeConfiguration(Configuration):
         "peer-key-file", "The key of --peer-cert-file, readable by its owner alone."
     )
     peer_trusted_ca_file: Path | None = file_option(
-        "peer-trusted-ca-file", "The authorities whose certificates the other members must have."
+        "peer-trusted-ca-file", "The CAs that must have signed the other members' certificates."
     )
     peer_client_cert_auth: bool = option(
         "peer-client-cert-auth",
@@ -255,7 +256,7 @@ class NodeConfiguration(Configuration):
         "peer-crl-file", "Revoked certificates of members, lists signed by their authorities."
     )
 
-    # Values that follow from the options.
+    # Derived values.
 
     @property
     def directory(self) -> Path:
@@ -263,27 +264,27 @@ class NodeConfiguration(Configuration):
 
     @property
     def quota_bytes(self) -> int:
-        """Return the bound for the data; without one, what the database can have at all."""
+        """The quota for the data; by default, the maximum size of the database."""
         return self.quota_backend_bytes or config.QUOTA_BYTES
 
     @property
     def limits(self) -> Limits:
-        """Return the bounds of requests, as far as they can be raised."""
+        """The request limits, capped at the highest supported values."""
         return replace(
             ADMITTED,
             max_txn_operations=min(self.max_txn_operations, LIMITS.max_txn_operations),
             max_request_bytes=min(self.max_request_bytes, LIMITS.max_request_bytes),
         )
 
-    def under_name(self, name: str) -> "NodeConfiguration":
-        """Return the same for a member that is called otherwise."""
+    def with_name(self, name: str) -> "NodeConfiguration":
+        """Return this configuration with the member renamed."""
         if name == self.name:
             return self
         members = tuple((name if it == self.name else it, address) for it, address in self.initial_cluster)
         return replace(self, name=name, initial_cluster=members)
 
     def lowered(self) -> Iterator[tuple[str, int, int]]:
-        """Yield the options whose number cannot be honoured, that number, and the one that counts."""
+        """Yield (flag, given value, effective value) for each option that had to be capped."""
         for flag, given, taken in (
             ("max-txn-ops", self.max_txn_operations, self.limits.max_txn_operations),
             ("max-request-bytes", self.max_request_bytes, self.limits.max_request_bytes),
@@ -301,7 +302,7 @@ class NodeConfiguration(Configuration):
 
     @property
     def members(self) -> Mapping[str, str]:
-        """Return name and peer URL of every member of the cluster to be formed."""
+        """The name and peer URL of each initial member."""
         return dict(self.initial_cluster) if self.initial_cluster else {self.name: self.peer_urls[0]}
 
     @property
@@ -310,7 +311,7 @@ class NodeConfiguration(Configuration):
 
     @property
     def client_certificates(self) -> CertificateFiles | None:
-        """Return None if clients are served in plaintext."""
+        """The client port's certificates; None for plaintext."""
         return client_port_files(
             self.cert_file,
             self.key_file,
@@ -321,7 +322,7 @@ class NodeConfiguration(Configuration):
 
     @property
     def peer_certificates(self) -> CertificateFiles | None:
-        """Return None if members speak plaintext to each other."""
+        """The peer port's certificates; None for plaintext."""
         return certificate_files(
             PEER_TLS,
             self.peer_cert_file,

@@ -1,6 +1,6 @@
-"""The certificates of a node, and the guards of its client port and its peer port.
+"""A node's certificates, and the access control of its client port and its peer port.
 
-Without certificates both ports are plaintext, on loopback only; `raftd.options` ensures that.
+Without certificates, both ports are plaintext and restricted to loopback; `raftd.options` enforces that.
 """
 
 from contextlib import AbstractAsyncContextManager
@@ -49,6 +49,6 @@ class Security(DaemonCertificates):
     def dial(
         self, address: str, *, options: ClientOptions = CLIENT_OPTIONS, isolated: bool = False
     ) -> AbstractAsyncContextManager[Channel]:
-        """Connect to a member with the certificates that are valid now."""
+        """Connect to a member, using the current certificates."""
         credentials = None if self._peer is None else self._peer.credentials
         return connect(address, credentials=credentials, options=options, isolated=isolated)

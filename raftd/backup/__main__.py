@@ -1,5 +1,5 @@
-"""Begins a member with a snapshot while nothing serves: `python -m raftd.backup SNAPSHOT DIRECTORY
-[--skip-hash-check] [--bump-revision N]`, which `clientctl snapshot restore` runs."""
+"""Restores a snapshot into a data directory, offline: `python -m raftd.backup SNAPSHOT DIRECTORY
+[--skip-hash-check] [--bump-revision N]`. `clientctl snapshot restore` runs this."""
 
 import argparse
 import sys

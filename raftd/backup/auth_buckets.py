@@ -1,4 +1,4 @@
-"""Users, roles and permissions as they stand in etcd's database file."""
+"""Converts users, roles and permissions to and from the buckets of etcd's database file."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final
@@ -37,7 +37,7 @@ def _users(policy: Policy) -> Rows:
 
 
 def policy_in(rows: Callable[[bytes], Iterable[tuple[bytes, bytes]]]) -> Policy:
-    """Return the policy of a file, given the rows of a bucket by its name."""
+    """Read the policy from a file, given a function that returns a bucket's rows by its name."""
     head_rows, role_rows, user_rows = map(rows, BUCKETS)
     head = dict(head_rows)
     roles = [auth_pb2.StoredRole.FromString(row) for _, row in role_rows]

@@ -1,4 +1,4 @@
-"""Begins a fresh data directory with a snapshot."""
+"""Restores a snapshot into a new data directory."""
 
 from pathlib import Path
 
@@ -27,15 +27,15 @@ def restore(store: Store, path: Path, bump_revision: int = 0) -> None:
 
 
 def fill_from(store: Store, path: Path, *, has_digest: bool = True, bump_revision: int = 0) -> bool:
-    """Fill the tables of a member that belongs to no cluster yet from the snapshot. Return False if they have
-    been filled from it before. With `has_digest` False the file is taken as it is; for `bump_revision` see
+    """Restore a snapshot into the tables of a member that has no cluster yet. Return False if it was restored
+    before. With `has_digest` False, the file's digest is not checked; for `bump_revision` see
     `restored_rows`. Raises StoreRefused."""
     try:
         digest = bumped_digest(checked_digest(path, is_stored=has_digest), bump_revision)
         with store.read() as reader:
             present = reader.get(STATE, RESTORED_KEY)
         if present == digest:
-            return False  # the member was restored, and waits for the others since
+            return False  # restored earlier, and still waiting for the other members
         if present is not None:
             raise StoreRefused(
                 f"data directory {store.directory} was restored from another snapshot than {path}, or with "
@@ -51,7 +51,7 @@ def fill_from(store: Store, path: Path, *, has_digest: bool = True, bump_revisio
 
 
 def restored_from(store: Store) -> str:
-    """Return what tells members apart that began with different snapshots; empty without any."""
+    """Return a label for the snapshot that this member was restored from; empty if there was none."""
     with store.read() as reader:
         digest = reader.get(STATE, RESTORED_KEY)
     return "" if digest is None else f" restored from {digest.hex()[:16]}"

@@ -1,7 +1,7 @@
-"""Reads a snapshot of etcd and makes the rows of a new store of it.
+"""Converts a snapshot in etcd's format to the rows of a new store.
 
-The file may come from etcd (3.4 and 3.5 are tried) or from raftd. Each member of a new cluster reads the same
-one, and all come to the same rows.
+The file may come from etcd (3.4 and 3.5 are tested) or from raftd. The conversion is deterministic, so all
+members of a new cluster get the same rows from the same file.
 """
 
 import hashlib
@@ -33,29 +33,29 @@ from raftd.shared.bolt.layout import PAGE_BYTES
 from raftd.shared.bolt.reader import BoltFile, NotBolt
 from raftd.shared.pb import kv_pb2, rpc_pb2
 
-ROWS_TOGETHER: Final = 8192
-BYTES_TOGETHER: Final = 16 << 20
-"""Bounds of the rows that are handed on at a time."""
+BATCH_ROWS: Final = 8192
+BATCH_BYTES: Final = 16 << 20
+"""The size limits of one batch of rows."""
 RESTORED_KEY: Final = b"restored"
-"""A row of table `state`: the digest of the snapshot that the store began with."""
+"""The row of the table `state` that holds the digest of the restored snapshot."""
 _READ_BYTES: Final = 1 << 20
 _DIGEST_BYTES: Final = 32
 _REVISION_BYTES: Final = 17
 _NO_SUB: Final = b"_" + bytes(8)
 _FIRST_GRANT: Final = 1 << 63
-"""Above every grant by the log."""
+"""Higher than any grant number that the log assigns."""
 
 Rows = Mapping[str, dict[bytes, Any]]
 """New rows by table."""
 
 
 class NotRestorable(Exception):
-    """A file that is no snapshot, or one that cannot be taken over; the text says why."""
+    """The file is not a snapshot, or cannot be restored; the text says why."""
 
 
 def checked_digest(path: Path, *, is_stored: bool = True) -> bytes:
-    """Return the digest of a snapshot. Raises NotRestorable if the file is not what it was when it was
-    saved. With `is_stored` False the file may have no digest, or a wrong one."""
+    """Return a snapshot's digest. Raises NotRestorable if it differs from the one stored in the file. With
+    `is_stored` False, the stored digest may be missing or wrong."""
     try:
         size_bytes = path.stat().st_size
         with path.open("rb") as file:
@@ -73,13 +73,13 @@ def checked_digest(path: Path, *, is_stored: bool = True) -> bytes:
 
 
 def bumped_digest(digest: bytes, bump_revision: int) -> bytes:
-    """Return what tells a store that began with this snapshot and a bump of its revision from all others."""
+    """Return a digest that identifies both the snapshot and the revision bump."""
     return hashlib.sha256(digest + b"%d" % bump_revision).digest() if bump_revision else digest
 
 
 def restored_rows(path: Path, digest: bytes, bump_revision: int = 0) -> Iterator[Rows]:
-    """Yield all rows of the new store. With `bump_revision` it begins so many revisions later, and all before
-    is compacted, as after etcd's `--bump-revision --mark-compacted`. Raises NotRestorable."""
+    """Yield all rows of the new store. With `bump_revision`, it starts that many revisions later and all
+    history is compacted, as with etcd's `--bump-revision --mark-compacted`. Raises NotRestorable."""
     try:
         size_bytes = path.stat().st_size
         with BoltFile(path, size_bytes - size_bytes % PAGE_BYTES) as file:
@@ -106,11 +106,11 @@ class _Restoration:
         state.compacted_revision = self._compacted_revision()
         yield dict.fromkeys((KEYS, HISTORY, LINKS), self._links.rows)
         physicals = sorted(self._live)
-        for first in range(0, len(physicals), ROWS_TOGETHER):
+        for first in range(0, len(physicals), BATCH_ROWS):
             live = {}
-            for physical in physicals[first : first + ROWS_TOGETHER]:
+            for physical in physicals[first : first + BATCH_ROWS]:
                 *numbers, lease = self._live[physical]
-                # Like etcd, keep a key whose lease is not there, and never delete it.
+                # Like etcd, keep a key whose lease is missing, and never expire it.
                 live[physical] = (*numbers, lease if lease in leases else 0)
             attached = {lease_key(row[-1]) + key: () for key, row in live.items() if row[-1] in leases}
             yield {KEYS: live, LEASE_KEYS: attached}
@@ -144,14 +144,14 @@ class _Restoration:
                     anchors[physical + place] = ()
             self._state.revision = max(self._state.revision, main)
             size_bytes += len(key_value)
-            if len(versions) == ROWS_TOGETHER or size_bytes > BYTES_TOGETHER:
+            if len(versions) == BATCH_ROWS or size_bytes > BATCH_BYTES:
                 yield {REVISIONS: versions, HISTORY: anchors}
                 versions, anchors, size_bytes = {}, {}, 0
         yield {REVISIONS: versions, HISTORY: anchors}
 
     def _versions_of_file(self) -> Iterator[tuple[bytes, bytes]]:
-        """Yield revisions and versions as they stand in etcd's bucket, and after them the one that marks a
-        bump: it has a revision and nothing else."""
+        """Yield (revision, version) from etcd's bucket, followed by an empty version that marks the bump, if
+        any."""
         latest = b""
         for latest, key_value in self._file.rows(b"key"):
             yield latest, key_value
@@ -163,7 +163,7 @@ class _Restoration:
         """Return the rows of the leases by id."""
         found = {}
         for number, (_, row) in enumerate(self._file.rows(b"lease")):
-            # Of etcd's leasepb.Lease, field 1 is the id and field 2 the TTL; here it is the other way round.
+            # In etcd's leasepb.Lease, field 1 is the id and field 2 the TTL; this message has them swapped.
             swapped = rpc_pb2.LeaseGrantRequest.FromString(row)
             found[swapped.TTL] = (swapped.ID, _FIRST_GRANT + number)
         return found
@@ -177,8 +177,8 @@ class _Restoration:
 
 
 class _Links:
-    """The links of long keys, the same rows in three tables: as much of a `Transaction` as `keyspace.place`
-    needs."""
+    """Collects the links of long keys, which are the same rows in three tables. Implements just enough of
+    `Transaction` for the key encoding."""
 
     def __init__(self) -> None:
         self.rows: dict[bytes, Any] = {}

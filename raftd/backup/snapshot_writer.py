@@ -1,7 +1,7 @@
-"""Writes the keys of a store as a snapshot of etcd: its database file, with a digest behind it.
+"""Writes a store as a snapshot in etcd's format: etcd's database file, followed by a digest.
 
-`etcdctl snapshot restore` makes an etcd of such a file, with the same revisions, versions and leases. What
-only raftd has, such as sessions, is left out.
+`etcdctl snapshot restore` turns it into an etcd with the same revisions, versions and leases. State that only
+raftd has, such as sessions, is omitted.
 """
 
 import hashlib
@@ -36,9 +36,9 @@ _EMPTY_BUCKETS: Final = (
 _UNSIGNED: Final = (1 << 64) - 1
 
 
-def write_snapshot(reader: Reader, file: BinaryIO, go_on: Callable[[], None] = lambda: None) -> int:
-    """Write the snapshot to an empty file, and return its length. `go_on` is called now and then; it raises
-    what is to end the work."""
+def write_snapshot(reader: Reader, file: BinaryIO, checkpoint: Callable[[], None] = lambda: None) -> int:
+    """Write the snapshot to an empty file, and return its size. `checkpoint` is called regularly and may
+    raise to abort."""
     state = State.load(reader)
     reader = whole(reader, state)
     meta = {}
@@ -46,7 +46,7 @@ def write_snapshot(reader: Reader, file: BinaryIO, go_on: Callable[[], None] = l
         compacted = _revision(place_of(state.compacted_revision, 0))
         meta = {b"finishedCompactRev": compacted, b"scheduledCompactRev": compacted}
     filled = {
-        b"key": _keys(reader, state, go_on),
+        b"key": _keys(reader, state, checkpoint),
         b"lease": _leases(reader),
         b"meta": sorted(meta.items()),
         **buckets_of(Policies().of(reader, state)),
@@ -55,18 +55,18 @@ def write_snapshot(reader: Reader, file: BinaryIO, go_on: Callable[[], None] = l
     file.seek(0)
     digest = hashlib.sha256()
     while data := file.read(READ_BYTES):
-        go_on()
+        checkpoint()
         digest.update(data)
     return size_bytes + file.write(digest.digest())
 
 
-def _keys(reader: Reader, state: State, go_on: Callable[[], None]) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the versions that etcd would have: of those up to the compacted revision only what lived
-    there."""
+def _keys(reader: Reader, state: State, checkpoint: Callable[[], None]) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the versions that etcd would have. Up to the compacted revision, only those live at that revision
+    are included."""
     compacted = place_of(max(state.compacted_revision, 0) + 1, 0)
     replaced = replaced_up_to(reader, state, state.compacted_revision)
     for places, rows in reader.scan_columns(REVISIONS, b"", None):
-        go_on()
+        checkpoint()
         for place, row in zip(places, rows, strict=True):
             is_delete = change_of(row) == DELETED
             if place < compacted and (is_delete or place in replaced):
@@ -82,7 +82,7 @@ def _revision(place: bytes) -> bytes:
 
 
 def _leases(reader: Reader) -> Iterator[tuple[bytes, bytes]]:
-    """Yield etcd's leases: id, TTL and the time left, which is the whole TTL after a restore."""
+    """Yield the leases in etcd's encoding: id and TTL. After a restore, each has its full TTL left."""
     for lease in sorted(all_leases(reader), key=lambda lease: lease.id & _UNSIGNED):
         identity = lease.id & _UNSIGNED
         yield identity.to_bytes(8, "big"), b"\x08" + varint(identity) + b"\x10" + varint(lease.ttl_s)

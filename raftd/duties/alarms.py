@@ -136,7 +136,7 @@ class Alarms:
             log.debug("could not report alarms to the leader", reason=failed.text)
             return
         if not reply.not_leader:
-            until = trio.current_time() + config.ALARM_KEPT_S
+            until = trio.current_time() + config.ALARM_TTL_S
             self._others = {member: until for member in reply.raised if member != own_id}
             self._others_corrupt = {member: until for member in reply.corrupt if member != own_id}
             self._others_cluster_wide = {}
@@ -166,7 +166,7 @@ class Alarms:
         elif not self._node.leads:
             return peer_pb2.AlarmReply(not_leader=True)
         else:
-            until = trio.current_time() + config.ALARM_KEPT_S
+            until = trio.current_time() + config.ALARM_TTL_S
             for alarms, is_raised in (
                 (self._others, request.is_raised),
                 (self._others_cluster_wide, request.keeps_common),

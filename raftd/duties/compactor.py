@@ -56,7 +56,7 @@ class Compactor:
                 has_failed = await self._propose_steps(steps)
                 # A busy cluster replies slowly and also creates the most old versions, so take more steps.
                 late = int((trio.current_time() - started_at) / config.COMPACTION_STEP_S)
-                steps = min(1 + late, config.COMPACTION_STEPS_TOGETHER)
+                steps = min(1 + late, config.MAX_CONCURRENT_COMPACTION_STEPS)
                 # Leave the writer to other commands for a while, and back off after a failure.
                 await trio.sleep(config.COMPACTION_RETRY_S if has_failed else config.COMPACTION_PAUSE_S)
 

@@ -33,7 +33,7 @@ from raftd.shared.errors import Status
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
 from raftd.shared.pb.peer_pb2 import AGREES, DIFFERS, UNDECIDED, Verdict
-from raftd.snapshots.compact_copy import check_room
+from raftd.snapshots.compact_copy import check_disk_space
 from raftd.snapshots.fetcher import SnapshotFetcher
 from raftd.store import CorruptRecord, Store
 from raftd.store.files.directory import REPLACED_FILE, sync_data
@@ -82,9 +82,11 @@ class CorruptionCheck:
     async def _compare_regularly(self) -> None:
         compared_at, arrivals = trio.current_time(), 0
         while True:
-            await trio.sleep(min(self._interval_s, config.COMPARED_AGAIN_S))
+            await trio.sleep(min(self._interval_s, config.RECOMPARE_INTERVAL_S))
             has_returned = self._links.arrivals > arrivals
-            interval_s = min(self._interval_s, config.RETURNED_COMPARED_S if has_returned else math.inf)
+            interval_s = min(
+                self._interval_s, config.RECONNECT_COMPARE_INTERVAL_S if has_returned else math.inf
+            )
             is_due = trio.current_time() >= compared_at + interval_s
             if is_due:
                 compared_at = trio.current_time()
@@ -185,7 +187,7 @@ class CorruptionCheck:
         """Fetch another member's data whenever this member's differs."""
         node, alarms = self._node, self._alarms
         while True:
-            await trio.sleep(config.MEND_CHECK_S)
+            await trio.sleep(config.REPAIR_CHECK_S)
             if self._has_damage and alarms.own_data.verdict != DIFFERS:
                 await alarms.judge(node.raft.node_id, DIFFERS, math.inf)
             if alarms.own_data.verdict != DIFFERS:
@@ -216,7 +218,7 @@ class CorruptionCheck:
 
 
 def _save_snapshot(store: Store) -> Path:
-    check_room(store)
+    check_disk_space(store)
     path = store.directory / REPLACED_FILE
     try:
         with path.open("w+b") as file, store.read() as reader:

@@ -19,8 +19,8 @@ class SpaceAlarm:
 
     def update(self, space: Space) -> None:
         """Update the alarm from the current disk usage."""
-        spare_capacity = min(config.SPARE_ROOM_BYTES, space.disk_bytes // config.SPARE_ROOM_PART)
-        spare_disk = min(config.SPARE_DISK_BYTES, space.disk_bytes // config.SPARE_DISK_PART)
+        spare_capacity = min(config.RESERVED_BYTES, space.disk_bytes // config.RESERVED_DIVISOR)
+        spare_disk = min(config.SPARE_DISK_BYTES, space.disk_bytes // config.SPARE_DISK_DIVISOR)
         share = config.SPACE_REGAINED_SHARE if self._lacks_space else 1.0
         self._lacks_space = (
             space.used_bytes > share * self.quota_bytes
@@ -32,7 +32,7 @@ class SpaceAlarm:
         """Return the delay until the next check: less than a fast disk needs to fill half the remaining
         space."""
         available_bytes = min(space.free_bytes, space.available_bytes)
-        soon_s = config.SPACE_CHECK_S * available_bytes / (2 * config.SPARE_ROOM_BYTES)
+        soon_s = config.SPACE_CHECK_S * available_bytes / (2 * config.RESERVED_BYTES)
         return min(config.SPACE_CHECK_S, max(soon_s, config.SPACE_CHECK_MIN_S))
 
     def set_manually(self, *, raised: bool) -> None:

@@ -1,1 +1,1 @@
-"""A node from start to stop: its place in the cluster, its data if they are damaged, and its end."""
+"""A node's life cycle: startup, joining a cluster, repairing damaged data, and shutdown."""

@@ -1,4 +1,4 @@
-"""How a node gets into its cluster: it forms one together with others, or joins one that has added it."""
+"""A node's first start: it either forms a new cluster with its peers, or joins one that has added it."""
 
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
@@ -25,14 +25,14 @@ R = TypeVar("R")
 
 
 def check_first_start(configuration: NodeConfiguration, store: Store) -> None:
-    """Raise StoreRefused if an empty directory is to go on with a cluster, or to join one that nobody
-    names."""
+    """Raise StoreRefused if an empty directory is used with --force-new-cluster, or is to join a cluster
+    whose members are not given."""
     if store.identity.cluster_id is not None:
         return
-    if configuration.force_new_cluster:  # else an empty cluster would serve in the place of the lost one
+    if configuration.force_new_cluster:  # or an empty cluster would replace the lost one
         raise StoreRefused(
             f"data directory {configuration.directory} belongs to no cluster that --force-new-cluster could "
-            "go on with: name the directory of a member, or leave the flag out to begin without data"
+            "continue with: name the directory of a member, or leave the flag out to begin without data"
         )
     if configuration.initial_cluster_state == "existing" and len(configuration.members) == 1:
         raise StoreRefused(
@@ -50,13 +50,13 @@ async def enter_cluster(
     dial: Dial,
     daemon: Daemon,
 ) -> None:
-    """Make a new directory that of a member, which takes until others have answered. It has a log afterwards,
-    unless the process is to stop before, or to start anew with the data that it has got. Raises
-    FormationRefused or StoreRefused."""
+    """Form or join the cluster, waiting for other members as long as necessary. Afterwards the store has a
+    log, unless the process is stopping or must restart to install a snapshot. Raises FormationRefused or
+    StoreRefused."""
     is_existing = store.identity.cluster_id is not None or configuration.initial_cluster_state == "existing"
     what = "joining the cluster" if is_existing else "forming the cluster: waiting for its members"
     daemon.status(what)
-    daemon.ready()  # else whoever starts the members one by one would wait for ever
+    daemon.ready()  # or starting the members one by one would block forever
     if is_existing:
         await unless_stopped(daemon, lambda: _join(configuration, store, me, dial))
     elif refusal := await unless_stopped(daemon, lambda: _form(store, introductions)):
@@ -66,7 +66,7 @@ async def enter_cluster(
 
 
 async def unless_stopped(daemon: Daemon, do: Callable[[], Awaitable[R]]) -> R | None:
-    """Return what `do` returns, or None if the process is to stop before."""
+    """Return the result of `do`, or None if a shutdown is requested first."""
     result: R | None = None
 
     async def do_and_end() -> None:
@@ -82,8 +82,8 @@ async def unless_stopped(daemon: Daemon, do: Callable[[], Awaitable[R]]) -> R | 
 
 
 async def _form(store: Store, introductions: Introductions) -> ClusterExists | None:
-    """Return the refusal if the others have a cluster already, which may let this node join. Raises
-    FormationRefused for any other reason."""
+    """Form the cluster. If the others already have one, return their refusal, since this node may be able to
+    join it. Any other refusal raises FormationRefused."""
     try:
         cluster = await introductions.form()
     except ExceptionGroup as refused:
@@ -91,13 +91,13 @@ async def _form(store: Store, introductions: Introductions) -> ClusterExists | N
         if others is not None or exists is None:
             raise
         return next(it for it in exists.exceptions if isinstance(it, ClusterExists))
-    with trio.CancelScope(shield=True):  # the others may rely on it
+    with trio.CancelScope(shield=True):  # the others may already rely on this node
         await trio.to_thread.run_sync(store.bootstrap, cluster)
     return None
 
 
 async def _join(configuration: NodeConfiguration, store: Store, me: Member, dial: Dial) -> None:
-    """Become the member that was added for this node, and fetch its first data from the leader."""
+    """Join as the member that was added for this node, and fetch a snapshot from the leader."""
     members = [url for name, url in configuration.members.items() if name != configuration.name]
     if store.identity.cluster_id is not None:
         members += [url for member in other_members(store) for url in member.peer_urls]
@@ -106,7 +106,7 @@ async def _join(configuration: NodeConfiguration, store: Store, me: Member, dial
     fetcher: SnapshotFetcher | None = None
     async with trio.open_nursery() as nursery:
         while fetcher is None or not fetcher.is_ready.is_set():
-            # Asked again if fetching takes long, because the leader may have changed.
+            # Ask again whenever the fetch takes long, because the leader may have changed.
             me = replace(me, id=store.identity.member_id)
             reply = await ask_to_join(me, configuration.initial_cluster_token, addresses, dial)
             cluster = decode_membership(reply.members, META, "")

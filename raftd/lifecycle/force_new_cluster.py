@@ -1,4 +1,5 @@
-"""Goes on with one member whose cluster has lost its majority for good (`raftd --force-new-cluster`)."""
+"""Disaster recovery: continues with a single member after the majority is permanently lost (`raftd
+--force-new-cluster`)."""
 
 import socket
 from dataclasses import replace
@@ -18,12 +19,12 @@ log = get_logger()
 
 
 def force_new_cluster(store: Store) -> None:
-    """Make this member the only one, by an entry at the end of its log. All that the log has counts as
-    committed then, because some of it may have been acknowledged. The other members are strangers from now
-    on. To be called before the node runs.
+    """Append a membership entry that makes this member the only one. Call this before the node runs.
 
-    Does nothing if there are no others, or if it has been done before and the flag was left where it was.
-    Raises StoreRefused if a majority can be reached."""
+    The whole log then counts as committed, because some of it may have been acknowledged. The other members
+    are refused from now on. Does nothing if there are no other members, or if the flag is left over from an
+    earlier use. Raises StoreRefused if a majority is reachable.
+    """
     mark = store.directory / FORCED_NEW_CLUSTER_FILE
     if mark.exists():
         log.warning(
@@ -50,7 +51,7 @@ def force_new_cluster(store: Store) -> None:
     mark.touch(mode=0o600)
     sync_directory(store.directory)
     log.warning(
-        "this member goes on alone: what only the others had is lost",
+        "this member continues alone: writes that only the others had are lost",
         others=[member.name or f"{member.id:x}" for member in lost],
         revision_at_least=revision,
         last_entry=entry.index - 1,
@@ -58,22 +59,22 @@ def force_new_cluster(store: Store) -> None:
 
 
 def allow_next_use(store: Store) -> None:
-    """Note that the node was started without the flag."""
+    """Record that the node was started without the flag, which re-enables it."""
     (store.directory / FORCED_NEW_CLUSTER_FILE).unlink(missing_ok=True)
 
 
 def _check_that_majority_is_lost(cluster: ClusterIdentity, me: Member) -> None:
     others = [member for member in cluster.members if member.id in cluster.voters and member.id != me.id]
-    there = [member.name for member in others if any(map(_answers, member.peer_urls))]
-    if len(there) + (me.role is MemberRole.VOTER) >= majority(len(cluster.voters)):
+    live = [member.name for member in others if any(map(_is_listening, member.peer_urls))]
+    if len(live) + (me.role is MemberRole.VOTER) >= majority(len(cluster.voters)):
         raise StoreRefused(
-            f"--force-new-cluster would lose data: {', '.join(there)} can be reached, so the majority is not "
+            f"--force-new-cluster would lose data: {', '.join(live)} can be reached, so the majority is not "
             "lost; start this member without it"
         )
 
 
-def _answers(url: str) -> bool:
-    """True if somebody listens there."""
+def _is_listening(url: str) -> bool:
+    """True if the URL accepts TCP connections."""
     host, _, port = address_of(url).rpartition(":")
     try:
         with socket.create_connection((host.strip("[]"), int(port)), timeout=config.IDENTIFY_TIMEOUT_S):

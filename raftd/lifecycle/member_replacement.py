@@ -1,9 +1,8 @@
-"""Gives a member whose log or whose files are damaged a new place in its cluster.
+"""Automatically replaces a member whose log or files are damaged, like `clientctl member replace`.
 
-It may have voted for a candidate, or acknowledged an entry, of which it knows nothing any more. If it went on
-under its id, a majority could count on it in vain. So the leader removes that id for ever, and adds a learner
-under the same address, in one change. This node becomes that learner with an empty directory, gets all data,
-and then votes again. It is what `clientctl member replace` does.
+Such a member may have forgotten a vote or an acknowledged entry, so keeping its id could break a majority.
+The leader therefore removes that id permanently and, in the same change, adds a learner with the same
+address. This node becomes that learner with an empty directory, fetches all data, and is then promoted.
 """
 
 from dataclasses import replace
@@ -24,13 +23,13 @@ EVENT = "waiting for a new place in the cluster"
 
 
 def has_others(configuration: NodeConfiguration) -> bool:
-    """True if there are members that could let this node begin anew."""
+    """True if there are other members that could replace this one."""
     return len(configuration.members) > 1 and not configuration.force_new_cluster
 
 
 async def replaced(configuration: NodeConfiguration, dial: Dial, reason: str) -> NodeConfiguration:
-    """Wait until the cluster has a new place for this node, and let the next start begin with an empty
-    directory. Return the configuration for it. No store may be open. Raises StoreRefused if this member was
+    """Wait until the cluster has replaced this member, and schedule the directory to be wiped. Return the
+    configuration for the next start. The store must be closed. Raises StoreRefused if this member was
     removed."""
     directory = configuration.directory
     member_id = await trio.to_thread.run_sync(member_id_of, directory)
@@ -44,11 +43,11 @@ async def replaced(configuration: NodeConfiguration, dial: Dial, reason: str) ->
     )
     others = [address_of(url) for name, url in configuration.members.items() if name != configuration.name]
     while (reply := await ask_members(request, others, dial, EVENT)).id == member_id:
-        # A leader of an earlier release takes it for a change of the addresses.
+        # A leader of an earlier release mistakes the request for a URL update.
         log.warning(
             EVENT, reason=f"run `clientctl member replace {configuration.name}`, or upgrade the leader"
         )
         await trio.sleep(config.JOIN_TIMEOUT_S)
     await trio.to_thread.run_sync(schedule_wipe, directory)
-    log.warning("this member begins anew, without its old data", member=f"{reply.id:x}")
+    log.warning("this member restarts without its old data", member=f"{reply.id:x}")
     return replace(configuration, initial_cluster_state="existing", restore=None)

@@ -1,4 +1,4 @@
-"""A damaged table is replaced by the other members' data, if there are others."""
+"""Decides how to recover from damaged data: fetch the tables from other members, or replace this member."""
 
 from contextlib import suppress
 from dataclasses import dataclass
@@ -10,21 +10,21 @@ from raftd.store import CorruptRecord, Damaged, Member, Store, StoreRefused
 
 @dataclass(slots=True)
 class Damage:
-    """What is known from one start of the node to the next, within the process."""
+    """The damage found so far, carried across restarts of the node within one process."""
 
     reason: str = ""
-    """Why all data have to come anew; empty if they need not."""
+    """Why the tables must be fetched again; empty if they need not be."""
     lost: str = ""
-    """Why this member must not go on under its id, and needs a new place in the cluster; empty if it may."""
+    """Why this member must be replaced under a new id; empty if it need not be."""
 
     def take(self, error: Exception, store: Store, *, has_others: bool) -> bool:
-        """Note what the next start has to do about an error. Return False if this member cannot mend itself.
+        """Record what the next start must do about an error. Return False if the member cannot repair itself.
         Blocks."""
-        loss = loss_in(error)
+        loss = any_damage_in(error)
         if loss is None:
             return False
-        if damage_in(error) is not None and not self.reason:
-            with suppress(Damaged):  # then nobody knows any more who they are
+        if table_damage_in(error) is not None and not self.reason:
+            with suppress(Damaged):  # the membership itself is unreadable
                 others = other_members(store)
                 self.reason = loss.text if others else ""
                 return bool(others)
@@ -33,33 +33,32 @@ class Damage:
 
 
 def without_others(damaged: Damaged) -> StoreRefused:
-    """Return the refusal of a directory whose data no other member has."""
+    """Return the error for damaged data that no other member can replace."""
     return StoreRefused(
         f"{damaged.text}; no other member can replace the data: begin with an empty data directory and the "
         "last snapshot, by --restore FILE"
     )
 
 
-def damage_in(error: BaseException) -> CorruptRecord | None:
-    """Return the error if nothing else has gone wrong than that a record of the state machine's tables is
-    damaged or missing. The log must be whole: it has what this member has acknowledged."""
+def table_damage_in(error: BaseException) -> CorruptRecord | None:
+    """Return the error if it consists only of corrupt or missing records in the state machine's tables.
+    Damage to the log does not qualify, because the log holds what this member has acknowledged."""
     if isinstance(error, BaseExceptionGroup):
-        found = [damage_in(each) for each in error.exceptions]
+        found = [table_damage_in(each) for each in error.exceptions]
         return found[0] if all(found) else None
     return error if isinstance(error, CorruptRecord) and error.table in TABLES else None
 
 
-def loss_in(error: BaseException) -> Damaged | None:
-    """Return the error if nothing else has gone wrong than that data of this member are damaged, whichever
-    they are."""
+def any_damage_in(error: BaseException) -> Damaged | None:
+    """Return the error if it consists only of damage to this member's data, of any kind."""
     if isinstance(error, BaseExceptionGroup):
-        found = [loss_in(each) for each in error.exceptions]
+        found = [any_damage_in(each) for each in error.exceptions]
         return found[0] if all(found) else None
     return error if isinstance(error, Damaged) else None
 
 
 def other_members(store: Store) -> tuple[Member, ...]:
-    """Return the other members, as far as this node's data still tell. Raises CorruptRecord."""
+    """Return the other members according to this node's data. Raises CorruptRecord."""
     with store.read() as reader:
         membership = Membership(store.initial_cluster(), StateMachine(), reader)
     return tuple(member for member in membership.members if member.id != store.identity.member_id)

@@ -1,4 +1,4 @@
-"""A member of the cluster with all its services, from its first connection to its orderly end."""
+"""Wires a node to its services and background tasks, runs them, and shuts them down gracefully."""
 
 import random
 from functools import partial
@@ -77,7 +77,7 @@ REMOVED_TEXT = (
 
 
 def _membership(store: Store, recovered: Recovered) -> Membership:
-    """Return the members. Raises StoreRefused if this node is none of them any more."""
+    """Load the membership. Raises StoreRefused if this node has been removed."""
     with store.read() as reader:
         membership = Membership(recovered.cluster, StateMachine(), reader, recovered.entries)
     if membership.cluster.member(store.identity.member_id) is None:
@@ -94,12 +94,12 @@ def _raft_config(configuration: NodeConfiguration, node_id: int, cluster: Cluste
         tick_ms=config.TICK_MS,
         heartbeat_ticks=configuration.heartbeat_interval_ms // config.TICK_MS,
         election_timeout_ticks=configuration.election_timeout_ms // config.TICK_MS,
-        batch_ticks=config.GATHER_TICKS,
+        batch_ticks=config.FOLLOWER_BATCH_TICKS,
     )
 
 
 class Server:
-    """A node with its services, made once the cluster is known."""
+    """A node and its services, created once the cluster is known."""
 
     def __init__(
         self,
@@ -129,7 +129,7 @@ class Server:
             random.Random(),
         )
         self.node.applied.append(self.membership.applied)
-        self._follow_members()
+        self._update_peers()
         self._writes = Writes(self.node, self._links, configuration.election_timeout_ms, configuration.limits)
         self._changes = MemberChanges(
             self.node, self.membership, self._links, configuration.election_timeout_ms
@@ -137,7 +137,7 @@ class Server:
         self._compactor = Compactor(self.node, configuration.retention)
         self._leases = Leases(self.node, configuration.election_timeout_ms)
         self._renewals = KeepAliveForwarder(self.node, self._links, self._leases, renew=True)
-        self._questions = KeepAliveForwarder(self.node, self._links, self._leases, renew=False)
+        self._ttl_queries = KeepAliveForwarder(self.node, self._links, self._leases, renew=False)
         self._token_renewals = TokenRenewals(self.node, self._writes)
         self._publisher = Publisher(self.node, store)
         self._copies = CopySender(self.node, store)
@@ -176,7 +176,7 @@ class Server:
         return SpaceAlarm(min(self._config.quota_bytes, self._store.capacity_bytes))
 
     async def run(self, daemon: Daemon, monitoring: Monitoring) -> None:
-        """Serve until asked to stop, then stop in order."""
+        """Serve until asked to stop, then shut down gracefully."""
         services = self._services()
         gateway = Gateway(routes(services), monitoring.health, self._config.host_whitelist)
         async with trio.open_nursery() as nursery:
@@ -185,7 +185,7 @@ class Server:
             nursery.start_soon(self._links.run)
             duties = (self._compactor, self._leases, self._changes, self._alarms, self._comparison)
             for part in (
-                *(*duties, self._renewals, self._questions, self._publisher, self._pacing),
+                *(*duties, self._renewals, self._ttl_queries, self._publisher, self._pacing),
                 *(self._copies, self._fetcher, self._defragmenter, self._token_renewals),
             ):
                 nursery.start_soon(supervise, part.run, is_fatal_store_error)
@@ -198,8 +198,8 @@ class Server:
                 self._alarms,
                 self._comparison,
             )
-            nursery.start_soon(self._keep_members)
-            nursery.start_soon(self._tell_addresses)
+            nursery.start_soon(self._track_membership)
+            nursery.start_soon(self._publish_urls)
             nursery.start_soon(self._report_status, daemon)
             async with trio.open_nursery() as serving:
                 addresses = [address_of(url) for url in self._config.listen_client_urls]
@@ -221,23 +221,23 @@ class Server:
                 elif daemon.shutdown_requested.is_set():
                     await self._hand_over("stopping")
                 elif self._fetcher.is_ready.is_set():
-                    await self._hand_over("starting anew from the snapshot")
+                    await self._hand_over("restarting from the snapshot")
                 else:
                     self.node.is_removed = True
-                    await trio.sleep(config.SHUTDOWN_SETTLE_S)  # whoever removed it waits for an answer
+                    await trio.sleep(config.SHUTDOWN_SETTLE_S)  # let the removal's reply go out
                 gateway.stop(config.SHUTDOWN_DRAIN_S)
                 serving.cancel_scope.cancel()  # drains
             nursery.cancel_scope.cancel()
 
-    async def _keep_members(self) -> None:
-        """Follow changes of the members, until cancelled."""
+    async def _track_membership(self) -> None:
+        """Track membership changes, until cancelled."""
         while True:
             await self.membership.changed.wait()
-            self._follow_members()
+            self._update_peers()
             self.node.announce()
 
-    async def _tell_addresses(self) -> None:
-        """Let the cluster know the addresses of this member, if they have changed since its last start."""
+    async def _publish_urls(self) -> None:
+        """Publish this member's URLs to the cluster, if they have changed since its last start."""
         change = peer_pb2.MemberChange(
             action=peer_pb2.MemberChange.UPDATE,
             id=self.node.raft.node_id,
@@ -259,8 +259,9 @@ class Server:
                 log.warning("the cluster does not know this member's new addresses yet", reason=failed.text)
                 await trio.sleep(config.JOIN_TIMEOUT_S)
 
-    def _follow_members(self) -> None:
-        """Keep streams to the present members. Ends the node's service if it is none of them any more."""
+    def _update_peers(self) -> None:
+        """Update the peer links to the current membership. Stops serving if this node is no longer a
+        member."""
         cluster, node_id = self.membership.cluster, self.node.raft.node_id
         if cluster.member(node_id) is None:
             self._links.is_removed.set()
@@ -282,7 +283,7 @@ class Server:
             unary,
             self._writes,
             self._renewals,
-            self._questions,
+            self._ttl_queries,
             state_machine,
             headers,
             lambda: node.revision,
@@ -319,9 +320,9 @@ class Server:
                 self._security.warnings,
             ).service(),
         ]
-        callers = Authenticator(node, state_machine, unary, self._token_renewals)
-        services.append(Auth(node, callers, unary, self._token_renewals, headers).service())
-        services = [callers.guarded(service) for service in services]
+        authenticator = Authenticator(node, state_machine, unary, self._token_renewals)
+        services.append(Auth(node, authenticator, unary, self._token_renewals, headers).service())
+        services = [authenticator.guarded(service) for service in services]
         return with_reflection([*services, Health(node, services, lambda: node.leaving).service()])
 
     def _counters(self) -> dict[str, int]:
@@ -333,8 +334,8 @@ class Server:
         }
 
     async def _hand_over(self, event: str) -> None:
-        """Let the leader choose its successor before it leaves (thesis §3.10), so that nobody waits for an
-        election."""
+        """Announce the shutdown and, on a leader, transfer leadership (thesis §3.10), so that clients need
+        not wait for an election."""
         self.node.leave()
         log.info(event, name=self._config.name, role=self.node.soft_state.role.value)
         if self.node.leads and len(self.node.raft.voters) > 1:

@@ -1,9 +1,9 @@
-"""One raftd process from start to stop: opens the data directory, forms or rejoins the cluster, serves, and
-stops in order.
+"""The main sequence of a raftd process: opens the data directory, forms or rejoins the cluster, serves, and
+shuts down. Called by `raftd.main`.
 
-Start: directory → peer port → cluster formed → Raft running → client port → ready. Stop: leadership handed
-over, and clients moved to the successor → no new calls → running calls drained → writer ended → directory
-closed. Called by `raftd.main`.
+Startup: directory → peer port → cluster formed → Raft running → client port → ready. Shutdown: leadership
+transferred and clients moved to the successor → no new calls → running calls drained → writer stopped →
+directory closed.
 """
 
 import time
@@ -18,7 +18,7 @@ from raftd.kv.schema.migration import link_step, upgrade_step
 from raftd.lifecycle.first_start import check_first_start, enter_cluster, unless_stopped
 from raftd.lifecycle.force_new_cluster import allow_next_use, force_new_cluster
 from raftd.lifecycle.member_replacement import has_others, replaced
-from raftd.lifecycle.repair import Damage, loss_in, without_others
+from raftd.lifecycle.repair import Damage, any_damage_in, without_others
 from raftd.lifecycle.server import REMOVED_TEXT, Server
 from raftd.monitoring.endpoints import NodeMonitoring
 from raftd.monitoring.liveness import why_not_alive
@@ -40,10 +40,10 @@ log = get_logger()
 
 
 async def run(configuration: NodeConfiguration, daemon: Daemon) -> int:
-    """Run the node and return the exit status after an orderly stop.
+    """Run the node, and return the exit status after a graceful shutdown.
 
     Raises StoreRefused, Fenced, NewerFormat, FormationRefused, CertificateRefused or AddressInUse. The
-    directory is closed only if nothing can be using it any more; otherwise the end of the process does that.
+    directory is closed only if nothing can still be using it; otherwise that is left to the process's exit.
     """
     security = await trio.to_thread.run_sync(Security, configuration)
     security.clients.tell_risk()
@@ -54,7 +54,7 @@ async def run(configuration: NodeConfiguration, daemon: Daemon) -> int:
     while status is None:
         status = await _run_once(configuration, security, daemon, damage)
         if status is None and damage.lost:
-            daemon.status("joining the cluster anew: the data are damaged")
+            daemon.status("rejoining the cluster: the data are damaged")
             daemon.ready()
             replacing = partial(replaced, configuration, security.dial, damage.lost)
             new_configuration = await unless_stopped(daemon, replacing)
@@ -67,8 +67,8 @@ async def run(configuration: NodeConfiguration, daemon: Daemon) -> int:
 async def _run_once(
     configuration: NodeConfiguration, security: Security, daemon: Daemon, damage: Damage
 ) -> int | None:
-    """Run the node until it stops. Return its exit status, or None if it is to start anew: from a snapshot,
-    or to get one."""
+    """Run the node until it stops. Return its exit status, or None if it must restart to install or fetch a
+    snapshot."""
     try:
         store = await trio.to_thread.run_sync(_open_store, configuration)
     except Damaged as damaged:
@@ -77,10 +77,10 @@ async def _run_once(
         damage.lost = damaged.text
         return None
     daemon.why_not_alive = lambda: why_not_alive(store, None)
-    configuration = configuration.under_name(store.identity.name or configuration.name)
+    configuration = configuration.with_name(store.identity.name or configuration.name)
     try:
-        # Client addresses are served only once the cluster has formed, and then it is too late to refuse
-        # them: the members remember each other's addresses. So they are checked here.
+        # Check the client addresses now. They are bound only after the cluster has formed, and by then the
+        # other members have stored them.
         for url in configuration.listen_client_urls:
             await check_free(address_of(url))
     except OSError:
@@ -90,30 +90,30 @@ async def _run_once(
     has_snapshot = await trio.to_thread.run_sync(is_ready, store.directory)
     if has_snapshot:
         damage.reason = ""
-    starts_anew = has_snapshot or bool(damage.reason or damage.lost)
-    starts_anew = starts_anew and not daemon.shutdown_requested.is_set()
-    if starts_anew and node is not None:
-        for _ in range(config.READS_LEFT_POLLS):
+    restarts = has_snapshot or bool(damage.reason or damage.lost)
+    restarts = restarts and not daemon.shutdown_requested.is_set()
+    if restarts and node is not None:
+        for _ in range(config.READERS_POLLS):
             if node.has_left_store:
                 break
-            await trio.sleep(config.READS_LEFT_POLL_S)
+            await trio.sleep(config.READERS_POLL_S)
     if node is None or node.has_left_store:
         await trio.to_thread.run_sync(store.close)
         if node is not None and node.is_removed:
             raise StoreRefused(REMOVED_TEXT)
-        return None if starts_anew else EXIT_OK
+        return None if restarts else EXIT_OK
     if node.writer_hangs:
         log.error("the disk hangs: stopping without closing the data directory")
         return EXIT_FAILURE
     log.warning("a read is not done yet: stopping without closing the data directory")
-    return EXIT_FAILURE if starts_anew else EXIT_OK
+    return EXIT_FAILURE if restarts else EXIT_OK
 
 
 def _open_store(configuration: NodeConfiguration) -> Store:
     store = Store.open(configuration.directory, tables=TABLES)
     store.trimming.kept_entries = configuration.snapshot_count
     try:
-        store.claim(_its_name(configuration, store), configuration.initial_cluster_token)
+        store.claim(_member_name(configuration, store), configuration.initial_cluster_token)
         if configuration.verify_data and (problems := verify(store).problems):
             raise StoreRefused("; ".join(problem.text for problem in problems[: config.MAX_NAMED_PROBLEMS]))
         _upgrade(store)
@@ -129,10 +129,10 @@ def _open_store(configuration: NodeConfiguration) -> Store:
     return store
 
 
-def _its_name(configuration: NodeConfiguration, store: Store) -> str:
-    """Return the name of the member. One that belongs to a cluster keeps its own: that given is often the
-    host's, which changes. Where --initial-cluster lists both names, they are two members, and the directory
-    is the other's."""
+def _member_name(configuration: NodeConfiguration, store: Store) -> str:
+    """Return the member's name. A member of a cluster keeps its stored name, since the given one is often the
+    host name, which may change. But if --initial-cluster lists both names, the directory belongs to another
+    member."""
     name, known = configuration.name, store.identity.name
     is_free = store.identity.cluster_id is None
     if is_free or known in (name, None) or {name, known} <= configuration.members.keys():
@@ -153,8 +153,8 @@ def _upgrade(store: Store) -> None:
 async def _serve_peers(
     configuration: NodeConfiguration, security: Security, store: Store, daemon: Daemon, damage: Damage
 ) -> Node | None:
-    """Serve as a member. Return the node once it has ended, or None if there was none: the cluster has not
-    formed, or data had to be fetched. Damage ends the node, and is noted."""
+    """Serve as a member. Return the node once it has stopped, or None if none was created because the cluster
+    has not formed or data had to be fetched. Damage stops the node and is recorded in `damage`."""
     check_first_start(configuration, store)
     servers: list[Server] = []
     try:
@@ -162,7 +162,7 @@ async def _serve_peers(
     except Exception as error:
         others = has_others(configuration)
         if not await trio.to_thread.run_sync(partial(damage.take, error, store, has_others=others)):
-            loss = loss_in(error)
+            loss = any_damage_in(error)
             if loss is None:
                 raise
             raise without_others(loss) from error
@@ -179,7 +179,7 @@ async def _serve_as_member(
     damage: Damage,
     servers: list[Server],
 ) -> None:
-    """Serve until asked to stop; the server is in `servers` as soon as there is one."""
+    """Serve until asked to stop. The server is appended to `servers` as soon as it exists."""
     me = Member(
         store.identity.member_id,
         configuration.name,
@@ -202,7 +202,7 @@ async def _serve_as_member(
             urls = [address_of(url) for url in configuration.listen_metrics_urls]
             log.info("serving metrics", on=await nursery.start(monitoring.pages.serve, urls))
         addresses = [address_of(url) for url in configuration.listen_peer_urls]
-        # No grace: when this is cancelled, there is no node left that could answer.
+        # No grace period: when this is cancelled, the node has already stopped.
         serve_members = partial(
             serve, guard=security.peers, grace_s=0.0, receive_bytes=LARGE_MESSAGE_BYTES_MAX
         )

@@ -1,11 +1,11 @@
-"""The checks and metrics of a node, served by HTTP."""
+"""A node's health checks and metrics, served over HTTP."""
 
 from collections.abc import Collection, Iterator, Mapping
 
 from prometheus_client import Metric
 
 from raftd.monitoring.liveness import why_not_alive
-from raftd.monitoring.metrics import NodeMetrics, of_disk
+from raftd.monitoring.metrics import NodeMetrics, disk_metrics
 from raftd.node.node import Node
 from raftd.node.read import Read, read_nothing, run_read
 from raftd.shared import errors
@@ -14,8 +14,8 @@ from raftd.store import Store
 
 
 class NodeMonitoring:
-    """The pages of one process. Until the cluster has formed, `show` has not been called and there is no
-    node."""
+    """The monitoring pages of one process. There is no node until the cluster has formed and `show` is
+    called."""
 
     def __init__(self, store: Store, hosts: Collection[str] = ()) -> None:
         self._store = store
@@ -34,7 +34,7 @@ class NodeMonitoring:
                 "not_stopping": self._not_stopping,
             },
             collect=self._collect,
-            collect_in_thread=lambda: of_disk(store),
+            collect_in_thread=lambda: disk_metrics(store),
             alarms=self._alarms,
             hosts=hosts,
         )

@@ -1,7 +1,6 @@
-"""Decides whether a node should be restarted, for systemd's watchdog and /livez.
+"""The liveness check for systemd's watchdog and /livez: should this node be restarted?
 
-It should if its disk hangs or its loop stands still, and never because others are gone: a node without a
-leader or a quorum is alive.
+Only a hung disk or a stalled event loop fails it. A node without a leader or a quorum is still alive.
 """
 
 import time
@@ -14,11 +13,11 @@ from raftd.store import Store
 
 
 def why_not_alive(store: Store, node: Node | None) -> str:
-    """Return why the node should be restarted, or nothing. `node` is None until the cluster has formed. Call
-    it on the Trio thread."""
+    """Return why the node should be restarted, or an empty string. `node` is None until the cluster has
+    formed. Call this on the Trio thread."""
     began = store.commit_began_s
     if began is not None and (took_s := time.monotonic() - began) > config.SYNC_OVERDUE_S:
-        return f"the disk hangs: a sync has been under way for {took_s:.0f} s"
+        return f"the disk hangs: a sync has been running for {took_s:.0f} s"
     if (
         node is not None
         and node.runs

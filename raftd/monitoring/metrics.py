@@ -1,7 +1,7 @@
-"""A node's metrics. They have etcd's names where they mean the same; others begin with `raftd_`.
+"""A node's metrics. They use etcd's names where the meaning is the same; the others start with `raftd_`.
 
-The parts of the node count in plain numbers, which are turned into metrics when Prometheus asks.
-`docs/operations.md` says which of them matter.
+The node's components keep plain counters, which are converted to metrics on each scrape. `docs/operations.md`
+explains which ones matter.
 """
 
 import time
@@ -23,15 +23,15 @@ from raftd.store import Store
 from raftd.watch.hub import Hub
 
 
-def of_disk(store: Store) -> Iterator[Metric]:
-    """Return the metrics of the disk. Blocks, so it belongs into a thread."""
-    about = "How long commits of the log take, syncs included."
+def disk_metrics(store: Store) -> Iterator[Metric]:
+    """Yield the disk metrics. Blocks, so run it in a worker thread."""
+    about = "How long writes of the log take, syncs included."
     yield histogram("etcd_disk_wal_fsync_duration_seconds", about, store.log.commits)
-    about = "How long commits of the state machine's tables take, syncs included."
+    about = "How long flushes of the state machine's tables take, syncs included."
     yield histogram("etcd_disk_backend_commit_duration_seconds", about, store.data.commits)
     began_s = store.commit_began_s
-    under_way_s = time.monotonic() - began_s if began_s is not None else 0.0
-    yield gauge("raftd_sync_under_way_seconds", "How long the present commit has taken so far.", under_way_s)
+    running_s = time.monotonic() - began_s if began_s is not None else 0.0
+    yield gauge("raftd_sync_under_way_seconds", "How long the current sync has taken so far.", running_s)
     space = store.space()
     yield gauge("etcd_mvcc_db_total_size_in_bytes", "Pages that the data have ever used.", space.size_bytes)
     yield gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Pages that the data use now.", space.used_bytes)
@@ -39,7 +39,7 @@ def of_disk(store: Store) -> Iterator[Metric]:
 
 
 class NodeMetrics:
-    """`families` is called on the Trio thread."""
+    """Collects the node's metrics. Call `families` on the Trio thread."""
 
     def __init__(
         self,
@@ -53,7 +53,7 @@ class NodeMetrics:
         alarms: Alarms,
     ) -> None:
         self.traffic = Traffic()
-        """Counted by the server of clients."""
+        """Updated by the client port's server."""
         self._node = node
         self._store = store
         self._links = links
@@ -77,7 +77,7 @@ class NodeMetrics:
         yield gauge("etcd_server_has_leader", "Whether a leader is known.", state.leader is not None)
         yield gauge("etcd_server_is_leader", "Whether this node leads.", state.role is Role.LEADER)
         yield counter(
-            "etcd_server_leader_changes_seen_total", "Leaders that came.", self._node.leader_changes
+            "etcd_server_leader_changes_seen_total", "Leader changes seen.", self._node.leader_changes
         )
         version = {metadata.version("raftd"): 1.0}
         yield gauges("etcd_server_version", "1, for this program's version.", "server_version", version)
@@ -86,34 +86,36 @@ class NodeMetrics:
 
     def _raft(self) -> Iterator[Metric]:
         node, status, position = self._node, self._node.raft.status(), self._store.position
-        yield gauge("raftd_raft_term", "The present term.", status.term)
+        yield gauge("raftd_raft_term", "The current term.", status.term)
         roles = {role.value: float(role is status.role) for role in Role}
         yield gauges("raftd_raft_role", "1 for the role that this node has.", "role", roles)
         committed, applied = status.commit_index, node.tables.applied_index
         yield counter("etcd_server_proposals_committed_total", "The commit index.", committed)
         yield counter("etcd_server_proposals_applied_total", "The applied index.", applied)
-        yield gauge("etcd_server_proposals_pending", "Commands not decided yet.", len(node.proposals))
+        yield gauge("etcd_server_proposals_pending", "Commands without a result yet.", len(node.proposals))
         yield counter(
-            "etcd_server_proposals_failed_total", "Commands surely not done.", node.proposals.refused
+            "etcd_server_proposals_failed_total", "Commands that were refused.", node.proposals.refused
         )
         yield gauge(
             "raftd_log_entries", "Entries that the log holds.", position.last_index - position.base_index
         )
-        about = "Messages of peers that were dropped as stale, malformed or a stranger's."
+        about = "Messages of peers that were dropped as stale, malformed or from a non-member."
         yield counters("raftd_raft_ignored_messages_total", about, "reason", status.ignored_messages)
         behind = {
             self._membership.name_of(follower.node_id): float(status.last_index - follower.match_index)
             for follower in status.followers
         }
-        yield gauges("raftd_follower_entries_behind", "As their leader knows it.", "follower", behind)
-        about = "The snapshot that this node fetches, because it lacks too much of the log; 0 for none."
+        yield gauges(
+            "raftd_follower_entries_behind", "Each follower's lag, as seen by the leader.", "follower", behind
+        )
+        about = "The size of the snapshot that this node is fetching; 0 for none."
         yield gauge("raftd_snapshot_size_bytes", about, self._fetcher.size_bytes)
-        about = "What it has of that snapshot."
+        about = "The bytes of that snapshot received so far."
         yield gauge("raftd_snapshot_received_bytes", about, self._fetcher.received_bytes)
 
     def _peers(self) -> Iterator[Metric]:
         up = {self._membership.name_of(peer): float(is_up) for peer, is_up in self._links.connected().items()}
-        yield gauges("raftd_peer_up", "Whether both of a peer's streams stand.", "peer", up)
+        yield gauges("raftd_peer_up", "Whether both of a peer's streams are open.", "peer", up)
         counted = self._links.counters
         for name, about in _PEER_COUNTERS.items():
             yield counter(f"raftd_{name}_total", about, counted[name])
@@ -124,7 +126,7 @@ class NodeMetrics:
         yield gauge("etcd_debugging_mvcc_current_revision", "The store's revision.", node.revision)
         compacted = max(0, node.tables.compacted_revision)
         yield gauge("etcd_debugging_mvcc_compact_revision", "History goes back to this.", compacted)
-        about = "The most that the data may use."
+        about = "The maximum size of the data."
         yield gauge("etcd_server_quota_backend_bytes", about, self._alarms.own.quota_bytes)
         about = "Whether this member has the alarm NOSPACE, so that the cluster takes no new data."
         yield gauge("raftd_nospace", about, self._alarms.own.is_raised)
@@ -147,6 +149,6 @@ class NodeMetrics:
 _PEER_COUNTERS = {
     "peer_messages_dropped": "Messages to peers that found no stream, or a full one.",
     "peer_messages_malformed": "Messages from peers that could not be read.",
-    "peer_streams_refused": "Streams that were refused: a stranger's, or another cluster's.",
+    "peer_streams_refused": "Streams that were refused: from a non-member, or another cluster.",
     "peer_refusals_received": "Peers' refusals of this node.",
 }

@@ -1,5 +1,6 @@
-"""The links between nodes: they carry Raft's messages, and let the nodes of a new cluster find each other.
+"""The links between nodes, which carry Raft's messages and let the nodes of a new cluster find each other.
 
-`codec` turns messages into protobuf and back, `links` keeps the streams, `service` answers other nodes on the
-peer port, `bootstrap` exchanges identities at the first start. Raft itself (`raftd.core`) knows none of this.
+`codec` serializes messages, `links` maintains the streams, `bootstrap` exchanges identities at the first
+start, and `joining` asks an existing cluster to admit this node. The server side is `raftd.services.peer`.
+Raft itself (`raftd.core`) knows none of this.
 """

@@ -1,8 +1,8 @@
-"""Formation of a new cluster: all nodes tell each other the identity of their data directory.
+"""Bootstraps a new cluster: all nodes exchange the ids of their data directories.
 
-An empty node does not vote until it has heard from *all* members of --initial-cluster: only then does it know
-the cluster's id, which is a hash over their identities. A node whose data was wiped comes with a new
-identity, finds a cluster that does not know it, and is told so (hazards 43, 77).
+An empty node does not vote until *all* members of --initial-cluster have answered, because the cluster id is
+a hash over their ids. A node whose data was wiped comes back with a new id, which the cluster refuses, so it
+cannot pose as its former self.
 """
 
 import re
@@ -27,7 +27,7 @@ log = get_logger()
 Dial = Callable[[str], AbstractAsyncContextManager[Channel]]
 
 _EXISTS = re.compile(r"cluster [0-9a-f]+ knows|node .+ is not a member of cluster")
-"""The beginnings of `Introductions.identify`'s refusals by a cluster that exists, in all releases."""
+"""Matches the refusals that `Introductions.identify` sends, in any release, once the cluster exists."""
 _IDENTIFY = peer_pb2.DESCRIPTOR.services_by_name["Peer"].methods_by_name["Identify"]
 
 
@@ -41,7 +41,7 @@ class Cluster(Protocol):
 
 
 class FormationRefused(Exception):
-    """This node and a peer cannot be in one cluster. `text` is one line for the operator."""
+    """This node and a peer cannot be in the same cluster. `text` is a one-line message for the operator."""
 
     def __init__(self, text: str) -> None:
         super().__init__(text)
@@ -58,12 +58,12 @@ def address_of(url: str) -> str:
 
 
 def canonical(initial_cluster: Mapping[str, str]) -> str:
-    """Return --initial-cluster in one spelling, so that two nodes' flags can be compared."""
+    """Return --initial-cluster in a canonical form, so that two nodes' flags can be compared."""
     return ",".join(f"{name}={url}" for name, url in sorted(initial_cluster.items()))
 
 
 class Introductions:
-    """This node's part of the exchange: `identify` answers, `form` asks."""
+    """This node's side of the exchange: `form` asks the other nodes, and `identify` answers them."""
 
     def __init__(
         self,
@@ -73,8 +73,8 @@ class Introductions:
         dial: Dial = connect,
         restored_from: str = "",
     ) -> None:
-        """`restored_from` tells the snapshot with which this member has begun: members that begin with
-        another one, or with none, are strangers."""
+        """`restored_from` identifies the snapshot that this member was restored from. Members restored from
+        another snapshot, or from none, are refused."""
         self._token = token + restored_from
         self._dial = dial
         self._me = me
@@ -82,12 +82,12 @@ class Introductions:
         self._cluster: Cluster | None = None
 
     def joined(self, cluster: Cluster) -> None:
-        """Tell peers from now on that this node belongs to `cluster`."""
+        """From now on, answer peers as a member of `cluster`."""
         self._cluster = cluster
 
     async def identify(self, request: peer_pb2.IdentifyRequest, call: Call) -> peer_pb2.IdentifyReply:
-        """Handler of Peer.Identify. Raises Status FAILED_PRECONDITION if the two nodes do not belong
-        together."""
+        """Handler of Peer.Identify. Raises Status FAILED_PRECONDITION if the two nodes do not belong to the
+        same cluster."""
         name = call.identity.name if call.identity else request.name
         if name != request.name:
             raise Status(errors.PERMISSION_DENIED, f"the certificate is of {name}, not of {request.name}")
@@ -127,21 +127,22 @@ class Introductions:
         return None
 
     async def form(self) -> ClusterIdentity:
-        """Ask all other members until all have answered. Raises FormationRefused."""
-        heard: dict[str, Member] = {self._me.name: self._me}
-        belongs: dict[str, int] = {}
+        """Query the other members until all have answered, and return the cluster. Raises
+        FormationRefused."""
+        identified: dict[str, Member] = {self._me.name: self._me}
+        cluster_ids: dict[str, int] = {}
         async with trio.open_nursery() as nursery:
             for name, url in self._initial_cluster.items():
                 if name != self._me.name:
-                    nursery.start_soon(self._hear_from, name, address_of(url), heard, belongs)
-        for member in heard.values():
-            same = [other.name for other in heard.values() if other.id == member.id]
+                    nursery.start_soon(self._identify_peer, name, address_of(url), identified, cluster_ids)
+        for member in identified.values():
+            same = [other.name for other in identified.values() if other.id == member.id]
             if len(same) > 1:
                 raise FormationRefused(
                     f"nodes {' and '.join(same)} have the same data directory identity: one is a copy"
                 )
-        cluster = form_cluster(self._token, heard.values())
-        for name, cluster_id in belongs.items():
+        cluster = form_cluster(self._token, identified.values())
+        for name, cluster_id in cluster_ids.items():
             if cluster_id not in (0, cluster.cluster_id):
                 raise FormationRefused(
                     f"node {name} already belongs to cluster {cluster_id:x}, which this data directory "
@@ -150,8 +151,8 @@ class Introductions:
                 )
         return cluster
 
-    async def _hear_from(
-        self, name: str, address: str, heard: dict[str, Member], belongs: dict[str, int]
+    async def _identify_peer(
+        self, name: str, address: str, identified: dict[str, Member], cluster_ids: dict[str, int]
     ) -> None:
         request = peer_pb2.IdentifyRequest(
             cluster_token=self._token,
@@ -163,7 +164,7 @@ class Introductions:
             format=config.PEER_FORMAT,
         )
         log.info("waiting for a member to form the cluster", peer=name, address=address)
-        said = ""
+        last_logged = ""
         while True:
             try:
                 async with self._dial(address) as channel:
@@ -172,17 +173,17 @@ class Introductions:
                 if failed.code == errors.FAILED_PRECONDITION:
                     refusal = ClusterExists if _EXISTS.match(failed.text) else FormationRefused
                     raise refusal(failed.text) from failed
-                if is_refusal(failed) and failed.text != said:
-                    said = failed.text
-                    log.warning("a member refuses this node, or is refused", peer=name, reason=said)
+                if is_refusal(failed) and failed.text != last_logged:
+                    last_logged = failed.text
+                    log.warning("a member refuses this node, or is refused", peer=name, reason=last_logged)
                 await trio.sleep(config.IDENTIFY_RETRY_S)
                 continue
             if reply.name != name:
                 raise FormationRefused(
                     f"{address} is {reply.name} and not {name}: --initial-cluster names the wrong address"
                 )
-            heard[name] = Member(
+            identified[name] = Member(
                 reply.member_id, reply.name, tuple(reply.peer_urls), tuple(reply.client_urls)
             )
-            belongs[name] = reply.cluster_id
+            cluster_ids[name] = reply.cluster_id
             return

@@ -1,8 +1,8 @@
-"""Raft's messages on the wire: `raftd.core.messages` ↔ the `Batch` of `proto/peer.proto`.
+"""The wire format of Raft's messages: `raftd.core.messages` ↔ the `Batch` of `proto/peer.proto`.
 
-A message is a msgpack array: the number of its kind, then its fields in order; an entry is one of its fields.
-Messages from the network are checked here for form only (known kind, types); the core decides whether they
-make sense. A malformed message raises `MalformedMessage` and reaches no core.
+A message is a msgpack array: the number of its kind, then its fields in order. Only the kind and the field
+types are checked here; the core validates the contents. A malformed message raises `MalformedMessage` and
+never reaches the core.
 """
 
 from collections.abc import Iterable, Sequence
@@ -37,19 +37,19 @@ _KINDS: Final = (
     raft.LogStart,
     raft.LogEnds,
 )
-"""The number of a kind is its place here, so new ones come last."""
+"""A kind's number is its position here, so add new ones at the end."""
 
 _NEWER_KINDS: Final = (raft.LogEnds,)
-"""Kinds that stand in a field of their own: earlier releases drop a batch with a message that they do not
-know."""
+"""Kinds that are sent in a separate field, because earlier releases drop a whole batch if it contains an
+unknown kind."""
 
 _NUMBERS: Final = {kind: number for number, kind in enumerate(_KINDS)}
 _TAG: Final = b"\x0a"
-"""What precedes the length of `Batch.messages`."""
+"""The protobuf tag of `Batch.messages`."""
 
 
 def _shape(kind: type[raft.Message]) -> type[msgspec.Struct]:
-    """Return the class as which a kind of message is decoded: an array that begins with its number."""
+    """Return the msgspec type for decoding a kind of message: an array that starts with the kind's number."""
     fields = list(get_type_hints(kind).items())
     return msgspec.defstruct(
         kind.__name__, fields, tag=_NUMBERS[kind], array_like=True, forbid_unknown_fields=True
@@ -66,7 +66,8 @@ _messages: Final = _decoder(_KINDS_BY_SHAPE)
 
 
 def encode(messages: Sequence[raft.Message]) -> bytes:
-    """Put messages to one receiver into one serialized `Batch`, in order but for those of newer kinds."""
+    """Serialize messages for one receiver as a `Batch`. Order is preserved, except that newer kinds come
+    last."""
     newer = [message for message in messages if isinstance(message, _NEWER_KINDS)]
     if newer:
         messages = [message for message in messages if not isinstance(message, _NEWER_KINDS)]
@@ -92,7 +93,7 @@ def _fields_of(batch: bytes) -> Sequence[bytes | memoryview]:
     """Return the fields that hold messages. Raises DecodeError and ValueError."""
     if batch.startswith(_TAG):
         size, start = read_varint(batch, len(_TAG))
-        if start + size == len(batch):  # protobuf would copy it twice
+        if start + size == len(batch):  # protobuf's parser would copy it twice
             return (memoryview(batch)[start:],)
     fields = Batch.FromString(batch)
     return (fields.messages, fields.newer_messages) if fields.newer_messages else (fields.messages,)

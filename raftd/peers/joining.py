@@ -1,4 +1,4 @@
-"""Lets the node of a member that was added take its place in the cluster."""
+"""Asks an existing cluster to admit this node as a member that has been added."""
 
 from collections.abc import Collection
 
@@ -16,16 +16,16 @@ from raftd.store import Member, StoreRefused
 
 log = get_logger()
 
-_LASTING = (errors.FAILED_PRECONDITION, errors.UNIMPLEMENTED)
-"""Codes of refusals that somebody has to do something about."""
+_PERMANENT_CODES = (errors.FAILED_PRECONDITION, errors.UNIMPLEMENTED)
+"""Status codes of refusals that need an operator's attention."""
 _CHANGE = peer_pb2.DESCRIPTOR.services_by_name["Peer"].methods_by_name["ChangeMembers"]
 
 
 async def ask_to_join(
     me: Member, token: str, addresses: Collection[str], dial: Dial
 ) -> peer_pb2.MemberChangeReply:
-    """Ask the members at these addresses, one after the other, until they let this node join. It waits as
-    long as nobody has added it. Raises StoreRefused if it was removed."""
+    """Ask the members at these addresses in turn until one admits this node, waiting for it to be added if
+    necessary. Raises StoreRefused if it was removed."""
     request = peer_pb2.MemberChange(
         action=peer_pb2.MemberChange.JOIN,
         name=me.name,
@@ -40,11 +40,11 @@ async def ask_to_join(
 async def ask_members(
     request: peer_pb2.MemberChange, addresses: Collection[str], dial: Dial, event: str
 ) -> peer_pb2.MemberChangeReply:
-    """Ask for a change of the members again and again until it is made. Log each refusal once, as `event`,
-    and once of each address that it cannot be reached. Raises StoreRefused if this node was removed."""
+    """Retry a membership change until it succeeds. Each distinct refusal, and each unreachable address, is
+    logged once as `event`. Raises StoreRefused if this node was removed."""
     request.remaining_ms = int(config.JOIN_TIMEOUT_S * 1000)
     removed = removed_text(request.directory_id or request.id)
-    said: set[str] = set()
+    logged: set[str] = set()
     while True:
         for address in addresses:
             try:
@@ -56,9 +56,9 @@ async def ask_members(
             except Status as failed:
                 if failed.text == removed:
                     raise StoreRefused(failed.text) from None
-                # What passes by itself has many texts.
-                what = failed.text if failed.code in _LASTING or is_refusal(failed) else address
-                if what not in said:
-                    said.add(what)
+                # Transient errors have many different texts, so deduplicate them by address.
+                what = failed.text if failed.code in _PERMANENT_CODES or is_refusal(failed) else address
+                if what not in logged:
+                    logged.add(what)
                     log.warning(event, member=address, reason=failed.text)
         await trio.sleep(config.JOIN_RETRY_S)

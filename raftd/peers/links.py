@@ -1,9 +1,8 @@
-"""The streams between this node and its peers, and the choice of a stream for each message.
+"""Maintains the streams between this node and its peers, and routes each message to one of them.
 
-Each node dials each peer twice, on separate connections, so that bulk never delays a heartbeat: a control
-stream and a data stream. A message that starts an exchange leaves on a stream that this node dialled; a reply
-returns on the stream that brought the question. A message that finds no stream, or a full one, is dropped:
-Raft repeats what matters.
+Each node dials each peer twice, with a control stream and a data stream on separate connections, so that
+entries never delay a heartbeat. A request travels on a stream that its sender dialed, and the reply returns
+on the same stream. If the stream is down or full, the message is dropped; Raft retransmits what matters.
 """
 
 import contextlib
@@ -39,20 +38,18 @@ from raftd.shared.transport.tls.handshake_errors import is_refusal
 log = get_logger()
 
 Dial = Callable[..., AbstractAsyncContextManager[Channel]]
-"""Connects like `raftd.shared.transport.client.channel.connect`, and by TLS if the cluster has it."""
+"""Connects like `raftd.shared.transport.client.channel.connect`, with TLS if the cluster uses it."""
 
 _PROCESS_KEY = "raftd-process"
 _MEMBERS_KEY = "raftd-members"
-"""The entry that names the members, as far as the sender knows. Releases before changes of the members send
-none."""
+"""The index of the sender's latest membership entry. Not sent by releases without membership changes."""
 
 _ADDRESS_KEY = "raftd-address"
-"""Where the sender is reached. A member that was away while its leader was added needs a snapshot to learn of
-it, and the address to fetch that. Earlier releases send none."""
+"""The sender's address. A member that was down while its leader was added learns of that only from a
+snapshot, and needs the address to fetch it. Not sent by earlier releases."""
 
 _PAYLOAD_KEY = "raftd-payload"
-"""The newest format of log entries that the sender can read. Releases that send none know no later one than
-`COMMANDS_FORMAT`."""
+"""The newest entry format that the sender can read. If absent, it is `COMMANDS_FORMAT`."""
 
 _PEER = peer_pb2.DESCRIPTOR.services_by_name["Peer"].methods_by_name
 
@@ -64,7 +61,7 @@ class Plane(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class PeerIdentity:
-    """This node's identity towards its peers."""
+    """How this node identifies itself to its peers."""
 
     node_id: int
     cluster_id: int
@@ -79,31 +76,31 @@ class _Peer:
     address: str
     name: str = ""
     former_address: str = ""
-    """Where it was before a change of the members. It is tried too: the new address may be a mistake, and the
-    correction comes by these links."""
+    """The address before the last membership change. It is tried too, because the new one may be wrong, and
+    the correction would arrive over these links."""
     reached_address: str = ""
-    """The one of both at which it has answered last."""
-    told_address: str = ""
-    """Where it says that it is; used only while no entry has told that."""
+    """The address at which the peer was last reached."""
+    announced_address: str = ""
+    """The address that the peer announced; used only until a membership entry provides one."""
     dialled: dict[Plane, MessageStream] = field(default_factory=dict)
     accepted: dict[Plane, MessageStream] = field(default_factory=dict)
     channel: Channel | None = None
-    """The channel of the data stream, which also carries forwarded commands, because they are bulk."""
+    """The data stream's channel. It also carries forwarded commands, which are bulk traffic."""
     appeared: trio.Event = field(default_factory=trio.Event)
     refusal: str | None = None
-    """The peer's last reason to refuse this node: logged once, though the node tries again and again."""
+    """The peer's last reason for refusing this node, so that retries do not log it again."""
     scopes: set[trio.CancelScope] = field(default_factory=set)
-    """Cancelled when it is no member any more, or has moved."""
+    """Cancelled when the peer is removed or changes its address."""
     process: str = ""
-    """What tells the process that has dialled last from others with the same identity."""
+    """The random id of the process that dialed last, to detect two processes with the same identity."""
     knows_changes: bool = True
-    """False if its release does not know changes of the members."""
+    """False if the peer's release does not support membership changes."""
     payload_format: int | None = None
-    """The newest format of log entries that it can read; None until it has said so."""
+    """The newest entry format that the peer can read; None until it has connected."""
 
     @contextlib.contextmanager
     def while_known(self) -> Iterator[None]:
-        """End the block when the peer goes or moves."""
+        """Cancel the block when the peer is removed or changes its address."""
         with trio.CancelScope() as scope:
             self.scopes.add(scope)
             try:
@@ -113,10 +110,13 @@ class _Peer:
 
 
 class PeerLinks:
-    """`receive(sender, messages)` gets the messages that arrive; `broken(peer)` tells that a peer's control
-    stream has ended. `names` are those that the peers' certificates bear. `admit(peer)` tells that a peer has
-    come which is a member by an entry that this node does not have yet. `configured` are the addresses by
-    name that this node was started with."""
+    """The streams to all peers.
+
+    `receive(sender, messages)` is called with incoming messages, `broken(peer)` when a peer's control stream
+    ends, and `restored(peer)` when a data stream to it opens. `admit(peer)` announces a peer whose membership
+    entry this node does not have yet. `names` are the names in the peers' certificates. `configured` maps
+    names to the addresses that this node was started with.
+    """
 
     def __init__(
         self,
@@ -134,7 +134,7 @@ class PeerLinks:
         self.counters: Counter[str] = Counter()
         self._process = token_hex(8)
         self.arrivals = 0
-        """How often a peer has come up."""
+        """The number of times that a peer has connected."""
         self._identity = identity
         self._last_refused: str | None = None
         self._dial = dial
@@ -151,7 +151,7 @@ class PeerLinks:
         self._removed: frozenset[int] = frozenset()
         self._nursery: trio.Nursery | None = None
         self.is_removed = trio.Event()
-        """Set when a peer says that this node was removed from the cluster."""
+        """Set when a peer reports that this node was removed from the cluster."""
 
     def send(self, envelopes: Sequence[Envelope]) -> None:
         """Send or drop each message; never waits."""
@@ -160,7 +160,7 @@ class PeerLinks:
         for to, message in envelopes:
             is_bulk, is_reply = isinstance(message, BULK), isinstance(message, REPLIES)
             if is_bulk and not is_reply:
-                if message != entries:  # most followers get the same
+                if message != entries:  # most followers get the same message
                     entries, encoded = message, encode([message])
                 self._offer(to, is_bulk, is_reply, encoded, 1)
             else:
@@ -171,20 +171,20 @@ class PeerLinks:
     def _offer(self, to: int, is_bulk: bool, is_reply: bool, encoded: bytes, count: int) -> None:
         peer = self._peers.get(to)
         if peer is None:
-            return  # a member that is new, or gone
+            return  # a new or removed member
         plane = Plane.DATA if is_bulk else Plane.CONTROL
         first, second = (peer.accepted, peer.dialled) if is_reply else (peer.dialled, peer.accepted)
-        # A peer that has moved can dial this node before anybody knows its new address.
+        # A peer that has moved can dial this node before its new address is known.
         stream = first.get(plane) or second.get(plane)
         try:
             is_sent = stream is not None and stream.offer(encoded)
-        except (StreamEnded, Status):  # the task that keeps it will notice too
+        except (StreamEnded, Status):  # the stream's own task will notice too
             is_sent = False
         if not is_sent:
             self.counters["peer_messages_dropped"] += count
 
     def connected(self) -> Mapping[int, bool]:
-        """Return for each peer whether its streams stand, both ways."""
+        """Return for each peer whether all its streams are open, in both directions."""
         return {
             peer.node_id: len(peer.dialled) == len(peer.accepted) == len(Plane)
             for peer in self._peers.values()
@@ -198,8 +198,8 @@ class PeerLinks:
         members_index: int,
         removed: Iterable[int],
     ) -> None:
-        """Keep streams to these peers from now on. The entry at `members_index` names them; the nodes in
-        `removed` are told that they are members no more."""
+        """Set the peers to maintain streams to, according to the entry at `members_index`. Nodes in `removed`
+        are refused with a notice of their removal."""
         self._members_index = members_index
         self._removed = frozenset(removed)
         former: dict[int, str] = {}
@@ -216,23 +216,23 @@ class PeerLinks:
             self._peers[node_id].name = names[node_id]
 
     def too_old_for_changes(self) -> list[str]:
-        """Return the names of connected peers whose release does not know changes of the members."""
+        """Return the names of connected peers whose release does not support membership changes."""
         return [peer.name for peer in self._peers.values() if not peer.knows_changes]
 
     @property
     def payload_format(self) -> int:
-        """The newest format of log entries that all members can surely read."""
+        """The newest entry format that all members are known to read."""
         formats = [peer.payload_format or COMMANDS_FORMAT for peer in self._peers.values()]
         return min(formats, default=PAYLOAD_FORMAT)
 
     def too_old_for_large_requests(self) -> bool:
-        """True if some member's release would refuse requests above etcd's default bounds when it applies
-        them: one that does not know the newest format, either."""
+        """True if a member runs a release that would refuse to apply requests above etcd's default limits.
+        Those releases are recognized by their older entry format."""
         formats = [peer.payload_format for peer in self._peers.values()]
         return any(known is not None and known < DECIDED_FORMAT for known in formats)
 
     async def run(self) -> None:
-        """Keep both streams to every peer, until cancelled."""
+        """Maintain both streams to every peer, until cancelled."""
         async with trio.open_nursery() as self._nursery:
             for peer in self._peers.values():
                 self._start(peer)
@@ -249,7 +249,7 @@ class PeerLinks:
 
     async def _keep_dialling(self, peer: _Peer, plane: Plane) -> None:
         delay_s = config.REDIAL_MIN_S
-        # All members may have moved at once: then only the configuration says where they are.
+        # If all members have moved at once, only the configuration has their addresses.
         known = (peer.address, peer.former_address, self._configured.get(peer.name, ""))
         for address in cycle(dict.fromkeys(filter(None, known))):
             stream: MessageStream | None = None
@@ -263,7 +263,7 @@ class PeerLinks:
                         if plane is Plane.DATA:
                             peer.channel = channel
                             self._restored(peer.node_id)
-                        await stream.pass_all(partial(self._deliver_answers, peer))
+                        await stream.pass_all(partial(self._deliver_replies, peer))
             except (Status, StreamEnded) as ended:
                 self._note_refusal(peer, ended)
             finally:
@@ -273,7 +273,7 @@ class PeerLinks:
             has_answered = stream is not None and stream.received_bytes > 0
             delay_s = config.REDIAL_MIN_S if has_answered else min(2 * delay_s, config.REDIAL_MAX_S)
             with trio.move_on_after(delay_s):
-                await peer.appeared.wait()  # it dialled us, so it is there
+                await peer.appeared.wait()  # it has dialed us, so redial at once
 
     def _note_refusal(self, peer: _Peer, ended: Status | StreamEnded) -> None:
         if isinstance(ended, Status) and (ended.code == errors.FAILED_PRECONDITION or is_refusal(ended)):
@@ -297,14 +297,14 @@ class PeerLinks:
         }
 
     async def accept(self, plane: Plane, call: Call) -> None:
-        """Serve a stream that a peer has dialled, until it ends. Raises Status for a stranger."""
+        """Serve a stream that a peer has dialed, until it ends. Raises Status for a non-member."""
         peer = self._check_sender(call)
         process = call.metadata.get(_PROCESS_KEY, "")
         if plane in peer.accepted and process != peer.process:
-            # After a crash the system has ended the old stream long before.
+            # After a crash, the old stream would have been closed long ago.
             text = "two nodes seem to run as one member: stop the one with a copy of the data directory"
             log.warning(text, member=peer.name or f"{peer.node_id:x}", newer=call.peer)
-        peer.process, peer.told_address = process, call.metadata.get(_ADDRESS_KEY, "")
+        peer.process, peer.announced_address = process, call.metadata.get(_ADDRESS_KEY, "")
         peer.accepted[plane] = call
         appeared, peer.appeared = peer.appeared, trio.Event()
         appeared.set()
@@ -325,35 +325,36 @@ class PeerLinks:
                     self._broken(peer.node_id)
 
     def _check_sender(self, call: Call) -> _Peer:
-        """Refuse and count everybody but members of this cluster that mean this node."""
+        """Return the calling peer. Raises Status unless it is a member of this cluster and addresses this
+        node."""
         metadata = call.metadata
         try:
-            named = {
+            fields = {
                 key: int(metadata.get(f"raftd-{key}", ""))
                 for key in ("cluster", "sender", "receiver", "format")
             }
         except ValueError:
             raise self._refuse("a peer stream without the metadata raftd nodes send") from None
-        if named["format"] != config.PEER_FORMAT:
+        if fields["format"] != config.PEER_FORMAT:
             raise self._refuse(
-                f"peer format {named['format']} is not {config.PEER_FORMAT}: the versions do not fit"
+                f"peer format {fields['format']} is not {config.PEER_FORMAT}: the versions do not fit"
             )
-        if named["cluster"] != self._identity.cluster_id:
+        if fields["cluster"] != self._identity.cluster_id:
             raise self._refuse(errors.CLUSTER_ID_MISMATCH.text)
-        if named["receiver"] != self._identity.node_id:
+        if fields["receiver"] != self._identity.node_id:
             raise self._refuse(
-                f"this is node {self._identity.node_id:x}, not {named['receiver']:x}: was its data wiped?"
+                f"this is node {self._identity.node_id:x}, not {fields['receiver']:x}: was its data wiped?"
             )
-        peer = self._known(named["sender"], metadata.get(_MEMBERS_KEY, ""))
+        peer = self._peer_for(fields["sender"], metadata.get(_MEMBERS_KEY, ""))
         payload_format = metadata.get(_PAYLOAD_KEY, "")
         peer.payload_format = int(payload_format) if payload_format.isdecimal() else COMMANDS_FORMAT
         if call.identity is not None and peer.name and call.identity.name != peer.name:
             raise self._refuse(f"{call.identity} cannot speak for node {peer.name}")
         return peer
 
-    def _known(self, sender: int, members_index: str) -> _Peer:
-        """Return the peer, also one that is a member only by a later entry than this node has: two members
-        could refuse each other for ever otherwise. Raises Status for a stranger."""
+    def _peer_for(self, sender: int, members_index: str) -> _Peer:
+        """Return the peer. A sender whose membership is newer than this node's is admitted too, or two
+        members could refuse each other forever. Raises Status for a non-member."""
         if sender in self._removed:
             raise self._refuse(removed_text(sender))
         peer = self._peers.get(sender)
@@ -367,13 +368,14 @@ class PeerLinks:
 
     def _refuse(self, reason: str) -> Status:
         self.counters["peer_streams_refused"] += 1
-        if reason != self._last_refused:  # a stranger dials again and again
+        if reason != self._last_refused:  # a refused node keeps redialing
             self._last_refused = reason
             log.warning("peer stream refused", reason=reason)
         return Status(errors.FAILED_PRECONDITION, reason, errors.NOT_DONE_OUTCOME)
 
-    def _deliver_answers(self, peer: _Peer, batches: Sequence[bytes]) -> None:
-        """Take messages on a stream that this node has dialled: so the peer does not refuse it."""
+    def _deliver_replies(self, peer: _Peer, batches: Sequence[bytes]) -> None:
+        """Deliver messages from a stream that this node dialed. They show that the peer no longer refuses
+        it."""
         peer.refusal = None
         self._deliver(peer, batches)
 
@@ -390,37 +392,38 @@ class PeerLinks:
     async def forward(
         self, leader: int, request: peer_pb2.ForwardRequest, deadline: float
     ) -> peer_pb2.ForwardReply:
-        """Send a client's command to the leader, once. Raises Status, whose outcome says what is known."""
-        reply: peer_pb2.ForwardReply = await self._ask(leader, "Forward", request, deadline)
+        """Send a client's command to the leader, without retries. Raises Status with an outcome."""
+        reply: peer_pb2.ForwardReply = await self._call(leader, "Forward", request, deadline)
         return reply
 
     async def leases(
         self, leader: int, request: peer_pb2.LeasesRequest, deadline: float
     ) -> peer_pb2.LeasesReply:
-        """Send keepalives, or questions for the time left, to the leader. Raises Status."""
-        reply: peer_pb2.LeasesReply = await self._ask(leader, "Leases", request, deadline)
+        """Send keepalives or TTL queries to the leader. Raises Status."""
+        reply: peer_pb2.LeasesReply = await self._call(leader, "Leases", request, deadline)
         return reply
 
     async def change_members(
         self, leader: int, request: peer_pb2.MemberChange, deadline: float
     ) -> peer_pb2.MemberChangeReply:
-        """Have the leader change the members. Raises Status."""
-        reply: peer_pb2.MemberChangeReply = await self._ask(leader, "ChangeMembers", request, deadline)
+        """Send a membership change to the leader. Raises Status."""
+        reply: peer_pb2.MemberChangeReply = await self._call(leader, "ChangeMembers", request, deadline)
         return reply
 
     async def alarm(
         self, member: int, request: peer_pb2.AlarmRequest, deadline: float
     ) -> peer_pb2.AlarmReply:
-        """Tell the leader of this node's alarm, or a member of an operator's wish. Raises Status."""
-        reply: peer_pb2.AlarmReply = await self._ask(member, "Alarm", request, deadline)
+        """Report this node's alarms to the leader, or send a member a command for its own alarm. Raises
+        Status."""
+        reply: peer_pb2.AlarmReply = await self._call(member, "Alarm", request, deadline)
         return reply
 
     async def hash(self, member: int, request: peer_pb2.HashRequest, deadline: float) -> peer_pb2.HashReply:
         """Have a member compute HashKV of its data. Raises Status."""
-        reply: peer_pb2.HashReply = await self._ask(member, "Hash", request, deadline)
+        reply: peer_pb2.HashReply = await self._call(member, "Hash", request, deadline)
         return reply
 
-    async def _ask(self, member: int, method: str, request: Any, deadline: float) -> Any:
+    async def _call(self, member: int, method: str, request: Any, deadline: float) -> Any:
         peer = self._peers.get(member)
         if peer is None or peer.channel is None:
             raise Status(*errors.LEADER_CHANGED, outcome=errors.NOT_DONE_OUTCOME)
@@ -432,9 +435,9 @@ class PeerLinks:
     def snapshot(
         self, sender: int, request: peer_pb2.SnapshotRequest
     ) -> AbstractAsyncContextManager[DialedStream]:
-        """Ask a peer for a copy of its tables, on a connection of its own. Raises Status."""
+        """Request a snapshot from a peer, on a separate connection. Raises Status."""
         peer = self._peers.get(sender)
-        if peer is None or not (address := peer.reached_address or peer.address or peer.told_address):
+        if peer is None or not (address := peer.reached_address or peer.address or peer.announced_address):
             raise Status(errors.UNAVAILABLE, f"the address of node {sender:x} is not known here")
         dialled = self._dial(address, options=PEER_OPTIONS, isolated=True)
         return stream_alone(dialled, _PEER["Snapshot"], request, self._metadata(peer))
@@ -445,5 +448,5 @@ class PeerLinks:
 
 
 def removed_text(node_id: int) -> str:
-    """Return the refusal by which a node learns that it is no member any more."""
+    """Return the error text that notifies a node of its removal."""
     return f"node {node_id:x} was removed from this cluster"

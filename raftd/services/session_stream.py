@@ -217,8 +217,8 @@ class SessionStream(SessionFrontend):
         """Batch gets into few `Read`s, so that each get costs little more than its key and reply. A batch
         uses its latest deadline; each caller enforces its own."""
         for (is_serializable, min_revision, client), group in gets.items():
-            for first in range(0, len(group), config.GETS_TOGETHER):
-                ids, keys, remaining_ms = zip(*group[first : first + config.GETS_TOGETHER], strict=True)
+            for first in range(0, len(group), config.GETS_PER_BATCH):
+                ids, keys, remaining_ms = zip(*group[first : first + config.GETS_PER_BATCH], strict=True)
                 read = Read(
                     partial(self._get_all, keys),
                     count=len(keys),

@@ -74,7 +74,7 @@ class Watch:
         current revision would report writes that precede it, and could miss the latest compaction. Without a
         leader, the watch starts from this node's state, as in etcd. Raises Status if the node is overloaded.
         """
-        deadline = trio.current_time() + config.WATCH_PRESENT_TIMEOUT_S
+        deadline = trio.current_time() + config.WATCH_CATCH_UP_TIMEOUT_S
         try:
             await run_read(self.node.read, Read(read_nothing, internal=True, deadline=deadline))
         except Status as failed:
@@ -93,7 +93,7 @@ class Watch:
         def read(reader: Reader, budget: Budget) -> bytes:
             return b"%d" % State.load(reader).revision
 
-        deadline = trio.current_time() + config.WATCH_PRESENT_TIMEOUT_S
+        deadline = trio.current_time() + config.WATCH_CATCH_UP_TIMEOUT_S
         try:
             return int(
                 await run_read(
@@ -210,4 +210,4 @@ class WatchStream(WatchFrontend):
     def _sent(self) -> None:
         is_half_empty = self._outbox.size_bytes < config.WATCH_OUTBOX_BYTES // 2
         if is_half_empty and any(watcher.group is None for watcher in self._outbox.watchers.values()):
-            self._service.publisher.room_made()
+            self._service.publisher.wake_catch_up()

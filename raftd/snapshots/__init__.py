@@ -1,5 +1,6 @@
-"""The tables of one member for another one that lacks too much of the log (§7).
+"""Snapshot transfer to members that are too far behind to catch up from the log (§7).
 
-`copies` makes a copy of the sender's tables, `sending` hands it out, `fetching` gets it and lets the node
-start anew from it. `defragmenting` does so with a copy of the node's own tables. The file itself belongs to
-`raftd.store.snapshot`. Backups in etcd's format are `raftd.backup`'s."""
+`compact_copy` copies the tables, `sender` serves the copy, and `fetcher` downloads it and restarts the node
+to install it. `defragmenter` does the same with a copy of the node's own tables. The file itself is handled
+by `raftd.store.snapshot`; backups in etcd's format are in `raftd.backup`.
+"""

@@ -1,4 +1,4 @@
-"""Copies the tables to a file, without the pages that they do not use."""
+"""Copies the tables to a file, omitting free pages."""
 
 import os
 import tempfile
@@ -21,7 +21,7 @@ _PIPE_READ_BYTES = 1 << 20
 
 @dataclass(frozen=True, slots=True)
 class Copy:
-    """A copy of all that the tables had when they had applied the log up to `last_index`."""
+    """A copy of the tables as of the applied index `last_index`."""
 
     file: BinaryIO
     size_bytes: int
@@ -31,22 +31,21 @@ class Copy:
 
 
 def missing_bytes(store: Store, size_bytes: int) -> int:
-    """Return how much free disk space is missing for a file of this size, and for what must stay free."""
+    """Return how much more free disk space is needed to write a file of this size and keep the reserve."""
     space = store.space()
-    spare_bytes = min(config.SNAPSHOT_SPARE_BYTES, space.disk_bytes // config.SPARE_ROOM_PART)
+    spare_bytes = min(config.SNAPSHOT_SPARE_BYTES, space.disk_bytes // config.RESERVED_DIVISOR)
     return max(0, size_bytes + spare_bytes - space.free_bytes)
 
 
-def check_room(store: Store) -> None:
-    """Raise Status if the disk has no room for another copy of the data."""
+def check_disk_space(store: Store) -> None:
+    """Raise Status if there is not enough disk space for another copy of the data."""
     if missing := missing_bytes(store, store.data.size_bytes()):
         text = f"raftd: a snapshot needs {(missing >> 20) + 1} MiB more of free disk space on the node"
         raise Status(errors.RESOURCE_EXHAUSTED, text)
 
 
 def make_copy(store: Store) -> Copy:
-    """Copy the tables to a file without a name, which goes with the process. Raises what `copy_into`
-    raises."""
+    """Copy the tables to an unnamed temporary file. Raises the same errors as `copy_into`."""
     with ExitStack() as stack:
         file = cast(BinaryIO, stack.enter_context(tempfile.TemporaryFile(dir=store.directory, buffering=0)))
         copy = copy_into(store, file)
@@ -55,11 +54,11 @@ def make_copy(store: Store) -> Copy:
 
 
 def copy_into(store: Store, file: BinaryIO) -> Copy:
-    """Copy the tables to an empty file. Blocks for seconds per GiB. Raises Status if the disk has no room,
-    and lmdb.Error or OSError."""
-    check_room(store)
+    """Copy the tables to an empty file. Blocks for seconds per GiB. Raises Status if the disk is too full,
+    lmdb.Error or OSError."""
+    check_disk_space(store)
     read_end, write_end = os.pipe()
-    # The pipe is closed before the other thread is waited for, which could hang on it otherwise.
+    # Close the pipe before joining the other thread, which could otherwise block on it.
     with ThreadPoolExecutor(1) as copier, open(read_end, "rb", buffering=0) as pipe:
         copying = copier.submit(_copy_and_close, store, write_end)
         size_bytes, crc = _write_in_steps(pipe, file)
@@ -74,7 +73,7 @@ def _copy_and_close(store: Store, descriptor: int) -> int:
 
 
 def _write_in_steps(source: BinaryIO, file: BinaryIO) -> tuple[int, int]:
-    """Write everything to the disk, little by little. Return its length and its CRC."""
+    """Copy `source` to `file`, syncing in small steps. Return the size and the CRC."""
     size_bytes = crc = unsynced_bytes = 0
     while data := source.read(_PIPE_READ_BYTES):
         file.write(data)

@@ -1,4 +1,5 @@
-"""Gives disk space back that deleted data have left: a compact copy takes the place of the tables."""
+"""Defragmentation: returns the space of deleted data to the file system, by replacing the tables with a
+compact copy."""
 
 from functools import partial
 
@@ -20,12 +21,12 @@ from raftd.store.snapshot import stage_snapshot
 
 log = get_logger()
 
-_BUSY = (errors.UNAVAILABLE, "raftd: this node replaces its data already")
+_BUSY = (errors.UNAVAILABLE, "raftd: this node is already replacing its data")
 
 
 class Defragmenter:
-    """A compact copy is taken up like a snapshot that the fetcher has got, but only when whoever asked for it
-    has had time to hear of it."""
+    """Installs a compact copy like a fetched snapshot, but delays the restart until the caller has had its
+    reply."""
 
     def __init__(self, node: Node, store: Store, links: PeerLinks, fetcher: SnapshotFetcher) -> None:
         self._node = node
@@ -36,14 +37,15 @@ class Defragmenter:
         self._is_done = trio.Event()
 
     async def run(self) -> None:
-        """Let the node start anew after a defragmentation."""
+        """Restart the node after a defragmentation."""
         await self._is_done.wait()
         await trio.sleep(config.SHUTDOWN_SETTLE_S)
         self._fetcher.is_ready.set()
 
     async def defragment(self) -> None:
-        """Return when the copy lies ready, or at once if there is little to gain. The node then starts anew,
-        which takes some two seconds; so this waits until no other member is away. Raises Status."""
+        """Return once the copy is staged, or at once if there is little to gain. The node then restarts,
+        which takes about two seconds, so this first waits until all other members are connected. Raises
+        Status."""
         await self._until_compacted()
         space = await trio.to_thread.run_sync(self._store.space)
         if space.size_bytes - space.used_bytes < config.DEFRAGMENT_GAIN_BYTES:
@@ -52,7 +54,7 @@ class Defragmenter:
             raise Status(*_BUSY, outcome=errors.NOT_DONE_OUTCOME)
         trimming = self._store.trimming
         async with self._working:
-            await self._until_others_are_well()
+            await self._until_peers_are_stable()
             if self._is_replacing():
                 raise Status(*_BUSY, outcome=errors.NOT_DONE_OUTCOME)
             async with self._fetcher.writing:
@@ -62,18 +64,18 @@ class Defragmenter:
         self._is_done.set()
 
     def _is_replacing(self) -> bool:
-        """True if other data are about to take the place of those that this node has."""
+        """True if this node's data is about to be replaced."""
         fetcher = self._fetcher
         return fetcher.writing.locked() or fetcher.is_ready.is_set() or self._is_done.is_set()
 
     async def _until_compacted(self) -> None:
-        """Wait until the versions that a compaction removes have left free pages: they go in small steps, and
-        whoever compacts defragments right after it."""
+        """Wait until a compaction in progress has freed its pages. It works in small steps, and operators
+        defragment right after compacting."""
         tables = self._node.tables
         with trio.move_on_after(config.COMPACTED_TIMEOUT_S):
-            # This member may be behind the one that has answered the compaction.
+            # This member may be behind the one that acknowledged the compaction.
             await run_read(self._node.read, Read(read_nothing, internal=True))
-            # An event would cost every entry that is applied something, for a rare call.
+            # Poll: an event would add a cost to every applied entry, for the sake of a rare call.
             while tables.compaction_pending:  # noqa: ASYNC110
                 await trio.sleep(config.COMPACTED_POLL_S)
             read = Read(
@@ -81,21 +83,21 @@ class Defragmenter:
             )
             await run_read(self._node.read, read)
 
-    async def _until_others_are_well(self) -> None:
-        """Wait until all other members have been connected for longer than a restart takes to begin: whoever
-        defragments one member after the other must not stop two at once. Raises Status."""
-        well_since = trio.current_time()
-        with trio.move_on_after(config.OTHERS_WELL_TIMEOUT_S):
-            while self._links.connected() and trio.current_time() < well_since + config.OTHERS_WELL_S:
-                await trio.sleep(config.READS_LEFT_POLL_S)
+    async def _until_peers_are_stable(self) -> None:
+        """Wait until all other members have stayed connected for longer than a restart takes to begin, so
+        that defragmenting them one by one never stops two at once. Raises Status."""
+        stable_since = trio.current_time()
+        with trio.move_on_after(config.PEERS_STABLE_TIMEOUT_S):
+            while self._links.connected() and trio.current_time() < stable_since + config.PEERS_STABLE_S:
+                await trio.sleep(config.READERS_POLL_S)
                 if not all(self._links.connected().values()):
-                    well_since = trio.current_time()
+                    stable_since = trio.current_time()
             return
         text = "raftd: another member is away, and this one would have to restart"
         raise Status(errors.FAILED_PRECONDITION, text, errors.NOT_DONE_OUTCOME)
 
     def _write_copy(self) -> int:
-        """Write a compact copy of the tables for the next start. Return the last entry that it includes."""
+        """Stage a compact copy of the tables for the next start. Return its applied index."""
         store = self._store
         path = store.directory / SNAPSHOT_PART_FILE
         with path.open("wb", buffering=0) as file:

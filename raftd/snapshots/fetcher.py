@@ -1,4 +1,4 @@
-"""Fetches the leader's tables when its log no longer has what this node lacks."""
+"""Fetches a snapshot from the leader when it has trimmed entries that this node needs."""
 
 from functools import partial
 
@@ -22,11 +22,12 @@ log = get_logger()
 
 
 class SnapshotFetcher:
-    """Invariant: the file has the first `received_bytes` of the copy that `_head` describes."""
+    """A resumable snapshot download. Invariant: the file holds the first `received_bytes` of the copy that
+    `_head` describes."""
 
     def __init__(self, store: Store, links: PeerLinks) -> None:
         self.is_ready = trio.Event()
-        """Set when a snapshot lies ready: the next start of the node takes it up."""
+        """Set when a snapshot is staged, to be installed at the node's next start."""
         self.received_bytes = 0
         self.writing = trio.Lock()
         """Held while `snapshot.part` is written, here or by a defragmentation."""
@@ -37,7 +38,7 @@ class SnapshotFetcher:
         self._leader = 0
         self._min_index = 0
         self._needed = trio.Event()
-        self._last_trouble = ""
+        self._last_reason = ""
 
     @property
     def size_bytes(self) -> int:
@@ -45,32 +46,31 @@ class SnapshotFetcher:
         return self._head.size_bytes
 
     def need(self, leader: int, min_index: int = 0) -> None:
-        """Say that this node lacks what only the leader's tables have; they must go up to `min_index` at
-        least."""
+        """Request a snapshot from `leader` that reaches at least `min_index`."""
         self._leader = leader
         self._min_index = min_index
         self._needed.set()
 
     async def run(self) -> None:
-        """Fetch a snapshot when one is needed, until it lies ready or this is cancelled."""
+        """Fetch a snapshot whenever one is needed, until one is staged or this is cancelled."""
         while not self.is_ready.is_set():
             await self._needed.wait()
             try:
                 async with self.writing:
                     await self._fetch(self._leader)
-                    await self._make_ready()
+                    await self._stage()
             except (Status, StreamEnded, StoreRefused, OSError) as error:
                 self._report(error)
                 await trio.sleep(config.SNAPSHOT_RETRY_S)
-                self._needed = trio.Event()  # the leader tells again, if it still is so
+                self._needed = trio.Event()  # the leader asks again if it is still needed
 
     def _report(self, error: Exception) -> None:
-        """Log what went wrong, once for each kind: it is tried again and again."""
-        trouble = getattr(error, "text", None) or str(error) or "the connection has ended"
-        if trouble != self._last_trouble:
-            self._last_trouble = trouble
+        """Log an error, unless it is the same as on the last attempt."""
+        reason = getattr(error, "text", None) or str(error) or "the connection has ended"
+        if reason != self._last_reason:
+            self._last_reason = reason
             log.warning(
-                "fetching a snapshot: trying again", reason=trouble, received_bytes=self.received_bytes
+                "fetching a snapshot: trying again", reason=reason, received_bytes=self.received_bytes
             )
 
     async def _fetch(self, leader: int) -> None:
@@ -98,8 +98,7 @@ class SnapshotFetcher:
                         log.info("fetching a snapshot", percent=percent)
 
     async def _received(self, count: int, descriptor: int) -> None:
-        """Count bytes, and bring them to the disk now and then. Raises Status when too little of the disk
-        would be left."""
+        """Count received bytes, and sync periodically. Raises Status if disk space is running out."""
         synced = self.received_bytes // config.COPY_SYNCED_BYTES
         self.received_bytes += count
         if self.received_bytes // config.COPY_SYNCED_BYTES == synced:
@@ -108,14 +107,14 @@ class SnapshotFetcher:
         await self._check_space()
 
     async def _check_space(self) -> None:
-        """Raises Status."""
+        """Raise Status unless the rest of the snapshot fits on the disk."""
         left_bytes = self.size_bytes - self.received_bytes
         if missing := await trio.to_thread.run_sync(missing_bytes, self._store, left_bytes):
             text = f"raftd: the snapshot needs {(missing >> 20) + 1} MiB more of free disk space"
             raise Status(errors.RESOURCE_EXHAUSTED, text)
 
-    async def _make_ready(self) -> None:
-        """Check the file and let the next start take it up. Raises StoreRefused or OSError."""
+    async def _stage(self) -> None:
+        """Verify the file and stage it for the next start. Raises StoreRefused or OSError."""
         head, store, trimming = self._head, self._store, self._store.trimming
         self._head, self.received_bytes = peer_pb2.SnapshotPart(), 0
         check = partial(
@@ -130,19 +129,20 @@ class SnapshotFetcher:
             trio.from_thread.check_cancelled,
         )
 
-        def take_up() -> None:
+        def stage() -> None:
             check()
             (store.directory / CORRUPT_FILE).unlink(missing_ok=True)
 
-        # From now on the log keeps what follows the snapshot, however much this node still applies.
+        # From now on, retain the entries after the snapshot, however many more this node applies.
         with trimming.pinned_unless_failed(self, head.last_included_index):
-            await trio.to_thread.run_sync(take_up)
+            await trio.to_thread.run_sync(stage)
         log.info("a snapshot is complete", index=head.last_included_index)
         self.is_ready.set()
 
 
 async def _received_parts(stream: DialedStream) -> list[peer_pb2.SnapshotPart]:
-    """Return what has arrived, at least one part. Raises Status after a long silence, and StreamEnded."""
+    """Return the parts that have arrived, waiting for at least one. Raises StreamEnded, or Status after a
+    long silence."""
     with trio.move_on_after(config.SNAPSHOT_SILENCE_S):
         return await stream.receive_all()
     raise Status(errors.DEADLINE_EXCEEDED, f"the leader has sent nothing for {config.SNAPSHOT_SILENCE_S:g} s")

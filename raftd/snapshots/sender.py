@@ -1,5 +1,5 @@
-"""Sends followers a copy of this node's tables. One copy serves all of them, and each may go on where its
-connection broke."""
+"""Sends snapshots of this node's tables to followers. One copy serves all of them, and each can resume after
+a broken connection."""
 
 import os
 import secrets
@@ -28,7 +28,7 @@ STALLED_TEXT = f"raftd: the client took nothing of the snapshot for {config.SNAP
 
 @dataclass(slots=True)
 class _Offered:
-    """A copy that followers may fetch. While it is there, the log keeps all that follows it."""
+    """A copy that followers may fetch. While it exists, the log retains all later entries."""
 
     id: int
     copy: Copy
@@ -38,7 +38,8 @@ class _Offered:
 
 
 class CopySender:
-    """Invariant: the log is trimmed no further than up to the copy that is offered or being made."""
+    """Creates and serves the copy. Invariant: the log is never trimmed beyond the copy that is on offer or
+    being made."""
 
     def __init__(self, node: Node, store: Store) -> None:
         self._node = node
@@ -51,19 +52,20 @@ class CopySender:
         try:
             while True:
                 await trio.sleep(config.COPY_SWEEP_S)
-                if self._offered is not None and self._is_left(self._offered):
+                if self._offered is not None and self._is_unused(self._offered):
                     await self._withdraw(self._offered)
         finally:
             if self._offered is not None:
                 await self._withdraw(self._offered)
 
-    def _is_left(self, offered: _Offered) -> bool:
-        """True if all followers get entries again, or nobody comes for the copy."""
+    def _is_unused(self, offered: _Offered) -> bool:
+        """True if no follower is reading the copy, and either all are replicating again or it has timed
+        out."""
         if offered.readers:
             return False
         followers = self._node.raft.status().followers
-        is_over = all(follower.state is ProgressState.REPLICATE for follower in followers)
-        return is_over or trio.current_time() - offered.read_at > config.COPY_KEPT_S
+        all_replicate = all(follower.state is ProgressState.REPLICATE for follower in followers)
+        return all_replicate or trio.current_time() - offered.read_at > config.COPY_TTL_S
 
     async def _withdraw(self, offered: _Offered) -> None:
         self._offered = None
@@ -72,7 +74,7 @@ class CopySender:
             await _delete(offered.copy)
 
     async def send(self, request: peer_pb2.SnapshotRequest, call: Call) -> None:
-        """Send the copy that is offered, or a new one. Raises Status."""
+        """Send the current copy, or a new one if it is too old. Raises Status."""
         async with self._making:
             offered = self._offered
             if offered is None or offered.copy.last_index < request.min_index:
@@ -110,7 +112,7 @@ class CopySender:
             await trio.sleep_until(due_at)
 
     async def _offer(self) -> _Offered:
-        # This read ends when the tables on disk have everything that is applied by now.
+        # This read returns once everything applied so far is flushed.
         read = Read(read_nothing, linearizable=False, min_applied_index=self._node.tables.applied_index)
         await run_read(self._node.read, read)
         trimming = self._store.trimming
@@ -127,7 +129,7 @@ class CopySender:
 
 
 async def send_part(call: Call, part: Message) -> None:
-    """Send a part of a large file. Raises Status if the other side has taken nothing for too long: the file
+    """Send one part of a large file. Raises Status if the receiver stalls for too long, because the file
     takes disk space."""
     with trio.move_on_after(config.SNAPSHOT_STALLED_S) as sending:
         await call.send(part)
@@ -136,6 +138,6 @@ async def send_part(call: Call, part: Message) -> None:
 
 
 async def _delete(copy: Copy) -> None:
-    """Give its disk space back, which blocks for a while if it is large."""
+    """Delete a copy in a worker thread, since freeing a large file blocks."""
     with trio.CancelScope(shield=True):
         await trio.to_thread.run_sync(copy.file.close)

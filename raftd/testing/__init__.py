@@ -1,10 +1,11 @@
-"""Real servers inside a test's own process, for tests of programs that use raftd or etcd.
+"""Real servers inside the test process, for testing programs that use raftd or etcd.
 
     def test_my_program(etcd):
         my_program(etcd.endpoint)
 
-`pip install 'raftd[testing]'` brings the fixtures (`raftd.testing.plugin`); without pytest use `Cluster`. Any
-etcd client in any language can connect."""
+`pip install 'raftd[testing]'` provides the fixtures (`raftd.testing.plugin`); without pytest, use `Cluster`.
+Any etcd client in any language can connect.
+"""
 
 from typing import TYPE_CHECKING, Any
 
@@ -14,7 +15,7 @@ if TYPE_CHECKING:
 
 
 def __getattr__(name: str) -> Any:
-    """Import the servers when they are used: each run of pytest loads the fixtures, and most use none."""
+    """Import the servers lazily: every pytest run loads the fixtures, and most never use them."""
     if name in ("Cluster", "Member"):
         from raftd.testing import cluster
 

@@ -1,5 +1,5 @@
-"""A cluster in the process that uses it: the nodes that `raftd` runs, on loopback and on real files, with
-Trio in a thread of their own. A single node serves after some 30 ms, three after some 200."""
+"""An in-process cluster: real raftd nodes on loopback and real files, with Trio in a separate thread. A
+single node starts in about 30 ms, three in about 200 ms."""
 
 import shutil
 import tempfile
@@ -27,18 +27,18 @@ if TYPE_CHECKING:
 HEARTBEAT_MS = 2 * config.TICK_MS
 ELECTION_TIMEOUT_MS = 20 * config.TICK_MS
 START_S = 30.0
-"""A cluster that does not serve by then never will."""
+"""The startup timeout."""
 
 
 class _Daemon(Daemon):
-    """The process that a node believes to be in."""
+    """Stands in for the node's process."""
 
     def __init__(self) -> None:
         super().__init__({})
         self.is_serving = trio.Event()
 
     def ready(self) -> None:
-        """Take note of a node that serves. It also calls this while it waits for the others."""
+        """Signal that the node is serving. The node also calls this earlier, while it waits for its peers."""
         if self.program is not None:
             self.is_serving.set()
 
@@ -49,7 +49,7 @@ class Member:
     def __init__(self, cluster: "Cluster", configuration: NodeConfiguration) -> None:
         self.name = configuration.name
         self.endpoint = configuration.client_urls[0].removeprefix("http://")
-        """Its address for clients, HOST:PORT."""
+        """The client address, HOST:PORT."""
         self._cluster = cluster
         self._configuration = configuration
         self._daemon: _Daemon | None = None
@@ -61,11 +61,12 @@ class Member:
 
     @property
     def leads(self) -> bool:
-        """True if it is the leader, as far as it knows."""
+        """True if this node considers itself the leader."""
         return self.is_running and self._node is not None and self._node.leads
 
     def kill(self) -> None:
-        """End the node at once: its connections break, and it hands nothing over. Its data stay."""
+        """Stop the node abruptly: its connections break, and it does not transfer leadership. Its data is
+        kept."""
         if self.is_running:
             self._cluster.thread.call_soon(self._break)
             assert self._ended is not None
@@ -78,7 +79,7 @@ class Member:
             self.wait_until_serving()
 
     def begin(self) -> None:
-        """Start the node, which may have to wait for others before it serves."""
+        """Start the node without waiting for it to serve."""
         self._cluster.thread.wait(self._make_daemon)
         assert self._daemon is not None
         self._ended = self._cluster.thread.start(partial(startup.run, self._configuration, self._daemon))
@@ -87,7 +88,8 @@ class Member:
         self._daemon = _Daemon()
 
     def wait_until_serving(self, others: Sequence["Member"] = ()) -> None:
-        """Raises what ended the node instead, or one of the `others` that it needs; else TimeoutError."""
+        """Wait until the node serves. Raises the error that stopped it or one of the `others` first, or
+        TimeoutError."""
         assert self._daemon is not None
         serving = self._cluster.thread.start(self._daemon.is_serving.wait)
         ends = {it._ended: it for it in (self, *others) if it._ended is not None}
@@ -122,9 +124,9 @@ class Member:
 
 
 class Cluster:
-    """`size` nodes that serve. `close` it, or use it as a context manager; its data go with it.
+    """A running cluster of `size` nodes. `close` it, or use it as a context manager; that deletes its data.
 
-    `directory` is where the data go, and stay, if given: a cluster that is begun there again has them.
+    If `directory` is given, the data is stored there and kept, so a later cluster can reuse it.
     """
 
     def __init__(self, size: int = 1, *, directory: Path | None = None) -> None:
@@ -187,7 +189,8 @@ class Cluster:
 
     @property
     def leader(self) -> Member:
-        """The node that leads; waits for an election. Raises TimeoutError if there is no majority."""
+        """The leader, after waiting for an election if needed. Raises TimeoutError if there is no
+        majority."""
         return self.thread.wait(self._find_leader)
 
     async def _find_leader(self) -> Member:
@@ -200,19 +203,19 @@ class Cluster:
         raise TimeoutError("no majority of the nodes is running")
 
     def client(self, **options: Any) -> "Client":
-        """Return a new `clientctl.sync.Client` of this cluster, which ends with it."""
-        from clientctl.sync import Client  # a test with another client does without it
+        """Return a new `clientctl.sync.Client`, which is closed with the cluster."""
+        from clientctl.sync import Client  # not needed by tests that use another client
 
         self._clients.append(Client(self.endpoints, **options))
         return self._clients[-1]
 
     def advance_clock(self, seconds: float) -> None:
-        """Let the cluster's time jump: leases that end within it expire at once."""
+        """Advance the cluster's time. Leases that would expire within that time expire at once."""
         for member in self.members:
             member.advance_clock(seconds)
 
     def close(self) -> None:
-        """End all nodes, and delete their data. Idempotent."""
+        """Stop all nodes and delete their data, unless `directory` was given. Idempotent."""
         for client in self._clients:
             client.close()
         self._clients.clear()

@@ -1,4 +1,5 @@
-"""The pytest fixtures `etcd` and `etcd_cluster`. pytest finds them by itself where raftd is installed."""
+"""The pytest fixtures `etcd` and `etcd_cluster`. pytest discovers them automatically when raftd is
+installed."""
 
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
@@ -11,18 +12,18 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def etcd() -> "Iterator[Cluster]":
-    """A fresh server that speaks etcd v3, at `etcd.endpoint`, with a client by `etcd.client()`."""
+    """A fresh etcd v3 server at `etcd.endpoint`; `etcd.client()` returns a client."""
     yield from _running(1)
 
 
 @pytest.fixture
 def etcd_cluster() -> "Iterator[Cluster]":
-    """Three fresh servers. `etcd_cluster.leader.kill()` ends the leader."""
+    """A fresh three-node cluster. `etcd_cluster.leader.kill()` stops the leader."""
     yield from _running(3)
 
 
 def _running(size: int) -> "Iterator[Cluster]":
-    from raftd.testing.cluster import Cluster  # most runs of pytest need none of it
+    from raftd.testing.cluster import Cluster  # most pytest runs never need it
 
     with Cluster(size) as cluster:
         yield cluster

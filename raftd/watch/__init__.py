@@ -1,5 +1,5 @@
-"""Watches: who wants to see which keys, what each has been shown, and where the events come from.
+"""Watches: which client watches which keys, how far each has got, and where the events come from.
 
-`hub` is the synchronous heart; `publisher` reads events from the store for it, `raftd.services.watch` speaks
-etcd's protocol with clients.
+`hub` is the synchronous core, and `publisher` feeds it events. `raftd.services.watch` speaks etcd's protocol
+with the clients.
 """

@@ -1,7 +1,7 @@
-"""Events on their way from the thread that applies entries to the hub.
+"""Passes events from the apply thread to the hub, in memory.
 
-So a watcher hears of a write without waiting for a commit of the tables. An entry is applied once a majority
-has it on disk, so no crash takes an event back that a watcher has seen.
+Watchers thus receive a write without waiting for a flush. An entry is applied only after a majority has it on
+disk, so no crash can undo an event that a watcher has seen.
 """
 
 from collections import deque
@@ -23,14 +23,14 @@ from raftd.watch.hub import Batch, Hub
 log = get_logger()
 
 
-class LeftOut(NamedTuple):
-    """Revisions whose events are to be read from the tables, because they are large, or because nobody was
-    watching when they were applied."""
+class Gap(NamedTuple):
+    """A gap in the buffer: revisions whose events must be read from the tables, because they are too large or
+    were applied while there were no watchers."""
 
     first: int
     last: int
     keys: tuple[bytes, bytes | None] | None = None
-    """If all events are of keys between these two."""
+    """A key range that contains all the gap's events, if known."""
 
 
 class _Queued(NamedTuple):
@@ -39,28 +39,28 @@ class _Queued(NamedTuple):
 
 
 class EventBuffer:
-    """The thread that applies adds events, Trio's takes them.
+    """A queue of events that the apply thread fills and the Trio thread drains.
 
-    Invariant: the queue has all revisions from the hub's next one on that were applied while it was
-    watched.
+    Invariant: the queue covers all revisions from the hub's next one on that were applied while there were
+    watchers.
     """
 
     def __init__(self, hub: Hub) -> None:
         self._hub = hub
-        self._queue: deque[_Queued | LeftOut] = deque()
-        """Batches, and what is missing between them."""
+        self._queue: deque[_Queued | Gap] = deque()
+        """Batches, and the gaps between them."""
         self._kept: deque[Batch] = deque()
-        """Events that were left out, and that a compaction was about to remove before they had been read."""
-        # Used by the thread that applies:
+        """Events from gaps, saved just before a compaction would have removed them."""
+        # Used by the apply thread:
         self._through = 0
         """The last revision in the queue."""
-        self._left_out: deque[LeftOut] = deque()
+        self._gaps: deque[Gap] = deque()
         self._kept_through = 0
         self._added_bytes = 0
-        # Used by Trio's thread:
+        # Used by the Trio thread:
         self._taken_bytes = 0
 
-    # The thread that applies.
+    # The apply thread.
 
     def add(self, transaction: Reader, applied: Applied) -> None:
         """Add the events of an entry that has just been applied in this transaction."""
@@ -70,16 +70,16 @@ class EventBuffer:
             self._add(transaction, applied)
         except FATAL_STORE_ERRORS:
             raise
-        except Exception as error:  # the entry is applied, whoever watches
+        except Exception as error:  # a watch must never fail the apply
             log_failure(f"the events of revision {applied.revision} are read from the tables", error)
-            self._leave_out(applied.revision)
+            self._add_gap(applied.revision)
 
     def _add(self, transaction: Reader, applied: Applied) -> None:
-        self._leave_out(applied.first_revision - 1)
-        has_room = self._added_bytes - self._taken_bytes < config.WATCH_QUEUED_BYTES
+        self._add_gap(applied.first_revision - 1)
+        has_capacity = self._added_bytes - self._taken_bytes < config.WATCH_QUEUED_BYTES
         found = changes_of(transaction, applied, wants_prev=self._hub.prev_kv_count > 0)
-        if not has_room or found is None:
-            self._leave_out(applied.revision, applied.deleted)
+        if not has_capacity or found is None:
+            self._add_gap(applied.revision, applied.deleted)
             return
         changes: list[Change] = []
         batch_bytes = 0
@@ -87,15 +87,15 @@ class EventBuffer:
             changes.append(change)
             batch_bytes += size_bytes(change)
             if batch_bytes > config.WATCH_ENTRY_BYTES:
-                self._leave_out(applied.revision)
+                self._add_gap(applied.revision)
                 return
         self._queue.append(_Queued(Batch(applied.first_revision, applied.revision, changes), batch_bytes))
         self._added_bytes += batch_bytes
         self._through = applied.revision
 
     def keep_before(self, transaction: Reader, entry: Entry) -> None:
-        """Read the events that a compaction is about to remove and that were left out. To be called before an
-        entry is applied."""
+        """Save the events in gaps that this entry's compaction would remove. Call this before applying the
+        entry."""
         if not self._hub.is_watched or not compacts(entry.payload):
             return
         try:
@@ -103,18 +103,18 @@ class EventBuffer:
         except FATAL_STORE_ERRORS:
             raise
         except Exception as error:
-            log_failure("who lacks the events that are being compacted is told", error)
+            log_failure("watchers that lack the compacted events are cancelled", error)
 
     def _keep_before(self, transaction: Reader, entry: Entry) -> None:
-        self._leave_out(State.load(transaction).revision)
-        while self._left_out and self._left_out[0].last <= self._hub.revision:
-            self._left_out.popleft()
-        if not self._left_out:
+        self._add_gap(State.load(transaction).revision)
+        while self._gaps and self._gaps[0].last <= self._hub.revision:
+            self._gaps.popleft()
+        if not self._gaps:
             return
-        first = max(self._hub.revision + 1, self._kept_through + 1, self._left_out[0].first)
-        # At the compacted revision the events stay, but not what was there before them.
+        first = max(self._hub.revision + 1, self._kept_through + 1, self._gaps[0].first)
+        # The compacted revision's own events survive, but not their previous values.
         compacted = _compacted_by(entry) - (self._hub.prev_kv_count == 0)
-        last = min(self._left_out[-1].last, compacted)
+        last = min(self._gaps[-1].last, compacted)
         while first <= last and len(self._kept) < config.MAX_KEPT_BATCHES:
             batch = read_batch(transaction, first, last, wants_prev=True)
             if batch.compacted_revision > first:
@@ -123,28 +123,28 @@ class EventBuffer:
             self._kept_through = batch.last
             first = batch.last + 1
 
-    def _leave_out(self, last: int, keys: tuple[bytes, bytes | None] | None = None) -> None:
-        """Note that the queue lacks the events up to `last`, as far as they are not in it."""
+    def _add_gap(self, last: int, keys: tuple[bytes, bytes | None] | None = None) -> None:
+        """Record a gap from the end of the queue up to revision `last`."""
         first = max(self._through, self._hub.revision) + 1
         if first <= last:
-            left_out = LeftOut(first, last, keys)
-            self._left_out.append(left_out)
+            left_out = Gap(first, last, keys)
+            self._gaps.append(left_out)
             self._queue.append(left_out)
             self._through = last
 
-    # Trio's thread.
+    # The Trio thread.
 
     def take(self, first: int, last: int) -> Batch | None:
-        """Return the events from revision `first` on, as far as they are here; None if they are to be read
-        from the tables. `last` is the last revision that the node knows to be applied."""
+        """Return the buffered events from revision `first` on, or None if they must be read from the tables.
+        `last` is the last revision that the node knows to be applied."""
         self._drop_before(first)
-        if self._queue and isinstance(head := self._queue[0], LeftOut) and head.keys is not None:
+        if self._queue and isinstance(head := self._queue[0], Gap) and head.keys is not None:
             return Batch(first, head.last, (), left_out=head.keys)
         taken: list[Batch] = []
         taken_bytes = 0
         while self._queue and taken_bytes < config.WATCH_READ_BYTES:
             head = self._queue[0]
-            if isinstance(head, LeftOut) or head.batch.first > last:
+            if isinstance(head, Gap) or head.batch.first > last:
                 break
             taken.append(head.batch)
             taken_bytes += head.size_bytes
@@ -152,14 +152,14 @@ class EventBuffer:
         self._taken_bytes += taken_bytes
         return from_revision(first, taken) if taken else None
 
-    def left_out_through(self, first: int, last: int) -> int:
-        """Return up to which revision the events are to be read from the tables."""
+    def gap_end(self, first: int, last: int) -> int:
+        """Return the last revision whose events must be read from the tables."""
         self._drop_before(first)
         head = self._queue[0] if self._queue else None
-        return min(head.last, last) if isinstance(head, LeftOut) else last
+        return min(head.last, last) if isinstance(head, Gap) else last
 
     def kept(self, first: int) -> Batch | None:
-        """Return the events from `first` on that were kept before a compaction, if there are any."""
+        """Return the events from `first` on that were saved before a compaction, if any."""
         while self._kept and self._kept[0].last < first:
             self._kept.popleft()
         if not self._kept or self._kept[0].first > first:
@@ -169,7 +169,7 @@ class EventBuffer:
     def _drop_before(self, first: int) -> None:
         while self._queue:
             head = self._queue[0]
-            if isinstance(head, LeftOut):
+            if isinstance(head, Gap):
                 if head.last >= first:
                     return
             elif head.batch.last >= first:
@@ -180,7 +180,7 @@ class EventBuffer:
 
 
 def log_failure(consequence: str, error: Exception) -> None:
-    """Log an error in serving watches, which ends one of them at most."""
+    """Log an unexpected error in serving watches. It cancels one watch at most."""
     log.error("unexpected error in a watch", method=METHOD, consequence=consequence, exc_info=error)
 
 
@@ -195,7 +195,7 @@ def _compacted_by(entry: Entry) -> int:
 
 
 def from_revision(first: int, batches: list[Batch]) -> Batch:
-    """Return batches that follow each other as one that begins with `first`."""
+    """Join consecutive batches into one that starts at `first`."""
     changes = batches[0].changes if len(batches) == 1 else [it for batch in batches for it in batch.changes]
     if batches[0].first < first:
         changes = [change for change in changes if change.revision >= first]
@@ -203,13 +203,13 @@ def from_revision(first: int, batches: list[Batch]) -> Batch:
 
 
 def size_bytes(change: Change) -> int:
-    """Return about how much memory a change takes."""
+    """Estimate the memory that a change takes."""
     return len(change.event) + len(change.with_prev or b"") + config.WATCH_CHANGE_OVERHEAD_BYTES
 
 
 def read_batch(reader: Reader, first: int, last: int, wants_prev: bool, only: Wanted | None = None) -> Batch:
-    """Return the events from `first` on, in whole revisions, up to `last` or to the bound on bytes. Of
-    compacted revisions there are none. Changes that are not wanted may be left out."""
+    """Read the events from `first` on, in whole revisions, up to `last` or the size limit. Compacted
+    revisions are skipped. Changes that do not match `only` may be omitted."""
     changes: list[Change] = []
     batch_bytes = 0
     try:

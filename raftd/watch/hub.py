@@ -1,13 +1,13 @@
-"""The hub of all watches of one node: which event goes to whom, exactly once and in order.
+"""The hub of a node's watches: delivers each event to its watchers, exactly once and in order.
 
-Every watcher has a `next_revision`: all events of its range below it have been put into its stream's
-outbox, none from there on. A watcher that is *synced* sees events as they are applied; one that *lags* (it
-asked for the past, or its outbox was full) is served from the history in the store until it has reached the
-others. Because what is delivered depends on `next_revision` alone, nothing is lost, doubled or out of order,
-wherever the two ways meet (hazard 41).
+Every watcher has a `next_revision`: all events in its range below that have been put into its stream's
+outbox, and none from there on. A *synced* watcher gets events as they are applied. A *lagging* one (it
+started in the past, or its outbox was full) is served from the history until it has caught up. Because
+delivery depends only on `next_revision`, no event is lost, duplicated or reordered when a watcher switches
+between the two paths.
 
-Synchronous and without a clock: `raftd.watch.publisher` reads the store, `raftd.services.watch` writes the
-outboxes to the clients. What takes long is a generator, which yields wherever other work may go on.
+The hub is synchronous and has no clock: `raftd.watch.publisher` reads the store, and `raftd.services.watch`
+sends the outboxes to the clients. Long operations are generators, which yield to let other tasks run.
 """
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
@@ -25,9 +25,9 @@ from raftd.watch.range_index import Group, KeyRange, RangeIndex
 
 @dataclass(frozen=True, slots=True)
 class Batch:
-    """All changes with first ≤ revision ≤ last, in order. Those before `compacted_revision` are missing. So
-    are those of keys in `left_out`, because they are very many: who watches these is served from the history,
-    and nobody else waits."""
+    """All changes with first ≤ revision ≤ last, in order, except those before `compacted_revision` and those
+    of keys in `left_out`. The latter are too many: their watchers are served from the history, so that other
+    watchers need not wait."""
 
     first: int
     last: int
@@ -39,17 +39,17 @@ class Batch:
 @dataclass(frozen=True, slots=True)
 class Limits:
     outbox_bytes: int
-    """Above it a stream's watchers lag instead of being sent more."""
+    """Above this, a stream's watchers start lagging instead of being sent more."""
     fragment_bytes: int
-    """Events in one message, where a client asked for fragments."""
+    """The size of the events in one message, if the client asked for fragments."""
     slice_watchers: int
-    """Deliveries after which other work may go on."""
+    """Deliveries between two yields."""
     catch_up_watchers: int
-    """Watchers that are served from one reading of the history."""
+    """Watchers served from one history read."""
 
 
 CHANGES_PER_TURN: Final = 2048
-"""Changes that are handled before other tasks get their turn: some 3 ms."""
+"""Changes processed between two yields: about 3 ms."""
 
 
 class WatchersOutbox(Outbox):
@@ -60,13 +60,13 @@ class WatchersOutbox(Outbox):
     ) -> None:
         super().__init__(ring, send_at_once)
         self.asked_progress: int | None = None
-        """The revision that the client's last progress request must be answered with, at least."""
+        """The minimum revision for the answer to the client's last progress request."""
         self.watchers: dict[int, Watcher] = {}
 
 
 @dataclass(slots=True, eq=False)
 class Watcher:
-    """One watch. It is synced when it has a group in the index, and over when it is not `active`."""
+    """One watch. It is synced while it has a `group` in the index, and has ended when it is not `active`."""
 
     outbox: WatchersOutbox
     id: int
@@ -81,8 +81,8 @@ class Watcher:
     was_synced: bool = False
 
     def has_all_through(self, revision: int) -> bool:
-        """True if the watcher may be told that it has seen everything up to `revision`, to which the hub has
-        served all that are synced. Who waits for a later one is told nothing yet."""
+        """True if a progress notification for `revision`, which all synced watchers have reached, may be sent
+        to this watcher. One that starts at a later revision gets none yet."""
         return self.group is not None and self.next_revision <= revision + 1
 
     def wants(self, change: Change) -> bool:
@@ -92,9 +92,9 @@ class Watcher:
 
 
 class Hub:
-    """All watchers of a node. Synced ones are served up to `revision`, or are being served now; up to
-    `complete_revision` they have been. `answered_revision` and `compacted_revision` return what the node has
-    answered, which may be a little more than what can be read."""
+    """All watchers of a node. Delivery to synced watchers has started up to `revision`, and finished up to
+    `complete_revision`. `answered_revision` and `compacted_revision` return what the node has acknowledged to
+    clients, which may be slightly ahead of what can be read."""
 
     def __init__(
         self,
@@ -106,22 +106,21 @@ class Hub:
         self.revision = revision
         self.complete_revision = revision
         self.changed: Callable[[], None] = lambda: None
-        """Called when there is something to catch up for that was not there before."""
+        """Called when a watcher starts lagging."""
         self.watched: Callable[[bool], None] = lambda is_watched: None
-        """Called before the first stream waits for something, and after the last one that did."""
+        """Called when `is_watched` changes: before the first watcher or progress request, and after the
+        last."""
         self._limits = limits
         self._answered_revision = answered_revision
         self._compacted_revision = compacted_revision
         self._synced: RangeIndex[Watcher] = RangeIndex()
         self._synced_count = 0
         self._lagging: dict[Watcher, None] = {}
-        self._alone: dict[Watcher, None] = {}
-        """Lagging watchers that are served one by one, because something went wrong when they were served
-        together."""
-        self._asking: dict[WatchersOutbox, None] = {}
+        self._isolated: dict[Watcher, None] = {}
+        """Lagging watchers that are served individually, because serving them together failed."""
+        self._progress_requests: dict[WatchersOutbox, None] = {}
         self.is_watched = False
-        """True if there is a watcher, or a stream that has asked for progress. Otherwise `revision` may be
-        behind."""
+        """True if there is a watcher or a pending progress request. Otherwise `revision` may be stale."""
         self.prev_kv_count = 0
         """Number of watchers that want to see previous values."""
 
@@ -134,7 +133,7 @@ class Hub:
 
     def add(self, watcher: Watcher) -> None:
         """Add a watcher. Its `created` reply goes into the outbox before any of its events can."""
-        self._begin()
+        self._start_watching()
         self.prev_kv_count += watcher.options.prev_kv
         outbox = watcher.outbox
         outbox.watchers[watcher.id] = watcher
@@ -147,7 +146,7 @@ class Hub:
             self.changed()
 
     def cancel(self, watcher: Watcher, *, compact_revision: int = 0, reason: str = "") -> None:
-        """End a watch and tell its client."""
+        """Cancel a watch and notify its client."""
         self.remove(watcher)
         outbox = watcher.outbox
         outbox.show(self._answered_revision())
@@ -162,29 +161,29 @@ class Hub:
         )
 
     def remove(self, watcher: Watcher) -> None:
-        """Idempotent."""
+        """Remove a watcher without notifying its client. Idempotent."""
         self.prev_kv_count -= watcher.options.prev_kv and watcher.active
         watcher.active = False
         watcher.outbox.watchers.pop(watcher.id, None)
         self._unsync(watcher)
         self._lagging.pop(watcher, None)
-        self._alone.pop(watcher, None)
-        self._end_if_over()
+        self._isolated.pop(watcher, None)
+        self._stop_if_idle()
 
     def leave(self, outbox: WatchersOutbox) -> None:
         """End a stream and all its watches."""
-        self._asking.pop(outbox, None)
+        self._progress_requests.pop(outbox, None)
         for watcher in list(outbox.watchers.values()):
             self.remove(watcher)
-        self._end_if_over()
+        self._stop_if_idle()
 
-    def _begin(self) -> None:
+    def _start_watching(self) -> None:
         if not self.is_watched:
             self.watched(True)
             self.is_watched = True
 
-    def _end_if_over(self) -> None:
-        if self.is_watched and not (self._synced_count or self._lagging or self._asking):
+    def _stop_if_idle(self) -> None:
+        if self.is_watched and not (self._synced_count or self._lagging or self._progress_requests):
             self.is_watched = False
             self.watched(False)
 
@@ -203,37 +202,37 @@ class Hub:
     # Events as they are applied
 
     def skip_to(self, revision: int) -> None:
-        """Skip the events up to `revision`, which nobody has waited for."""
+        """Skip the events up to `revision`, while there are no watchers."""
         assert not self.is_watched
-        if self.complete_revision == self.revision:  # otherwise `publish` is not done yet
+        if self.complete_revision == self.revision:  # otherwise `publish` is still running
             self.revision = self.complete_revision = max(self.revision, revision)
 
     def publish(self, batch: Batch) -> Iterator[None]:
-        """Serve the synced watchers. The iterator must be run to its end before the next one is begun."""
+        """Deliver a batch to the synced watchers. Exhaust the iterator before publishing the next batch."""
         assert batch.first == self.revision + 1, (batch.first, self.revision)
         self.revision = batch.last
         if batch.compacted_revision > batch.first:
-            yield from self._let_lag(batch, b"", None)
+            yield from self._make_lagging(batch, b"", None)
         elif batch.left_out is not None:
-            yield from self._let_lag(batch, *batch.left_out)
+            yield from self._make_lagging(batch, *batch.left_out)
         else:
             groups: dict[Group[Watcher], list[Change]] = {}
             yield from _assign(batch.changes, self._synced, groups)
             for group, changes in groups.items():
                 yield from self._deliver(list(group.members), changes, batch.last)
         self.complete_revision = batch.last
-        self._answer_asking()
+        self._answer_progress_requests()
 
-    def publish_singly(self, batch: Batch) -> Iterator[None]:
-        """Let the watchers lag that `publish` has not served because something went wrong: each gets the
-        events in its turn."""
-        yield from self._let_lag(batch, b"", None)
+    def publish_failed(self, batch: Batch) -> Iterator[None]:
+        """After `publish` has failed, make the watchers that it did not serve lag, so that they get the
+        events from the history."""
+        yield from self._make_lagging(batch, b"", None)
         self.complete_revision = batch.last
-        self._answer_asking()
+        self._answer_progress_requests()
 
-    def _let_lag(self, batch: Batch, start: bytes, end: bytes | None) -> Iterator[None]:
-        """Make the watchers lag that may want a key with start ≤ key < end: the batch lacks its events, and
-        each watcher gets them, or is told that they are compacted, in its turn."""
+    def _make_lagging(self, batch: Batch, start: bytes, end: bytes | None) -> Iterator[None]:
+        """Make the watchers of keys with start ≤ key < end lag, because the batch lacks their events.
+        Catching up then delivers the events, or reports them as compacted."""
         for group in self._synced.groups():
             if (end is not None and end <= group.start) or (group.end is not None and group.end <= start):
                 continue
@@ -251,12 +250,12 @@ class Hub:
     # Events from the history
 
     def next_catch_up(self) -> "CatchUp | None":
-        """Choose lagging watchers whose outbox has room, and the events to read for them."""
+        """Choose lagging watchers whose outbox has capacity, and the revisions to read for them."""
         chosen: list[Watcher] = []
-        for watcher in self._alone or self._lagging:
+        for watcher in self._isolated or self._lagging:
             if watcher.outbox.size_bytes < self._limits.outbox_bytes:
                 chosen.append(watcher)
-                if self._alone or len(chosen) == self._limits.catch_up_watchers:
+                if self._isolated or len(chosen) == self._limits.catch_up_watchers:
                     break
         if not chosen:
             return None
@@ -264,9 +263,9 @@ class Hub:
         return CatchUp(first, self.revision, any(watcher.options.prev_kv for watcher in chosen), chosen)
 
     def caught_up(self, catch_up: "CatchUp", batch: Batch) -> Iterator[None]:
-        """Serve the chosen watchers the events that were read. Those that have reached the others are synced
-        again. Who asks for what is compacted is refused, even if it is still there; who once was synced is
-        served as long as it is."""
+        """Deliver a history batch to the chosen watchers, and sync those that have caught up. A new watcher
+        of a compacted revision is cancelled even if its events still exist; one that was synced before is
+        served as long as they do."""
         compacted_revision = max(batch.compacted_revision, self._compacted_revision())
         index: RangeIndex[Watcher] = RangeIndex()
         for watcher in catch_up.watchers:
@@ -278,7 +277,7 @@ class Hub:
             else:
                 index.add(watcher.key_range, watcher)
         if len(batch.changes) > self._limits.slice_watchers:
-            yield  # not always: new events come meanwhile, and the watchers would never reach the others
+            yield  # only for large batches, or new events would keep the watchers from ever catching up
         groups: dict[Group[Watcher], list[Change]] = {}
         yield from _assign(batch.changes, index, groups)
         stuck: set[Watcher] = set()
@@ -289,19 +288,19 @@ class Hub:
                 continue
             watcher.next_revision = max(watcher.next_revision, batch.last + 1)
             del self._lagging[watcher]
-            self._alone.pop(watcher, None)
+            self._isolated.pop(watcher, None)
             if watcher.next_revision > self.revision:
                 self._sync(watcher)
-            else:  # to the end of the queue
+            else:  # move it to the end of the queue
                 self._lagging[watcher] = None
-        self._answer_asking()
+        self._answer_progress_requests()
 
     def catch_up_failed(self, catch_up: "CatchUp", reason: str) -> Watcher | None:
-        """Note that the chosen watchers could not be served. A single one is cancelled and returned. Several
-        are served one by one from now on, because the reason may lie with one of them."""
+        """Handle a failure to serve the chosen watchers. A single watcher is cancelled and returned. Several
+        are served individually from now on, because only one of them may be the cause."""
         watchers = [watcher for watcher in catch_up.watchers if self._is_lagging(watcher)]
         if len(catch_up.watchers) > 1:
-            self._alone.update(dict.fromkeys(watchers))
+            self._isolated.update(dict.fromkeys(watchers))
             return None
         for watcher in watchers:
             self.cancel(watcher, reason=reason)
@@ -315,7 +314,8 @@ class Hub:
     def _deliver(
         self, watchers: Iterable[Watcher], changes: list[Change], last: int, stuck: set[Watcher] | None = None
     ) -> Iterator[None]:
-        """`stuck` takes the watchers that had no room, if they lag already."""
+        """Put the changes into the watchers' outboxes. A synced watcher with a full outbox starts lagging; a
+        lagging one is added to `stuck`."""
         shared: dict[tuple[EventOptions, int], list[bytes]] = {}
         for number, watcher in enumerate(watchers):
             if number % self._limits.slice_watchers == self._limits.slice_watchers - 1:
@@ -375,12 +375,12 @@ class Hub:
     # Progress
 
     def ask_progress(self, outbox: WatchersOutbox, revision: int = 0) -> None:
-        """Answer a stream's request at once, or when all its watchers have been shown all that there is now,
-        up to `revision` at least."""
-        self._begin()
+        """Answer a progress request once all the stream's watchers have caught up with the current revision,
+        and with `revision`."""
+        self._start_watching()
         outbox.asked_progress = max(self._answered_revision(), outbox.shown_revision, revision)
-        self._asking[outbox] = None
-        self._answer_asking()
+        self._progress_requests[outbox] = None
+        self._answer_progress_requests()
 
     def notify_progress(self, outbox: WatchersOutbox) -> None:
         """Notify each watcher that asked for periodic progress and has seen no event since the last time."""
@@ -391,27 +391,27 @@ class Hub:
                     outbox.put(control_response(ResponseHeader(revision=self.complete_revision), watcher.id))
                 watcher.is_quiet = True
 
-    def _answer_asking(self) -> None:
-        for outbox in list(self._asking):
+    def _answer_progress_requests(self) -> None:
+        for outbox in list(self._progress_requests):
             assert outbox.asked_progress is not None
             if self.complete_revision < max(outbox.asked_progress, outbox.shown_revision):
                 continue
             if self.complete_revision < self.revision:
-                return  # in the midst of `publish`
+                return  # `publish` is still running
             if not all(it.has_all_through(self.complete_revision) for it in outbox.watchers.values()):
                 continue
-            del self._asking[outbox]
+            del self._progress_requests[outbox]
             outbox.asked_progress = None
             outbox.shown_revision = self.complete_revision
             outbox.put(control_response(ResponseHeader(revision=self.complete_revision), INVALID_WATCH_ID))
-        self._end_if_over()
+        self._stop_if_idle()
 
 
 def _assign(
     changes: Sequence[Change], index: RangeIndex[Watcher], groups: dict[Group[Watcher], list[Change]]
 ) -> Iterator[None]:
-    """Note for each group of the index the changes that it holds."""
-    only = index.only()  # as when one client reads the whole history
+    """Add each change to the list of every group whose range contains its key."""
+    only = index.only()  # for example, one client reading the whole history
     for first in range(0, len(changes), CHANGES_PER_TURN):
         if first:
             yield
@@ -436,7 +436,7 @@ class CatchUp:
 
     @property
     def only(self) -> Wanted | None:
-        """The changes that they want, if they watch the same keys."""
+        """A filter for the changes, if all watchers watch the same range."""
         (keys, *others) = {watcher.key_range for watcher in self.watchers}
         return (
             None

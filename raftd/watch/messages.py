@@ -1,5 +1,5 @@
-"""WatchResponses as bytes. An event is serialized once, however many watchers see it; the parts that differ
-from watcher to watcher are put around it by hand."""
+"""Builds serialized WatchResponses. An event is serialized once for all its watchers, and the per-watcher
+fields are encoded around it by hand."""
 
 from typing import Final
 
@@ -10,7 +10,8 @@ _WATCH_ID_TAG: Final = b"\x10"
 _FRAGMENT: Final = b"\x38\x01"
 _EVENTS_TAG: Final = b"\x5a"
 _NOT_COPIED_BYTES: Final = 1 << 16
-"""So large events are not joined with what is before them: a deletion may bring hundreds of megabytes."""
+"""Events this large are not copied into one buffer with their header: a deletion may produce hundreds of
+megabytes."""
 
 
 def signed_varint(value: int) -> bytes:
@@ -24,8 +25,8 @@ def event_field(event: bytes) -> bytes:
 
 
 def events_response(revision: int, watch_id: int, events: bytes, *, more: bool = False) -> Serialized:
-    """Return a response with events that `event_field` made; `more` marks a fragment that is not the last.
-    Its header has the revision only, and `Headers` completes it."""
+    """Return a response with events encoded by `event_field`; `more` marks a fragment that is not the last.
+    Its header has only the revision, and `Headers` adds the rest."""
     watch = _WATCH_ID_TAG + signed_varint(watch_id) if watch_id else b""
     begin = header_only(revision) + watch + (_FRAGMENT if more else b"")
     return begin + events if len(events) < _NOT_COPIED_BYTES else Chunks((begin, events))

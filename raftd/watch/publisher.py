@@ -1,8 +1,7 @@
-"""Gives the hub its events.
+"""Feeds events to the hub.
 
-There are two tasks. One publishes the events of entries that have just been applied to the synced watchers;
-the other serves those that lag from the history in the store, at their own pace, and never holds up the
-first.
+One task publishes the events of newly applied entries to the synced watchers. Another serves the lagging
+watchers from the history, at their own pace, and never delays the first.
 """
 
 from collections import deque
@@ -22,7 +21,7 @@ from raftd.store import FATAL_STORE_ERRORS, Store, WriteTransaction
 from raftd.watch.event_buffer import EventBuffer, from_revision, log_failure, read_batch
 from raftd.watch.hub import Batch, Hub, Limits
 
-BY_ITSELF = "each watch gets these events by itself"
+SERVED_FROM_HISTORY = "each watch reads these events from the history"
 
 LIMITS = Limits(
     outbox_bytes=config.WATCH_OUTBOX_BYTES,
@@ -56,7 +55,7 @@ class Publisher:
             lambda: node.tables.compacted_revision,
         )
         self.hub.watched = self._watched
-        self.hub.changed = self.room_made
+        self.hub.changed = self.wake_catch_up
         self._node = node
         self._store = store
         self._applied = EventBuffer(self.hub)
@@ -67,11 +66,12 @@ class Publisher:
         """Set when there are events to publish."""
         self._lagging = trio.Event()
         self._recent: deque[Batch] = deque()
-        """Published events that the tables may not show yet, for watchers that lag no further behind. Bounded
-        like the entries that are applied and not committed."""
+        """Published events that may not be flushed yet, for watchers that lag only slightly. Bounded by the
+        limits on unflushed entries."""
 
-    def room_made(self) -> None:
-        """Called when a watcher lags, or the outbox of a lagging one has room again."""
+    def wake_catch_up(self) -> None:
+        """Wake the catch-up task: a watcher has started lagging, or a lagging watcher's outbox has capacity
+        again."""
         self._lagging.set()
 
     def _watched(self, is_watched: bool) -> None:
@@ -84,7 +84,7 @@ class Publisher:
             self._arrived.set()
 
     async def run(self) -> None:
-        """Run until cancelled. Raises the errors of the store, which end the node."""
+        """Run until cancelled. Store errors propagate and stop the node."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._publish)
             nursery.start_soon(self._catch_up)
@@ -103,28 +103,28 @@ class Publisher:
             except FATAL_STORE_ERRORS:
                 raise
             except Exception as error:
-                log_failure(BY_ITSELF, error)
+                log_failure(SERVED_FROM_HISTORY, error)
                 batch = Batch(first, last, (), left_out=(b"", None))
             if hub.revision >= first:
-                continue  # all watchers have left meanwhile, and those that came begin later
+                continue  # all watchers have left meanwhile, and the new ones start later
             try:
-                self._remember(batch)
+                self._cache_recent(batch)
                 await _in_slices(hub.publish(batch))
             except Exception as error:
-                log_failure(BY_ITSELF, error)
-                await _in_slices(hub.publish_singly(batch))
+                log_failure(SERVED_FROM_HISTORY, error)
+                await _in_slices(hub.publish_failed(batch))
 
     async def _next_events(self, first: int, last: int, limiter: trio.CapacityLimiter) -> Batch:
         """Return the events from revision `first` on, from memory or from the tables."""
         batch = self._applied.take(first, last)
         if batch is None:
-            last = self._applied.left_out_through(first, last)
+            last = self._applied.gap_end(first, last)
             batch = await self._read(first, last, self.hub.prev_kv_count > 0, limiter)
             if batch.compacted_revision > first:
                 batch = self._applied.kept(first) or batch
         return batch
 
-    def _remember(self, batch: Batch) -> None:
+    def _cache_recent(self, batch: Batch) -> None:
         _, lagging = self.hub.counts
         if not lagging:
             self._recent.clear()
@@ -178,17 +178,17 @@ class Publisher:
         limiter: trio.CapacityLimiter,
         only: Wanted | None = None,
     ) -> Batch:
-        """Return events from the tables, from `first` on, up to `last` or as far as they are committed. Those
-        that are not wanted may be left out."""
+        """Read events from the tables, from `first` up to `last` or the flushed revision. Changes that do not
+        match `only` may be omitted."""
         tables = self._node.tables
-        while (committed := tables.flushed_revision) < first:
+        while (flushed := tables.flushed_revision) < first:
             changed = tables.revision_flushed
             self._node.await_flush(first)
             await changed.wait()
 
         def read() -> Batch:
             with self._store.read() as reader:
-                return read_batch(reader, first, min(last, committed), wants_prev, only)
+                return read_batch(reader, first, min(last, flushed), wants_prev, only)
 
         return await trio.to_thread.run_sync(read, limiter=limiter)
 

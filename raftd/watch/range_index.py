@@ -1,8 +1,8 @@
-"""An index of watched ranges: finds those that hold a key, among ten thousand, without looking at each.
+"""An index of watched ranges, which finds those that contain a key without scanning them all.
 
-A range is (start, end) with start ≤ key < end; `end` None is no end. Members of one range share a `Group`.
-Groups of a single key are found in a dictionary, all others in an interval tree that lies flat in a sorted
-list and is built anew now and then; ranges that were added since are looked through one by one.
+A range is (start, end) with start ≤ key < end; an `end` of None is unbounded. Members with the same range
+share a `Group`. Single-key groups are in a dictionary. The others are in an interval tree, stored as a sorted
+list and rebuilt periodically; ranges added since the last rebuild are scanned linearly.
 """
 
 from collections.abc import Iterator
@@ -15,17 +15,17 @@ T = TypeVar("T")
 KeyRange = tuple[bytes, bytes | None]
 
 REBUILD_AFTER: Final = 64
-"""Ranges that are looked through one by one before the tree is built anew, or an eighth of its size."""
+"""The tree is rebuilt when the added or emptied ranges exceed both this number and an eighth of its size."""
 
 
 def key_range(key: bytes, range_end: bytes) -> KeyRange:
-    """Return the range for etcd's (key, range_end): no `range_end` means the one key, b"\0" no end; an empty
-    key is the least one."""
+    """Convert etcd's (key, range_end) to a range. An empty `range_end` means a single key, and a zero byte
+    means unbounded; an empty key means the lowest key."""
     return range_of(key or b"\x00", range_end)
 
 
 class Group(Generic[T]):
-    """The members of one range, in the order in which they came."""
+    """The members of one range, in insertion order."""
 
     __slots__ = ("end", "members", "start")
 
@@ -39,9 +39,8 @@ class Group(Generic[T]):
 
 
 class RangeIndex(Generic[T]):
-    """Invariant: every group with members is in `_groups`, and there either a single key's (`_keys`), or in
-    `_tree`, or in `_recent`. Emptied groups stay in the tree until it is built anew.
-    """
+    """Invariant: every non-empty group is in `_groups`, and in exactly one of `_keys`, `_tree` and `_recent`.
+    Emptied groups stay in the tree until it is rebuilt."""
 
     def __init__(self) -> None:
         self._groups: dict[KeyRange, Group[T]] = {}
@@ -77,11 +76,11 @@ class RangeIndex(Generic[T]):
         return list(self._groups.values())
 
     def only(self) -> Group[T] | None:
-        """Return the group if there is but one."""
+        """Return the group if there is exactly one."""
         return next(iter(self._groups.values())) if len(self._groups) == 1 else None
 
     def matching(self, key: bytes) -> Iterator[Group[T]]:
-        """Return every group whose range holds `key`."""
+        """Yield every group whose range contains `key`."""
         single = self._keys.get(key)
         if single is not None:
             yield single

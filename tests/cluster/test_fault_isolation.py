@@ -210,7 +210,7 @@ SERVES_ALL = {
     "raftd.watch.publisher.Publisher._entry_applied",
     "raftd.watch.hub.Hub.next_catch_up",
     "raftd.watch.hub.Hub.catch_up_failed",
-    "raftd.watch.hub.Hub.publish_singly",
+    "raftd.watch.hub.Hub.publish_failed",
     "raftd.services.keepalive_forwarding.KeepAliveForwarder._next_batch",
     "raftd.services.auth.authentication.Authenticator._applied",
     "proxyd.watch.upstream.Upstream.ask_progress",

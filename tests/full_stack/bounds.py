@@ -36,7 +36,7 @@ ALWAYS = {
     "PREALLOCATE_BYTES": 1 << 17,
     "JOURNAL_BYTES": 1 << 16,
     "DEFRAGMENT_GAIN_BYTES": 0,
-    "OTHERS_WELL_S": 0.2,
+    "PEERS_STABLE_S": 0.2,
 }
 """Small files are quicker, a short journal lets the log's database show its trimming soon, and every
 defragmentation rewrites the tables."""

@@ -13,7 +13,7 @@ from tests.full_stack.system.world import World
 
 PADDING = "%"
 """Large values are filled up with it."""
-TOLD_EVENTS = ("starting anew from the snapshot", "the members have changed", "leases expired")
+TOLD_EVENTS = ("restarting from the snapshot", "the members have changed", "leases expired")
 """Of the servers' logs."""
 
 

@@ -103,7 +103,7 @@ async def test_a_member_in_the_minority_gets_the_others_data(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, change: Callable[[Path], None], leads: bool
 ) -> None:
     """Also the leader, and without an end of the service."""
-    monkeypatch.setattr(config, "MEND_CHECK_S", 0.02)
+    monkeypatch.setattr(config, "REPAIR_CHECK_S", 0.02)
     monkeypatch.setattr(config, "COMPARISON_PAUSES", 0.0)
     async with serving(tmp_path, 3) as members:
         member = (await members.followers())[0]
@@ -137,7 +137,7 @@ async def test_a_member_with_wrong_data_answers_no_reads(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The cluster goes on, and all members and the monitoring show the alarm. It outlasts a restart."""
-    monkeypatch.setattr(config, "MEND_CHECK_S", 3600.0)
+    monkeypatch.setattr(config, "REPAIR_CHECK_S", 3600.0)
     async with serving(tmp_path, 3) as members:
         member = (await members.followers())[0]
         await member.put(b"key", b"right")
@@ -172,7 +172,7 @@ async def test_a_member_with_wrong_data_answers_no_reads(
 async def test_a_member_with_wrong_data_answers_not_even_the_first_read_after_a_restart(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(config, "MEND_CHECK_S", 3600.0)
+    monkeypatch.setattr(config, "REPAIR_CHECK_S", 3600.0)
     async with serving(tmp_path, 3) as members:
         member = (await members.followers())[0]
         await member.put(b"key", b"right")
@@ -234,10 +234,10 @@ async def test_an_older_release_raises_no_alarm(tmp_path: Path, monkeypatch: pyt
 async def test_the_leader_compares_by_itself(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, options: dict[str, float]
 ) -> None:
-    monkeypatch.setattr(config, "MEND_CHECK_S", 0.02)
+    monkeypatch.setattr(config, "REPAIR_CHECK_S", 0.02)
     if not options:
-        monkeypatch.setattr(config, "COMPARED_AGAIN_S", 0.1)
-        monkeypatch.setattr(config, "RETURNED_COMPARED_S", 0.2)
+        monkeypatch.setattr(config, "RECOMPARE_INTERVAL_S", 0.1)
+        monkeypatch.setattr(config, "RECONNECT_COMPARE_INTERVAL_S", 0.2)
     async with serving(tmp_path, 3, **options) as members:
         member = (await members.followers())[0]
         await member.put(b"key", b"right")

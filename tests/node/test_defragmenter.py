@@ -18,7 +18,7 @@ DEFRAGMENT = rpc_pb2.DESCRIPTOR.services_by_name["Maintenance"].methods_by_name[
 @pytest.fixture(autouse=True)
 def small_gain(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(config, "DEFRAGMENT_GAIN_BYTES", 1 << 20)
-    monkeypatch.setattr(config, "OTHERS_WELL_S", 0.5)
+    monkeypatch.setattr(config, "PEERS_STABLE_S", 0.5)
 
 
 def size(member: Member) -> int:
@@ -63,7 +63,7 @@ async def test_a_node_stays_while_another_one_is_away(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The log may be trimmed meanwhile."""
-    monkeypatch.setattr(config, "OTHERS_WELL_TIMEOUT_S", 0.1)
+    monkeypatch.setattr(config, "PEERS_STABLE_TIMEOUT_S", 0.1)
     monkeypatch.setattr(config, "DEFRAGMENT_GAIN_BYTES", -(1 << 40))
     async with serving(tmp_path, 3) as members:
         leader = await members.leader()
@@ -82,5 +82,5 @@ async def test_it_is_refused_while_a_snapshot_is_fetched(
     async with serving(tmp_path, 1) as members:
         (alone,) = members.all
         async with alone.server._fetcher.writing:
-            with pytest.raises(Status, match="replaces its data already"):
+            with pytest.raises(Status, match="is already replacing its data"):
                 await alone.call(DEFRAGMENT, rpc_pb2.DefragmentRequest())

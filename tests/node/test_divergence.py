@@ -24,7 +24,7 @@ AUTHENTICATE = auth_pb2.DESCRIPTOR.services_by_name["Auth"].methods_by_name["Aut
 
 @pytest.fixture(autouse=True)
 def quick_repairs(monkeypatch):
-    monkeypatch.setattr(config, "MEND_CHECK_S", 0.02)
+    monkeypatch.setattr(config, "REPAIR_CHECK_S", 0.02)
     monkeypatch.setattr(config, "COMPARISON_PAUSES", 0.0)
 
 
@@ -68,7 +68,7 @@ async def test_members_that_lack_a_write_get_it_from_one_that_has_it(tmp_path, b
 
 async def test_a_diverged_majority_does_not_outvote_the_member_that_is_right(tmp_path, monkeypatch):
     """Neither after a restart, nor when one of them leads."""
-    monkeypatch.setattr(config, "MEND_CHECK_S", 3600.0)
+    monkeypatch.setattr(config, "REPAIR_CHECK_S", 3600.0)
     async with serving(tmp_path, 3) as members:
         right, wrong = await members.leader(), await members.followers()
         for member in wrong:

@@ -70,7 +70,7 @@ def test_certificates_stand_in_sections(tmp_path: Path) -> None:
 def test_variables_of_both_names() -> None:
     told = configured(ETCD_NAME="etcd", RAFTD_NAME="raftd", ETCD_LOG_LEVEL="warn", ETCD_PRE_VOTE="true")
     assert (told.name, told.log_level) == ("raftd", "warning")
-    assert without_effect(told) == {"ETCD_PRE_VOTE": "it is always so"}
+    assert without_effect(told) == {"ETCD_PRE_VOTE": "it is always enabled"}
 
 
 def test_flags_as_in_go() -> None:

@@ -133,7 +133,7 @@ async def test_a_damaged_file_is_fetched_again(tmp_path: Path, copy: Path) -> No
         fetcher = SnapshotFetcher(store, leader)
         await fetcher._fetch(1)
         with pytest.raises(Exception, match="the snapshot's checksum does not match"):
-            await fetcher._make_ready()
+            await fetcher._stage()
         assert not store.trimming._pins
         leader._crc = crc
         await fetch(store, leader)
@@ -150,7 +150,7 @@ async def test_a_node_that_has_got_further_keeps_its_data(tmp_path: Path, copy: 
         fetcher = SnapshotFetcher(store, Leader(copy, []))
         await fetcher._fetch(1)
         with pytest.raises(Exception, match="already ahead of the snapshot"):
-            await fetcher._make_ready()
+            await fetcher._stage()
     assert not (tmp_path / "data" / SNAPSHOT_FILE).exists()
 
 
@@ -169,7 +169,7 @@ async def test_a_check_that_is_cancelled_has_ended(
         fetcher = SnapshotFetcher(store, Leader(copy, []))
         await fetcher._fetch(1)
         with trio.CancelScope() as scope:
-            await fetcher._make_ready()
+            await fetcher._stage()
         assert scope.cancelled_caught
         assert limiter.borrowed_tokens == 0
     assert not (tmp_path / "data" / SNAPSHOT_FILE).exists()

@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from raftd.core.messages import AppendEntries, Heartbeat
-from raftd.lifecycle.repair import damage_in
+from raftd.lifecycle.repair import table_damage_in
 from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.peer_pb2 import MemberChange
@@ -270,7 +270,7 @@ def test_only_damaged_tables_are_replaced() -> None:
         CorruptRecord("keys", "00", "its checksum does not match"),
         CorruptRecord("log", 7, "it is missing"),
     )
-    assert damage_in(ExceptionGroup("", [table, ExceptionGroup("", [table])])) is table
+    assert table_damage_in(ExceptionGroup("", [table, ExceptionGroup("", [table])])) is table
     for other in (log, Fenced("the disk"), ValueError()):
-        assert damage_in(other) is None
-        assert damage_in(ExceptionGroup("", [table, other])) is None
+        assert table_damage_in(other) is None
+        assert table_damage_in(ExceptionGroup("", [table, other])) is None

@@ -83,7 +83,9 @@ async def test_an_empty_directory_forms_no_existing_cluster(tmp_path: Path, port
 async def test_nobody_goes_on_alone_without_data(tmp_path: Path, ports: PortGuard) -> None:
     """The disk may be missing, or the name of the directory be wrong."""
     (alone,) = configurations(tmp_path, ports, 1)
-    with pytest.raises(StoreRefused, match="belongs to no cluster that --force-new-cluster could go on with"):
+    with pytest.raises(
+        StoreRefused, match="belongs to no cluster that --force-new-cluster could continue with"
+    ):
         await startup.run(replace(alone, force_new_cluster=True), Process())
 
 
@@ -309,7 +311,7 @@ async def test_a_sync_that_hangs_ends_the_signs_of_life(tmp_path: Path) -> None:
             await until(is_hanging.is_set)
             assert member.process.why_not_alive() == ""
             patch.setattr(config, "SYNC_OVERDUE_S", 0.0)
-            assert "the disk hangs: a sync has been under way" in member.process.why_not_alive()
+            assert "the disk hangs: a sync has been running" in member.process.why_not_alive()
             go_on.set()
             await until(lambda: store.commit_began_s is None)
             assert member.process.why_not_alive() == ""

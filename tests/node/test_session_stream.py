@@ -230,7 +230,7 @@ async def test_reads_of_one_message_are_answered_each_for_itself(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Whatever they are, and whether they are read together or not."""
-    monkeypatch.setattr(config, "GETS_TOGETHER", 3)
+    monkeypatch.setattr(config, "GETS_PER_BATCH", 3)
     async with running_nodes(tmp_path, 1, threads=True) as nodes, stream_to(await nodes.leader()) as client:
         session = await client.register()
         puts = [put(number, b"k%d" % number, b"%d" % number) for number in range(1, 9)]
@@ -280,7 +280,7 @@ async def test_nothing_is_read_for_a_client_that_takes_no_replies(
     value, many = bytes(1000), 2 * STREAM_MESSAGES
     monkeypatch.setattr(config, "MAX_READ_BATCH_BYTES", len(value) // 2)
     monkeypatch.setattr(replies, "REPLY_BYTES_MAX", len(value) // 2)
-    monkeypatch.setattr(config, "GETS_TOGETHER", 1)
+    monkeypatch.setattr(config, "GETS_PER_BATCH", 1)
     async with running_nodes(tmp_path, 1, threads=True) as nodes:
         leader = await nodes.leader()
         async with stream_to(leader) as client:
@@ -307,7 +307,7 @@ async def test_reads_are_not_forgotten_when_others_make_room(
     value, many = bytes(1000), 2 * STREAM_MESSAGES
     monkeypatch.setattr(config, "MAX_READ_BATCH_BYTES", len(value) // 2)
     monkeypatch.setattr(replies, "REPLY_BYTES_MAX", len(value) // 2)
-    monkeypatch.setattr(config, "GETS_TOGETHER", 1)
+    monkeypatch.setattr(config, "GETS_PER_BATCH", 1)
     # Each read changes threads by itself: on a busy machine that takes longer than a client waits.
     monkeypatch.setattr(Writes, "deadline", lambda self, deadline: math.inf)
     async with running_nodes(tmp_path, 1, threads=True) as nodes:

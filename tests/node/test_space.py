@@ -219,7 +219,7 @@ async def test_a_leader_of_an_older_release_is_asked_once(tmp_path: Path) -> Non
 async def test_a_member_that_is_gone_holds_up_nobody(
     tmp_path: Path, disks: dict[str, Space], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(config, "ALARM_KEPT_S", 0.5)
+    monkeypatch.setattr(config, "ALARM_TTL_S", 0.5)
     async with serving(tmp_path, 3) as members:
         leader, full = await members.leader(), (await members.followers())[0]
         disks[full.configuration.name] = FULL
@@ -386,7 +386,7 @@ def test_a_larger_disk_takes_more_data() -> None:
 def test_with_little_room_it_is_looked_at_more_often() -> None:
     """At the speed for which the usual interval is made, never more than half of the room can go."""
     alarm = SpaceAlarm(config.QUOTA_BYTES)
-    speed = config.SPARE_ROOM_BYTES / config.SPACE_CHECK_S
+    speed = config.RESERVED_BYTES / config.SPACE_CHECK_S
     for free in (40, 200, 512, 1024, 5000):
         after_s = alarm.check_after_s(mib(10, free))
         assert after_s * speed <= free * MIB / 2

@@ -61,7 +61,7 @@ async def until_equal(cluster: LocalCluster, name: str) -> None:
 
 
 def took_up_snapshots(cluster: LocalCluster, name: str) -> int:
-    return cluster.log(name).count("starting anew from the snapshot")
+    return cluster.log(name).count("restarting from the snapshot")
 
 
 @pytest.fixture(autouse=True)

@@ -14,7 +14,7 @@ from raftd.services.response_header import Headers
 from raftd.services.unary import Unary
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.transport.call import Call
-from raftd.snapshots.compact_copy import check_room
+from raftd.snapshots.compact_copy import check_disk_space
 from raftd.snapshots.sender import send_part
 from raftd.store import Store
 
@@ -46,7 +46,7 @@ class Snapshots:
     def _make(self) -> tuple[BinaryIO, int]:
         """Write the snapshot to an unnamed temporary file, and return the file and its size. Raises Status if
         the disk is too full, or trio.Cancelled if the client has disconnected."""
-        check_room(self._store)
+        check_disk_space(self._store)
         with ExitStack() as stack:
             file = cast(BinaryIO, stack.enter_context(tempfile.TemporaryFile(dir=self._store.directory)))
             with self._store.read() as reader:

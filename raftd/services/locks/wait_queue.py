@@ -148,7 +148,7 @@ class Events:
         """Return the next response of any kind. A response with `canceled`, for example after a compaction,
         is the last. Raises Status if the watch has failed."""
         while not len(self.outbox):
-            self._publisher.room_made()
+            self._publisher.wake_catch_up()
             self._filled = trio.Event()
             await self._filled.wait()
         reply = rpc_pb2.WatchResponse.FromString(bytes(self.outbox.take()))
