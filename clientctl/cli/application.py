@@ -1,4 +1,4 @@
-"""The command line as an application of click: all verbs, their help and their errors."""
+"""The click application: registers all commands, and turns their errors into messages and exit statuses."""
 
 import os
 from collections.abc import Sequence
@@ -22,7 +22,7 @@ from clientctl.cli.output.streams import (
     say_error,
     write_line,
 )
-from clientctl.cli.parsing import VerbGroup
+from clientctl.cli.parsing import CommandGroup
 from clientctl.cli.settings import ETCDCTL
 
 
@@ -34,10 +34,11 @@ def _show_version(context: click.Context, parameter: click.Parameter, wanted: bo
         context.exit()
 
 
-class _Verbs(VerbGroup):
-    """Has put, get and del, which scripts call in loops; loads the other verbs only if they are wanted."""
+class _LazyGroup(CommandGroup):
+    """The root group. put, get and del, which scripts call in loops, are always loaded; other commands load
+    lazily."""
 
-    _has_all = False
+    _is_loaded = False
 
     def get_command(self, context: click.Context, name: str) -> click.Command | None:
         if name not in self.commands:
@@ -49,9 +50,9 @@ class _Verbs(VerbGroup):
         return super().list_commands(context)
 
     def _load_all(self) -> None:
-        if self._has_all:
+        if self._is_loaded:
             return
-        self._has_all = True
+        self._is_loaded = True
         from clientctl.cli import completion, help
         from clientctl.cli.admin import (
             alarm,
@@ -66,7 +67,7 @@ class _Verbs(VerbGroup):
         from clientctl.cli.auth import certs, enable, role, user
         from clientctl.cli.keys import history, lease, lock, mirror, txn, watch
 
-        for verbs in (
+        for module in (
             txn,
             watch,
             history,
@@ -88,11 +89,11 @@ class _Verbs(VerbGroup):
             completion,
             help,
         ):
-            verbs.add_verbs(self)
+            module.add_commands(self)
 
 
 @click.group(
-    cls=_Verbs,
+    cls=_LazyGroup,
     context_settings={"auto_envvar_prefix": "CLIENTCTL", "help_option_names": ["-h", "--help"]},
     no_args_is_help=False,
 )
@@ -108,22 +109,24 @@ class _Verbs(VerbGroup):
 def root() -> None:
     """Read, write and watch keys, hold locks and elections, and inspect the servers.
 
-    The flags below may also stand after the verb, come from the environment (CLIENTCTL_ENDPOINTS, …, or
-    ETCDCTL_ENDPOINTS, …) or from the TOML file of --config-file. Flags take precedence over variables, and
-    variables over the file.
+    The flags below may also follow the command, or come from the environment (CLIENTCTL_ENDPOINTS, …, or
+    ETCDCTL_ENDPOINTS, …) or from the TOML file named by --config-file. Flags take precedence over variables,
+    and variables over the file.
 
-    Under the name etcdctl (a symbolic link, or `clientctl etcdctl …`) it has etcdctl's exit statuses.
+    Invoked as etcdctl (through a symbolic link, or as `clientctl etcdctl …`), it uses etcdctl's exit
+    statuses.
 
-    Exit status: 0 done, 1 key absent, condition false or check failed, 2 wrong usage, 3 not done, 4 outcome
+    Exit status: 0 done, 1 key absent, condition false or check failed, 2 usage error, 3 not done, 4 outcome
     unknown, 5 done, but the output could not be written, 130 interrupted.
     """
 
 
-kv.add_verbs(root)
+kv.add_commands(root)
 
 
 def run(arguments: Sequence[str], session: int = 0, *, as_etcdctl: bool = False) -> int:
-    """Run one command, and return its exit status. `session` is that of the same write, if it is unanswered.
+    """Run one command, and return its exit status. `session` is the session of an unanswered fast-start
+    attempt at the same write, if any.
 
     Raises `Interrupted`, `NotShown` and KeyboardInterrupt.
     """
@@ -135,7 +138,7 @@ def run(arguments: Sequence[str], session: int = 0, *, as_etcdctl: bool = False)
         status = root.main(list(arguments), prog_name=name, standalone_mode=False, obj=session)
     except click.ClickException as error:
         if as_etcdctl:
-            return _refused_as_etcdctl(error)
+            return _report_as_etcdctl(error)
         say(_usage_line(error))
         return USAGE
     except click.Abort:
@@ -143,16 +146,16 @@ def run(arguments: Sequence[str], session: int = 0, *, as_etcdctl: bool = False)
     except (Interrupted, NotShown):
         raise
     except Exception as error:
-        status = _failed(error)
+        status = _report_failure(error)
         if as_etcdctl:
             return _etcdctl_status(error)
-        _say_what_is_needed(error)
+        _print_auth_hint(error)
         return status
     return status if isinstance(status, int) else 0
 
 
 def _usage_line(error: click.ClickException) -> str:
-    """Return the message for wrong usage, in one line: `clientctl: put: missing argument KEY; see …`."""
+    """Format a usage error on one line: `clientctl: put: missing argument KEY; see …`."""
     context = error.ctx if isinstance(error, click.UsageError) else None
     path = context.command_path if context is not None else "clientctl"
     program, _, name = path.partition(" ")
@@ -165,8 +168,9 @@ def _usage_line(error: click.ClickException) -> str:
     return f"{where}: {text.removeprefix(f'{name} ')}; see {path} --help"
 
 
-def _refused_as_etcdctl(error: click.ClickException) -> int:
-    """Say what is wrong, and return the exit status. A group of verbs alone shows its help, as in etcdctl."""
+def _report_as_etcdctl(error: click.ClickException) -> int:
+    """Report a usage error as etcdctl does, and return the exit status. A bare command group prints its
+    help."""
     from clientctl.cli.output.etcdctl_messages import usage_error
 
     if (
@@ -187,8 +191,9 @@ def _etcdctl_status(error: Exception) -> int:
     return ETCDCTL_BAD_CONNECTION if isinstance(error, SignInFailed) else ETCDCTL_ERROR
 
 
-def _say_what_is_needed(error: Exception) -> None:
-    """Explain the refusals whose texts servers keep as etcd has them, because its clients match on them."""
+def _print_auth_hint(error: Exception) -> None:
+    """Add a hint to authentication errors. Servers cannot improve these texts, because etcd's clients match
+    on them."""
     from raftd.shared import errors
 
     if str(error) == errors.USER_EMPTY.text:
@@ -200,8 +205,8 @@ def _say_what_is_needed(error: Exception) -> None:
         )
 
 
-def _failed(error: Exception) -> int:
-    # Imported late, because it loads protobuf, which usage errors do not need.
+def _report_failure(error: Exception) -> int:
+    # Imported lazily: it loads protobuf, which usage errors do not need.
     from clientctl.errors import NotDone, OutcomeUnknown
 
     if isinstance(error, OutcomeUnknown):

@@ -1,6 +1,6 @@
-"""The parts that all verbs share: global flags, the client, standard input, commands of the user's.
+"""Helpers shared by all commands: global flags, the client, standard input, and running subprocesses.
 
-Trio, gRPC and protobuf are imported only when a verb runs, so that `--help` and usage errors are instant.
+Trio, gRPC and protobuf are imported only when a command runs, so that `--help` and usage errors are instant.
 """
 
 import functools
@@ -14,59 +14,60 @@ import click
 
 from clientctl.cli.global_flags import global_options, settings_of
 from clientctl.cli.output.streams import COMMAND_NOT_RUN, DONE, Interrupted
-from clientctl.cli.parsing import Verb, VerbGroup
+from clientctl.cli.parsing import Command, CommandGroup
 from clientctl.cli.settings import Settings
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message
 
-    from clientctl.cli.connecting import VerbClient
+    from clientctl.cli.connecting import CommandClient
     from clientctl.client import Client
     from raftd.shared.session_stream.kinds import Kind
 
 _Value = TypeVar("_Value")
 _Reply = TypeVar("_Reply", bound="Message")
-_Verb = Callable[..., int]
+_Handler = Callable[..., int]
 
 
-def verb(group: click.Group, name: str, **arguments: Any) -> Callable[[_Verb], click.Command]:
-    """Return a decorator that adds a function `(settings, **parameters) -> exit status` to `group` as a verb.
+def subcommand(group: click.Group, name: str, **arguments: Any) -> Callable[[_Handler], click.Command]:
+    """Return a decorator that registers a function `(settings, **parameters) -> exit status` as a command of
+    `group`.
 
-    The verb takes the global flags too.
+    The command also accepts the global flags.
     """
 
-    def decorate(function: _Verb) -> click.Command:
+    def decorate(function: _Handler) -> click.Command:
         @functools.wraps(function)
         def run(**parameters: Any) -> int:
             return function(settings_of(click.get_current_context()), **parameters)
 
-        epilog = "The flags of `clientctl --help` may stand here as well."
-        kind = {"cls": Verb, **arguments}
+        epilog = "The flags of `clientctl --help` are accepted here as well."
+        kind = {"cls": Command, **arguments}
         return group.command(name, epilog=epilog, **kind)(global_options()(run))
 
     return decorate
 
 
 def subgroup(name: str, about: str) -> click.Group:
-    """Return a group of verbs, such as `lease`. It takes the global flags too, so that they may stand
+    """Return a command group, such as `lease`. It accepts the global flags, so that they may appear
     anywhere."""
-    epilog = "The flags of `clientctl --help` may stand here as well."
-    return global_options()(VerbGroup(name, help=about, epilog=epilog, no_args_is_help=False))
+    epilog = "The flags of `clientctl --help` are accepted here as well."
+    return global_options()(CommandGroup(name, help=about, epilog=epilog, no_args_is_help=False))
 
 
 def with_client(
-    settings: Settings, operate: "Callable[[VerbClient], Awaitable[_Value]]", *, writes: bool = False
+    settings: Settings, operate: "Callable[[CommandClient], Awaitable[_Value]]", *, writes: bool = False
 ) -> _Value:
-    """Run `operate` with a client, in a Trio program of its own, and return its result.
+    """Run `operate` with a client in a new Trio event loop, and return its result.
 
-    If the application was given the session of an unanswered write, the client continues it. Raises
-    `Interrupted`, and click's UsageError if the settings do not fit together.
+    If the application was given the session of an unanswered write, the client resumes it. Raises
+    `Interrupted`, or click's UsageError if the settings conflict.
     """
     import trio
 
-    from clientctl.cli.connecting import VerbClient
+    from clientctl.cli.connecting import CommandClient
 
-    client = VerbClient(settings)
+    client = CommandClient(settings)
     if session := click.get_current_context().find_root().obj:
         client.continue_session(session)
 
@@ -76,8 +77,8 @@ def with_client(
             return await operate(client)
 
     try:
-        # Anywhere else KeyboardInterrupt could come between a connection's opening and the block that closes
-        # it again.
+        # Otherwise KeyboardInterrupt could arrive between opening a connection and entering the block that
+        # closes it.
         return trio.run(run, restrict_keyboard_interrupt_to_checkpoints=True)
     except BaseException as error:
         if not _is_interrupt(error):
@@ -94,10 +95,11 @@ def execute_write(
     reply: _Reply,
     operate: "Callable[[Client], Awaitable[_Reply]]",
 ) -> _Reply:
-    """Do one write, and return `reply` with the server's answer in it, or what `operate` returns.
+    """Execute one write and return its reply, trying the fast start first. `reply` is an empty message of the
+    expected type.
 
-    `operate` does the same write with a client. It is called if the fast start does not do.
-    Raises what `with_client` raises.
+    `operate` is the fallback: it performs the same write with a full client. Raises the same errors as
+    `with_client`.
     """
     from clientctl.cli.fast_start.write import Unanswered, execute
 
@@ -115,22 +117,22 @@ def execute_write(
 
 
 async def until_signal(operate: "Callable[[], Awaitable[_Value]]") -> "_Value | None":
-    """Run `operate`, and return its value. At SIGINT or SIGTERM cancel it, and return None."""
+    """Run `operate` and return its result. On SIGINT or SIGTERM, cancel it and return None."""
     import signal
 
     import trio
 
     with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
-        return await until_end_of(lambda: anext(signals), operate)
+        return await race(lambda: anext(signals), operate)
 
 
-async def until_end_of(
+async def race(
     other: "Callable[[], Awaitable[object]]", operate: "Callable[[], Awaitable[_Value]]"
 ) -> "_Value | None":
-    """Run `operate`, and return its value. When `other`, which runs beside it, ends first, cancel it, and
-    return None.
+    """Run `operate` and `other` concurrently, and return the result of `operate`. If `other` finishes first,
+    cancel `operate` and return None.
 
-    An exception of either is raised as it is, and not in a group.
+    An exception from either is raised directly, not in an exception group.
     """
     import trio
 
@@ -156,27 +158,28 @@ async def until_end_of(
     return value
 
 
-async def while_read(operate: "Callable[[], Awaitable[int]]") -> int:
-    """Run `operate`, and return its exit status. End it when nobody reads standard output any more.
+async def until_stdout_closes(operate: "Callable[[], Awaitable[int]]") -> int:
+    """Run `operate` and return its exit status, but cancel it if the reader of standard output closes the
+    pipe.
 
-    Without this, `watch k | head -1` would go on until the next event.
+    Otherwise `watch k | head -1` would run until the next event.
     """
     if sys.stdout is None or not stat.S_ISFIFO(os.fstat(sys.stdout.fileno()).st_mode):
         return await operate()
     import trio
 
-    async def reader_has_left() -> None:
-        # The end of a pipe that is written to becomes readable when the other one is closed.
+    async def wait_for_pipe_closed() -> None:
+        # The write end of a pipe becomes readable when the read end is closed.
         await trio.lowlevel.wait_readable(sys.stdout.fileno())
 
-    status = await until_end_of(reader_has_left, operate)
+    status = await race(wait_for_pipe_closed, operate)
     return DONE if status is None else status
 
 
 async def run_command(command: "Sequence[str]", variables: dict[str, str]) -> "tuple[int, str]":
-    """Run a command of the user's, with the standard streams of this program.
+    """Run a user-supplied command that inherits the standard streams.
 
-    Returns its exit status, and an error message if that is not 0.
+    Returns its exit status, and an error message if the status is not 0.
     """
     import trio
 
@@ -190,7 +193,7 @@ async def run_command(command: "Sequence[str]", variables: dict[str, str]) -> "t
 
 
 def _is_interrupt(error: BaseException) -> bool:
-    """True for KeyboardInterrupt, also within the groups that Trio's nurseries raise."""
+    """True for KeyboardInterrupt, including inside an exception group from a Trio nursery."""
     if isinstance(error, BaseExceptionGroup):
         return error.subgroup(KeyboardInterrupt) is not None
     return isinstance(error, KeyboardInterrupt)

@@ -1,4 +1,4 @@
-"""Makes the client of a verb from the global flags: its certificates, and the user whose calls it makes."""
+"""Builds a command's client from the global flags, including its certificates and user."""
 
 import sys
 from contextlib import AbstractAsyncContextManager, suppress
@@ -24,10 +24,11 @@ if TYPE_CHECKING:
     from clientctl.user import User
 
 
-class VerbClient(Client):
-    """A client for the global flags. Call `sign_in` first, so that a wrong password is told as such.
+class CommandClient(Client):
+    """A client configured by the global flags. Call `sign_in` first, so that a wrong password is reported
+    clearly.
 
-    The constructor raises click's UsageError if the settings do not fit together.
+    The constructor raises click's UsageError if the settings conflict.
     """
 
     def __init__(self, settings: Settings) -> None:
@@ -46,41 +47,42 @@ class VerbClient(Client):
             raise click.UsageError(str(error)) from None
 
     async def sign_in(self) -> None:
-        """Sign in the user of --user, if one is given. Raises what `User.sign_in` does."""
+        """Sign in as the --user, if one is given. Raises the same errors as `User.sign_in`."""
         if self._user is not None:
             await self._user.sign_in(self)
 
     async def progress(self, endpoint: str, timeout: float) -> StatusResponse:
-        """Return a server's status. A caller who is no user gets only the leader and the log indexes."""
+        """Return a server's status. An unauthenticated caller gets only the leader and the log indexes."""
         try:
             return await self.status(endpoint, timeout=timeout)
         except KeyValueError as error:
-            table = await self._table_instead(error, endpoint, timeout)
+            table = await self._fall_back_to_table(error, endpoint, timeout)
         return StatusResponse(
             header=ResponseHeader(
                 member_id=table.member_id or table.leader
-            ),  # A proxy speaks for the leader.
+            ),  # a proxy stands in for the leader
             leader=table.leader,
             raftIndex=table.commit_index,
             raftAppliedIndex=table.applied_index,
         )
 
     async def member_urls(self) -> list[str]:
-        """Return a client URL of each member that has one, also to a caller who is no user."""
+        """Return one client URL for each member that has any. Works without authentication too."""
         try:
             urls = [it.clientURLs for it in (await self.member_list(consistency="serializable")).members]
         except KeyValueError as error:
-            urls = [it.client_urls for it in (await self._any_table_instead(error)).members]
-        return [of_member[0] for of_member in urls if of_member]
+            urls = [it.client_urls for it in (await self._fall_back_to_any_table(error)).members]
+        return [member_urls[0] for member_urls in urls if member_urls]
 
-    async def _any_table_instead(self, error: KeyValueError) -> TableUpdate:
+    async def _fall_back_to_any_table(self, error: KeyValueError) -> TableUpdate:
         for endpoint in self.endpoints:
             with suppress(KeyValueError):
-                return await self._table_instead(error, endpoint, CATCH_UP_REQUEST_S)
+                return await self._fall_back_to_table(error, endpoint, CATCH_UP_REQUEST_S)
         raise error
 
-    async def _table_instead(self, error: KeyValueError, endpoint: str, timeout: float) -> TableUpdate:
-        """Return a server's leader table if `error` is a refusal for lack of a user. Otherwise raise it."""
+    async def _fall_back_to_table(self, error: KeyValueError, endpoint: str, timeout: float) -> TableUpdate:
+        """If `error` is an authentication failure, fall back to the server's leader table. Otherwise raise
+        it."""
         lacks_user = (error.code, error.text) in (errors.USER_EMPTY, errors.PERMISSION_DENIED_ERROR)
         if lacks_user and (table := await self.leader_table(endpoint, timeout=timeout)) is not None:
             return table
@@ -88,35 +90,35 @@ class VerbClient(Client):
 
 
 def dialling(settings: Settings, user: "User | None" = None) -> links.Dial | None:
-    """Return the function that dials, or None if a client has to choose it. Raises ValueError."""
+    """Return a dial function for these settings, or None to use the client's default. Raises ValueError."""
     tls = settings.tls
     schemes = {scheme_of(endpoint) for endpoint in settings.endpoints}
-    by_system = not tls and (
+    uses_system_cas = not tls and (
         not settings.insecure_transport or (settings.as_etcdctl and schemes == {"https"})
     )
-    if settings.insecure_skip_tls_verify and (tls or by_system or "https" in schemes):
+    if settings.insecure_skip_tls_verify and (tls or uses_system_cas or "https" in schemes):
         raise ValueError(
-            "--insecure-skip-tls-verify is not for clientctl: name the authority of the server's certificate "
+            "--insecure-skip-tls-verify is not supported: name the authority of the server's certificate "
             "with --cacert"
         )
-    if by_system and "http" in schemes:
+    if uses_system_cas and "http" in schemes:
         raise ValueError("--insecure-transport=false excludes endpoints that begin with http://")
-    if not by_system and user is None:
+    if not uses_system_cas and user is None:
         return None
-    if not by_system:
+    if not uses_system_cas:
         check_transport(settings.endpoints, tls)
-    dial = _by_authorities_of_the_system if by_system else links.dialling(tls)
+    dial = _dial_with_system_cas if uses_system_cas else links.dialling(tls)
     return dial if user is None else user.dialling(dial)
 
 
-def _by_authorities_of_the_system(address: str) -> AbstractAsyncContextManager[links.Link]:
+def _dial_with_system_cas(address: str) -> AbstractAsyncContextManager[links.Link]:
     return connect(address, credentials=TlsCredentials(), isolated=True)
 
 
 def _user(settings: Settings) -> "User | None":
-    """Return the user, or None for one without a password: such a user is known by the certificate.
+    """Return the user, or None for a user without a password, who is identified by certificate.
 
-    Asks for the password on a terminal if it is not given. Raises ValueError.
+    Prompts for the password on a terminal if it is not given. Raises ValueError.
     """
     from clientctl.user import User
 
@@ -131,7 +133,7 @@ def _user(settings: Settings) -> "User | None":
 
 
 def _show(settings: Settings) -> None:
-    """Show the settings as variables, without the password."""
+    """Print the settings as environment variables, with the password masked."""
     for name, value in settings._asdict().items():
         if name in FLAGS:
             shown = ",".join(value) if isinstance(value, tuple) else str(value)

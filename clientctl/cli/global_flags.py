@@ -1,4 +1,4 @@
-"""The global flags of every command, on top of click."""
+"""Adds the global flags to click commands, and collects their values."""
 
 from collections.abc import Callable
 from functools import partial
@@ -18,12 +18,12 @@ _VARIABLES = "clientctl.variables"
 def global_options(*, root: bool = False) -> Callable[[_Decorated], _Decorated]:
     """Return a decorator that adds the global flags to a command.
 
-    Only the root command shows them in its help, and reads the environment.
+    Only the root command lists them in its help and reads them from the environment.
     """
 
     def decorate(command: _Decorated) -> _Decorated:
         for name, flag in reversed(list(FLAGS.items())):
-            # On the command line a switch has no value, but its variable does.
+            # A boolean flag takes no value on the command line, but its environment variable does.
             switch: dict[str, Any] = {"is_flag": True, "flag_value": "true"} if flag.metavar is None else {}
             command = click.option(
                 *flag.spellings,
@@ -37,7 +37,7 @@ def global_options(*, root: bool = False) -> Callable[[_Decorated], _Decorated]:
                 envvar=_variables(name) if root else None,
                 allow_from_autoenv=False,
                 hidden=not root or not flag.help,
-                callback=partial(_remember, name),
+                callback=partial(_store_value, name),
             )(command)
         return command
 
@@ -45,7 +45,7 @@ def global_options(*, root: bool = False) -> Callable[[_Decorated], _Decorated]:
 
 
 def _variables(name: str) -> list[str]:
-    """Return the variables of a flag. The first one that is set counts."""
+    """Return a flag's environment variables, in order of precedence."""
     own = [f"CLIENTCTL_{name.upper()}"]
     if name == "config_file":
         return own
@@ -54,10 +54,9 @@ def _variables(name: str) -> list[str]:
     return [*own, f"ETCDCTL_{name.upper()}"]
 
 
-def _remember(name: str, context: click.Context, parameter: click.Parameter, value: str | None) -> None:
-    """Keep the value of a flag. Commands are parsed from the root on, so a flag after the verb replaces one
-    before it, which has replaced the variable.
-    """
+def _store_value(name: str, context: click.Context, parameter: click.Parameter, value: str | None) -> None:
+    """Store a flag's value. Parsing starts at the root, so a flag after the command overrides one before it,
+    which overrides the environment variable."""
     if value is None:
         return
     try:
@@ -68,13 +67,13 @@ def _remember(name: str, context: click.Context, parameter: click.Parameter, val
     is_variable = context.get_parameter_source(f"_{name}") is ParameterSource.ENVIRONMENT
     meta.setdefault(_VARIABLES if is_variable else _GIVEN, {})[name] = parsed
     if name == "user" and not is_variable and (other := parameter.value_from_envvar(context)):
-        meta.setdefault(_VARIABLES, {})[name] = other  # whose password may be in another variable
+        meta.setdefault(_VARIABLES, {})[name] = other  # another variable may hold that user's password
 
 
 def settings_of(context: click.Context) -> Settings:
-    """Return the settings for a verb."""
+    """Return the effective settings for a command."""
     root = context.find_root()
-    variables, given = (dict(root.meta.get(place, {})) for place in (_VARIABLES, _GIVEN))
+    variables, given = (dict(root.meta.get(source, {})) for source in (_VARIABLES, _GIVEN))
     file = merged(variables, given).get("config_file", {})
     given = merged(merged(file, variables), given)
     return settings_from(given, as_etcdctl=root.info_name == ETCDCTL)

@@ -1,4 +1,4 @@
-"""Reads standard input line by line, as transactions and interactive watches need it."""
+"""Reads standard input line by line, for transactions and interactive watches."""
 
 import io
 
@@ -9,11 +9,11 @@ from raftd.shared.encoding.text_files import encoding_of
 
 
 class InputLines:
-    """The lines of standard input, in the encoding that the first line shows.
+    """The lines of standard input, in the encoding detected from the first line.
 
-    In UTF-8 each line is read when it is asked for, so that a person can type them, and bytes that are not
-    UTF-8 are kept as surrogate escapes, because keys and values may be any bytes. UTF-16 comes from files
-    only: it is read whole, because a line's end cannot be found among its bytes.
+    UTF-8 is read one line at a time, so that it can be typed interactively. Invalid bytes are kept as
+    surrogate escapes, because keys and values may be arbitrary bytes. UTF-16 only comes from files and is
+    read all at once, because it cannot be split on newline bytes.
     """
 
     def __init__(self, line_bytes_max: int) -> None:

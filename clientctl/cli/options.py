@@ -1,4 +1,4 @@
-"""Arguments and flags that several verbs have."""
+"""Arguments and flags shared by several commands."""
 
 from collections.abc import Callable
 from typing import Any, TypeVar
@@ -27,19 +27,19 @@ def combined(*decorators: Callable[[_Function], _Function]) -> Callable[[_Functi
 
 
 def parse_bytes(context: click.Context, parameter: click.Parameter, value: str | None) -> bytes | None:
-    """Return the bytes of an argument as they stood on the command line, in any encoding."""
+    """Return an argument's original bytes, whatever their encoding."""
     return None if value is None else value.encode("utf-8", "surrogateescape")
 
 
 def parse_text(context: click.Context, parameter: click.Parameter, value: str | None) -> str | None:
-    """Return an argument that servers keep as text. Raises click's BadParameter if it is not UTF-8."""
+    """Validate an argument that servers store as text. Raises click's BadParameter if it is not UTF-8."""
     if value is not None and not is_text(value):
         raise click.BadParameter("it is not UTF-8 text", context, parameter)
     return value
 
 
 def parse_lease_id(context: click.Context, parameter: click.Parameter, value: str) -> int:
-    """Return the id of a lease, which is hexadecimal everywhere in etcdctl."""
+    """Parse a lease id, which etcdctl always writes in hexadecimal."""
     try:
         lease = -1 if value.lower().startswith("0x") else int(value, 16)
     except ValueError:

@@ -1,5 +1,5 @@
-"""Commands that read their arguments as etcdctl does: a switch may have a value, and a wrong word gets a
-hint."""
+"""click commands that parse arguments as etcdctl does: boolean flags may take a value, and typos get a
+suggestion."""
 
 import difflib
 from collections.abc import Iterable
@@ -9,8 +9,8 @@ import click
 from clientctl.cli.settings import parse_boolean
 
 
-class UnknownVerb(click.UsageError):
-    """There is no verb `name`. `nearest` is the one that is written most like it, or None."""
+class UnknownCommand(click.UsageError):
+    """There is no command `name`. `nearest` is the closest match, or None."""
 
     def __init__(self, name: str, nearest: str | None, context: click.Context) -> None:
         super().__init__(f"no such command {name!r}{_hint(nearest)}", context)
@@ -27,14 +27,14 @@ class UnknownFlag(click.UsageError):
 
 
 class InvalidInput(click.UsageError):
-    """What the user gave on standard input has an error."""
+    """The user's input on standard input is invalid."""
 
 
-class Verb(click.Command):
-    """A command whose switches may have a value, such as `--prefix=false`."""
+class Command(click.Command):
+    """A command whose boolean flags may take a value, such as `--prefix=false`."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        rest, switches = self._without_values(ctx, args)
+        rest, switches = self._extract_boolean_values(ctx, args)
         try:
             left = super().parse_args(ctx, rest)
         except click.NoSuchOption as error:
@@ -48,10 +48,11 @@ class Verb(click.Command):
                 ctx.params[str(option.name)] = value
         return left
 
-    def _without_values(
+    def _extract_boolean_values(
         self, context: click.Context, arguments: Iterable[str]
     ) -> tuple[list[str], dict[click.Option, str]]:
-        """Take the switches with values out of the arguments. Raises click's BadParameter."""
+        """Split off the boolean flags that have a value from the other arguments. Raises click's
+        BadParameter."""
         known = {
             spelling: parameter
             for parameter in self.get_params(context)
@@ -86,23 +87,23 @@ class Verb(click.Command):
         ]
 
 
-class VerbGroup(Verb, click.Group):
-    """A group of verbs. As in etcdctl, the beginning of a name is enough if no other verb begins so."""
+class CommandGroup(Command, click.Group):
+    """A command group. As in etcdctl, any unambiguous prefix selects a command."""
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         if not ctx.resilient_parsing and self.get_command(ctx, args[0]) is None:
             known = self.list_commands(ctx)
-            meant = [name for name in known if args[0] and name.startswith(args[0])]
-            if len(meant) != 1:
-                raise UnknownVerb(args[0], nearest(args[0], known), ctx)
-            args = [*meant, *args[1:]]
+            matches = [name for name in known if args[0] and name.startswith(args[0])]
+            if len(matches) != 1:
+                raise UnknownCommand(args[0], nearest(args[0], known), ctx)
+            args = [*matches, *args[1:]]
         return super().resolve_command(ctx, args)
 
 
 def nearest(word: str, known: Iterable[str]) -> str | None:
-    """Return the known word that is written most like `word`, or None if none is."""
+    """Return the closest match for `word` among `known`, or None if none is close."""
     return next(iter(difflib.get_close_matches(word, list(known), n=1)), None)
 
 

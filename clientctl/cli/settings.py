@@ -1,6 +1,7 @@
-"""The global flags: from the command line, else from the environment, else from a TOML file, else defaults.
+"""The global flags. In order of precedence, they come from the command line, the environment, a TOML file, or
+defaults.
 
-As with etcdctl they may stand before or after the verb. This module imports nothing that takes long to load.
+As in etcdctl, they may appear before or after the command. This module avoids slow imports.
 """
 
 import re
@@ -18,7 +19,7 @@ WriteOut = Literal["simple", "json", "fields", "protobuf", "table"]
 _FORMATS = ("simple", "json", "fields", "protobuf", "table")
 
 ETCDCTL: Final = "etcdctl"
-"""The name under which the program has etcdctl's exit statuses and messages."""
+"""Invoked under this name, the program uses etcdctl's exit statuses and messages."""
 
 _DURATION_UNITS_S = {"h": 3600.0, "m": 60.0, "s": 1.0, "ms": 1e-3, "us": 1e-6, "µs": 1e-6, "ns": 1e-9}
 _DURATION_PART = re.compile(r"(\d+(?:\.\d*)?|\.\d+)(h|ms|m|s|us|µs|ns)")
@@ -37,42 +38,42 @@ class Settings(NamedTuple):
     cert: str = ""
     key: str = ""
     user: str = ""
-    """The name of a user of etcd, or `name:password`."""
+    """The user to sign in as: `name` or `name:password`."""
     password: str = ""
     insecure_transport: bool = True
-    """False if endpoints without a scheme and without certificates are reached by TLS too."""
+    """False to use TLS even for endpoints without a scheme or certificates."""
     insecure_skip_tls_verify: bool = False
     debug: bool = False
     as_etcdctl: bool = False
-    """True if the program runs under the name etcdctl, with its exit statuses and messages."""
+    """True if the program was invoked as etcdctl, and so uses its exit statuses and messages."""
 
     @property
     def negative(self) -> int:
-        """The exit status for an absent key, an ended lease or a false condition. etcdctl has none."""
+        """The exit status for a missing key, an expired lease or a false condition. etcdctl exits with 0."""
         return DONE if self.as_etcdctl else NEGATIVE
 
     @property
     def not_done(self) -> int:
-        """The exit status if a server has refused or failed."""
+        """The exit status if a server rejected or failed the request."""
         return ETCDCTL_ERROR if self.as_etcdctl else NOT_DONE
 
     @property
     def tls(self) -> "Tls":
-        """The certificates, which are false if none are given."""
+        """The certificate paths; falsy if none are given."""
         from clientctl.tls import Tls
 
         return Tls(self.cacert, self.cert, self.key)
 
 
 def settings_from(values: Mapping[str, Any], *, as_etcdctl: bool = False) -> Settings:
-    """Return the settings with these values of flags. Those of flags without effect are left out."""
+    """Build settings from flag values, ignoring flags that have no effect."""
     used = {name: value for name, value in values.items() if name in Settings._fields}
     return Settings(**used, as_etcdctl=as_etcdctl)
 
 
 def merged(lower: Mapping[str, Any], higher: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the values of flags from two places, of which the second one takes precedence. A password is of
-    the user who is named beside it, and left out if the second place names another one."""
+    """Merge flag values from two sources; `higher` takes precedence. A password belongs to the user named in
+    the same source, so it is dropped if `higher` names a different user."""
     names = [values.get("user", "").partition(":")[0] for values in (lower, higher)]
     if all(names) and names[0] != names[1]:
         lower = {name: value for name, value in lower.items() if name != "password"}
@@ -97,7 +98,7 @@ def parse_duration(text: str) -> float:
 
 
 def parse_endpoints(text: str) -> tuple[str, ...]:
-    """Split a comma-separated list of endpoints. They are kept as written, because outputs show them so.
+    """Split a comma-separated list of endpoints. They are kept as written, because they appear in the output.
 
     Raises ValueError.
     """
@@ -111,7 +112,7 @@ def parse_endpoints(text: str) -> tuple[str, ...]:
 
 def parse_write_out(text: str) -> str:
     """Return one of the output formats. Raises ValueError."""
-    # etcdctl takes -w=json as well as -w json and -wjson.
+    # etcdctl accepts -w=json as well as -w json and -wjson.
     text = text.removeprefix("=").lower()
     if text not in _FORMATS:
         raise ValueError(f"{text!r} is not one of {', '.join(_FORMATS)}")
@@ -119,12 +120,12 @@ def parse_write_out(text: str) -> str:
 
 
 def is_text(argument: str) -> bool:
-    """True if the bytes of an argument were UTF-8. Others stand in it as surrogate escapes."""
+    """True if an argument was valid UTF-8, so that it contains no surrogate escapes."""
     return argument.isascii() or not any("\udc80" <= character <= "\udcff" for character in argument)
 
 
 def parse_user(text: str) -> str:
-    """Return `name` or `name:password`, unchanged. Raises ValueError if there is no name, or not in UTF-8."""
+    """Validate `name` or `name:password`. Raises ValueError if the name is empty or the text is not UTF-8."""
     if text.startswith(":"):
         raise ValueError("names no user")
     if not is_text(text):
@@ -140,14 +141,14 @@ def parse_path(text: str) -> str:
 
 
 def parse_boolean(text: str) -> bool:
-    """Return the value of a switch, in all spellings that etcdctl takes. Raises ValueError."""
+    """Parse a boolean in any spelling that etcdctl accepts. Raises ValueError."""
     if text.lower() not in ("true", "false", "t", "f", "1", "0"):
         raise ValueError(f"{text!r} is neither true nor false")
     return text.lower() in ("true", "t", "1")
 
 
 def parse_domain(text: str) -> str:
-    """Raise ValueError, unless the text is empty: servers are not looked up in the DNS."""
+    """Raise ValueError unless the text is empty: DNS discovery is not supported."""
     if text:
         raise ValueError("servers are not looked up in the DNS; name them with --endpoints")
     return text
@@ -184,7 +185,7 @@ def read_config_file(path: str) -> dict[str, Any]:
 
 
 _WARNED_OF: Final[set[tuple[str, str]]] = set()
-"""Files, with their modes: a file may be read several times for one command."""
+"""The (path, mode) pairs already warned about. One command may read a file several times."""
 
 
 def _warn_if_exposed(path: str) -> None:
@@ -197,10 +198,10 @@ def _warn_if_exposed(path: str) -> None:
 
 
 class Flag(NamedTuple):
-    """The spellings of a global flag, the function that parses its value, and its help.
+    """A global flag: its spellings, value parser and help text.
 
-    A switch has no `metavar`. A flag without `help` is one of etcdctl's that has no effect here, and is not
-    shown.
+    A boolean flag has no `metavar`. A flag without `help` exists only for etcdctl compatibility; it is hidden
+    and has no effect.
     """
 
     spellings: tuple[str, ...]
@@ -222,10 +223,10 @@ FLAGS: Mapping[str, Flag] = {
     ),
     "dial_timeout": Flag(("--dial-timeout",), parse_duration, "Timeout of the first connection.", "TIME"),
     "hex": Flag(("--hex",), parse_boolean, r"Show bytes as \xNN in simple output."),
-    "cacert": Flag(("--cacert",), parse_path, "Certificates of the servers' authorities.", "FILE"),
+    "cacert": Flag(("--cacert",), parse_path, "CA certificates for verifying servers.", "FILE"),
     "cert": Flag(("--cert",), parse_path, "Your certificate.", "FILE"),
-    "key": Flag(("--key",), parse_path, "Its key; only you may have access.", "FILE"),
-    "user": Flag(("--user",), parse_user, "User of an etcd with authentication.", "NAME[:PASSWORD]"),
+    "key": Flag(("--key",), parse_path, "Its private key; only you may have access.", "FILE"),
+    "user": Flag(("--user",), parse_user, "User to sign in as.", "NAME[:PASSWORD]"),
     "password": Flag(("--password",), str, "The user's password.", "PASSWORD"),
     "insecure_transport": Flag(
         ("--insecure-transport",), parse_boolean, "Use plaintext without certificates; =false: use TLS."

@@ -1,8 +1,7 @@
-"""The interface of PyPI's python-etcd3 0.12 on this project's client: `from clientctl import etcd3` takes the
-place of `import etcd3`.
+"""A drop-in replacement for python-etcd3 0.12: use `from clientctl import etcd3` instead of `import etcd3`.
 
-What changes: requests of all threads share messages, writes survive a change of the leader, and watches go on
-after a lost connection. `etcdrpc` has etcd's messages, and grpcio's stubs for channels of your own.
+The differences: requests from all threads are batched, writes survive leader changes, and watches resume
+after a lost connection. `etcdrpc` has etcd's messages, and grpcio stubs for use with your own channels.
 """
 
 from clientctl.etcd3 import etcdrpc as etcdrpc

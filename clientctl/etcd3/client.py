@@ -1,4 +1,4 @@
-"""The client of python-etcd3, with its methods and arguments."""
+"""A client with the methods and arguments of python-etcd3's."""
 
 import math
 import shutil
@@ -46,11 +46,11 @@ from raftd.shared.pb.rpc_pb2 import (
 )
 
 DIAL_S: Final = 3.0
-"""Without a connection for so long, python-etcd3's programs expect an error."""
+"""The dial timeout. python-etcd3 programs expect an error when there is no connection."""
 
 
 class KVMetadata:
-    """Everything about a version of a key but its value."""
+    """The metadata of a key's version: everything except its value."""
 
     def __init__(self, keyvalue: KeyValue, header: ResponseHeader) -> None:
         self.key = keyvalue.key
@@ -75,9 +75,9 @@ class Alarm(NamedTuple):
 
 
 class Etcd3Client:
-    """A client of one server. Use `client` to make it, and `close` it or use it as a context manager.
+    """A client for one server. Create it with `client`, and `close` it or use it as a context manager.
 
-    `timeout` is the seconds for each operation; without it, operations wait as long as they take.
+    `timeout` is in seconds per operation; by default there is none.
     """
 
     def __init__(
@@ -111,7 +111,7 @@ class Etcd3Client:
         self.watcher = Watcher(self._client, timeout)
 
     def close(self) -> None:
-        """End the client and its watches."""
+        """Close the client and its watches."""
         self._client.close()
 
     def __enter__(self) -> Self:
@@ -160,7 +160,7 @@ class Etcd3Client:
         return self._read(key, serializable=serializable)
 
     def get(self, key: Data, **options: Any) -> tuple[bytes, KVMetadata] | tuple[None, None]:
-        """Return value and metadata of a key, or None for both."""
+        """Return the value and metadata of a key, or (None, None) if it does not exist."""
         response = self.get_response(key, **options)
         return next(_pairs(response), (None, None))
 
@@ -179,7 +179,7 @@ class Etcd3Client:
     def get_range(
         self, range_start: Data, range_end: Data, **options: Any
     ) -> Iterator[tuple[bytes, KVMetadata]]:
-        """Return value and metadata of each key from `range_start` up to but without `range_end`."""
+        """Return value and metadata of each key from `range_start` up to but excluding `range_end`."""
         return _pairs(self.get_range_response(range_start, range_end, **options))
 
     def get_all_response(self, **options: Any) -> RangeResponse:
@@ -194,7 +194,7 @@ class Etcd3Client:
     def put(
         self, key: Data, value: Data, lease: Lease | int | None = None, prev_kv: bool = False
     ) -> PutResponse:
-        """Set a key, which goes with the `lease` if there is one."""
+        """Set a key, and attach it to `lease` if given."""
         request = put_request(key, value, lease=lease_to_id(lease), prev_kv=prev_kv)
         with translated():
             return self._client.execute_put(request)
@@ -212,7 +212,7 @@ class Etcd3Client:
     def delete(
         self, key: Data, prev_kv: bool = False, return_response: bool = False
     ) -> bool | DeleteRangeResponse:
-        """Return True if there was such a key; with `return_response` the whole reply."""
+        """Delete a key. Return True if it existed, or the full reply with `return_response`."""
         with translated():
             response = self._client.execute_delete(delete_request(key, prev_kv=prev_kv))
         return response if return_response else response.deleted > 0
@@ -227,8 +227,8 @@ class Etcd3Client:
         success: Sequence[Part] | None = None,
         failure: Sequence[Part] | None = None,
     ) -> tuple[bool, list[Any]]:
-        """Do `success` if all comparisons hold, else `failure`. Return True for the first, and the replies:
-        for a read a list of values with their metadata."""
+        """Run `success` if all comparisons hold, otherwise `failure`. Return whether they held, and the
+        responses. The response to a read is a list of (value, metadata)."""
         reply = self.execute_transaction(compare, success, failure)
         answers: list[Any] = [
             list(_pairs(each.response_range, reply.header)) if each.HasField("response_range") else each
@@ -242,7 +242,7 @@ class Etcd3Client:
         success: Sequence[Part] | None = None,
         failure: Sequence[Part] | None = None,
     ) -> TxnResponse:
-        """Do the same, and return etcd's reply."""
+        """Like `transaction`, but return etcd's reply."""
         request = txn_request(
             [each.build_message() for each in compare],
             [request_of(part) for part in success or ()],
@@ -259,8 +259,7 @@ class Etcd3Client:
     # Watching
 
     def add_watch_callback(self, key: Data, callback: Callback, **options: Any) -> int:
-        """Have `callback` called with each `WatchResponse`, on another thread. Return an id for
-        `cancel_watch`."""
+        """Call `callback` with each `WatchResponse`, on another thread. Return an id for `cancel_watch`."""
         with translated():
             return self.watcher.add_callback(key, callback, **options)
 
@@ -271,13 +270,13 @@ class Etcd3Client:
         self.watcher.cancel(watch_id)
 
     def watch_response(self, key: Data, **options: Any) -> tuple[Iterator[WatchResponse], Any]:
-        """Return an iterator over the answers of a watch, and a function that ends it."""
+        """Return an iterator over a watch's responses, and a function that cancels the watch."""
         with translated():
             watch = self.watcher.begin(key, **options)
         return iter(watch), watch.close
 
     def watch(self, key: Data, **options: Any) -> tuple[Iterator[Event], Any]:
-        """Return an iterator over the events of a key, and a function that ends it."""
+        """Return an iterator over a key's events, and a function that cancels the watch."""
         answers, cancel = self.watch_response(key, **options)
         return (event for answer in answers for event in answer.events), cancel
 
@@ -288,7 +287,7 @@ class Etcd3Client:
         return self.watch(key_prefix, **options, range_end=_end_of(key_prefix))
 
     def watch_once_response(self, key: Data, timeout: float | None = None, **options: Any) -> WatchResponse:
-        """Return the first answer of a watch. Raises WatchTimedOut after `timeout` seconds."""
+        """Return the first response of a watch. Raises WatchTimedOut after `timeout` seconds."""
         with translated():
             watch = self.watcher.begin(key, **options)
         try:
@@ -323,7 +322,7 @@ class Etcd3Client:
             self._client.lease_revoke(lease_id)
 
     def refresh_lease(self, lease_id: int) -> Iterator[LeaseKeepAliveResponse]:
-        """Renew a lease once when the iterator is read."""
+        """Return an iterator that renews the lease once when it is consumed."""
         with translated():
             yield self._client.lease_keep_alive(lease_id)
 
@@ -357,7 +356,7 @@ class Etcd3Client:
             self._client.member_update(member_id, peer_urls)
 
     def status(self) -> Status:
-        """Return the state of the server."""
+        """Return the server's status."""
         with translated():
             found = self._client.status(self._client.endpoints[0])
         leader = next((member for member in self.members if member.id == found.leader), None)
@@ -374,7 +373,7 @@ class Etcd3Client:
         return found.hash
 
     def create_alarm(self, member_id: int = 0) -> list[Alarm]:
-        """Raise the alarm NOSPACE."""
+        """Raise the NOSPACE alarm."""
         return self._alarms(AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=member_id, alarm=NOSPACE))
 
     def list_alarms(self, member_id: int = 0, alarm_type: str = "none") -> Iterator[Alarm]:
@@ -385,7 +384,7 @@ class Etcd3Client:
         return iter(self._alarms(request))
 
     def disarm_alarm(self, member_id: int = 0) -> list[Alarm]:
-        """Clear the alarm NOSPACE."""
+        """Clear the NOSPACE alarm."""
         return self._alarms(AlarmRequest(action=AlarmRequest.DEACTIVATE, memberID=member_id, alarm=NOSPACE))
 
     def _alarms(self, request: AlarmRequest) -> list[Alarm]:
@@ -394,7 +393,7 @@ class Etcd3Client:
         return [Alarm(each.alarm, each.memberID) for each in found.alarms]
 
     def snapshot(self, file_obj: BinaryIO) -> None:
-        """Write the whole database to a file that is open for bytes."""
+        """Write a snapshot of the database to a binary file object."""
         with tempfile.TemporaryDirectory() as directory, translated():
             file = Path(directory) / "snapshot.db"
             self._client.save_snapshot(file)

@@ -1,4 +1,4 @@
-"""etcd's messages and grpcio's stubs, where python-etcd3 has them: all, under their own names."""
+"""Re-exports etcd's messages and grpcio's stubs under the module name that python-etcd3 uses."""
 
 from typing import TYPE_CHECKING
 
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 else:
 
     def __getattr__(name: str) -> object:
-        """Import grpcio only for programs that use a stub: it takes long to load, and starts threads."""
+        """Import grpcio only when a stub is used: it is slow to load, and starts threads."""
         if name.endswith(("Stub", "Servicer", "Servicer_to_server")):
             from proto import auth_pb2_grpc, rpc_pb2_grpc
 

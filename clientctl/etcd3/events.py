@@ -1,4 +1,4 @@
-"""Events as python-etcd3 shows them: the fields of the key, and with `prev_` in front those of its former
+"""python-etcd3's events. Attributes are the fields of the key, or with the prefix `prev_`, of its previous
 version."""
 
 from typing import Any
@@ -7,7 +7,7 @@ from raftd.shared.pb import kv_pb2
 
 
 class Event:
-    """See `PutEvent` and `DeleteEvent`."""
+    """The base class of `PutEvent` and `DeleteEvent`."""
 
     def __init__(self, event: kv_pb2.Event) -> None:
         self.key = event.kv.key

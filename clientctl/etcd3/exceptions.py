@@ -1,4 +1,4 @@
-"""The exceptions of python-etcd3, made from the client's own."""
+"""python-etcd3's exceptions, and the mapping from `clientctl.errors` to them."""
 
 import sys
 from collections.abc import Iterator
@@ -10,15 +10,15 @@ from raftd.shared import errors
 
 
 class Etcd3Exception(Exception):
-    """All of them."""
+    """The base class of all exceptions in this package."""
 
 
 class WatchTimedOut(Etcd3Exception):
-    """No event has come in time."""
+    """No event arrived in time."""
 
 
 class InternalServerError(Etcd3Exception):
-    """The server has failed."""
+    """The server reported an internal error."""
 
 
 class ConnectionFailedError(Etcd3Exception):
@@ -26,15 +26,15 @@ class ConnectionFailedError(Etcd3Exception):
 
 
 class ConnectionTimeoutError(Etcd3Exception):
-    """No answer has come in time. A write may have happened."""
+    """No response arrived in time. A write may have happened."""
 
 
 class PreconditionFailedError(Etcd3Exception):
-    """The server refuses in its present state."""
+    """The server rejects the request in its current state."""
 
 
 class RevisionCompactedError(Etcd3Exception):
-    """The events that a watch asks for are gone; `compacted_revision` is the oldest one that is left."""
+    """The requested events were compacted; `compacted_revision` is the oldest remaining revision."""
 
     def __init__(self, compacted_revision: int) -> None:
         super().__init__(f"compacted up to revision {compacted_revision}")
@@ -51,7 +51,7 @@ _BY_CODE = {
 
 @contextmanager
 def translated() -> Iterator[None]:
-    """Raise the exceptions of python-etcd3 for those of the block."""
+    """Translate client errors raised in the block into python-etcd3's exceptions."""
     try:
         yield
     except KeyValueError as error:
@@ -59,7 +59,7 @@ def translated() -> Iterator[None]:
 
 
 def translation(error: KeyValueError) -> Exception:
-    """Return the exception that python-etcd3 has for an error."""
+    """Return the python-etcd3 exception for an error."""
     if isinstance(error, Compacted):
         return RevisionCompactedError(error.compact_revision)
     kind = _BY_CODE.get(error.code)
@@ -67,13 +67,14 @@ def translation(error: KeyValueError) -> Exception:
 
 
 def _refusal(error: KeyValueError) -> Exception:
-    """python-etcd3 lets the exceptions of grpcio out here. A program that catches them has imported it."""
+    """Mimic the `grpc.RpcError` that python-etcd3 leaks for other codes. A program that catches it has
+    already imported grpc."""
     grpc: Any = sys.modules.get("grpc")
     if grpc is None:
         return Etcd3Exception(str(error))
 
     class Refusal(Etcd3Exception, grpc.RpcError):  # type: ignore[misc]
-        """A request that the server refuses as it is."""
+        """The server rejected the request."""
 
         def code(self) -> object:
             return next(code for code in grpc.StatusCode if code.value[0] == error.code)

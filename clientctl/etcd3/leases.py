@@ -1,4 +1,4 @@
-"""Leases of python-etcd3: nobody renews them but `refresh`."""
+"""python-etcd3's leases. They are renewed only by explicit calls to `refresh`."""
 
 from typing import TYPE_CHECKING
 
@@ -20,16 +20,16 @@ class Lease:
         return self.etcd_client.get_lease_info(self.id)
 
     def revoke(self) -> None:
-        """End the lease, and delete its keys."""
+        """Revoke the lease and delete its keys."""
         self.etcd_client.revoke_lease(self.id)
 
     def refresh(self) -> list[LeaseKeepAliveResponse]:
-        """Let its time begin anew."""
+        """Renew the lease once."""
         return list(self.etcd_client.refresh_lease(self.id))
 
     @property
     def remaining_ttl(self) -> int:
-        """Seconds that are left; -1 after the end."""
+        """The remaining seconds; -1 once the lease has ended."""
         return self._info().TTL
 
     @property
@@ -38,5 +38,5 @@ class Lease:
 
     @property
     def keys(self) -> list[bytes]:
-        """The keys that go with the lease."""
+        """The keys attached to the lease."""
         return list(self._info().keys)

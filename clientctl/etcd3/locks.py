@@ -1,5 +1,5 @@
-"""Locks of python-etcd3: whoever creates the key holds the lock. They exclude each other with those of
-python-etcd3 itself, not with `Client.lock`."""
+"""python-etcd3's locks: the client that creates the key holds the lock. They are compatible with
+python-etcd3's own locks, but not with `Client.lock`."""
 
 import time
 import uuid
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class Lock:
-    """A lock by `name`. It ends `ttl` seconds after `acquire`, or after the last `refresh`."""
+    """A named lock. It expires `ttl` seconds after `acquire` or the last `refresh`."""
 
     lock_prefix = "/locks/"
 
@@ -30,7 +30,7 @@ class Lock:
     def acquire(self, timeout: float | None = 10) -> bool:
         """Return True once the lock is held, or False after `timeout` seconds; None waits for ever."""
         client, parts = self.etcd_client, self.etcd_client.transactions
-        give_up = None if timeout is None else time.monotonic() + timeout
+        deadline = None if timeout is None else time.monotonic() + timeout
         while True:
             lease = client.lease(self.ttl)
             reply = client.execute_transaction(
@@ -41,7 +41,7 @@ class Lock:
                 self.lease = lease
                 return True
             lease.revoke()
-            left_s = None if give_up is None else give_up - time.monotonic()
+            left_s = None if deadline is None else deadline - time.monotonic()
             if left_s is not None and left_s <= 0:
                 return False
             try:
@@ -55,7 +55,7 @@ class Lock:
                 return False
 
     def release(self) -> bool:
-        """Return True if the lock was held."""
+        """Release the lock. Return True if it was held."""
         parts = self.etcd_client.transactions
         succeeded, _ = self.etcd_client.transaction(
             compare=[parts.value(self.key) == self.uuid], success=[parts.delete(self.key)], failure=[]
@@ -63,7 +63,7 @@ class Lock:
         return succeeded
 
     def refresh(self) -> list[LeaseKeepAliveResponse]:
-        """Let its time begin anew."""
+        """Renew the lock's lease."""
         if self.lease is None:
             raise ValueError("the lock has no lease: acquire it first")
         return self.lease.refresh()

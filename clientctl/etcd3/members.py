@@ -1,4 +1,4 @@
-"""Members of the cluster, as python-etcd3 shows them."""
+"""python-etcd3's view of cluster members."""
 
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
@@ -32,7 +32,7 @@ class Member:
         self._etcd_client.remove_member(self.id)
 
     def update(self, peer_urls: Sequence[str]) -> None:
-        """Change the addresses under which the other members reach this one."""
+        """Change this member's peer URLs."""
         self._etcd_client.update_member(self.id, peer_urls)
 
     @property

@@ -1,4 +1,4 @@
-"""The parts of a transaction, as python-etcd3 writes them: `transactions.value("key") == "1"`."""
+"""Transaction building blocks in python-etcd3's syntax: `transactions.value("key") == "1"`."""
 
 from collections.abc import Sequence
 from typing import Any, Self
@@ -9,7 +9,7 @@ from raftd.shared.pb.rpc_pb2 import Compare
 
 
 class BaseCompare:
-    """A comparison. An operator and its right side complete it."""
+    """The left side of a comparison. Applying an operator and a value completes it."""
 
     target: Compare.CompareTarget.ValueType
     field: str
@@ -101,7 +101,7 @@ Part = Put | Get | Delete | Txn
 
 
 class Transactions:
-    """The parts under the names that a client's `transactions` has."""
+    """The namespace behind a client's `transactions` attribute."""
 
     value = Value
     version = Version
@@ -114,7 +114,7 @@ class Transactions:
 
 
 def request_of(part: Part) -> Operation:
-    """Return a part as etcd's request. Raises TypeError."""
+    """Convert an operation to etcd's request message. Raises TypeError."""
     match part:
         case Put():
             return put_request(part.key, part.value, lease=lease_to_id(part.lease), prev_kv=part.prev_kv)

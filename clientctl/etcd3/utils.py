@@ -1,4 +1,4 @@
-"""Helpers that programs on python-etcd3 import."""
+"""Helpers that python-etcd3 programs import."""
 
 from typing import Any
 
@@ -9,5 +9,5 @@ __all__ = ["increment_last_byte", "lease_to_id", "to_bytes"]
 
 
 def lease_to_id(lease: Any) -> int:
-    """Return the id of a lease that is given as such, as its id, or as None."""
+    """Return a lease's id, given a lease object, an id, or None."""
     return int(getattr(lease, "id", lease) or 0)

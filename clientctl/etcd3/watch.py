@@ -1,4 +1,4 @@
-"""Watches of python-etcd3: iterators, and callbacks on threads of their own."""
+"""python-etcd3's watches: iterators, and callbacks that run on their own threads."""
 
 import logging
 import math
@@ -23,7 +23,7 @@ _log = logging.getLogger(__name__)
 
 
 class WatchResponse:
-    """The events of one answer, and its `header`."""
+    """The events and `header` of one response."""
 
     def __init__(self, header: ResponseHeader, events: Sequence[Event]) -> None:
         self.header = header
@@ -31,15 +31,15 @@ class WatchResponse:
 
 
 Callback = Callable[[Any], object]
-"""Gets each `WatchResponse`, and at last perhaps the exception that has ended the watch."""
+"""Receives each `WatchResponse`, and finally the exception if the watch fails."""
 
 
 class Watch:
-    """A watch that the server has begun, or refused. More answers than the client holds for it wait at the
-    server until they are taken."""
+    """A watch that the server has created or rejected. Responses beyond the client's buffer stay on the
+    server until the reader catches up."""
 
     def __init__(self, client: Client, request: WatchCreateRequest, timeout: float | None) -> None:
-        """`timeout` is the time in which it must begin, in seconds. Raises WatchTimedOut."""
+        """Create the watch within `timeout` seconds, or raise WatchTimedOut."""
         self._client = client
         self._thread, self._on_trio = client.thread, client.on_trio
         self._thread.wait(partial(self._begin, request, math.inf if timeout is None else timeout))
@@ -53,8 +53,8 @@ class Watch:
         raise WatchTimedOut
 
     def receive(self, timeout: float | None = None) -> WatchResponse | None:
-        """Return the next answer, or None if the watch or its client was closed. Raises what has ended the
-        watch at the server, and WatchTimedOut after `timeout` seconds."""
+        """Return the next response, or None if the watch or its client was closed. Raises the error that
+        ended the watch on the server, or WatchTimedOut after `timeout` seconds."""
         try:
             with translated():
                 answer = self._thread.wait(partial(self._receive, math.inf if timeout is None else timeout))
@@ -72,18 +72,18 @@ class Watch:
             yield response
 
     def call(self, callback: Callback) -> None:
-        """Call `callback` with all answers, until the watch ends."""
+        """Call `callback` with each response until the watch ends."""
         while True:
             response: WatchResponse | Exception | None
             try:
                 response = self.receive()
-            except Exception as error:  # what has ended the watch is for the callback
+            except Exception as error:  # passed to the callback
                 response = error
             if response is None:
                 return
             try:
                 callback(response)
-            except Exception:  # the next answer may suit it
+            except Exception:  # a failing callback must not end the watch
                 _log.exception("the callback of a watch has failed")
             if isinstance(response, Exception):
                 return
@@ -93,7 +93,7 @@ class Watch:
 
 
 class Watcher:
-    """All watches of one client. `timeout` is the time in which a watch must begin, in seconds."""
+    """All watches of one client. `timeout` limits the creation of each watch, in seconds."""
 
     def __init__(self, client: Client, timeout: float | None) -> None:
         self._client = client
@@ -110,7 +110,7 @@ class Watcher:
         filters: Sequence[WatchCreateRequest.FilterType.ValueType] | None = None,
         prev_kv: bool = False,
     ) -> Watch:
-        """Begin a watch. Raises WatchTimedOut."""
+        """Start a watch. Raises WatchTimedOut."""
         request = WatchCreateRequest(
             key=to_bytes(key),
             range_end=to_bytes(range_end or b""),
@@ -122,7 +122,8 @@ class Watcher:
         return Watch(self._client, request, self._timeout)
 
     def add_callback(self, key: Data, callback: Callback, **options: Any) -> int:
-        """Begin a watch with the arguments of `begin`, and return its id. Raises WatchTimedOut."""
+        """Start a watch that calls `callback`, with the arguments of `begin`, and return its id. Raises
+        WatchTimedOut."""
         watch = self.begin(key, **options)
         self._last_id += 1
         self._watches[self._last_id] = watch
@@ -130,7 +131,7 @@ class Watcher:
         return self._last_id
 
     def cancel(self, watch_id: int) -> None:
-        """End a watch. Nothing happens if there is none."""
+        """Cancel a watch. Unknown ids are ignored."""
         watch = self._watches.pop(watch_id, None)
         if watch is not None:
             watch.close()

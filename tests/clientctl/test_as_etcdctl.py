@@ -191,7 +191,7 @@ def test_etcdctl_adds_the_endpoints_of_all_flags(clientctl: CommandLine) -> None
 
 def test_the_word_etcdctl_stands_first(clientctl: CommandLine) -> None:
     assert clientctl("--hex", "etcdctl", "get", "k", "--prefix") == (2, b"")
-    assert "stands before all flags" in clientctl.stderr
+    assert "must come before all flags" in clientctl.stderr
 
 
 def test_the_version_is_that_of_the_api(clientctl: CommandLine) -> None:

@@ -11,7 +11,7 @@ import pytest
 import trio
 import trio.testing
 
-from clientctl.cli.command import while_read
+from clientctl.cli.command import until_stdout_closes
 from clientctl.cli.output.streams import plain_reason
 from clientctl.connection import link
 from raftd.shared import errors
@@ -427,7 +427,7 @@ async def test_a_watch_ends_with_the_reader_of_its_pipe(monkeypatch: pytest.Monk
         monkeypatch.setattr(sys, "stdout", stdout)
         with trio.fail_after(5):
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(while_read, trio.sleep_forever)
+                nursery.start_soon(until_stdout_closes, trio.sleep_forever)
                 await trio.testing.wait_all_tasks_blocked()
                 os.close(reader)
 

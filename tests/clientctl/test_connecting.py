@@ -8,7 +8,7 @@ import click
 import pytest
 from google.protobuf.descriptor import MethodDescriptor
 
-from clientctl.cli.connecting import VerbClient, _by_authorities_of_the_system, dialling
+from clientctl.cli.connecting import CommandClient, _dial_with_system_cas, dialling
 from clientctl.cli.settings import Settings
 from clientctl.connection import link
 from clientctl.user import SignInFailed
@@ -35,7 +35,7 @@ def test_without_flags_the_client_chooses() -> None:
     ],
 )
 def test_tls_by_the_authorities_of_the_system(settings: Settings) -> None:
-    assert dialling(settings) is _by_authorities_of_the_system
+    assert dialling(settings) is _dial_with_system_cas
 
 
 @pytest.mark.parametrize(
@@ -52,7 +52,7 @@ def test_tls_by_the_authorities_of_the_system(settings: Settings) -> None:
 )
 def test_settings_that_do_not_fit_together(settings: Settings, complaint: str) -> None:
     with pytest.raises(click.UsageError, match=complaint):
-        VerbClient(settings)
+        CommandClient(settings)
 
 
 class Server:
@@ -96,7 +96,7 @@ def server(monkeypatch: pytest.MonkeyPatch) -> Server:
 
 @pytest.mark.parametrize(("user", "password"), [("joe:pw", ""), ("joe", "pw")])
 async def test_each_call_has_the_token_of_the_user(server: Server, user: str, password: str) -> None:
-    async with VerbClient(HERE._replace(user=user, password=password)) as client:
+    async with CommandClient(HERE._replace(user=user, password=password)) as client:
         await client.sign_in()
         for _ in range(2):
             await client.health("127.0.0.1:1")
@@ -107,7 +107,7 @@ async def test_each_call_has_the_token_of_the_user(server: Server, user: str, pa
 
 
 async def test_a_wrong_password_is_certainly_not_done(server: Server) -> None:
-    async with VerbClient(HERE._replace(user="joe:other")) as client:
+    async with CommandClient(HERE._replace(user="joe:other")) as client:
         with pytest.raises(SignInFailed, match="authentication failed"):
             await client.sign_in()
 
@@ -115,6 +115,6 @@ async def test_a_wrong_password_is_certainly_not_done(server: Server) -> None:
 async def test_a_server_without_authentication_wants_no_token(server: Server) -> None:
     server.valid = ""
     server.refusal = "etcdserver: authentication is not enabled"
-    async with VerbClient(HERE._replace(user="joe:other")) as client:
+    async with CommandClient(HERE._replace(user="joe:other")) as client:
         await client.sign_in()
         await client.health("127.0.0.1:1")

@@ -8,7 +8,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from clientctl.cli.command import until_end_of
+from clientctl.cli.command import race
 from clientctl.cli.keys import mirror as verb
 from clientctl.client import Client
 from clientctl.config import MirrorLimits
@@ -80,7 +80,7 @@ async def mirrored(source: Source, node: Node, **options: Any) -> Mirror:
     """Mirror until the source has nothing more."""
     async with Client(["n:1"], dial=Network({"n:1": node}).dial, timeout=1) as destination:
         mirror = Mirror(source, destination, **options)
-        await until_end_of(source.is_over.wait, mirror.run)
+        await race(source.is_over.wait, mirror.run)
     return mirror
 
 

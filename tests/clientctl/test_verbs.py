@@ -8,7 +8,7 @@ import pytest
 from click import UsageError
 from trio.testing import MockClock
 
-from clientctl.cli.admin.member import found_member
+from clientctl.cli.admin.member import find_member
 from clientctl.cli.auth.role import shown_keys
 from clientctl.cli.keys.watch import quoted
 from clientctl.client import Client
@@ -155,9 +155,9 @@ async def test_a_session_stream_without_leases(autojump_clock: MockClock) -> Non
 def test_a_member_that_has_not_started_yet_is_known_by_its_id() -> None:
     """`member replace n4` may be given twice."""
     listed = MemberListResponse(members=[Member(ID=1, name="n1"), Member(ID=0xAB)])
-    assert found_member(listed, "AB").ID == 0xAB
+    assert find_member(listed, "AB").ID == 0xAB
     with pytest.raises(UsageError, match=r"no member n4; there are n1, ab \(not started yet\)"):
-        found_member(listed, "n4")
+        find_member(listed, "n4")
 
 
 def test_a_transaction_with_a_fourth_section_is_not_run(clientctl):

@@ -56,7 +56,7 @@ async def mirroring(source: str, destination: str, prefix: str, log: Path) -> As
         child.send_signal(signal.SIGINT)
         with trio.fail_after(BOUND_S):
             assert await process.wait(child) == 130
-        assert "to go on from here, start again with --rev" in log.read_text()
+        assert "to resume, start again with --rev" in log.read_text()
     finally:
         child.kill()
 

@@ -1,10 +1,10 @@
-"""The verbs that show and clear the cluster's alarms."""
+"""The `alarm` commands, which list and clear the cluster's alarms."""
 
 from typing import TYPE_CHECKING
 
 import click
 
-from clientctl.cli.command import subgroup, verb, with_client
+from clientctl.cli.command import subcommand, subgroup, with_client
 from clientctl.cli.output.formats import write_reply
 from clientctl.cli.output.streams import DONE, say
 from clientctl.cli.settings import Settings
@@ -14,22 +14,22 @@ if TYPE_CHECKING:
     from raftd.shared.pb.rpc_pb2 import AlarmMember, AlarmResponse
 
 
-def add_verbs(group: click.Group) -> None:
-    """Add the verb alarm to the root command."""
-    alarm = subgroup("alarm", "Show or clear alarms, such as that a member lacks space.")
+def add_commands(group: click.Group) -> None:
+    """Add `alarm` to the root command."""
+    alarm = subgroup("alarm", "List or clear alarms, such as NOSPACE.")
     group.add_command(alarm)
-    verb(alarm, "list")(_list)
-    verb(alarm, "disarm")(_disarm)
+    subcommand(alarm, "list")(_list)
+    subcommand(alarm, "disarm")(_disarm)
 
 
 def _list(settings: Settings) -> int:
-    """Show the alarms. While there is one of type NOSPACE, the cluster takes no new data."""
+    """List the alarms. While a NOSPACE alarm is active, the cluster accepts no new data."""
     _show(settings, with_client(settings, lambda client: client.alarm_list()))
     return DONE
 
 
 def _disarm(settings: Settings) -> int:
-    """Clear all alarms, and show them. Exits with 3 if one stays, because its reason does."""
+    """Clear all alarms, and list them. Exits with 3 if one remains because its cause persists."""
 
     async def disarm(client: "Client") -> "tuple[AlarmResponse, AlarmResponse]":
         return await client.alarm_disarm(), await client.alarm_list()
@@ -54,7 +54,7 @@ def _show(settings: Settings, reply: "AlarmResponse") -> None:
 
 
 def _line(alarm: "AlarmMember") -> str:
-    """Return etcdctl's text, which ends with a space. An alarm of no member has none."""
+    """Format an alarm as etcdctl does, with a trailing space. A member id of 0 is omitted."""
     member = f"memberID:{alarm.memberID} " if alarm.memberID else ""
     return f"{member}alarm:{_name(alarm)} "
 

@@ -1,32 +1,31 @@
-"""The verb endpoint caught-up, which a rolling restart uses to wait between servers."""
+"""The `endpoint caught-up` command, for waiting between the steps of a rolling restart."""
 
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
 import click
 
-from clientctl.cli.command import verb, with_client
+from clientctl.cli.command import subcommand, with_client
 from clientctl.cli.output.streams import DONE, NOT_DONE, say, say_error, write
 from clientctl.cli.settings import Settings
 from clientctl.config import CATCH_UP_REQUEST_S, CATCH_UP_RETRY_S
 
 if TYPE_CHECKING:
-    from clientctl.cli.connecting import VerbClient
+    from clientctl.cli.connecting import CommandClient
     from raftd.shared.pb.rpc_pb2 import StatusResponse
 
 
-def add_verbs(endpoint: click.Group) -> None:
-    """Add the verb caught-up to the group `endpoint`."""
-    cluster = click.option("--cluster", is_flag=True, help="Ask all members, not the endpoints.")
-    verb(endpoint, "caught-up")(cluster(_caught_up))
+def add_commands(endpoint: click.Group) -> None:
+    """Add `caught-up` to the group `endpoint`."""
+    cluster = click.option("--cluster", is_flag=True, help="Use all members, not just the endpoints.")
+    subcommand(endpoint, "caught-up")(cluster(_caught_up))
 
 
 def _caught_up(settings: Settings, cluster: bool) -> int:
-    """Wait until each server has applied all entries that the leader had committed at the start of the
-    command.
+    """Wait until each server has applied all entries that the leader had committed when the command started.
 
-    In a rolling restart, run it before each server's restart, and after the last one. Exits with 3 if a
-    server has not caught up within --timeout. It needs no user, even with authentication on.
+    In a rolling restart, run it before restarting each server, and after the last one. Exits with 3 if a
+    server has not caught up within --timeout. It needs no user, even with authentication enabled.
     """
     import trio
 
@@ -34,11 +33,11 @@ def _caught_up(settings: Settings, cluster: bool) -> int:
 
     progress = _Progress()
 
-    async def wait(client: "VerbClient") -> None:
+    async def wait(client: "CommandClient") -> None:
         with trio.move_on_after(settings.timeout):
             endpoints = await client.member_urls() if cluster else settings.endpoints
             while not progress.is_reached:
-                progress.take(await _ask(client, endpoints))
+                progress.update(await _poll(client, endpoints))
                 if not progress.is_reached:
                     await trio.sleep(CATCH_UP_RETRY_S)
 
@@ -53,13 +52,14 @@ def _caught_up(settings: Settings, cluster: bool) -> int:
 
 
 class _Progress:
-    """The servers' progress towards `target`, the leader's commit index in its first answer; None before."""
+    """The servers' progress towards `target`: the commit index in the leader's first response, or None until
+    then."""
 
     def __init__(self) -> None:
         self.target: int | None = None
         self._answers: Mapping[str, StatusResponse | str] = {}
 
-    def take(self, answers: "Mapping[str, StatusResponse | str]") -> None:
+    def update(self, answers: "Mapping[str, StatusResponse | str]") -> None:
         self._answers = answers
         if self.target is None:
             leading = [
@@ -92,8 +92,8 @@ class _Progress:
         return found
 
 
-async def _ask(client: "VerbClient", endpoints: Sequence[str]) -> "Mapping[str, StatusResponse | str]":
-    """Return each server's status, or an error message instead of one."""
+async def _poll(client: "CommandClient", endpoints: Sequence[str]) -> "Mapping[str, StatusResponse | str]":
+    """Return each server's status, or its error message."""
     import trio
 
     from clientctl.errors import KeyValueError

@@ -1,4 +1,4 @@
-"""The verbs check perf and check datascale."""
+"""The `check perf` and `check datascale` commands."""
 
 import os
 import random
@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from clientctl.cli.command import subgroup, until_end_of, until_signal, verb, with_client
+from clientctl.cli.command import race, subcommand, subgroup, until_signal, with_client
 from clientctl.cli.options import combined
 from clientctl.cli.output.streams import DONE, NEGATIVE, Interrupted, say, write
 from clientctl.cli.settings import Settings
@@ -39,17 +39,17 @@ _LOADS = {
 _MEMORY = "process_resident_memory_bytes"
 _PERF_BYTES = (256, 1024)
 _DATASCALE_BYTES = (512, 512)
-"""The bytes of a key behind the prefix, and those of a value."""
-_BUSY = 0.9
-"""With this share of a processor's time, this program may itself be what is too slow."""
+"""The size of a key (without the prefix) and of a value."""
+_CPU_SATURATED = 0.9
+"""Above this CPU utilization, the load generator itself may be the bottleneck."""
 
 
-def add_verbs(group: click.Group) -> None:
+def add_commands(group: click.Group) -> None:
     """Add the group `check` to the root command."""
-    check = subgroup("check", "Check a cluster's speed and its need of memory.")
+    check = subgroup("check", "Check a cluster's performance and memory use.")
     group.add_command(check)
-    verb(check, "perf")(_flags("/etcdctl-check-perf/")(_perf))
-    verb(check, "datascale")(_flags("/etcdctl-check-datascale/")(_datascale))
+    subcommand(check, "perf")(_flags("/etcdctl-check-perf/")(_perf))
+    subcommand(check, "datascale")(_flags("/etcdctl-check-datascale/")(_datascale))
 
 
 def _flags(prefix: str) -> Callable[[Callable[..., int]], Callable[..., int]]:
@@ -58,14 +58,14 @@ def _flags(prefix: str) -> Callable[[Callable[..., int]], Callable[..., int]]:
             "--load",
             type=click.Choice(list(_LOADS)),
             default="s",
-            help="How much is written: s (small), m, l or xl.",
+            help="Workload size: s (small), m, l or xl.",
             metavar="s|m|l|xl",
         ),
         click.option(
             "--prefix",
             default=prefix,
             callback=_parse_prefix,
-            help=f"Write keys that start so; {prefix} if not given.",
+            help=f"Prefix of the keys to write; default {prefix}.",
         ),
         click.option("--auto-compact", is_flag=True, help="Compact the history at the end."),
         click.option("--auto-defrag", is_flag=True, help="Defragment the endpoints at the end."),
@@ -79,69 +79,69 @@ def _parse_prefix(context: click.Context, parameter: click.Parameter, value: str
 
 
 def _perf(settings: Settings, load: str, prefix: bytes, auto_compact: bool, auto_defrag: bool) -> int:
-    """Write for a minute, and judge the cluster by it. Exits with 1 if it is too slow.
+    """Write for a minute and check the cluster's performance. Exits with 1 if it is too slow.
 
-    The loads are 150, 1000, 8000 and 15000 writes per second by 50, 200, 500 and 1000 clients. At least 90 %
-    of the writes have to be done, each within 0.5 s, and with a standard deviation of at most 0.1 s. The keys
-    are deleted at the end.
+    The loads are 150, 1000, 8000 and 15000 writes per second from 50, 200, 500 and 1000 clients. To pass, at
+    least 90 % of the writes must complete, each within 0.5 s, with a standard deviation of at most 0.1 s. The
+    keys are deleted afterwards.
     """
-    wanted = PERF_LOADS[_LOADS[load]]
+    workload = PERF_LOADS[_LOADS[load]]
 
     async def check(client: "Client") -> bool:
         keys = _Keys(client, prefix, _PERF_BYTES, auto_compact, auto_defrag)
-        await keys.refuse_others()
-        measured = await keys.write(wanted)
+        await keys.require_empty()
+        measured = await keys.write(workload)
         try:
             await keys.delete()
         finally:
-            has_passed = _judge(measured, wanted)
+            has_passed = _report_verdict(measured, workload)
         return has_passed
 
     return DONE if with_client(settings, check, writes=True) else NEGATIVE
 
 
-def _judge(measured: "Measured", load: Load) -> bool:
-    """Show how each limit was kept, in etcdctl's words. Returns True if all were."""
+def _report_verdict(measured: "Measured", load: Load) -> bool:
+    """Print the result of each criterion in etcdctl's wording. Returns True if all pass."""
     speed, slowest_s, deviation_s = measured.writes_per_s, measured.slowest_s, measured.deviation_s
     is_fast = speed > PERF_SHARE_MIN * load.writes_per_s
-    is_prompt, is_even = slowest_s <= PERF_SLOWEST_MAX_S, deviation_s <= PERF_DEVIATION_MAX_S
-    has_passed = is_fast and is_prompt and is_even and not measured.errors
+    is_latency_ok, is_steady = slowest_s <= PERF_SLOWEST_MAX_S, deviation_s <= PERF_DEVIATION_MAX_S
+    has_passed = is_fast and is_latency_ok and is_steady and not measured.errors
     lines = [
         *_errors(measured),
         f"PASS: Throughput is {int(speed) + 1} writes/s"
         if is_fast
         else f"FAIL: Throughput too low: {int(speed) + 1} writes/s",
         f"PASS: Slowest request took {slowest_s:f}s"
-        if is_prompt
+        if is_latency_ok
         else f"Slowest request took too long: {slowest_s:f}s",
-        f"PASS: Stddev is {deviation_s:f}s" if is_even else f"Stddev too high: {deviation_s:f}s",
+        f"PASS: Stddev is {deviation_s:f}s" if is_steady else f"Stddev too high: {deviation_s:f}s",
         "PASS" if has_passed else "FAIL",
     ]
     _show(*lines)
-    if not has_passed and measured.processor_share > _BUSY:
+    if not has_passed and measured.cpu_utilization > _CPU_SATURATED:
         say("This program was short of processor time itself, so the cluster may be faster than it seems.")
     return has_passed
 
 
 def _datascale(settings: Settings, load: str, prefix: bytes, auto_compact: bool, auto_defrag: bool) -> int:
-    """Write many keys, and show how much more memory the first endpoint uses then. Name a node, not a proxy.
+    """Write many keys, and show how much the first endpoint's memory use grows. Name a node, not a proxy.
 
-    The loads are 10000, 100000, 1000000 and 3000000 keys of 1 KiB by 50, 200, 500 and 1000 clients. The keys
-    are deleted at the end.
+    The loads are 10000, 100000, 1000000 and 3000000 keys of 1 KiB from 50, 200, 500 and 1000 clients. The
+    keys are deleted afterwards.
     """
-    wanted = DATASCALE_LOADS[_LOADS[load]]
+    workload = DATASCALE_LOADS[_LOADS[load]]
 
     async def check(client: "Client") -> bool:
         from clientctl.connection.metrics import read_metric
 
         keys = _Keys(client, prefix, _DATASCALE_BYTES, auto_compact, auto_defrag)
-        await keys.refuse_others()
+        await keys.require_empty()
         before = await read_metric(settings.endpoints[0], _MEMORY, settings.tls)
         _show(
-            f"Start data scale check for work load [{wanted.keys} key-value pairs, {sum(_DATASCALE_BYTES)} "
-            f"bytes per key-value, {wanted.clients} concurrent clients]."
+            f"Start data scale check for work load [{workload.keys} key-value pairs, {sum(_DATASCALE_BYTES)} "
+            f"bytes per key-value, {workload.clients} concurrent clients]."
         )
-        measured = await keys.write(wanted)
+        measured = await keys.write(workload)
         try:
             after = await read_metric(settings.endpoints[0], _MEMORY, settings.tls)
         finally:
@@ -166,7 +166,7 @@ def _show(*lines: str) -> None:
 
 @dataclass(frozen=True, slots=True)
 class _Keys:
-    """The keys that a check writes. `sizes` are the bytes of a key behind the prefix, and of a value."""
+    """The keys that a check writes. `sizes` are the size of a key (without the prefix) and of a value."""
 
     client: "Client"
     prefix: bytes
@@ -174,8 +174,8 @@ class _Keys:
     auto_compact: bool
     auto_defrag: bool
 
-    async def refuse_others(self) -> None:
-        """Raise `NotDone` if there are keys with the prefix, because the check would delete them."""
+    async def require_empty(self) -> None:
+        """Raise `NotDone` if keys with the prefix already exist, because the check would delete them."""
         from clientctl.errors import NotDone
         from raftd.shared import errors
 
@@ -195,7 +195,7 @@ class _Keys:
             return self.client.put(self.prefix + b"%0*d" % (key_bytes, random.getrandbits(63)), value)
 
         async def work() -> bool:
-            await until_end_of(lambda: _show_progress(measured), lambda: write_all(put, load, measured))
+            await race(lambda: _show_progress(measured), lambda: write_all(put, load, measured))
             return True
 
         if not await until_signal(work):
@@ -204,7 +204,7 @@ class _Keys:
         return measured
 
     async def delete(self) -> None:
-        """Delete the keys, and then compact and defragment if the user wants it."""
+        """Delete the keys, then compact and defragment if requested."""
         revision = await self._delete_all()
         if self.auto_compact:
             _show(f"Compacting with revision {revision}")
@@ -216,7 +216,8 @@ class _Keys:
             _show(f'Defragmented "{endpoint}"')
 
     async def _delete_all(self) -> int:
-        """Delete the keys in parts, because a cluster does nothing else meanwhile. Returns the revision."""
+        """Delete the keys in batches, because one large delete would stall the cluster. Returns the final
+        revision."""
         while True:
             found = await self.client.get(
                 self.prefix, prefix=True, limit=CHECK_DELETED_KEYS, keys_only=True, timeout=CHECK_CLEANUP_S

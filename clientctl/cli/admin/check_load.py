@@ -1,4 +1,4 @@
-"""Writes to a cluster as fast as a load says, and measures each write."""
+"""The load generator of `check`: writes at a given rate, and measures the latency of each write."""
 
 import math
 import time
@@ -15,13 +15,13 @@ from clientctl.errors import KeyValueError
 
 @dataclass(slots=True)
 class Measured:
-    """The successful writes' times in seconds, the number of each error, and the time of all together."""
+    """The latencies of successful writes, a count per error, and the total duration. Times are in seconds."""
 
     times_s: list[float] = field(default_factory=list)
     errors: Counter[str] = field(default_factory=Counter)
     seconds: float = 0.0
-    processor_share: float = 0.0
-    """How much of that time this program used a processor."""
+    cpu_utilization: float = 0.0
+    """This process's CPU time as a fraction of the duration."""
 
     @property
     def writes_per_s(self) -> float:
@@ -33,7 +33,7 @@ class Measured:
 
     @property
     def deviation_s(self) -> float:
-        """The standard deviation of the times."""
+        """The standard deviation of the latencies."""
         if not self.times_s:
             return 0.0
         mean = math.fsum(self.times_s) / len(self.times_s)
@@ -41,9 +41,9 @@ class Measured:
 
 
 async def write_all(put: Callable[[], Awaitable[object]], load: Load, measured: Measured) -> None:
-    """Call `put` as often as `load` says, and note in `measured` how each call went.
+    """Call `put` at the rate that `load` specifies, and record the results in `measured`.
 
-    Each write has its time. If all clients are busy then, it is done as soon as one is free.
+    Each write has a scheduled time. If all clients are busy then, it starts as soon as one is free.
     """
     start, processor_start = trio.current_time(), time.process_time()
     numbers = count()
@@ -54,17 +54,17 @@ async def write_all(put: Callable[[], Awaitable[object]], load: Load, measured: 
             if number >= load.keys or max(due, trio.current_time()) >= start + load.seconds:
                 return
             await trio.sleep_until(due)
-            begun = trio.current_time()
+            started = trio.current_time()
             try:
                 await put()
             except KeyValueError as error:
                 measured.errors[str(error)] += 1
             else:
-                measured.times_s.append(trio.current_time() - begun)
+                measured.times_s.append(trio.current_time() - started)
 
     async with trio.open_nursery() as nursery:
         for _ in range(load.clients):
             nursery.start_soon(client)
     measured.seconds = trio.current_time() - start
     if measured.seconds:
-        measured.processor_share = (time.process_time() - processor_start) / measured.seconds
+        measured.cpu_utilization = (time.process_time() - processor_start) / measured.seconds

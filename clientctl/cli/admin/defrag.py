@@ -1,4 +1,4 @@
-"""The verb defrag."""
+"""The `defrag` command."""
 
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 import click
 
 from clientctl.cli.admin.endpoint import CLUSTER, servers
-from clientctl.cli.command import verb, with_client
+from clientctl.cli.command import subcommand, with_client
 from clientctl.cli.output.streams import DONE, plain_reason, say, write_line
 from clientctl.cli.settings import Settings
 
@@ -14,16 +14,17 @@ if TYPE_CHECKING:
     from clientctl.client import Client
 
 
-def add_verbs(group: click.Group) -> None:
-    """Add the verb defrag to the root command."""
+def add_commands(group: click.Group) -> None:
+    """Add `defrag` to the root command."""
     data_dir = click.option("--data-dir", hidden=True, default="")
-    verb(group, "defrag")(CLUSTER(data_dir(_defrag)))
+    subcommand(group, "defrag")(CLUSTER(data_dir(_defrag)))
 
 
 def _defrag(settings: Settings, cluster: bool, data_dir: str) -> int:
-    """Have servers give back the disk space that deleted data left in their databases.
+    """Release the disk space that deleted data left in the servers' databases.
 
-    One server after the other is asked, because an etcd serves nobody meanwhile. --timeout is for each.
+    Servers are defragmented one at a time, because etcd serves no requests meanwhile. --timeout applies to
+    each.
     """
 
     if data_dir:

@@ -1,10 +1,10 @@
-"""The verbs that prepare an etcd for an older release."""
+"""The `downgrade` commands, which prepare an etcd cluster for an older release."""
 
 from typing import TYPE_CHECKING
 
 import click
 
-from clientctl.cli.command import subgroup, verb, with_client
+from clientctl.cli.command import subcommand, subgroup, with_client
 from clientctl.cli.options import parse_text
 from clientctl.cli.output.formats import refuse_formats, write_reply
 from clientctl.cli.output.streams import DONE
@@ -14,28 +14,28 @@ if TYPE_CHECKING:
     from raftd.shared.pb.rpc_pb2 import DowngradeResponse
 
 
-def add_verbs(group: click.Group) -> None:
-    """Add the verb downgrade to the root command."""
-    downgrade = subgroup("downgrade", "Prepare an etcd for an older release.")
+def add_commands(group: click.Group) -> None:
+    """Add `downgrade` to the root command."""
+    downgrade = subgroup("downgrade", "Prepare an etcd cluster for an older release.")
     group.add_command(downgrade)
     version = click.argument("version", callback=parse_text)
-    verb(downgrade, "validate")(version(_validate))
-    verb(downgrade, "enable")(version(_enable))
-    verb(downgrade, "cancel")(_cancel)
+    subcommand(downgrade, "validate")(version(_validate))
+    subcommand(downgrade, "enable")(version(_enable))
+    subcommand(downgrade, "cancel")(_cancel)
 
 
 def _validate(settings: Settings, version: str) -> int:
-    """Check if the cluster can go back to VERSION."""
+    """Check whether the cluster can be downgraded to VERSION."""
     return _call(settings, "VALIDATE", version)
 
 
 def _enable(settings: Settings, version: str) -> int:
-    """Begin to go back to VERSION."""
+    """Start a downgrade to VERSION."""
     return _call(settings, "ENABLE", version)
 
 
 def _cancel(settings: Settings) -> int:
-    """Stay with the present release."""
+    """Cancel the downgrade."""
     return _call(settings, "CANCEL", "")
 
 

@@ -1,4 +1,4 @@
-"""The verbs that inspect servers: endpoint status, health and hashkv, version."""
+"""The commands that inspect servers: `endpoint status`, `health` and `hashkv`, and `version`."""
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from clientctl.cli.admin import caught_up
-from clientctl.cli.command import subgroup, verb, with_client
+from clientctl.cli.command import subcommand, subgroup, with_client
 from clientctl.cli.options import INT64
 from clientctl.cli.output.formats import refuse_formats, write_rows
 from clientctl.cli.output.streams import DONE, plain_reason, say, say_error, write
@@ -19,39 +19,41 @@ if TYPE_CHECKING:
     from clientctl.client import Client
     from raftd.shared.pb.rpc_pb2 import HashKVResponse, StatusResponse
 
-_OF_GROUP = "clientctl.cluster"
+_CLUSTER_FLAG = "clientctl.cluster"
 
 
-def _is_wanted(context: click.Context, parameter: click.Parameter, value: bool) -> bool:
-    """Return True if the flag stands at the verb or at its group: `endpoint --cluster status`."""
-    context.meta[_OF_GROUP] = value or context.meta.get(_OF_GROUP, False)
-    return bool(context.meta[_OF_GROUP])
+def _merge_cluster_flag(context: click.Context, parameter: click.Parameter, value: bool) -> bool:
+    """Return True if the flag was given to the command or to its group, as in `endpoint --cluster status`."""
+    context.meta[_CLUSTER_FLAG] = value or context.meta.get(_CLUSTER_FLAG, False)
+    return bool(context.meta[_CLUSTER_FLAG])
 
 
 CLUSTER = click.option(
-    "--cluster", is_flag=True, callback=_is_wanted, help="Ask all members, not the endpoints."
+    "--cluster", is_flag=True, callback=_merge_cluster_flag, help="Use all members, not just the endpoints."
 )
-"""The flag for `servers`."""
+"""The flag that `servers` takes."""
 
 
-def add_verbs(group: click.Group) -> None:
-    """Add the verbs endpoint and version to the root command."""
+def add_commands(group: click.Group) -> None:
+    """Add `endpoint` and `version` to the root command."""
     endpoint = subgroup("endpoint", "Inspect servers.")
     group.add_command(endpoint)
     endpoint.params.append(
-        click.Option(["--cluster"], is_flag=True, callback=_is_wanted, expose_value=False, hidden=True)
+        click.Option(
+            ["--cluster"], is_flag=True, callback=_merge_cluster_flag, expose_value=False, hidden=True
+        )
     )
-    verb(endpoint, "status")(CLUSTER(_status))
-    verb(endpoint, "health")(CLUSTER(_health))
+    subcommand(endpoint, "status")(CLUSTER(_status))
+    subcommand(endpoint, "health")(CLUSTER(_health))
     revision = click.option("--rev", type=INT64, default=0, help="The last revision to hash; 0: the newest.")
-    verb(endpoint, "hashkv")(CLUSTER(revision(_hashkv)))
-    caught_up.add_verbs(endpoint)
-    verb(group, "version")(_version)
+    subcommand(endpoint, "hashkv")(CLUSTER(revision(_hashkv)))
+    caught_up.add_commands(endpoint)
+    subcommand(group, "version")(_version)
 
 
 @dataclass(slots=True)
-class _Answer:
-    """The answer of one endpoint, or the error instead of one."""
+class _Response:
+    """One endpoint's response or error."""
 
     endpoint: str
     status: "StatusResponse | None" = None
@@ -67,16 +69,16 @@ def _status(settings: Settings, cluster: bool) -> int:
 
     refuse_formats(settings, "protobuf")
 
-    async def ask(client: "Client", answer: _Answer) -> None:
-        answer.status = await client.status(answer.endpoint)
+    async def query(client: "Client", response: _Response) -> None:
+        response.status = await client.status(response.endpoint)
         if settings.write_out == "json" and not settings.as_etcdctl:
-            answer.counters = await client.counters(answer.endpoint)
+            response.counters = await client.counters(response.endpoint)
 
-    answers = _ask_each(settings, cluster, ask)
-    for answer in answers:
-        if answer.error:
-            say(f"Failed to get the status of endpoint {answer.endpoint} ({answer.error})")
-    found = [(answer.endpoint, answer.status) for answer in answers if answer.status]
+    responses = _query_each(settings, cluster, query)
+    for response in responses:
+        if response.error:
+            say(f"Failed to get the status of endpoint {response.endpoint} ({response.error})")
+    found = [(response.endpoint, response.status) for response in responses if response.status]
 
     def fields() -> bytes:
         from clientctl.cli.output.fields_format import status_lines
@@ -87,61 +89,66 @@ def _status(settings: Settings, cluster: bool) -> int:
         settings,
         replies.STATUS_HEADINGS,
         [replies.status_row(*one) for one in found],
-        json=lambda: [_status_json(answer) for answer in answers if answer.status],
+        json=lambda: [_status_json(response) for response in responses if response.status],
         fields=fields,
     )
-    return settings.not_done if any(answer.error for answer in answers) else DONE
+    return settings.not_done if any(response.error for response in responses) else DONE
 
 
-def _status_json(answer: _Answer) -> dict[str, Any]:
+def _status_json(response: _Response) -> dict[str, Any]:
     from clientctl.cli.output import replies
 
-    shown = {"Endpoint": answer.endpoint, "Status": replies.json_value(answer.status)}
-    return {**shown, "Counters": answer.counters} if answer.counters else shown
+    shown = {"Endpoint": response.endpoint, "Status": replies.json_value(response.status)}
+    return {**shown, "Counters": response.counters} if response.counters else shown
 
 
 def _health(settings: Settings, cluster: bool) -> int:
-    """Do a linearizable read on each server. Exits with 3 if one fails, or there is an alarm."""
+    """Check each server with a linearizable read. Exits with 3 if one fails, or if an alarm is active."""
     from clientctl.cli.output import replies
     from clientctl.errors import KeyValueError
 
     refuse_formats(settings, "protobuf")
 
-    async def ask(client: "Client", answer: _Answer) -> None:
-        await client.health(answer.endpoint)
+    async def query(client: "Client", response: _Response) -> None:
+        await client.health(response.endpoint)
         with suppress(KeyValueError):
-            answer.error = await _active_alarms(client, answer.endpoint)
+            response.error = await _active_alarms(client, response.endpoint)
 
-    answers = _ask_each(settings, cluster, ask)
+    responses = _query_each(settings, cluster, query)
     if settings.write_out == "json":
-        write(replies.json_line([_health_json(answer) for answer in answers]))
+        write(replies.json_line([_health_json(response) for response in responses]))
     elif settings.write_out == "fields":
         from clientctl.cli.output.fields_format import health_lines
 
-        for answer in answers:
-            write(health_lines(answer.endpoint, replies.duration(answer.took_s), answer.error))
+        for response in responses:
+            write(health_lines(response.endpoint, replies.duration(response.took_s), response.error))
     elif settings.write_out == "table":
         rows = [
-            [answer.endpoint, str(not answer.error).lower(), replies.duration(answer.took_s), answer.error]
-            for answer in answers
+            [
+                response.endpoint,
+                str(not response.error).lower(),
+                replies.duration(response.took_s),
+                response.error,
+            ]
+            for response in responses
         ]
         write(replies.table(("ENDPOINT", "HEALTH", "TOOK", "ERROR"), rows))
     else:
-        for answer in answers:
-            if answer.error:
-                say(f"{answer.endpoint} is unhealthy: failed to commit proposal: {answer.error}")
+        for response in responses:
+            if response.error:
+                say(f"{response.endpoint} is unhealthy: failed to commit proposal: {response.error}")
             else:
-                took = replies.duration(answer.took_s)
-                text = f"{answer.endpoint} is healthy: successfully committed proposal: took = {took}"
+                took = replies.duration(response.took_s)
+                text = f"{response.endpoint} is healthy: successfully committed proposal: took = {took}"
                 write(replies.simple_lines([[text]]))
-    if any(answer.error for answer in answers):
+    if any(response.error for response in responses):
         say_error("unhealthy cluster")
         return settings.not_done
     return DONE
 
 
 async def _active_alarms(client: "Client", endpoint: str) -> str:
-    """Return a server's alarms in etcdctl's words, or nothing."""
+    """Return a server's alarms in etcdctl's wording, or "" if there are none."""
     from clientctl.connection.link import MAINTENANCE
     from clientctl.errors import InvalidRequest
     from raftd.shared.pb.rpc_pb2 import AlarmRequest, AlarmType
@@ -155,27 +162,31 @@ async def _active_alarms(client: "Client", endpoint: str) -> str:
     return f"Active Alarm(s): {' '.join(names)}" if names else ""
 
 
-def _health_json(answer: _Answer) -> dict[str, Any]:
+def _health_json(response: _Response) -> dict[str, Any]:
     from clientctl.cli.output import replies
 
-    shown = {"endpoint": answer.endpoint, "health": not answer.error, "took": replies.duration(answer.took_s)}
-    return {**shown, "error": answer.error} if answer.error else shown
+    shown = {
+        "endpoint": response.endpoint,
+        "health": not response.error,
+        "took": replies.duration(response.took_s),
+    }
+    return {**shown, "error": response.error} if response.error else shown
 
 
 def _hashkv(settings: Settings, cluster: bool, rev: int) -> int:
-    """Show a checksum of each server's history. Servers with equal histories have equal checksums."""
+    """Show a hash of each server's history. Servers with equal histories have equal hashes."""
     from clientctl.cli.output import replies
 
     refuse_formats(settings, "protobuf")
 
-    async def ask(client: "Client", answer: _Answer) -> None:
-        answer.hash = await client.hash_kv(answer.endpoint, revision=rev)
+    async def query(client: "Client", response: _Response) -> None:
+        response.hash = await client.hash_kv(response.endpoint, revision=rev)
 
-    answers = _ask_each(settings, cluster, ask)
-    for answer in answers:
-        if answer.error:
-            say(f"Failed to get the hash of endpoint {answer.endpoint} ({answer.error})")
-    found = [(answer.endpoint, answer.hash) for answer in answers if answer.hash]
+    responses = _query_each(settings, cluster, query)
+    for response in responses:
+        if response.error:
+            say(f"Failed to get the hash of endpoint {response.endpoint} ({response.error})")
+    found = [(response.endpoint, response.hash) for response in responses if response.hash]
 
     def fields() -> bytes:
         from clientctl.cli.output.fields_format import hash_lines
@@ -191,7 +202,7 @@ def _hashkv(settings: Settings, cluster: bool, rev: int) -> int:
         ],
         fields=fields,
     )
-    return settings.not_done if any(answer.error for answer in answers) else DONE
+    return settings.not_done if any(response.error for response in responses) else DONE
 
 
 def _version(settings: Settings) -> int:
@@ -211,32 +222,32 @@ async def servers(client: "Client", settings: Settings, *, cluster: bool) -> Seq
     """Return the endpoints that the user gave, or with `cluster` those of all members."""
     if not cluster:
         return settings.endpoints
-    # To ask each member how it is, nobody needs a majority of them.
+    # Checking each member's state must work without a quorum.
     listed = await client.member_list(consistency="serializable")
     return [url for member in listed.members for url in member.clientURLs]
 
 
-def _ask_each(
-    settings: Settings, cluster: bool, ask: "Callable[[Client, _Answer], Any]"
-) -> Sequence[_Answer]:
-    """Ask all endpoints at once, and return their answers in the order of the endpoints."""
+def _query_each(
+    settings: Settings, cluster: bool, query: "Callable[[Client, _Response], Any]"
+) -> Sequence[_Response]:
+    """Query all endpoints concurrently, and return their responses in endpoint order."""
     import trio
 
     from clientctl.errors import KeyValueError
 
-    async def one(client: "Client", answer: _Answer) -> None:
+    async def one(client: "Client", response: _Response) -> None:
         start = trio.current_time()
         try:
-            await ask(client, answer)
+            await query(client, response)
         except KeyValueError as error:
-            answer.error = plain_reason(str(error))
-        answer.took_s = trio.current_time() - start
+            response.error = plain_reason(str(error))
+        response.took_s = trio.current_time() - start
 
-    async def all_of_them(client: "Client") -> Sequence[_Answer]:
-        answers = [_Answer(endpoint) for endpoint in await servers(client, settings, cluster=cluster)]
+    async def query_all(client: "Client") -> Sequence[_Response]:
+        responses = [_Response(endpoint) for endpoint in await servers(client, settings, cluster=cluster)]
         async with trio.open_nursery() as nursery:
-            for answer in answers:
-                nursery.start_soon(one, client, answer)
-        return answers
+            for response in responses:
+                nursery.start_soon(one, client, response)
+        return responses
 
-    return with_client(settings, all_of_them)
+    return with_client(settings, query_all)

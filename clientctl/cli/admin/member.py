@@ -1,4 +1,4 @@
-"""The verbs that show and change the members of the cluster."""
+"""The `member` commands, which list and change the cluster's membership."""
 
 import re
 from collections.abc import Awaitable, Callable, Sequence
@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from clientctl.cli.command import subgroup, verb, with_client
+from clientctl.cli.command import subcommand, subgroup, with_client
 from clientctl.cli.options import parse_text
 from clientctl.cli.output.formats import refuse_formats, write_reply
 from clientctl.cli.output.streams import DONE
@@ -21,26 +21,26 @@ _PEER_URLS = click.option(
     required=True,
     callback=parse_text,
     metavar="URL,…",
-    help="Addresses under which the other members reach it.",
+    help="URLs at which the other members reach it.",
 )
 _MEMBER = click.argument("member", metavar="ID|NAME")
 
 
-def add_verbs(group: click.Group) -> None:
-    """Add the verb member to the root command."""
+def add_commands(group: click.Group) -> None:
+    """Add `member` to the root command."""
     member = subgroup("member", "Show, add, remove or replace members of the cluster.")
     group.add_command(member)
     consistencies = click.Choice(["l", "s", "linearizable", "serializable"])
     consistency = click.option(
         "--consistency", type=consistencies, default="l", help="Linearizable (l) or serializable (s) read."
     )
-    verb(member, "list")(consistency(_list))
+    subcommand(member, "list")(consistency(_list))
     learner = click.option("--learner", is_flag=True, help="It becomes a voter only by `member promote`.")
-    verb(member, "add")(click.argument("name")(_PEER_URLS(learner(_add))))
-    verb(member, "remove")(_MEMBER(_remove))
-    verb(member, "update")(_MEMBER(_PEER_URLS(_update)))
-    verb(member, "promote")(_MEMBER(_promote))
-    verb(member, "replace")(_MEMBER(_replace))
+    subcommand(member, "add")(click.argument("name")(_PEER_URLS(learner(_add))))
+    subcommand(member, "remove")(_MEMBER(_remove))
+    subcommand(member, "update")(_MEMBER(_PEER_URLS(_update)))
+    subcommand(member, "promote")(_MEMBER(_promote))
+    subcommand(member, "replace")(_MEMBER(_replace))
 
 
 def _list(settings: Settings, consistency: str) -> int:
@@ -63,7 +63,7 @@ def _list(settings: Settings, consistency: str) -> int:
 
 
 def _add(settings: Settings, name: str, peer_urls: str, learner: bool) -> int:
-    """Add a member, and show how to start it. It becomes a voter by itself when it has all data."""
+    """Add a member, and show how to start it. It becomes a voter automatically once it has caught up."""
 
     refuse_formats(settings, "table")
 
@@ -84,7 +84,7 @@ def _add(settings: Settings, name: str, peer_urls: str, learner: bool) -> int:
 
 
 def _check_new(name: str, listed: "MemberListResponse") -> None:
-    """Raise click's UsageError if there is a member of this name: the new one could not join."""
+    """Raise click's UsageError if a member has this name already, because the new one could not join."""
     if any(member.name == name for member in listed.members):
         raise click.UsageError(
             f"there is a member {name} already: give the new one another name, or run `clientctl member "
@@ -93,7 +93,7 @@ def _check_new(name: str, listed: "MemberListResponse") -> None:
 
 
 def _start_settings(name: str, added: "Member", members: "Sequence[Member]") -> str:
-    """Return etcd's variables for the start of the new member."""
+    """Return the etcd environment variables for starting the new member."""
     cluster = [
         f"{name if member.ID == added.ID else member.name}={url}"
         for member in members
@@ -116,26 +116,26 @@ def _remove(settings: Settings, member: str) -> int:
 
 
 def _update(settings: Settings, member: str, peer_urls: str) -> int:
-    """Change the addresses under which the other members reach a member."""
+    """Change a member's peer URLs."""
     urls = peer_urls.split(",")
     return _change(settings, member, lambda client, found: client.member_update(found.ID, urls), "updated in")
 
 
 def _promote(settings: Settings, member: str) -> int:
-    """Make a voter of a learner that has all data."""
+    """Promote a learner that has caught up to a voter."""
     return _change(settings, member, lambda client, found: client.member_promote(found.ID), "promoted in")
 
 
 def _replace(settings: Settings, member: str) -> int:
-    """Let a member whose data are lost begin anew: remove it, and add one under its addresses.
+    """Replace a member that lost its data: remove it, and add a new one with the same peer URLs.
 
-    Start its node with an empty data directory, before or after.
+    Start its node with an empty data directory, before or after this command.
     """
 
     refuse_formats(settings, "table")
 
     async def replace(client: "Client") -> Any:
-        found = found_member(await client.member_list(), member)
+        found = find_member(await client.member_list(), member)
         return found, await replaced(client, found)
 
     lost, reply = with_client(settings, replace, writes=True)
@@ -149,7 +149,7 @@ def _replace(settings: Settings, member: str) -> int:
 
 
 async def replaced(client: "Client", lost: "Member") -> "MemberAddResponse":
-    """Remove a member, and add one under its addresses. Raises KeyValueError."""
+    """Remove a member, and add a new one with the same peer URLs. Raises KeyValueError."""
     from clientctl.connection.link import CLUSTER
     from clientctl.errors import KeyValueError
     from raftd.shared import errors
@@ -165,8 +165,8 @@ async def replaced(client: "Client", lost: "Member") -> "MemberAddResponse":
             )
             return reply
         except KeyValueError as error:
-            # The node that was asked may be the one that was removed, and stop. If another one has added the
-            # member all the same, the next one says that its addresses exist.
+            # The request may have gone to the removed node, which stops. If the member was added anyway, the
+            # next endpoint reports that its URLs already exist.
             if error.code != errors.UNAVAILABLE or endpoint == endpoints[-1]:
                 raise
     raise AssertionError("a member that is alone cannot be removed")
@@ -175,8 +175,8 @@ async def replaced(client: "Client", lost: "Member") -> "MemberAddResponse":
 def _other_endpoints(
     endpoints: "Sequence[str]", lost: "Member", remaining: "Sequence[Member]"
 ) -> "Sequence[str]":
-    """Return the endpoints without the lost member's, and after them the addresses of the others: all that
-    were given may be of the member that stops."""
+    """Return the endpoints other than the lost member's, followed by the remaining members' client URLs, in
+    case all given endpoints belong to the lost member."""
     from clientctl.connection.endpoints import parse_endpoint
 
     tried = {parse_endpoint(url) for url in lost.clientURLs}
@@ -191,7 +191,7 @@ def _change(
 
     async def find_and_change(client: "Client") -> Any:
         listed = await client.member_list()
-        found = found_member(listed, member, is_id=settings.as_etcdctl)
+        found = find_member(listed, member, is_id=settings.as_etcdctl)
         return found, await change(client, found)
 
     found, reply = with_client(settings, find_and_change, writes=True)
@@ -199,10 +199,11 @@ def _change(
     return DONE
 
 
-def found_member(listed: "MemberListResponse", member: str, *, is_id: bool = False) -> "Member":
-    """Return the member of this id, as `member list` shows it, or of this name.
+def find_member(listed: "MemberListResponse", member: str, *, is_id: bool = False) -> "Member":
+    """Find a member by name, or by id as `member list` prints it.
 
-    Raises click's UsageError. With `is_id` the server is to refuse an id that is not in the list.
+    Raises click's UsageError if there is none. With `is_id`, an unknown id is returned for the server to
+    reject.
     """
     from raftd.shared.pb.rpc_pb2 import Member
 
@@ -211,7 +212,7 @@ def found_member(listed: "MemberListResponse", member: str, *, is_id: bool = Fal
             return each
     if is_id and re.fullmatch("[0-9a-fA-F]{1,16}", member):
         return Member(ID=int(member, 16))
-    # A new or replaced member tells its name only when it starts.
+    # A new or replaced member has no name until it starts.
     known = ", ".join(each.name or f"{each.ID:x} (not started yet)" for each in listed.members)
     raise click.UsageError(f"there is no member {member}; there are {known}")
 

@@ -1,11 +1,11 @@
-"""The verb move-leader."""
+"""The `move-leader` command."""
 
 from typing import TYPE_CHECKING
 
 import click
 
-from clientctl.cli.admin.member import found_member
-from clientctl.cli.command import verb, with_client
+from clientctl.cli.admin.member import find_member
+from clientctl.cli.command import subcommand, with_client
 from clientctl.cli.output.formats import refuse_formats, write_reply
 from clientctl.cli.output.streams import DONE
 from clientctl.cli.settings import Settings
@@ -15,15 +15,15 @@ if TYPE_CHECKING:
     from raftd.shared.pb.rpc_pb2 import MemberListResponse, MoveLeaderResponse
 
 
-def add_verbs(group: click.Group) -> None:
-    """Add the verb move-leader to the root command."""
-    verb(group, "move-leader")(click.argument("member", metavar="ID|NAME")(_move_leader))
+def add_commands(group: click.Group) -> None:
+    """Add `move-leader` to the root command."""
+    subcommand(group, "move-leader")(click.argument("member", metavar="ID|NAME")(_move_leader))
 
 
 def _move_leader(settings: Settings, member: str) -> int:
-    """Have another member lead the cluster.
+    """Transfer leadership to another member.
 
-    The endpoints may be any servers of the cluster: the present leader is found by itself.
+    The endpoints may be any servers of the cluster; the current leader is found automatically.
     """
     refuse_formats(settings, "table")
 
@@ -32,7 +32,7 @@ def _move_leader(settings: Settings, member: str) -> int:
         from raftd.shared.pb.rpc_pb2 import MoveLeaderRequest
 
         listed = await client.member_list()
-        target = found_member(listed, member, is_id=True).ID
+        target = find_member(listed, member, is_id=True).ID
         leader, endpoint = await _leader(client, listed)
         request = MoveLeaderRequest(targetID=target)
         return leader, target, await client.call_once(MAINTENANCE["MoveLeader"], request, endpoint=endpoint)
@@ -43,8 +43,8 @@ def _move_leader(settings: Settings, member: str) -> int:
 
 
 async def _leader(client: "Client", listed: "MemberListResponse") -> tuple[int, str]:
-    """Return the id of the leader, and the endpoint that is the leader or speaks for it as a proxy does, else
-    the address that the leader gives to clients. Raises `NotDone` if there is none."""
+    """Return the leader's id and an address for it: an endpoint that is the leader or a proxy, or else the
+    leader's client URL. Raises `NotDone` if there is no leader."""
     from clientctl.errors import KeyValueError, NotDone
     from raftd.shared import errors
 

@@ -1,4 +1,4 @@
-"""The verbs of backups: snapshot save, status and restore."""
+"""The backup commands: `snapshot save`, `status` and `restore`."""
 
 import sys
 from dataclasses import dataclass
@@ -6,66 +6,66 @@ from pathlib import Path
 
 import click
 
-from clientctl.cli.command import subgroup, verb, with_client
+from clientctl.cli.command import subcommand, subgroup, with_client
 from clientctl.cli.options import combined
 from clientctl.cli.output.formats import refuse_formats, write_rows
 from clientctl.cli.output.paths import OutputPath
-from clientctl.cli.output.streams import DONE, ETCDCTL_BROKEN_OFF, say, say_error, write_line
+from clientctl.cli.output.streams import DONE, ETCDCTL_INTERRUPTED, say, say_error, write_line
 from clientctl.cli.settings import Settings
 from raftd.shared.limits import BUMP_REVISION_MAX
 
 _DIGEST_BYTES = 32
 _PAGE_BYTES = 512
-"""A file without a digest has a multiple of this length."""
-_GIVEN_AT_START = (
+"""The length of a file without a digest is a multiple of this."""
+_IGNORED_FLAGS = (
     "--initial-cluster",
     "--initial-cluster-token",
     "--initial-advertise-peer-urls",
     "--wal-dir",
 )
-"""Flags of etcdctl that have no effect here: raftd gets them when it starts."""
+"""etcdctl flags that are ignored here, because raftd takes them at startup."""
 _UNITS = ("B", "kB", "MB", "GB", "TB")
 
 
-def add_verbs(group: click.Group) -> None:
-    snapshot = subgroup("snapshot", "Save the whole database, and look into such a file.")
+def add_commands(group: click.Group) -> None:
+    snapshot = subgroup("snapshot", "Save, inspect and restore snapshots of the database.")
     group.add_command(snapshot)
     file = click.argument("file", type=OutputPath())
-    verb(snapshot, "save")(file(_save))
-    verb(snapshot, "status")(file(_status))
+    subcommand(snapshot, "save")(file(_save))
+    subcommand(snapshot, "status")(file(_status))
     flags = combined(
         click.option(
             "--data-dir",
             type=click.Path(file_okay=False, path_type=Path),
-            help="Data directory of the new member, empty or not there yet; NAME.raftd if not given.",
+            help="Data directory of the new member, empty or nonexistent; default NAME.raftd.",
         ),
         click.option("--name", default="default", help="Name of the new member."),
-        *(click.option(flag, hidden=True, expose_value=False) for flag in _GIVEN_AT_START),
+        *(click.option(flag, hidden=True, expose_value=False) for flag in _IGNORED_FLAGS),
         click.option(
             "--skip-hash-check",
             is_flag=True,
-            help="Take a file without a digest: member/snap/db of an etcd that does not run any more.",
+            help="Accept a file without a digest, such as member/snap/db of a stopped etcd.",
         ),
         click.option(
             "--bump-revision",
             type=click.IntRange(0, BUMP_REVISION_MAX),
             default=0,
             metavar="REVISIONS",
-            help="Begin so many revisions later: more than were written since the backup.",
+            help="Advance the revision by this much: more than were written since the backup.",
         ),
         click.option(
             "--mark-compacted",
             is_flag=True,
-            help="With --bump-revision: older revisions count as compacted, so that who watches is told.",
+            help="With --bump-revision: mark older revisions as compacted, so that watchers are notified.",
         ),
     )
-    verb(snapshot, "restore")(file(flags(_restore)))
+    subcommand(snapshot, "restore")(file(flags(_restore)))
 
 
 def _save(settings: Settings, file: Path) -> int:
-    """Save a snapshot of the first endpoint that can be reached to FILE; - is standard output.
+    """Save a snapshot from the first reachable endpoint to FILE; - is standard output.
 
-    `raftd --restore FILE` begins a new cluster with it, `etcdctl snapshot restore FILE` an etcd.
+    Restore it with `raftd --restore FILE`, or for etcd with `etcdctl snapshot restore FILE`.
     """
     from raftd.shared.settings.output_file import names_standard_output
 
@@ -76,7 +76,7 @@ def _save(settings: Settings, file: Path) -> int:
         with_client(settings, lambda client: client.save_snapshot(file))
     except OSError as error:
         say_error(f"cannot write {file}: {error.strerror}")
-        return ETCDCTL_BROKEN_OFF if settings.as_etcdctl else settings.not_done
+        return ETCDCTL_INTERRUPTED if settings.as_etcdctl else settings.not_done
     (say if is_piped else write_line)(f"Snapshot saved at {file}")
     return DONE
 
@@ -90,17 +90,17 @@ def _restore(
     bump_revision: int,
     mark_compacted: bool,
 ) -> int:
-    """Begin a member of a new cluster with the snapshot in FILE.
+    """Create the data directory of a new cluster's member from the snapshot in FILE.
 
-    Do it for each member with the same file, then start raftd with these directories. `raftd --restore FILE`
-    does both at once.
+    Run this for each member with the same file, then start raftd on these directories. `raftd --restore FILE`
+    does both in one step.
     """
     import subprocess
 
     if bool(bump_revision) != mark_compacted:
         raise click.UsageError("--bump-revision and --mark-compacted go together: give both or neither")
     data_dir = data_dir or Path(f"{name}.raftd")
-    # A program of its own, because the client's packages know nothing of a node's files.
+    # Run as a subprocess, because the client's packages do not depend on the node's storage code.
     command = [sys.executable, "-m", "raftd.backup", str(file.absolute()), str(data_dir.absolute())]
     if skip_hash_check:
         command.append("--skip-hash-check")
@@ -152,7 +152,7 @@ def _status(settings: Settings, file: Path) -> int:
 
 
 def _summary(path: Path) -> _Summary:
-    """Read everything, as etcdctl does for the same checksum. Raises OSError, NotBolt."""
+    """Read the whole file to compute the same checksum as etcdctl. Raises OSError or NotBolt."""
     import google_crc32c
 
     from raftd.shared.bolt.reader import BoltFile
@@ -172,7 +172,7 @@ def _summary(path: Path) -> _Summary:
 
 
 def _human(size_bytes: int) -> str:
-    """Return a size as etcdctl writes it."""
+    """Format a size as etcdctl does."""
     size, unit = float(size_bytes), 0
     while size >= 999.5 and unit + 1 < len(_UNITS):
         size, unit = size / 1000, unit + 1

@@ -1,6 +1,6 @@
-"""The verbs certs init, issue, renew, revoke and show: the authorities and certificates of a cluster.
+"""The `certs` commands (init, issue, renew, revoke, show), which manage a cluster's certificates.
 
-They need no server. They run on the machine that keeps the authorities' keys.
+They need no server, and run on the machine that holds the certificate authorities' keys.
 """
 
 from collections.abc import Callable, Iterable
@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from clientctl.cli.command import subgroup, verb
+from clientctl.cli.command import subcommand, subgroup
 from clientctl.cli.output.streams import DONE, NOT_DONE, say, say_error, write, write_line
 from clientctl.cli.settings import Settings
 
@@ -25,9 +25,9 @@ _DAYS = click.option(
 )
 
 
-def add_verbs(group: click.Group) -> None:
-    """Add the verb certs to the root command."""
-    certs = subgroup("certs", "Make, renew and revoke the certificates of a cluster.")
+def add_commands(group: click.Group) -> None:
+    """Add `certs` to the root command."""
+    certs = subgroup("certs", "Issue, renew and revoke the certificates of a cluster.")
     group.add_command(certs)
     authority_days = click.option(
         "--authority-days",
@@ -43,12 +43,12 @@ def add_verbs(group: click.Group) -> None:
         help="The nodes' --initial-cluster-token. Certificates of another cluster are refused.",
     )
     names = click.argument("names", metavar="[NAME]...", nargs=-1)
-    everybody = click.option("--all", "everybody", is_flag=True, help="Renew all, due or not.")
-    verb(certs, "init")(_directory(cluster(_holders(_DAYS(authority_days(_init))))))
-    verb(certs, "issue")(_directory(_holders(_DAYS(_issue))))
-    verb(certs, "renew")(_directory(names(everybody(_DAYS(_renew)))))
-    verb(certs, "revoke")(_directory(click.argument("name")(_revoke)))
-    verb(certs, "show")(_directory(_show))
+    renew_all = click.option("--all", "renew_all", is_flag=True, help="Renew all, due or not.")
+    subcommand(certs, "init")(_directory(cluster(_holders(_DAYS(authority_days(_init))))))
+    subcommand(certs, "issue")(_directory(_holders(_DAYS(_issue))))
+    subcommand(certs, "renew")(_directory(names(renew_all(_DAYS(_renew)))))
+    subcommand(certs, "revoke")(_directory(click.argument("name")(_revoke)))
+    subcommand(certs, "show")(_directory(_show))
 
 
 def _directory(function: _Decorated) -> _Decorated:
@@ -93,15 +93,15 @@ def _init(
     days: float,
     authority_days: float,
 ) -> int:
-    """Make the authorities of a new cluster, and certificates for the given holders."""
-    holders = _named(node, proxy, client, admin)
+    """Create the certificate authorities of a new cluster, and issue certificates to the given holders."""
+    holders = _parse_holders(node, proxy, client, admin)
 
-    def init(kept: "CertificateDirectory") -> None:
-        kept.init(cluster, holders, days, authority_days)
+    def init(certificates: "CertificateDirectory") -> None:
+        certificates.init(cluster, holders, days, authority_days)
         say(f"Keep {directory}/authorities secret, and do not copy it to the cluster's machines.")
-        _tell_made(directory, (holder.name for holder in holders))
+        _print_folders(directory, (holder.name for holder in holders))
 
-    return _do(directory, init)
+    return _run_in_directory(directory, init)
 
 
 def _issue(
@@ -113,49 +113,49 @@ def _issue(
     admin: tuple[str, ...],
     days: float,
 ) -> int:
-    """Make certificates for more holders, or new ones for known holders, for example with other hosts."""
-    holders = _named(node, proxy, client, admin)
+    """Issue certificates to new holders, or reissue them to existing ones, for example with other hosts."""
+    holders = _parse_holders(node, proxy, client, admin)
     if not holders:
         raise click.UsageError("give --node, --proxy, --client or --admin")
 
-    def issue(kept: "CertificateDirectory") -> None:
+    def issue(certificates: "CertificateDirectory") -> None:
         for holder in holders:
-            kept.issue(holder, days)
-            _tell_made(directory, [holder.name])
+            certificates.issue(holder, days)
+            _print_folders(directory, [holder.name])
 
-    return _do(directory, issue)
+    return _run_in_directory(directory, issue)
 
 
-def _renew(settings: Settings, directory: Path, names: tuple[str, ...], everybody: bool, days: float) -> int:
-    """Make new certificates for the holders NAME, or for all with less than a third of the lifetime left."""
+def _renew(settings: Settings, directory: Path, names: tuple[str, ...], renew_all: bool, days: float) -> int:
+    """Renew the certificates of the holders NAME, or of all with less than a third of their lifetime left."""
 
-    def renew(kept: "CertificateDirectory") -> None:
-        renewed = kept.renew(names, days, all_of_them=everybody)
-        _tell_made(directory, renewed)
+    def renew(certificates: "CertificateDirectory") -> None:
+        renewed = certificates.renew(names, days, all_of_them=renew_all)
+        _print_folders(directory, renewed)
         if not renewed:
             say("No certificate is due.")
 
-    return _do(directory, renew)
+    return _run_in_directory(directory, renew)
 
 
 def _revoke(settings: Settings, directory: Path, name: str) -> int:
     """Revoke all certificates of the holder NAME, and write new revocation lists for nodes and proxies."""
 
-    def revoke(kept: "CertificateDirectory") -> None:
-        for path in kept.revoke(name):
+    def revoke(certificates: "CertificateDirectory") -> None:
+        for path in certificates.revoke(name):
             write_line(f"{path}")
         say("Copy client.crl and peer.crl to the nodes and proxies, which then read them within seconds.")
 
-    return _do(directory, revoke)
+    return _run_in_directory(directory, revoke)
 
 
 def _show(settings: Settings, directory: Path) -> int:
-    """Show all certificates and authorities: identity, end, and state (valid, due, expired or revoked)."""
+    """Show all certificates and authorities: identity, expiry, and state (valid, due, expired or revoked)."""
     from clientctl.cli.output import replies
 
-    def show(kept: "CertificateDirectory") -> None:
-        rows = [_texts(*row) for row in kept.show()]
-        rows += [_texts("authorities", kind, "", end, state) for kind, end, state in kept.authorities()]
+    def show(certificates: "CertificateDirectory") -> None:
+        rows = [_row(*row) for row in certificates.show()]
+        rows += [_row("authorities", kind, "", end, state) for kind, end, state in certificates.authorities()]
         if settings.write_out == "json":
             keys = ("holder", "kind", "identity", "expires", "state")
             shown = [dict(zip(keys, row, strict=True)) for row in rows]
@@ -166,19 +166,19 @@ def _show(settings: Settings, directory: Path) -> int:
         else:
             write(replies.simple_lines(rows))
 
-    return _do(directory, show, changes=False)
+    return _run_in_directory(directory, show, changes=False)
 
 
-def _texts(name: str, kind: str, identity: object, expires: datetime, state: str) -> list[str]:
+def _row(name: str, kind: str, identity: object, expires: datetime, state: str) -> list[str]:
     return [name, kind, str(identity), expires.strftime("%Y-%m-%dT%H:%M:%SZ"), state]
 
 
-def _tell_made(directory: Path, names: Iterable[str]) -> None:
+def _print_folders(directory: Path, names: Iterable[str]) -> None:
     for name in names:
         write_line(f"{directory / name}")
 
 
-def _named(
+def _parse_holders(
     nodes: Iterable[str], proxies: Iterable[str], clients: Iterable[str], admins: Iterable[str]
 ) -> "list[Holder]":
     from clientctl.certificates import Holder
@@ -200,14 +200,16 @@ def _named(
     return holders
 
 
-def _do(directory: Path, operate: "Callable[[CertificateDirectory], None]", *, changes: bool = True) -> int:
+def _run_in_directory(
+    directory: Path, operate: "Callable[[CertificateDirectory], None]", *, changes: bool = True
+) -> int:
     from clientctl.certificates import CertificateDirectory
     from clientctl.internal.certificate_authority import CertificatesRefused
 
     try:
-        kept = CertificateDirectory(directory)
-        with kept.alone() if changes else nullcontext():
-            operate(kept)
+        certificates = CertificateDirectory(directory)
+        with certificates.alone() if changes else nullcontext():
+            operate(certificates)
     except CertificatesRefused as refused:
         say_error(str(refused))
         return NOT_DONE

@@ -1,11 +1,11 @@
-"""The verbs auth enable, disable and status, and the calls of etcd's Auth service."""
+"""The `auth` commands (enable, disable, status), and helpers for calling the Auth service."""
 
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from clientctl.cli.command import subgroup, verb, with_client
+from clientctl.cli.command import subcommand, subgroup, with_client
 from clientctl.cli.output.formats import refuse_formats, write_reply
 from clientctl.cli.output.streams import DONE, write
 from clientctl.cli.settings import Settings
@@ -14,18 +14,18 @@ if TYPE_CHECKING:
     from clientctl.client import Client
 
 
-def add_verbs(group: click.Group) -> None:
-    """Add the verb auth to the root command."""
-    auth = subgroup("auth", "Switch the authentication of an etcd on or off.")
+def add_commands(group: click.Group) -> None:
+    """Add `auth` to the root command."""
+    auth = subgroup("auth", "Enable or disable authentication.")
     group.add_command(auth)
-    verb(auth, "enable")(_enable)
-    verb(auth, "disable")(_disable)
-    verb(auth, "status")(_status)
+    subcommand(auth, "enable")(_enable)
+    subcommand(auth, "disable")(_disable)
+    subcommand(auth, "status")(_status)
 
 
 async def call(client: "Client", method: str, **fields: object) -> Any:
-    """Call a method of the Auth service once, with these fields in its request. Raises what
-    `Client.call_once` raises."""
+    """Call a method of the Auth service once, with these request fields. Raises the same errors as
+    `Client.call_once`."""
     from google.protobuf.message_factory import GetMessageClass
 
     from clientctl.errors import InvalidRequest
@@ -38,7 +38,7 @@ async def call(client: "Client", method: str, **fields: object) -> Any:
 
 
 def show(settings: Settings, method: str, simple: Callable[[Any], bytes], **fields: object) -> int:
-    """Do a verb that asks one question. `simple` formats the reply."""
+    """Run a read-only auth command. `simple` formats the reply."""
     refuse_formats(settings, "table")
     reply = with_client(settings, lambda client: call(client, method, **fields))
     write_reply(settings, reply, lambda: simple(reply))
@@ -46,7 +46,7 @@ def show(settings: Settings, method: str, simple: Callable[[Any], bytes], **fiel
 
 
 def change(settings: Settings, method: str, done: str, **fields: object) -> int:
-    """Do a verb that makes one change, and show `done`."""
+    """Run an auth command that makes one change, and print `done`."""
     refuse_formats(settings, "table")
     reply = with_client(settings, lambda client: call(client, method, **fields), writes=True)
     write_reply(settings, reply, lambda: f"{done}\n".encode("utf-8", "surrogateescape"))
@@ -58,7 +58,7 @@ def one_per_line(names: Iterable[str]) -> bytes:
 
 
 def _enable(settings: Settings) -> int:
-    """Switch authentication on. The user root has to exist, and gets the role root."""
+    """Enable authentication. The user root must exist, and is granted the role root."""
     from clientctl.errors import InvalidRequest
 
     async def enable(client: "Client") -> None:
@@ -77,14 +77,14 @@ def _enable(settings: Settings) -> int:
 
 
 def _disable(settings: Settings) -> int:
-    """Switch authentication off."""
+    """Disable authentication."""
     with_client(settings, lambda client: call(client, "AuthDisable"), writes=True)
     write(b"Authentication Disabled\n")
     return DONE
 
 
 def _status(settings: Settings) -> int:
-    """Show if authentication is on."""
+    """Show whether authentication is enabled."""
 
     def simple(reply: Any) -> bytes:
         is_on = str(reply.enabled).lower()

@@ -1,11 +1,11 @@
-"""The verbs that show and change the roles of an etcd, and what they permit."""
+"""The `role` commands, which manage roles and their permissions."""
 
 from typing import TYPE_CHECKING
 
 import click
 
 from clientctl.cli.auth.enable import change, one_per_line, show
-from clientctl.cli.command import subgroup, verb
+from clientctl.cli.command import subcommand, subgroup
 from clientctl.cli.options import FROM_KEY, PREFIX, check_range, combined, parse_text
 from clientctl.cli.settings import Settings
 from clientctl.internal.key_ranges import key_range
@@ -14,23 +14,23 @@ if TYPE_CHECKING:
     from raftd.shared.pb.auth_pb2 import AuthRoleGetResponse, Permission
 
 KEYS = combined(click.argument("key"), click.argument("range_end", required=False), PREFIX, FROM_KEY)
-"""The arguments of `key_and_end`."""
+"""The arguments that `key_and_end` takes."""
 _OPEN_END = b"\0"
 
 
-def add_verbs(group: click.Group) -> None:
-    """Add the verb role to the root command."""
-    role = subgroup("role", "Show, add, change or delete the roles of an etcd.")
+def add_commands(group: click.Group) -> None:
+    """Add `role` to the root command."""
+    role = subgroup("role", "Show, add, change or delete roles.")
     group.add_command(role)
     name = click.argument("role", callback=parse_text)
     kinds = click.Choice(["read", "write", "readwrite"], case_sensitive=False)
     kind = click.argument("kind", type=kinds, metavar="read|write|readwrite")
-    verb(role, "add")(name(_add))
-    verb(role, "delete")(name(_delete))
-    verb(role, "get")(name(_get))
-    verb(role, "list")(_list)
-    verb(role, "grant-permission")(name(kind(KEYS(_grant))))
-    verb(role, "revoke-permission")(name(KEYS(_revoke)))
+    subcommand(role, "add")(name(_add))
+    subcommand(role, "delete")(name(_delete))
+    subcommand(role, "get")(name(_get))
+    subcommand(role, "list")(_list)
+    subcommand(role, "grant-permission")(name(kind(KEYS(_grant))))
+    subcommand(role, "revoke-permission")(name(KEYS(_revoke)))
 
 
 def _add(settings: Settings, role: str) -> int:
@@ -61,13 +61,13 @@ def simple_role(settings: Settings, role: str, reply: "AuthRoleGetResponse") -> 
 
 
 def access_name(permission: "Permission") -> str:
-    """Return the name of a permission's type. Servers also keep unknown types, which permit nothing."""
+    """Return the name of a permission's type. Servers also store unknown types, which grant nothing."""
     known = permission.Type.DESCRIPTOR.values_by_number.get(permission.permType)
     return str(permission.permType) if known is None else known.name
 
 
 def shown_keys(permission: "Permission", *, as_etcdctl: bool = False) -> bytes:
-    """Format the keys of a permission as etcdctl does, but for all keys: there it writes a NUL."""
+    """Format a permission's keys as etcdctl does, except that "all keys" replaces etcdctl's NUL byte."""
     key, end = permission.key, permission.range_end
     if key == end == _OPEN_END and not as_etcdctl:
         return b"all keys"
@@ -86,7 +86,7 @@ def _list(settings: Settings) -> int:
 def _grant(
     settings: Settings, role: str, kind: str, key: str, range_end: str | None, prefix: bool, from_key: bool
 ) -> int:
-    """Permit a role to read or write KEY, or a range of keys."""
+    """Grant a role permission to read or write KEY, or a range of keys."""
     from raftd.shared.pb.auth_pb2 import Permission
 
     start, end = key_and_end(key, range_end, prefix, from_key)
@@ -97,7 +97,7 @@ def _grant(
 def _revoke(
     settings: Settings, role: str, key: str, range_end: str | None, prefix: bool, from_key: bool
 ) -> int:
-    """Take a permission from a role. Name the same keys as when it was granted."""
+    """Revoke a permission from a role. Name the same keys as when it was granted."""
     start, end = key_and_end(key, range_end, prefix, from_key)
     shown = end.decode("utf-8", "replace")
     what = f"key {key}"

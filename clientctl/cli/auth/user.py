@@ -1,4 +1,4 @@
-"""The verbs that show and change the users of an etcd."""
+"""The `user` commands, which manage users."""
 
 import sys
 from typing import TYPE_CHECKING
@@ -8,7 +8,7 @@ import click
 from clientctl.cli.auth import user_permissions
 from clientctl.cli.auth.enable import call, change, one_per_line, show
 from clientctl.cli.auth.role import simple_role
-from clientctl.cli.command import subgroup, verb, with_client
+from clientctl.cli.command import subcommand, subgroup, with_client
 from clientctl.cli.input_lines import InputLines
 from clientctl.cli.options import combined, parse_text
 from clientctl.cli.output.formats import refuse_formats, write_reply
@@ -31,26 +31,28 @@ _INTERACTIVE = click.option(
 )
 
 
-def add_verbs(group: click.Group) -> None:
-    """Add the verb user to the root command."""
-    user = subgroup("user", "Show, add, change or delete the users of an etcd.")
+def add_commands(group: click.Group) -> None:
+    """Add `user` to the root command."""
+    user = subgroup("user", "Show, add, change or delete users.")
     group.add_command(user)
     flags = combined(
         _INTERACTIVE,
         click.option("--new-user-password", callback=parse_text, metavar="PASSWORD", help="The password."),
         click.option(
-            "--no-password", is_flag=True, help="The user shows a certificate, and has no password."
+            "--no-password", is_flag=True, help="No password: the user authenticates by certificate."
         ),
     )
-    verb(user, "add")(click.argument("user", callback=parse_text, metavar="USER[:PASSWORD]")(flags(_add)))
-    verb(user, "delete")(_USER(_delete))
+    subcommand(user, "add")(
+        click.argument("user", callback=parse_text, metavar="USER[:PASSWORD]")(flags(_add))
+    )
+    subcommand(user, "delete")(_USER(_delete))
     detail = click.option("--detail", is_flag=True, help="Show the permissions of the user's roles too.")
-    verb(user, "get")(_USER(detail(_get)))
-    verb(user, "list")(_list)
-    verb(user, "passwd")(_USER(_INTERACTIVE(_change_password)))
-    verb(user, "grant-role")(_USER(_ROLE(_grant_role)))
-    verb(user, "revoke-role")(_USER(_ROLE(_revoke_role)))
-    user_permissions.add_verb(user)
+    subcommand(user, "get")(_USER(detail(_get)))
+    subcommand(user, "list")(_list)
+    subcommand(user, "passwd")(_USER(_INTERACTIVE(_change_password)))
+    subcommand(user, "grant-role")(_USER(_ROLE(_grant_role)))
+    subcommand(user, "revoke-role")(_USER(_ROLE(_revoke_role)))
+    user_permissions.add_command(user)
 
 
 def _add(
@@ -107,12 +109,12 @@ def _change_password(settings: Settings, user: str, interactive: bool) -> int:
 
 
 def _grant_role(settings: Settings, user: str, role: str) -> int:
-    """Give a role to a user."""
+    """Grant a role to a user."""
     return change(settings, "UserGrantRole", f"Role {role} is granted to user {user}", user=user, role=role)
 
 
 def _revoke_role(settings: Settings, user: str, role: str) -> int:
-    """Take a role from a user."""
+    """Revoke a role from a user."""
     return change(
         settings, "UserRevokeRole", f"Role {role} is revoked from user {user}", name=user, role=role
     )
@@ -121,7 +123,7 @@ def _revoke_role(settings: Settings, user: str, role: str) -> int:
 def _read_password(user: str, *, interactive: bool) -> str:
     """Return the password that the user types, or the first word on standard input. Raises UsageError."""
     if not interactive:
-        # As bytes, which only the white space of ASCII divides.
+        # Split as bytes, so that only ASCII whitespace separates words.
         words = InputLines(PASSWORD_BYTES_MAX).read().encode("utf-8", "surrogateescape").split()
         password = words[0].decode("utf-8", "surrogateescape") if words else ""
     elif sys.stdin is None or not sys.stdin.isatty():
@@ -133,7 +135,7 @@ def _read_password(user: str, *, interactive: bool) -> str:
             raise click.UsageError("given passwords are different")
     if not password:
         raise click.UsageError("empty password")
-    # UTF-16 without a byte-order mark may pass for UTF-8, but then has control characters.
+    # UTF-16 without a byte-order mark can be valid UTF-8, but then contains control characters.
     if not is_text(password) or min(password) < " ":
         raise click.UsageError("the password is not UTF-8 text, or has control characters; save it as UTF-8")
     return password

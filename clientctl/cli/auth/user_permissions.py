@@ -1,4 +1,4 @@
-"""The verb user may: what a user may do with keys, and by which roles."""
+"""The `user may` command, which shows a user's effective permissions on keys."""
 
 from typing import TYPE_CHECKING
 
@@ -6,7 +6,7 @@ import click
 
 from clientctl.cli.auth.enable import call
 from clientctl.cli.auth.role import KEYS, access_name, key_and_end, shown_keys
-from clientctl.cli.command import verb, with_client
+from clientctl.cli.command import subcommand, with_client
 from clientctl.cli.options import parse_text
 from clientctl.cli.output.formats import refuse_formats
 from clientctl.cli.output.streams import DONE, write
@@ -19,13 +19,14 @@ if TYPE_CHECKING:
 _ROOT = "root"
 
 
-def add_verb(user: click.Group) -> None:
-    """Add the verb to the group user."""
-    verb(user, "may")(click.argument("user", callback=parse_text)(KEYS(_may)))
+def add_command(user: click.Group) -> None:
+    """Add `may` to the `user` group."""
+    subcommand(user, "may")(click.argument("user", callback=parse_text)(KEYS(_may)))
 
 
 def _may(settings: Settings, user: str, key: str, range_end: str | None, prefix: bool, from_key: bool) -> int:
-    """Say if a user may read and write KEY, or all keys of a range, and what the user's roles permit."""
+    """Show whether a user may read and write KEY, or a whole range, and list the permissions of the user's
+    roles."""
     from raftd.shared.pb.auth_pb2 import Permission
 
     refuse_formats(settings, "fields", "json", "protobuf", "table")
@@ -34,7 +35,7 @@ def _may(settings: Settings, user: str, key: str, range_end: str | None, prefix:
     async def roles_of_user(client: "Client") -> "dict[str, list[Permission]]":
         found = await call(client, "UserGet", name=user)
         return {
-            # The role root may do everything, and need not exist as a role of its own.
+            # The role root has all permissions, and need not exist as a stored role.
             role: [] if role == _ROOT else list((await call(client, "RoleGet", role=role)).perm)
             for role in found.roles
         }
@@ -58,7 +59,7 @@ def _may(settings: Settings, user: str, key: str, range_end: str | None, prefix:
 
 
 def _yes_or_no(roles: "dict[str, list[Permission]]", access: int, key: bytes, range_end: bytes) -> bytes:
-    """Decide as the server does: several permissions may cover a range together."""
+    """Check access as the server does: several permissions may cover a range together."""
     from raftd.shared.etcd.key_ranges import covers, joined, range_of
     from raftd.shared.pb.auth_pb2 import Permission
 

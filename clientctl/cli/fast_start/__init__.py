@@ -1,5 +1,5 @@
-"""The fast start of get, put and del: one blocking call, without click, Trio and protobuf.
+"""A fast start for get, put and del: one blocking call, without importing click, Trio or protobuf.
 
-A script that calls `clientctl` in a loop waits mostly for Python: these modules take longer to load than the
-call takes. Whatever is unusual is left to `clientctl.cli.application`.
+Those modules take longer to import than the call takes, which dominates scripts that run `clientctl` in a
+loop. Anything unusual falls back to `clientctl.cli.application`.
 """

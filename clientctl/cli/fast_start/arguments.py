@@ -1,4 +1,4 @@
-"""Reads the arguments of a verb without click."""
+"""Parses a command's arguments without click."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
@@ -16,13 +16,14 @@ _VARIABLES: Final = {
     "CLIENTCTL_DIAL_TIMEOUT": "dial_timeout",
     "CLIENTCTL_CONFIG_FILE": "config_file",
 }
-"""The flags of the variables. A later one takes precedence over an earlier one of the same flag."""
+"""Maps environment variables to flags. For the same flag, a later entry takes precedence."""
 _PREFIXES: Final = ("CLIENTCTL_", "ETCDCTL_", "_CLIENTCTL_", "_ETCDCTL_")
 _GLOBAL: Final = {spelling: name for name, flag in FLAGS.items() for spelling in flag.spellings}
 
 
 class Arguments(NamedTuple):
-    """The arguments of a verb. `flags` has the last value of each given flag, and "true" for a switch."""
+    """A command's parsed arguments. `flags` holds the last value of each given flag, or "true" for a boolean
+    flag."""
 
     settings: Settings
     words: list[str]
@@ -30,12 +31,13 @@ class Arguments(NamedTuple):
 
 
 def read_arguments(
-    arguments: Sequence[str], variables: Mapping[str, str], verb: str, flags: Mapping[str, bool]
+    arguments: Sequence[str], variables: Mapping[str, str], command: str, flags: Mapping[str, bool]
 ) -> Arguments | None:
-    """Return the arguments of `verb`, whose `flags` have True if they take a value.
+    """Parse the arguments of the command `command`. `flags` maps each of its flags to whether it takes a
+    value.
 
-    `variables` are those of the environment. Returns None if click has to read the arguments: another verb is
-    called, or something is wrong or unusual.
+    `variables` is the environment. Returns None to fall back to click: for a different command, or for
+    anything invalid or unusual.
     """
     words: list[str] = []
     given: dict[str, str] = {}
@@ -45,7 +47,7 @@ def read_arguments(
         for word in rest:
             if not word.startswith("-") or word == "-":
                 words.append(word)
-                if words[0] != verb:
+                if words[0] != command:
                     return None
             elif word == "--" and words:
                 words += rest
@@ -70,8 +72,8 @@ def read_arguments(
 
 
 def _from_variables(variables: Mapping[str, str]) -> dict[str, Any]:
-    """Return the settings in the environment. Raises ValueError, also for a variable that is not known
-    here."""
+    """Return the settings in the environment. Raises ValueError for an invalid value, or a variable that is
+    not handled here."""
     given = {name for name, value in variables.items() if value and name.startswith(_PREFIXES)}
     if variables.get("ETCDCTL_API") == "3":
         given.remove("ETCDCTL_API")

@@ -1,4 +1,4 @@
-"""One call by a plain blocking connection."""
+"""Makes one gRPC call over a plain blocking socket."""
 
 import socket
 import time
@@ -19,9 +19,10 @@ _READ_BYTES: Final = 256 * 1024
 
 
 class BlockingStream:
-    """The stream of one call, on a connection of its own. The methods raise OSError, also after the time.
+    """The stream of one call, on its own connection. Methods raise OSError, including on timeout.
 
-    The constructor raises ValueError if such a connection is not for this server.
+    The constructor raises ValueError unless the connection is unauthenticated plaintext to a loopback
+    address.
     """
 
     def __init__(self, settings: "Settings", path: str) -> None:
@@ -32,9 +33,9 @@ class BlockingStream:
         if has_tls or is_unusual or not is_loopback(host):
             raise ValueError("the fast start is for plaintext on this machine")
         self.until = time.monotonic() + min(FAST_START_CALL_S, settings.timeout, settings.dial_timeout)
-        """The end of the time, on the monotonic clock."""
+        """The deadline, on the monotonic clock."""
         self.code: int | None = None
-        """The status with which the server has ended the call."""
+        """The call's gRPC status code, once the server has ended it."""
         self._socket = socket.create_connection((host, int(address.rpartition(":")[2])), self._left_s())
         self._http2 = ClientConnection(FAST_START_REPLY_BYTES_MAX)
         self._stream = self._http2.open(request_block(path, address, "http", ()))
@@ -74,15 +75,15 @@ class BlockingStream:
 
     def _left_s(self) -> float:
         if (left_s := self.until - time.monotonic()) <= 0:
-            raise TimeoutError  # a socket would take 0 for something else
+            raise TimeoutError  # a timeout of 0 would make the socket non-blocking
         return left_s
 
 
 def call(settings: "Settings", path: str, request: bytes) -> bytes | None:
-    """Call a unary method of the first endpoint, and return the serialized reply.
+    """Call a unary method on the first endpoint, and return the serialized reply.
 
-    Returns None if anything is unusual, an error included: then a client is to make the call, which knows
-    whom else to ask, and finds the words for an error.
+    Returns None on any error or anything unusual. The caller then falls back to the full client, which can
+    fail over and report errors properly.
     """
     try:
         with BlockingStream(settings, path) as stream:

@@ -1,4 +1,4 @@
-"""The verb get as one call, without click, Trio and protobuf."""
+"""The fast start of `get`: one call, without click, Trio or protobuf."""
 
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
@@ -35,15 +35,15 @@ _VALUES: Final[Mapping[str, tuple[str, Callable[[str], int]]]] = {
         {"l": False, "linearizable": False, "s": True, "serializable": True}.__getitem__,
     ),
 }
-"""The field of the request that a flag sets, and the function that parses its value."""
+"""For each flag, the request field that it sets and its value parser."""
 _SWITCHES: Final = ("--prefix", "--from-key", "--keys-only", "--count-only", "--print-value-only")
 _FLAGS: Final = {**dict.fromkeys(_VALUES, True), **dict.fromkeys(_SWITCHES, False)}
 
 
 def get(arguments: Sequence[str], variables: Mapping[str, str]) -> int | None:
-    """Do the command if it is a `get` that one call can answer, and return its exit status.
+    """Run the command if it is a `get` that one call can answer, and return its exit status.
 
-    Returns None, and has shown nothing, if it is anything else. Raises `NotShown`.
+    Otherwise return None without printing anything. Raises `NotShown`.
     """
     given = read_arguments(arguments, variables, "get", _FLAGS)
     request = None if given is None else range_request(given)
@@ -58,7 +58,7 @@ def get(arguments: Sequence[str], variables: Mapping[str, str]) -> int | None:
 
 
 def range_request(given: Arguments) -> PlainRangeRequest | None:
-    """Return the request, or None if click has to say what is wrong with the arguments."""
+    """Return the request, or None if the arguments are invalid or unsupported and click must handle them."""
     settings, words, flags = given
     if len(words) not in (1, 2) or {"--keys-only", "--count-only"} <= flags.keys():
         return None
@@ -84,7 +84,7 @@ def range_request(given: Arguments) -> PlainRangeRequest | None:
 
 
 def _read(settings: "Settings", request: PlainRangeRequest) -> PlainRange | None:
-    """Return the reply, or None if a client has to read the range."""
+    """Return the reply, or None if the full client must read the range."""
     limit = request.limit
     if request.range_end and not request.sort_order and not request.sort_target:
         limit = min(limit or FAST_START_READ_KEYS_MAX, FAST_START_READ_KEYS_MAX)

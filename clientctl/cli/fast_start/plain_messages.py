@@ -1,6 +1,6 @@
-"""The messages of a read as plain objects, with the names that etcd's messages and their fields have.
+"""The messages of a range request as plain objects, with etcd's field names.
 
-Their generated classes take longer to load than a read takes.
+Importing the generated protobuf classes takes longer than the read itself.
 """
 
 from typing import Any, NamedTuple
@@ -9,7 +9,7 @@ from raftd.shared.encoding.protobuf_wire import encoded, fields_of
 
 
 class PlainRangeRequest(NamedTuple):
-    """A RangeRequest; the fields are in the order of their numbers."""
+    """A RangeRequest, with its fields in field-number order."""
 
     key: bytes
     range_end: bytes = b""
@@ -26,7 +26,7 @@ class PlainRangeRequest(NamedTuple):
 
 
 class PlainHeader(NamedTuple):
-    """A ResponseHeader; the fields are in the order of their numbers."""
+    """A ResponseHeader, with its fields in field-number order."""
 
     cluster_id: int = 0
     member_id: int = 0
@@ -35,7 +35,7 @@ class PlainHeader(NamedTuple):
 
 
 class PlainPair(NamedTuple):
-    """A KeyValue; the fields are in the order of their numbers."""
+    """A KeyValue, with its fields in field-number order."""
 
     key: bytes = b""
     create_revision: int = 0
@@ -46,7 +46,7 @@ class PlainPair(NamedTuple):
 
 
 class PlainRange:
-    """A RangeResponse, from its serialized form. Raises ValueError."""
+    """A RangeResponse, parsed from its serialized form. Raises ValueError."""
 
     def __init__(self, message: bytes) -> None:
         self.kvs: list[PlainPair] = []
@@ -56,7 +56,7 @@ class PlainRange:
         for number, value in fields_of(message):
             match number, value:
                 case 1, bytes():
-                    # A header may come in several parts, which together are one message.
+                    # protobuf merges repeated occurrences of an embedded message.
                     header += value
                 case 2, bytes():
                     self.kvs.append(PlainPair(**_by_name(PlainPair._fields, value)))
@@ -68,5 +68,5 @@ class PlainRange:
 
 
 def _by_name(names: tuple[str, ...], message: bytes) -> dict[str, Any]:
-    """Return the fields of a message by their names. Later releases may have more."""
+    """Return a message's fields by name, ignoring unknown fields from later releases."""
     return {names[number - 1]: value for number, value in fields_of(message) if number <= len(names)}

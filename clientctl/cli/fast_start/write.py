@@ -1,7 +1,7 @@
-"""The verbs put and del as one write in a session, without click, Trio and protobuf's classes.
+"""The fast start of `put` and `del`: one write in its own session, without click, Trio or protobuf's classes.
 
-The write is numbered as those of a client. If its result does not come, a client continues the session and
-sends the write again under the same number, so it is executed once.
+The write gets a sequence number like any other. If no result arrives, the full client resumes the session and
+retries under the same number, so the write is executed only once.
 """
 
 import time
@@ -24,11 +24,11 @@ if TYPE_CHECKING:
     from clientctl.cli.settings import Settings
 
 _FIRST: Final = 1
-"""The number of a session's first command."""
+"""The sequence number of a session's first command."""
 
 
 class Unanswered(Exception):
-    """The write may have been sent, as the first command of `session`, and has no result."""
+    """The write may have been sent as the first command of `session`, but no result arrived."""
 
     def __init__(self, session: int) -> None:
         super().__init__(session)
@@ -36,14 +36,14 @@ class Unanswered(Exception):
 
 
 class _NotDone(Exception):
-    """The server has refused a write that was sent once: it has changed nothing."""
+    """The server rejected the write's only attempt, so nothing changed."""
 
 
 def put(arguments: Sequence[str], variables: Mapping[str, str]) -> int | None:
-    """Do the command if it is a plain `put KEY VALUE`, and return its exit status.
+    """Run the command if it is a plain `put KEY VALUE`, and return its exit status.
 
-    Returns None, and has changed nothing, if anything is unusual. Raises `Unanswered`, `Interrupted` and
-    `NotShown`.
+    Returns None, without having changed anything, if anything is unusual. Raises `Unanswered`, `Interrupted`
+    and `NotShown`.
     """
     given = read_arguments(arguments, variables, "put", {})
     if given is None or len(given.words) != 2 or given.settings.write_out != "simple":
@@ -56,7 +56,7 @@ def put(arguments: Sequence[str], variables: Mapping[str, str]) -> int | None:
 
 
 def delete(arguments: Sequence[str], variables: Mapping[str, str]) -> int | None:
-    """Do the command if it is a `del` without --prev-kv, as `put` does."""
+    """Like `put`, for a `del` without --prev-kv."""
     given = read_arguments(arguments, variables, "del", {"--prefix": False, "--from-key": False})
     if given is None or len(given.words) not in (1, 2) or given.settings.write_out != "simple":
         return None
@@ -73,15 +73,15 @@ def delete(arguments: Sequence[str], variables: Mapping[str, str]) -> int | None
 
 
 def execute(settings: "Settings", kind: Kind, request: bytes) -> bytes | None:
-    """Run one command in a session of its own, and return the serialized reply.
+    """Execute one command in a new session, and return the serialized reply.
 
-    Returns None if it was surely not done. Raises `Unanswered` and `Interrupted`.
+    Returns None if it was certainly not done. Raises `Unanswered` and `Interrupted`.
     """
     if len(request) > REQUEST_BYTES_MAX:
         return None
     session = 0
     reply = None
-    # Whatever is wrong, a client finds it too, and knows what to do.
+    # The full client will run into the same problem, and handle it properly.
     with suppress(OSError, ValueError):
         try:
             with BlockingStream(settings, "/raftd.session.Session/Stream") as stream:
@@ -91,7 +91,7 @@ def execute(settings: "Settings", kind: Kind, request: bytes) -> bytes | None:
                 session = int(dict(fields_of(registered)).get(1, 0))
                 reply = _result(stream, session, _FIRST, kind, request)
                 if reply is not None:
-                    # The server can forget the session at once. Otherwise it expires.
+                    # Close the session, so that the server need not wait for it to expire.
                     stream.until = min(stream.until, time.monotonic() + FAST_START_CLOSE_S)
                     _result(stream, session, _FIRST + 1, Kind.CLOSE, b"")
         except _NotDone:
@@ -104,9 +104,9 @@ def execute(settings: "Settings", kind: Kind, request: bytes) -> bytes | None:
 
 
 def _result(stream: BlockingStream, session: int, number: int, kind: Kind, request: bytes) -> bytes | None:
-    """Send a command, and return its serialized reply, or None if it was not executed or may not have been.
+    """Send a command and return its serialized reply, or None if it failed or its outcome is unknown.
 
-    Raises `_NotDone`, OSError, and ValueError for a malformed answer.
+    Raises `_NotDone`, OSError, or ValueError for a malformed response.
     """
     remaining_ms = max(1, int(1000 * (stream.until - time.monotonic())))
     # A Batch with one command.
@@ -123,11 +123,11 @@ def _result(stream: BlockingStream, session: int, number: int, kind: Kind, reque
             if its_session == session and number in its_numbers:
                 revision = first_revision + its_numbers.index(number)
                 return bytes(header) + encoded([(1, encoded([(3, revision)]))])
-        if 3 in reply:  # the server does not lead
+        if 3 in reply:  # not_leader
             return None
     return None
 
 
 def _rows(packed: int | bytes | None) -> Sequence[tuple[Any, ...]]:
-    """Return the tuples of a field of `Reply`, as `proto/session.proto` describes them."""
+    """Unpack the tuples in a field of `Reply`; see `proto/session.proto`."""
     return msgpack.unpackb(packed) if packed else ()

@@ -1,11 +1,11 @@
-"""The verbs history and undelete."""
+"""The `history` and `undelete` commands."""
 
 import sys
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from clientctl.cli.command import verb, with_client
+from clientctl.cli.command import subcommand, with_client
 from clientctl.cli.options import FROM_KEY, INT64, PREFIX, check_range, combined, parse_bytes
 from clientctl.cli.output.formats import refuse_formats
 from clientctl.cli.output.ranges import show_as
@@ -27,40 +27,40 @@ _RANGE = combined(
 )
 
 
-def add_verbs(group: click.Group) -> None:
-    """Add the verbs history and undelete to the root command."""
+def add_commands(group: click.Group) -> None:
+    """Add `history` and `undelete` to the root command."""
     limit = click.option(
         "--limit",
         type=click.IntRange(1, (1 << 31) - 1),
         default=HISTORY_CHANGES,
-        help=f"Show at most this many changes, the newest ones; {HISTORY_CHANGES} if not given.",
+        help=f"Show at most this many changes, the newest ones; default {HISTORY_CHANGES}.",
     )
-    verb(group, "history")(_RANGE(limit(_history)))
+    subcommand(group, "history")(_RANGE(limit(_history)))
     flags = combined(
         click.option(
             "--rev",
             type=INT64,
             default=0,
-            help="What was there at this revision; else before the last deletion.",
+            help="Restore from this revision; by default, from just before the last deletion.",
         ),
         click.option(
             "--exactly",
             is_flag=True,
-            help="Also take values back, and delete keys that were not there: all as it was.",
+            help="Restore the exact state: also revert changed values and delete newer keys.",
         ),
-        click.option("--yes", is_flag=True, help="Do it without a question."),
+        click.option("--yes", is_flag=True, help="Do not ask for confirmation."),
     )
-    verb(group, "undelete")(_RANGE(flags(_undelete)))
+    subcommand(group, "undelete")(_RANGE(flags(_undelete)))
 
 
 def _history(
     settings: Settings, key: bytes, range_end: bytes | None, prefix: bool, from_key: bool, limit: int
 ) -> int:
-    """Show the changes of KEY, or of a range of keys, the newest first.
+    """Show the changes to KEY, or to a range of keys, newest first.
 
-    The range is from KEY up to but without RANGE_END. What has been compacted is gone.
+    The range is from KEY up to but excluding RANGE_END. Compacted changes are not available.
 
-    Exits with 1 if there is none.
+    Exits with 1 if there are no changes.
     """
     from clientctl.history import history
 
@@ -103,7 +103,7 @@ def _show_history(settings: Settings, found: "History") -> None:
 
 
 def _as_json(change: "Change") -> dict[str, Any]:
-    """Bytes are in base64, as in etcdctl's JSON."""
+    """Convert a change to JSON, with bytes in base64 as in etcdctl."""
     from base64 import b64encode
 
     shown = {"revision": change.revision, "key": b64encode(change.key).decode()}
@@ -123,18 +123,18 @@ def _undelete(
     exactly: bool,
     yes: bool,
 ) -> int:
-    """Bring KEY back, or what was deleted of a range of keys, in one transaction.
+    """Restore a deleted KEY, or the deleted keys of a range, in one transaction.
 
-    The range is from KEY up to but without RANGE_END. What will be done is shown first. Keys that are there
-    stay as they are without --exactly. Leases do not come back.
+    The range is from KEY up to but excluding RANGE_END. The planned changes are shown first. Existing keys
+    are left alone unless --exactly is given. Leases are not restored.
 
-    Exits with 1 if there is nothing to bring back.
+    Exits with 1 if there is nothing to restore.
     """
     refuse_formats(settings, "json", "fields", "protobuf", "table")
     check_range(range_end, prefix, from_key)
     keys = key_range(key, range_end, prefix=prefix, from_key=from_key)
 
-    async def look(client: "Client") -> "Differences | None":
+    async def find_changes(client: "Client") -> "Differences | None":
         from clientctl.history import differences, history
 
         revision = rev
@@ -146,7 +146,7 @@ def _undelete(
         changed = await differences(client, *keys, revision=revision, timeout=settings.timeout)
         return changed if exactly else changed.deleted()
 
-    found = with_client(settings, look)
+    found = with_client(settings, find_changes)
     if found is None:
         say_error("nothing was deleted, as far as the history goes")
         return settings.negative
@@ -160,22 +160,22 @@ def _undelete(
     if not yes and not _is_confirmed(found):
         return settings.negative
 
-    async def do(client: "Client") -> bool:
+    async def revert(client: "Client") -> bool:
         from clientctl.history import take_back
 
         return await take_back(client, found)
 
-    if not with_client(settings, do, writes=True):
-        say_error("nothing was changed: somebody has written one of these keys meanwhile; look again")
+    if not with_client(settings, revert, writes=True):
+        say_error("nothing was changed: one of these keys was written meanwhile; try again")
         return settings.not_done
     is_one = len(found.keys) == 1
-    told = "1 key is as it was" if is_one else f"{len(found.keys)} keys are as they were"
-    say(f"{told} at revision {found.past_revision}")
+    summary = "1 key is as it was" if is_one else f"{len(found.keys)} keys are as they were"
+    say(f"{summary} at revision {found.past_revision}")
     return DONE
 
 
 def _is_confirmed(found: "Differences") -> bool:
-    """Ask on the terminal. Raises click's UsageError if there is none."""
+    """Ask for confirmation. Raises click's UsageError if there is no terminal."""
     if sys.stdin is None or not sys.stdin.isatty():
         raise click.UsageError("there is no terminal to ask: give --yes to do this")
     these = "this key what it was" if len(found.keys) == 1 else f"these {len(found.keys)} keys what they were"

@@ -1,4 +1,4 @@
-"""The verbs put, get and del, and the requests that they are as lines of a transaction."""
+"""The `put`, `get` and `del` commands, and the same three as lines of a transaction."""
 
 import sys
 from collections.abc import Sequence
@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from clientctl.cli.command import execute_write, read_input, verb, with_client
+from clientctl.cli.command import execute_write, read_input, subcommand, with_client
 from clientctl.cli.options import (
     FROM_KEY,
     INT64,
@@ -18,7 +18,7 @@ from clientctl.cli.options import (
 )
 from clientctl.cli.output.formats import write_reply
 from clientctl.cli.output.streams import DONE, say, write
-from clientctl.cli.parsing import Verb
+from clientctl.cli.parsing import Command
 from clientctl.cli.settings import Settings
 from clientctl.config import VALUE_BYTES_MAX
 from raftd.shared.session_stream.kinds import Kind
@@ -90,9 +90,9 @@ _GET = combined(
     click.option("--min-create-rev", type=INT64, default=0, help="Keys created at this revision or later."),
     click.option("--max-create-rev", type=INT64, default=0, help="Keys created at this revision or earlier."),
 )
-# With it etcdctl 3.6 deletes a range at once.
-_AT_ONCE = click.option("--range", is_flag=True, hidden=True, expose_value=False)
-_DEL = combined(_KEY, _RANGE_END, PREFIX, FROM_KEY, _PREV_KV, _AT_ONCE)
+# Accepted for compatibility: etcdctl 3.6 needs it to delete a range without a delay.
+_RANGE_FLAG = click.option("--range", is_flag=True, hidden=True, expose_value=False)
+_DEL = combined(_KEY, _RANGE_END, PREFIX, FROM_KEY, _PREV_KV, _RANGE_FLAG)
 
 
 # Requests
@@ -166,28 +166,28 @@ def _del_request(
 
 
 TXN_LINES = {
-    name: click.command(name, cls=Verb, add_help_option=False)(parameters(build))
+    name: click.command(name, cls=Command, add_help_option=False)(parameters(build))
     for name, parameters, build in (
         ("put", _PUT, _put_request),
         ("get", _GET, _get_request),
         ("del", _DEL, _del_request),
     )
 }
-"""Commands that return the request instead of sending it. `clientctl.cli.keys.txn` parses its lines with
-them."""
+"""Variants of the commands that return the request instead of sending it. `clientctl.cli.keys.txn` parses its
+lines with them."""
 
 
-# Verbs
+# Commands
 
 
-def add_verbs(group: click.Group) -> None:
-    """Add the verbs put, get and del to the root command."""
+def add_commands(group: click.Group) -> None:
+    """Add `put`, `get` and `del` to the root command."""
     ttl = click.option(
         "--ttl", type=click.IntRange(1, (1 << 63) - 1), help="Delete the key after this many seconds."
     )
-    verb(group, "put")(_PUT(ttl(_put)))
-    verb(group, "get")(_GET(_get))
-    verb(group, "del")(_DEL(_del))
+    subcommand(group, "put")(_PUT(ttl(_put)))
+    subcommand(group, "get")(_GET(_get))
+    subcommand(group, "del")(_DEL(_del))
 
 
 def _put(
@@ -233,7 +233,7 @@ def _read_value(settings: Settings) -> bytes:
 def _get(settings: Settings, **parameters: Any) -> int:
     """Show KEY, or a range of keys.
 
-    The range is from KEY up to but without RANGE_END.
+    The range is from KEY up to but excluding RANGE_END.
 
     Exits with 1 if a single key is absent.
     """
@@ -249,9 +249,9 @@ def _get(settings: Settings, **parameters: Any) -> int:
 
 
 async def _show_range(client: "Client", request: "RangeRequest", output: "RangeOutput") -> int:
-    """Show each page of a range when it arrives, and return the number of keys in the range.
+    """Print each page of a range as it arrives, and return the number of keys in the range.
 
-    Raises `NotDone`, which says if a part has been shown.
+    Raises `NotDone`, whose text says whether the output is incomplete.
     """
     from clientctl.errors import NotDone
 
@@ -275,9 +275,9 @@ async def _show_range(client: "Client", request: "RangeRequest", output: "RangeO
 
 
 def _del(settings: Settings, **parameters: Any) -> int:
-    """Delete KEY, or a range of keys, and show their number.
+    """Delete KEY, or a range of keys, and show how many were deleted.
 
-    The range is from KEY up to but without RANGE_END.
+    The range is from KEY up to but excluding RANGE_END.
     """
     from raftd.shared.pb.rpc_pb2 import DeleteRangeResponse
 

@@ -1,10 +1,10 @@
-"""The verbs lease grant, revoke, keep-alive, timetolive and list."""
+"""The `lease` commands: grant, revoke, keep-alive, timetolive and list."""
 
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from clientctl.cli.command import subgroup, verb, with_client
+from clientctl.cli.command import subcommand, subgroup, with_client
 from clientctl.cli.options import parse_lease_id
 from clientctl.cli.output.formats import refuse_formats, write_reply
 from clientctl.cli.output.streams import DONE, write
@@ -15,22 +15,22 @@ if TYPE_CHECKING:
     from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveResponse, LeaseTimeToLiveResponse, ResponseHeader
 
 _SECONDS = click.IntRange(-(1 << 63), (1 << 63) - 1)
-"""All times that a request can hold. The server raises times that are too short, and refuses too long
-ones."""
+"""Any TTL that fits in a request. The server rounds up TTLs that are too short, and rejects those too
+long."""
 _ID = click.argument("lease", callback=parse_lease_id)
 
 
-def add_verbs(group: click.Group) -> None:
-    """Add the verb lease to the root command."""
+def add_commands(group: click.Group) -> None:
+    """Add `lease` to the root command."""
     lease = subgroup("lease", "Manage leases, which delete their keys when they end.")
     group.add_command(lease)
     once = click.option("--once", is_flag=True, help="Renew once, and exit.")
     keys = click.option("--keys", is_flag=True, help="Show the attached keys too.")
-    verb(lease, "grant")(click.argument("ttl", type=_SECONDS)(_grant))
-    verb(lease, "revoke")(_ID(_revoke))
-    verb(lease, "keep-alive")(_ID(once(_keep_alive)))
-    verb(lease, "timetolive")(_ID(keys(_time_to_live)))
-    verb(lease, "list")(_list)
+    subcommand(lease, "grant")(click.argument("ttl", type=_SECONDS)(_grant))
+    subcommand(lease, "revoke")(_ID(_revoke))
+    subcommand(lease, "keep-alive")(_ID(once(_keep_alive)))
+    subcommand(lease, "timetolive")(_ID(keys(_time_to_live)))
+    subcommand(lease, "list")(_list)
 
 
 def _grant(settings: Settings, ttl: int) -> int:
@@ -47,7 +47,7 @@ def _grant(settings: Settings, ttl: int) -> int:
 
 
 def _revoke(settings: Settings, lease: int) -> int:
-    """End a lease, and delete the keys that are attached to it."""
+    """Revoke a lease and delete the keys attached to it."""
     from clientctl.errors import InvalidRequest
 
     refuse_formats(settings, "table")
@@ -70,7 +70,7 @@ def _keep_alive(settings: Settings, lease: int, once: bool) -> int:
 
     refuse_formats(settings, "table")
     if not once:
-        return with_client(settings, lambda client: _keep(settings, client, lease), writes=True)
+        return with_client(settings, lambda client: _renew_forever(settings, client, lease), writes=True)
     reply = with_client(settings, lambda client: client.lease_keep_alive(lease), writes=True)
     if reply.TTL <= 0:
         raise InvalidRequest(*errors.LEASE_NOT_FOUND)
@@ -78,20 +78,20 @@ def _keep_alive(settings: Settings, lease: int, once: bool) -> int:
     return DONE
 
 
-async def _keep(settings: Settings, client: "Client", lease: int) -> int:
+async def _renew_forever(settings: Settings, client: "Client", lease: int) -> int:
     import trio
 
     left_s = settings.timeout
     while True:
-        asked_at = trio.current_time()
+        requested_at = trio.current_time()
         reply = await client.lease_keep_alive(lease, timeout=left_s)
         if reply.TTL <= 0:
             if settings.write_out == "simple":
                 write(b"lease %016x expired or revoked.\n" % lease)
             return settings.negative
         _show_renewal(settings, reply)
-        await trio.sleep_until(asked_at + reply.TTL / 3)
-        left_s = max(0.0, asked_at + reply.TTL - trio.current_time())
+        await trio.sleep_until(requested_at + reply.TTL / 3)
+        left_s = max(0.0, requested_at + reply.TTL - trio.current_time())
 
 
 def _show_renewal(settings: Settings, reply: "LeaseKeepAliveResponse") -> None:
@@ -104,7 +104,7 @@ def _show_renewal(settings: Settings, reply: "LeaseKeepAliveResponse") -> None:
 
 
 def _time_to_live(settings: Settings, lease: int, keys: bool) -> int:
-    """Show the time that a lease has left.
+    """Show a lease's remaining time to live.
 
     Exits with 1 if the lease has ended.
     """
@@ -149,6 +149,6 @@ def _list(settings: Settings) -> int:
 
 
 def _json(header: "ResponseHeader", fields: dict[str, Any]) -> dict[str, Any]:
-    """Return a reply as etcdctl has it for leases: the header's fields stand beside the others."""
+    """Build etcdctl's JSON for a lease reply, which has the header's fields at the top level."""
     numbers = ("cluster_id", "member_id", "revision", "raft_term")
     return {**{name: getattr(header, name) for name in numbers}, **fields}

@@ -1,4 +1,4 @@
-"""The verbs lock and elect."""
+"""The `lock` and `elect` commands."""
 
 import os
 from collections.abc import Sequence
@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from clientctl.cli.command import run_command, until_signal, verb, with_client
+from clientctl.cli.command import run_command, subcommand, until_signal, with_client
 from clientctl.cli.options import parse_bytes
 from clientctl.cli.output.formats import refuse_formats, write_reply
 from clientctl.cli.output.streams import DONE, Interrupted, say_error
@@ -18,27 +18,27 @@ if TYPE_CHECKING:
     from raftd.shared.pb.rpc_pb2 import RangeResponse
 
 _SECONDS = click.IntRange(1, (1 << 63) - 1)
-_TTL_HELP = "Seconds until the place is free again if this program crashes."
+_TTL_HELP = "Seconds until it is released if this program crashes."
 
 
-def add_verbs(group: click.Group) -> None:
-    """Add the verbs lock and elect to the root command."""
+def add_commands(group: click.Group) -> None:
+    """Add `lock` and `elect` to the root command."""
     name = click.argument("name", callback=parse_bytes)
     command = click.argument("command", nargs=-1, type=click.UNPROCESSED)
     lock_ttl = click.option("--ttl", type=_SECONDS, default=LOCK_TTL_S, help=_TTL_HELP)
-    verb(group, "lock")(name(command(lock_ttl(_lock))))
+    subcommand(group, "lock")(name(command(lock_ttl(_lock))))
     value = click.argument("value", required=False, callback=parse_bytes)
-    listen = click.option("-l", "--listen", is_flag=True, help="Show the leaders, without standing.")
+    listen = click.option("-l", "--listen", is_flag=True, help="Show the leaders, without campaigning.")
     ttl = click.option("--ttl", type=_SECONDS, default=ELECTION_TTL_S, help=_TTL_HELP)
-    verb(group, "elect")(name(value(listen(ttl(_elect)))))
+    subcommand(group, "elect")(name(value(listen(ttl(_elect)))))
 
 
 def _lock(settings: Settings, name: bytes, command: Sequence[str], ttl: int) -> int:
     """Hold the lock NAME until interrupted, or while a command runs.
 
-    Without a command, the holder's key is shown once the lock is held. A command has the key and its revision
-    in ETCD_LOCK_KEY and ETCD_LOCK_REV, and clientctl exits with its status. If the lock is lost, because no
-    server answers, the command gets SIGTERM.
+    Without a command, the holder's key is shown once the lock is held. A command receives the key and its
+    revision in ETCD_LOCK_KEY and ETCD_LOCK_REV, and clientctl exits with its status. If the lock is lost
+    because no server answers, the command gets SIGTERM.
     """
     refuse_formats(settings, "table")
 
@@ -69,10 +69,10 @@ def _lock(settings: Settings, name: bytes, command: Sequence[str], ttl: int) -> 
 
 
 def _elect(settings: Settings, name: bytes, value: bytes | None, listen: bool, ttl: int) -> int:
-    """Stand for the election NAME, or show its leader.
+    """Campaign in the election NAME, or show its leader.
 
-    Once elected, proclaim VALUE, and lead until interrupted. With -l, show the leader's key and value, now
-    and after each change.
+    Once elected, proclaim VALUE and lead until interrupted. With -l, show the leader's key and value, now and
+    after each change.
     """
     refuse_formats(settings, "table")
     if listen and value is not None:
@@ -80,7 +80,7 @@ def _elect(settings: Settings, name: bytes, value: bytes | None, listen: bool, t
     if not listen and value is None:
         raise click.UsageError("elect needs a value, or -l")
 
-    async def stand(client: "Client") -> int:
+    async def campaign(client: "Client") -> int:
         won = False
 
         async def lead() -> None:
@@ -102,7 +102,7 @@ def _elect(settings: Settings, name: bytes, value: bytes | None, listen: bool, t
             while True:
                 _show(settings, await observation.receive())
 
-    return with_client(settings, observe if listen else stand, writes=not listen)
+    return with_client(settings, observe if listen else campaign, writes=not listen)
 
 
 def _show(settings: Settings, reply: "RangeResponse") -> None:

@@ -1,11 +1,11 @@
-"""The verb make-mirror."""
+"""The `make-mirror` command."""
 
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from clientctl.cli.command import until_end_of, until_signal, verb, with_client
+from clientctl.cli.command import race, subcommand, until_signal, with_client
 from clientctl.cli.options import INT64, combined, parse_bytes
 from clientctl.cli.output.streams import Interrupted, say, say_error, write
 from clientctl.cli.settings import Settings, parse_endpoints
@@ -13,7 +13,7 @@ from clientctl.config import MIRROR_REPORT_S, MirrorLimits
 from clientctl.connection.endpoints import parse_endpoint
 
 if TYPE_CHECKING:
-    from clientctl.cli.connecting import VerbClient
+    from clientctl.cli.connecting import CommandClient
     from clientctl.client import Client
     from clientctl.errors import InvalidRequest
     from clientctl.mirror import Mirror
@@ -21,24 +21,22 @@ if TYPE_CHECKING:
 _PLAINTEXT = "--dest-insecure-transport"
 
 
-def add_verbs(group: click.Group) -> None:
-    """Add the verb make-mirror to the root command."""
+def add_commands(group: click.Group) -> None:
+    """Add `make-mirror` to the root command."""
     operations_max = MirrorLimits().operations_max
     flags = combined(
         click.argument("destination", callback=_parse_destination),
-        click.option("--prefix", default="", callback=parse_bytes, help="Mirror the keys that start so."),
+        click.option("--prefix", default="", callback=parse_bytes, help="Mirror the keys with this prefix."),
+        click.option("--dest-prefix", default="", callback=parse_bytes, help="Replace --prefix with this."),
+        click.option("--no-dest-prefix", is_flag=True, help="Strip --prefix from the keys."),
         click.option(
-            "--dest-prefix", default="", callback=parse_bytes, help="Put this in the place of --prefix."
-        ),
-        click.option("--no-dest-prefix", is_flag=True, help="Take --prefix away from the keys."),
-        click.option(
-            "--rev", type=INT64, default=0, help="Copy nothing, and make the changes from this revision on."
+            "--rev", type=INT64, default=0, help="Skip the copy, and replay changes from this revision."
         ),
         click.option(
             "--max-txn-ops",
             type=click.IntRange(1, (1 << 31) - 1),
             default=operations_max,
-            help=f"Changes in one transaction; {operations_max} if not given.",
+            help=f"Changes per transaction; default {operations_max}.",
         ),
         click.option("--dest-cacert", default="", help="As --cacert, for DESTINATION.", metavar="FILE"),
         click.option("--dest-cert", default="", help="As --cert, for DESTINATION.", metavar="FILE"),
@@ -57,7 +55,7 @@ def add_verbs(group: click.Group) -> None:
             help="Without certificates, connect in plaintext (to this machine only); =false forbids it.",
         ),
     )
-    verb(group, "make-mirror")(flags(_make_mirror))
+    subcommand(group, "make-mirror")(flags(_make_mirror))
 
 
 def _parse_destination(context: click.Context, parameter: click.Parameter, value: str) -> Sequence[str]:
@@ -75,13 +73,13 @@ def _make_mirror(
     no_dest_prefix: bool,
     rev: int,
     max_txn_ops: int,
-    **there: Any,
+    **dest_settings: Any,
 ) -> int:
-    """Copy all keys to the cluster DESTINATION, and then make each change there too, until interrupted.
+    """Copy all keys to the cluster DESTINATION, and then replicate every change, until interrupted.
 
-    Every 30 seconds the number of mirrored keys is shown. The mirror goes on when connections or servers are
-    lost, and misses no change. Leases are not mirrored, but the deletions at their end are. What else is at
-    DESTINATION stays.
+    The number of mirrored keys is shown every 30 seconds. The mirror survives connection and server failures
+    without missing a change. Leases are not mirrored, but the deletions caused by their expiry are. Other
+    keys at DESTINATION are left alone.
     """
     from clientctl.errors import InvalidRequest
     from clientctl.mirror import Mirror
@@ -89,8 +87,8 @@ def _make_mirror(
     if no_dest_prefix and dest_prefix:
         raise click.UsageError("--dest-prefix and --no-dest-prefix exclude each other")
     new_prefix = b"" if no_dest_prefix else dest_prefix or prefix
-    _check_places(settings.endpoints, destination, prefix, new_prefix)
-    target = _client_of_destination(settings, destination, **there)
+    _check_no_loop(settings.endpoints, destination, prefix, new_prefix)
+    target = _destination_client(settings, destination, **dest_settings)
 
     async def run(source: "Client") -> int:
         async with target:
@@ -105,16 +103,16 @@ def _make_mirror(
                 say=say,
             )
             try:
-                await until_signal(lambda: until_end_of(lambda: _report(mirror), mirror.run))
+                await until_signal(lambda: race(lambda: _report(mirror), mirror.run))
             except InvalidRequest as error:
                 say_error(_explained(error, mirror))
                 return settings.not_done
-        raise Interrupted(f"interrupted; {_how_to_go_on(mirror)}")
+        raise Interrupted(f"interrupted; {_resume_hint(mirror)}")
 
     return with_client(settings, run, writes=True)
 
 
-def _client_of_destination(
+def _destination_client(
     settings: Settings,
     destination: Sequence[str],
     *,
@@ -124,11 +122,11 @@ def _client_of_destination(
     dest_user: str,
     dest_password: str,
     dest_insecure_transport: bool,
-) -> "VerbClient":
-    """Return the client for the writes. Raises click's UsageError."""
-    from clientctl.cli.connecting import VerbClient
+) -> "CommandClient":
+    """Return the client for the destination. Raises click's UsageError."""
+    from clientctl.cli.connecting import CommandClient
 
-    there = settings._replace(
+    dest_settings = settings._replace(
         endpoints=tuple(destination),
         cacert=dest_cacert,
         cert=dest_cert,
@@ -138,16 +136,16 @@ def _client_of_destination(
         insecure_transport=dest_insecure_transport,
     )
     try:
-        return VerbClient(there)
+        return CommandClient(dest_settings)
     except click.UsageError as error:
-        # The flags of this client have other names than those of the source's.
+        # The destination's flags have the prefix --dest-.
         raise click.UsageError(f"DESTINATION: {error.message.replace('--', '--dest-')}") from None
 
 
-def _check_places(
+def _check_no_loop(
     source: Sequence[str], destination: Sequence[str], prefix: bytes, new_prefix: bytes
 ) -> None:
-    """Raise click's UsageError if the mirror would mirror its own writes for ever."""
+    """Raise click's UsageError if the mirror would replicate its own writes in a loop."""
     is_same = {parse_endpoint(one) for one in source} & {parse_endpoint(one) for one in destination}
     if is_same and (new_prefix.startswith(prefix) or prefix.startswith(new_prefix)):
         raise click.UsageError("DESTINATION is the source itself; a copy there needs another --dest-prefix")
@@ -161,9 +159,9 @@ async def _report(mirror: "Mirror") -> None:
         write(b"%d\n" % mirror.count)
 
 
-def _how_to_go_on(mirror: "Mirror") -> str:
+def _resume_hint(mirror: "Mirror") -> str:
     if mirror.next_revision:
-        return f"to go on from here, start again with --rev {mirror.next_revision}"
+        return f"to resume, start again with --rev {mirror.next_revision}"
     return "not all keys are copied"
 
 

@@ -1,4 +1,4 @@
-"""The verb txn, which reads a transaction in etcdctl's syntax from standard input."""
+"""The `txn` command, which reads a transaction in etcdctl's syntax from standard input."""
 
 import os
 import sys
@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from clientctl.cli.command import execute_write, verb, with_client
+from clientctl.cli.command import execute_write, subcommand, with_client
 from clientctl.cli.input_lines import InputLines
 from clientctl.cli.keys.kv import TXN_LINES
 from clientctl.cli.output.formats import refuse_formats, write_reply
@@ -23,17 +23,18 @@ if TYPE_CHECKING:
     from raftd.shared.pb.rpc_pb2 import TxnRequest, TxnResponse
 
 
-def add_verbs(group: click.Group) -> None:
-    """Add the verb txn to the root command."""
+def add_commands(group: click.Group) -> None:
+    """Add `txn` to the root command."""
     interactive = click.option("-i", "--interactive", is_flag=True, help="Prompt for each section.")
-    verb(group, "txn")(interactive(_txn))
+    subcommand(group, "txn")(interactive(_txn))
 
 
 def _txn(settings: Settings, interactive: bool) -> int:
-    """Do operations atomically, if conditions hold.
+    """Run operations atomically, depending on conditions.
 
     Standard input has three sections, each ended by an empty line: conditions such as value("k") = "v", the
-    operations if all of them hold (put, get and del, as on the command line), and the operations otherwise.
+    operations to run if all of them hold (put, get and del, as on the command line), and those to run
+    otherwise.
 
     Exits with 1 if a condition is false.
     """
@@ -53,7 +54,7 @@ def _txn(settings: Settings, interactive: bool) -> int:
                 say(title)
             sections.append(list(read_section(lines.read, is_last=title is titles[-1])))
         if not (interactive or settings.as_etcdctl or sys.stdin.isatty()):
-            with _without_waiting():
+            with _nonblocking_stdin():
                 check_end(lines.read)
         conditions = [parse_comparison(line) for line in sections[0]]
         success, failure = ([_operation(line) for line in section] for section in sections[1:])
@@ -66,9 +67,9 @@ def _txn(settings: Settings, interactive: bool) -> int:
 
 
 @contextmanager
-def _without_waiting() -> Iterator[None]:
-    """Within the block, standard input ends where it would block: a program may keep its pipe open until it
-    has the answer."""
+def _nonblocking_stdin() -> Iterator[None]:
+    """Make standard input non-blocking for the block: the calling program may keep its pipe open until it has
+    the reply."""
     with ExitStack() as undo:
         with suppress(OSError):  # not a file
             undo.callback(os.set_blocking, sys.stdin.fileno(), os.get_blocking(sys.stdin.fileno()))

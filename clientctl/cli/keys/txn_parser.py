@@ -53,15 +53,14 @@ _SIMPLE_ESCAPES = {
 
 
 class ScriptError(ValueError):
-    """The text is not a transaction. The message has the line."""
+    """The text is not a valid transaction. The message quotes the offending line."""
 
 
 def read_section(read_line: Callable[[], str], *, is_last: bool = False) -> Iterator[str]:
     """Yield the lines up to the next empty one. `read_line` returns "" at the end of the input.
 
-    The end of the input also ends the last section, because editors remove empty lines at the end of a file.
-    An earlier section that ends so was cut off, and half of a transaction may be the wrong half: raises
-    ScriptError.
+    The end of the input may also end the last section, because editors strip trailing empty lines. In an
+    earlier section it raises ScriptError: the input was truncated, and half a transaction must not run.
     """
     while line := read_line():
         line = line.rstrip("\r\n")
@@ -93,7 +92,7 @@ def parse_comparison(line: str) -> Compare:
     value = unquote(operand)
     if target == "value":
         return compare(unquote(key), target, cast(Comparison, comparison), value)
-    # The ids of leases are hexadecimal everywhere in etcdctl.
+    # etcdctl always writes lease ids in hexadecimal.
     base = 16 if target == "lease" else 10
     try:
         number = int(value, base)
@@ -120,7 +119,7 @@ def split_words(line: str) -> list[bytes]:
 
 
 def unquote(word: str) -> bytes:
-    """Return the bytes that a bare or quoted word stands for."""
+    """Return the bytes that a bare or quoted word represents."""
     text = word.encode("utf-8", "surrogateescape")
     if word[:1] in ("'", "`"):
         return text[1:-1]

@@ -1,4 +1,4 @@
-"""The verbs watch and compaction."""
+"""The `watch` and `compaction` commands."""
 
 import os
 from collections.abc import Sequence
@@ -6,14 +6,14 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from clientctl.cli.command import run_command, verb, while_read, with_client
+from clientctl.cli.command import run_command, subcommand, until_stdout_closes, with_client
 from clientctl.cli.input_lines import InputLines
 from clientctl.cli.options import FROM_KEY, INT64, PREFIX, check_range, combined, parse_bytes
 from clientctl.cli.output.formats import refuse_formats, write_reply
 from clientctl.cli.output.quoting import quoted
 from clientctl.cli.output.streams import (
     DONE,
-    ETCDCTL_BROKEN_OFF,
+    ETCDCTL_INTERRUPTED,
     ETCDCTL_INVALID_INPUT,
     NEGATIVE,
     NotShown,
@@ -21,7 +21,7 @@ from clientctl.cli.output.streams import (
     say_error,
     write,
 )
-from clientctl.cli.parsing import Verb
+from clientctl.cli.parsing import Command
 from clientctl.cli.settings import Settings
 from clientctl.config import WATCH_LINE_BYTES_MAX
 
@@ -38,22 +38,22 @@ _WATCH = combined(
     click.argument("range_end", required=False, callback=parse_bytes),
     PREFIX,
     FROM_KEY,
-    click.option("--rev", type=INT64, default=0, help="Begin at this revision; 0: now."),
+    click.option("--rev", type=INT64, default=0, help="Start at this revision; 0: now."),
     click.option("--prev-kv", is_flag=True, help="Show the previous key and value too."),
     click.option("--progress-notify", is_flag=True, help="Show the server's revision while nothing changes."),
 )
 
 
-def add_verbs(group: click.Group) -> None:
-    """Add the verbs watch and compaction to the root command."""
+def add_commands(group: click.Group) -> None:
+    """Add `watch` and `compaction` to the root command."""
     interactive = click.option("-i", "--interactive", is_flag=True, help="Read watches from standard input.")
-    verb(group, "watch", cls=_WithCommand)(interactive(_WATCH(_watch)))
+    subcommand(group, "watch", cls=_WithCommand)(interactive(_WATCH(_watch)))
     physical = click.option("--physical", is_flag=True, help="Wait until the disk is compacted too.")
-    verb(group, "compaction")(click.argument("revision", type=INT64)(physical(_compaction)))
+    subcommand(group, "compaction")(click.argument("revision", type=INT64)(physical(_compaction)))
 
 
-class _WithCommand(Verb):
-    """A verb whose arguments after "--" are a command of the user's."""
+class _WithCommand(Command):
+    """A command that takes the arguments after "--" as a program to run."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         if "--" in args:
@@ -77,7 +77,7 @@ def _request(
 
     command = click.get_current_context().meta.get(_COMMAND, ())
     if key is None:
-        key, range_end = _range_of_variables()
+        key, range_end = _range_from_environment()
     check_range(range_end, prefix, from_key)
     request = watch_request(
         key,
@@ -91,7 +91,7 @@ def _request(
     return request, command
 
 
-def _range_of_variables() -> tuple[bytes, bytes | None]:
+def _range_from_environment() -> tuple[bytes, bytes | None]:
     """Return key and range end from the environment. Raises click's UsageError if there is no key."""
     for prefix in (b"CLIENTCTL", b"ETCDCTL"):
         if (key := os.environb.get(prefix + b"_WATCH_KEY")) is not None:
@@ -103,15 +103,15 @@ _LINE = click.command("watch", cls=_WithCommand, add_help_option=False)(_WATCH(_
 
 
 def _watch(settings: Settings, interactive: bool, **parameters: Any) -> int:
-    """Show changes of KEY, or of a range of keys.
+    """Show changes to KEY, or to a range of keys.
 
-    The range is from KEY up to but without RANGE_END. The watch ends when interrupted.
+    The range is from KEY up to but excluding RANGE_END. The watch runs until interrupted.
 
     A command after "--" is run for each event, with ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE,
-    ETCD_WATCH_KEY and ETCD_WATCH_VALUE in its environment. The watch goes on when a connection is lost, and
-    misses no event.
+    ETCD_WATCH_KEY and ETCD_WATCH_VALUE in its environment. The watch resumes after a lost connection without
+    missing an event.
 
-    With -i, each line of standard input begins a watch ("watch KEY --prefix") or asks for the "progress".
+    With -i, each line of standard input starts a watch ("watch KEY --prefix") or requests "progress".
     """
     from clientctl.errors import Compacted, WatchCanceled
 
@@ -120,9 +120,9 @@ def _watch(settings: Settings, interactive: bool, **parameters: Any) -> int:
 
     async def show(client: "Client") -> int:
         if request is None:
-            return await while_read(lambda: _read_watches(settings, client))
+            return await until_stdout_closes(lambda: _read_watches(settings, client))
         async with client.watch_request(request) as watch:
-            return await while_read(lambda: _show_all(settings, watch, command))
+            return await until_stdout_closes(lambda: _show_all(settings, watch, command))
 
     try:
         return with_client(settings, show)
@@ -131,11 +131,11 @@ def _watch(settings: Settings, interactive: bool, **parameters: Any) -> int:
             raise
         say(f"watch was canceled ({ended.text})")
         say_error("watch is canceled by the server")
-        return ETCDCTL_BROKEN_OFF
+        return ETCDCTL_INTERRUPTED
 
 
 async def _show_all(settings: Settings, watch: "Watch", command: Sequence[str]) -> int:
-    """Show all events. Returns an exit status when a command of the user's has failed."""
+    """Print events as they arrive. Returns an exit status only if the user's command fails."""
     while True:
         response = await watch.receive()
         if not response.events:
@@ -177,7 +177,7 @@ def _simple(settings: Settings, response: "WatchResponse") -> bytes:
 
 
 async def _run(command: Sequence[str], revision: int, event: "Event") -> bool:
-    """Run the user's command for one event. False, after an error message, if it failed."""
+    """Run the user's command for one event. If it fails, print an error and return False."""
     variables = {
         "ETCD_WATCH_REVISION": str(revision),
         "ETCD_WATCH_EVENT_TYPE": '"DELETE"' if event.type else '"PUT"',
@@ -192,7 +192,7 @@ async def _run(command: Sequence[str], revision: int, event: "Event") -> bool:
 
 
 async def _read_watches(settings: Settings, client: "Client") -> int:
-    """Begin a watch for each line, until the input ends."""
+    """Start a watch for each input line, until the input ends."""
     import trio
 
     from clientctl.errors import KeyValueError
@@ -215,11 +215,11 @@ async def _read_watches(settings: Settings, client: "Client") -> int:
         while line := await trio.to_thread.run_sync(lines.read, abandon_on_cancel=True):
             text = line.strip()
             if text == "progress":
-                # One request is enough, because all watches get the answer.
+                # One request is enough, because all watches get the response.
                 for watch in watches[:1]:
                     watch.request_progress()
-            elif text and (wanted := _parse(text)) is not None:
-                request, command = wanted
+            elif text and (parsed := _parse(text)) is not None:
+                request, command = parsed
                 watches.append(client.watch_request(request))
                 nursery.start_soon(show, watches[-1], command)
         if settings.as_etcdctl:
@@ -232,7 +232,7 @@ async def _read_watches(settings: Settings, client: "Client") -> int:
 
 
 def _parse(text: str) -> "tuple[WatchCreateRequest, Sequence[str]] | None":
-    """Parse a line such as `watch KEY --prefix`. None, after an error message, if it is malformed."""
+    """Parse a line such as `watch KEY --prefix`. If it is malformed, print an error and return None."""
     from clientctl.cli.keys.txn_parser import ScriptError, split_words
 
     try:
@@ -241,8 +241,8 @@ def _parse(text: str) -> "tuple[WatchCreateRequest, Sequence[str]] | None":
             say(f"Invalid command {text} (only support watch)")
             return None
         with _LINE.make_context(name, words) as context:
-            wanted: tuple[WatchCreateRequest, Sequence[str]] = _LINE.invoke(context)
-            return wanted
+            parsed: tuple[WatchCreateRequest, Sequence[str]] = _LINE.invoke(context)
+            return parsed
     except (click.UsageError, ScriptError) as error:
         reason = error.format_message() if isinstance(error, click.UsageError) else str(error)
         say(f"Invalid command {text} ({reason})")

@@ -1,4 +1,4 @@
-"""The exit statuses and messages for errors under the name etcdctl."""
+"""Exit statuses and messages for usage errors when invoked as etcdctl."""
 
 from collections.abc import Mapping
 from typing import Final
@@ -12,7 +12,7 @@ from clientctl.cli.output.streams import (
     ETCDCTL_ERROR,
     ETCDCTL_INVALID_INPUT,
 )
-from clientctl.cli.parsing import InvalidInput, UnknownFlag, UnknownVerb
+from clientctl.cli.parsing import InvalidInput, UnknownCommand, UnknownFlag
 
 _ARGUMENTS: Final[Mapping[str, str]] = {
     "compaction": "compaction command needs 1 argument",
@@ -53,18 +53,18 @@ _ARGUMENTS: Final[Mapping[str, str]] = {
     "user revoke-role": "user revoke-role requires user name and role name as its argument",
     "watch": "bad number of arguments",
 }
-"""What etcdctl says to a wrong number of arguments, by verb."""
+"""etcdctl's message for a wrong number of arguments, by command."""
 
 
 def usage_error(error: click.ClickException) -> tuple[int, str]:
-    """Return the exit status and the message for wrong usage."""
+    """Return the exit status and the message for a usage error."""
     context = error.ctx if isinstance(error, click.UsageError) else None
     path = context.command_path if context is not None else "etcdctl"
     text = " ".join(error.format_message().split()).rstrip(".")
     match error:
         case UnsupportedFormat():
             return ETCDCTL_BAD_FEATURE, f"{error.write_out} not supported as output format"
-        case UnknownVerb():
+        case UnknownCommand():
             nearest = f"\n\nDid you mean this?\n\t{error.nearest}\n" if error.nearest else ""
             return (
                 ETCDCTL_ERROR,
@@ -84,7 +84,7 @@ def usage_error(error: click.ClickException) -> tuple[int, str]:
             return ETCDCTL_BAD_FEATURE, text
         case click.BadParameter(param=click.Option(name="_write_out")):
             return ETCDCTL_BAD_FEATURE, "unsupported output format"
-        # etcdctl reads these as it reads arguments.
+        # etcdctl treats invalid values of these flags as bad arguments.
         case click.BadParameter(param=click.Option(name="lease" | "_cacert" | "_cert" | "_key")):
             return ETCDCTL_BAD_ARGUMENTS, text
         case click.BadParameter(param=click.Option()) | click.BadOptionUsage():

@@ -1,4 +1,4 @@
-"""Formats replies as etcdctl's format "fields" does: a line with name and value for each field."""
+"""etcdctl's "fields" output format: one line with the name and value of each field."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
@@ -16,12 +16,12 @@ def field_lines(reply: Message) -> bytes:
 
 
 def as_lines(lines: Iterable[str]) -> bytes:
-    """Return lines as they are written."""
+    """Join and encode lines for output."""
     return "".join(f"{line}\n" for line in lines).encode("utf-8", "surrogateescape")
 
 
 def field(name: str, value: str | bytes | int) -> str:
-    """Return the line of one field. Texts are quoted."""
+    """Format one field. Strings are quoted."""
     if isinstance(value, bool):
         shown = "true" if value else "false"
     elif isinstance(value, int):
@@ -60,14 +60,14 @@ def hash_lines(endpoint: str, reply: rpc_pb2.HashKVResponse) -> bytes:
 
 
 def health_lines(endpoint: str, took: str, error: str) -> bytes:
-    """Format the health of a server. Without an error it is healthy."""
+    """Format the health of a server. An empty `error` means healthy."""
     lines = (field("Endpoint", endpoint), field("Health", not error), f'"Took" : {took}')
     return as_lines((*lines, f'"Error" : {error}', ""))
 
 
 def _reply(reply: Any) -> Iterator[str]:
     yield from header_lines(reply.header)
-    # A reply without an entry is one that says no more than that the call is done.
+    # Reply types without a formatter have nothing to show beyond the header.
     yield from _BODIES.get(type(reply), lambda _: ())(reply)
 
 
@@ -185,4 +185,4 @@ _BODIES: Mapping[type, Callable[[Any], Iterable[str]]] = {
     auth_pb2.AuthUserGetResponse: lambda reply: _names("Roles", reply.roles),
     auth_pb2.AuthUserListResponse: lambda reply: _names("Users", reply.users),
 }
-"""What follows the header, by the type of the reply."""
+"""The formatter for the fields after the header, by reply type."""

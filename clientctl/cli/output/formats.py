@@ -1,4 +1,4 @@
-"""Writes replies in the format that --write-out names."""
+"""Writes replies in the format selected by --write-out."""
 
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
@@ -13,17 +13,17 @@ if TYPE_CHECKING:
 
 
 class UnsupportedFormat(click.UsageError):
-    """The verb has no such output."""
+    """The command does not support this output format."""
 
     def __init__(self, write_out: str) -> None:
         context = click.get_current_context()
-        verb = context.command_path.partition(" ")[2]
-        super().__init__(f"{write_out} is not an output format of {verb}", context)
+        name = context.command_path.partition(" ")[2]
+        super().__init__(f"{write_out} is not an output format of {name}", context)
         self.write_out = write_out
 
 
 def refuse_formats(settings: Settings, *write_outs: str) -> None:
-    """Raise `UnsupportedFormat` if the user wants one of these formats. Call it before anything is sent."""
+    """Raise `UnsupportedFormat` if one of these formats is selected. Call it before sending anything."""
     if settings.write_out in write_outs:
         raise UnsupportedFormat(settings.write_out)
 
@@ -38,8 +38,8 @@ def write_reply(
 ) -> None:
     """Write a server's reply.
 
-    `json` returns the value for JSON, if that is not the reply itself. Without `table` the verb has to refuse
-    this format first.
+    `json` returns the value to print as JSON; the default is the reply itself. A command that passes no
+    `table` must have rejected that format already.
     """
     from clientctl.cli.output import replies
 
@@ -67,7 +67,8 @@ def write_rows(
     json: Callable[[], Any],
     fields: Callable[[], bytes],
 ) -> None:
-    """Write what is a table, and comma-separated lines in the simple format. There is no protobuf of it."""
+    """Write tabular data, as comma-separated lines in the simple format. The protobuf format is not
+    supported."""
     from clientctl.cli.output import replies
 
     match settings.write_out:

@@ -1,4 +1,4 @@
-"""Files that are named on a command line."""
+"""A click parameter type for output files."""
 
 import os
 from pathlib import Path
@@ -8,8 +8,8 @@ import click
 
 
 class OutputPath(click.Path):
-    """The path of a file to write. `-` is standard output; `./-` is a file of that name, which `Path` would
-    make the same."""
+    """The path of a file to write. `-` is standard output, whereas `./-` is a file of that name, although
+    `Path` would normalize it to `-`."""
 
     def __init__(self) -> None:
         super().__init__(dir_okay=False, path_type=Path)

@@ -1,4 +1,4 @@
-"""Formats the keys and values of a range, page by page, as etcdctl formats the whole range."""
+"""Formats a range page by page, producing the same output as etcdctl does for the whole range."""
 
 from binascii import b2a_base64
 from collections.abc import Callable, Sequence
@@ -23,9 +23,9 @@ _PAIR_FIELDS = ("key", "create_revision", "mod_revision", "version", "value", "l
 
 
 class RangeOutput:
-    """Formats pages of keys and values as simple lines.
+    """Formats pages of keys and values as simple lines. Subclasses implement the other formats.
 
-    If `needs_widths`, all pages are given to `measure` before the first one is given to `page`.
+    If `needs_widths` is true, pass all pages to `measure` before passing the first to `page`.
     """
 
     needs_widths = False
@@ -36,14 +36,14 @@ class RangeOutput:
         self._count_only = count_only
 
     def measure(self, page: "Page") -> None:
-        """Note how wide the columns of a table are."""
+        """Update the column widths for this page."""
 
     def page(self, page: "Page") -> bytes:
         """Format the next page."""
         return simple_range(page, self._show, values_only=self._values_only, count_only=self._count_only)
 
     def end(self) -> bytes:
-        """Return what follows the last page."""
+        """Return the output that follows the last page."""
         return b""
 
 
@@ -53,7 +53,7 @@ class _CountTable(RangeOutput):
 
 
 class _Json(RangeOutput):
-    """One object for all pages. The first page has the header and the count of the whole range."""
+    """Writes one JSON object for all pages, with the header and count of the first page."""
 
     def __init__(self, show: Show) -> None:
         super().__init__(show)
@@ -76,7 +76,7 @@ class _Json(RangeOutput):
 
 
 class _Fields(RangeOutput):
-    """As etcdctl's fields: the number of keys stands at the end."""
+    """etcdctl's "fields" format, with the key count at the end."""
 
     def __init__(self, show: Show) -> None:
         super().__init__(show)
@@ -100,7 +100,7 @@ class _Fields(RangeOutput):
 
 
 class _Protobuf(RangeOutput):
-    """One RangeResponse for all pages, with the header and the count of the first one."""
+    """Writes one RangeResponse for all pages, with the header and count of the first page."""
 
     def __init__(self, show: Show) -> None:
         super().__init__(show)
@@ -147,7 +147,7 @@ class _PairTable(RangeOutput):
 
 
 def range_output(settings: "Settings", *, values_only: bool, count_only: bool) -> RangeOutput:
-    """Return the output that the global flags ask for."""
+    """Return the formatter selected by the global flags."""
     show = show_as(hex=settings.hex)
     match settings.write_out:
         case "json":
@@ -163,7 +163,7 @@ def range_output(settings: "Settings", *, values_only: bool, count_only: bool) -
 
 
 def whole(output: RangeOutput, reply: "Page") -> bytes:
-    """Format a range that is one page."""
+    """Format a range that consists of a single page."""
     output.measure(reply)
     return output.page(reply) + output.end()
 
@@ -178,7 +178,7 @@ def _as_hex(data: bytes) -> bytes:
 
 
 def simple_pair(pair: "Pair", show: Show) -> bytes:
-    """Format a key and its value, on a line each."""
+    """Format a key and its value on separate lines."""
     return show(pair.key) + b"\n" + show(pair.value) + b"\n"
 
 
@@ -192,7 +192,7 @@ def simple_range(reply: "Page", show: Show, *, values_only: bool = False, count_
 
 
 def pair_row(pair: "Pair", show: Show) -> list[str]:
-    """Return the row of a key and value in a table."""
+    """Return the table row for a key-value pair."""
     numbers = (pair.create_revision, pair.mod_revision, pair.version, pair.lease)
     return [printable(show(pair.key)), printable(show(pair.value)), *map(str, numbers)]
 

@@ -1,5 +1,5 @@
-"""Formats replies as etcdctl does: as simple lines, JSON or tables. Simple output has keys and values as the
-bytes that they are."""
+"""Formats replies as etcdctl does: as simple lines, JSON or tables. Simple output writes keys and values as
+raw bytes."""
 
 import base64
 import json
@@ -88,8 +88,7 @@ def json_value(value: Any) -> Any:
 
 
 def member_json(reply: Message, *, hex: bool) -> Any:
-    """Convert a reply about members. With `hex` it has the ids in hexadecimal, as `member list` shows
-    them."""
+    """Convert a membership reply. With `hex`, ids are hexadecimal, as in `member list`."""
     return _with_hex_ids(json_value(reply)) if hex else json_value(reply)
 
 
@@ -112,7 +111,7 @@ def _json_response(response: ResponseOp) -> dict[str, Any]:
     name = response.WhichOneof("response")
     if name is None:
         return {}
-    # Go's name of the alternative: response_delete_range is ResponseDeleteRange.
+    # Go's name for the oneof case: response_delete_range becomes ResponseDeleteRange.
     return {"".join(part.capitalize() for part in name.split("_")): json_value(getattr(response, name))}
 
 

@@ -1,4 +1,4 @@
-"""Standard output and standard error, and the exit statuses."""
+"""Writing to standard output and standard error, and the exit statuses."""
 
 import os
 import re
@@ -12,15 +12,15 @@ USAGE: Final = 2
 NOT_DONE: Final = 3
 UNKNOWN: Final = 4
 NOT_SHOWN: Final = 5
-"""Done, but the answer could not be written to standard output."""
+"""The operation succeeded, but its result could not be written to standard output."""
 INTERRUPTED: Final = 130
 ETCDCTL_ERROR: Final = 1
-"""What etcdctl has in the place of all statuses for errors, except wrong usage."""
+"""etcdctl's status for all errors other than usage errors."""
 ETCDCTL_BAD_CONNECTION: Final = 2
 ETCDCTL_INVALID_INPUT: Final = 3
 ETCDCTL_BAD_FEATURE: Final = 4
-ETCDCTL_BROKEN_OFF: Final = 5
-"""A watch that the server has ended, or a snapshot that was not saved."""
+ETCDCTL_INTERRUPTED: Final = 5
+"""The server cancelled a watch, or a snapshot could not be saved."""
 ETCDCTL_BAD_ARGUMENTS: Final = 128
 COMMAND_NOT_RUN: Final = 127
 """The shell's exit status for a command that cannot be run."""
@@ -31,19 +31,19 @@ _RED_ERROR: Final = "\x1b[31mError:\x1b[0m"
 
 
 class Interrupted(Exception):
-    """The user pressed Ctrl-C. The text says what is known of the outcome. It may be empty."""
+    """The user pressed Ctrl-C. The text, if any, describes what is known about the outcome."""
 
     @classmethod
     def during(cls, *, writes: bool) -> Self:
-        """Return the exception for an operation that has begun."""
+        """Return the exception for an operation that was in flight."""
         write_outcome = "outcome unknown: the write may or may not have happened"
         return cls(f"interrupted; {write_outcome if writes else 'nothing was changed'}")
 
 
 class NotShown(Exception):
-    """The command is done, but the answer cannot be written to standard output.
+    """The command succeeded, but its result cannot be written to standard output.
 
-    `text` is the reason. It is empty if the reader has closed the pipe, which is no error.
+    `text` is the reason. It is empty if the reader closed the pipe, which is not an error.
     """
 
     def __init__(self, text: str) -> None:
@@ -52,7 +52,7 @@ class NotShown(Exception):
 
 
 def write_line(text: str) -> None:
-    """Write a line to standard output. Bytes of arguments that are not UTF-8 stay as they are.
+    """Write a line to standard output, preserving non-UTF-8 bytes from arguments.
 
     Raises `NotShown`.
     """
@@ -68,7 +68,7 @@ def write(data: bytes) -> None:
         sys.stdout.buffer.write(data)
         sys.stdout.buffer.flush()
     except OSError as error:
-        # The interpreter would try to write the rest when it ends, and print a traceback.
+        # Otherwise the interpreter would try to flush the rest on exit, and print a traceback.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         broken_pipe = isinstance(error, BrokenPipeError)
         raise NotShown("" if broken_pipe else f"standard output: {error.strerror}") from None
@@ -80,7 +80,7 @@ def say(text: str) -> None:
 
 
 def plain_reason(text: str) -> str:
-    """Return why no server was reached in fewer words than the library, which tells it for many addresses."""
+    """Shorten a connection error's text, which the library words for the case of many addresses."""
     text = re.sub(_LAST_ERROR, "failed to connect to ", text)
     return re.sub(_ONLY_ERROR, r"failed to connect to \1: ", text)
 

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Sequence
 
 
 class Table:
-    """A table whose rows need not be in memory together: `measure` sees all, before `rows` draws any."""
+    """A table that can be streamed: pass all rows to `measure` first, and then draw them with `rows`."""
 
     def __init__(self, headings: Sequence[str]) -> None:
         self._headings = headings
@@ -30,7 +30,7 @@ class Table:
         )
 
     def rule(self) -> bytes:
-        """Draw the line that stands around the headings, and after the last row."""
+        """Draw the horizontal line used around the headings and after the last row."""
         return b"+" + b"+".join([b"-" * (width + 2) for width in self._widths]) + b"+\n"
 
 
