@@ -18,15 +18,15 @@ help:
 	@echo 'make campaign MINUTES=30   new random simulations and examples, exhaustive searches, comparisons with etcd'
 	@echo 'make torture MINUTES=30   as root: real clusters on links and disks that fail, and power losses of the store'
 	@echo 'make lint    ruff and mypy'
-	@echo 'make wheel   into dist: a wheel for every machine and, with a C compiler, a compiled one for such as this'
+	@echo 'make wheel   into dist: a portable wheel and, with a C compiler, a compiled one for this platform'
 	@echo 'make venv    the virtual environment that the others use, in $(VENV)'
-	@echo 'make proto   the generated code, anew from proto/*.proto'
-	@echo 'make requirements   what deploy/install.sh installs, with hashes, anew from setup.cfg and the registry'
+	@echo 'make proto   regenerates the code from proto/*.proto'
+	@echo 'make requirements   regenerates the hash-pinned lists for deploy/install.sh from setup.cfg and the registry'
 	@echo 'make clean   removes $(VENV) and all caches'
 
 venv: $(READY)
 
-# The newest tested Python, or the one in PYTHON. An interpreter without venv or pip (Debian splits them off) is named.
+# The newest tested Python, or the one in PYTHON. One without venv or pip (separate packages on Debian) is reported.
 $(READY): setup.cfg pyproject.toml
 	@set -e; found=; \
 	for candidate in $(or $(PYTHON),python3.14 python3.13 python3.12 python3.11 python3); do \
@@ -44,7 +44,7 @@ $(READY): setup.cfg pyproject.toml
 	$(BIN)/python -m pip install -qq --disable-pip-version-check --editable '.[$(EXTRAS)]'; \
 	touch $@
 
-# Several processes start, and each would compile all modules anew.
+# Allow bytecode caching: otherwise each of the demo's processes would recompile all modules.
 demo: export PYTHONDONTWRITEBYTECODE =
 demo: $(READY)
 	@$(BIN)/python -m bench demo
@@ -55,16 +55,16 @@ test: $(READY)
 	@$(PYTEST) --numprocesses auto -m 'not processes and not campaign' $(ARGS)
 
 # One test starts up to eight programs.
-# They are those of an installation: compiled where that can be, which takes minutes after each change. `INSTALL=--pure`
-# leaves that out.
+# They run from an installation, compiled if possible, which takes minutes after each change. `INSTALL=--pure` skips
+# compiling.
 INSTALLED = build/compiled
 test-processes: $(READY)
 	@echo 'make test-processes: real programs, installations, stock clients'
 	@deploy/install.sh --root $(INSTALLED) --python $(BIN)/python $(INSTALL)
 	@RAFTD_INSTALLED=$(INSTALLED)/opt/raftd/venv $(PYTEST) --numprocesses 2 -m 'processes and not campaign' $(ARGS)
 
-# What breaks first: the commands (click), TLS (cryptography), servers in a test's process (all others). click completes
-# for PowerShell in later versions only, and clientctl says so.
+# Runs the tests most sensitive to old dependencies: the commands (click), TLS (cryptography) and in-process servers (all
+# others). Only later versions of click have PowerShell completion, and clientctl says so.
 OLDEST = build/oldest
 test-oldest: $(UV)
 	@echo 'make test-oldest: with the oldest versions that setup.cfg allows'
@@ -91,7 +91,7 @@ lint: $(READY)
 	@$(BIN)/ruff format --check .
 	@$(BIN)/mypy
 
-# Compiling takes minutes, so it is done again only if something has changed.
+# Compiling takes minutes, so the wheels are rebuilt only if something has changed.
 wheel: dist/.ready
 	@ls dist/*.whl
 BUILD = deploy/install.sh --build dist --python $(BIN)/python
@@ -101,8 +101,8 @@ dist/.ready: $(READY) setup.py $(wildcard deploy/requirements*.txt) $(shell find
 	@$(BUILD) --compiled || echo 'make wheel: the wheel is not compiled' >&2
 	@touch $@
 
-# The compiler's code for Python, with our own pool and place (raftd/shared/pb/message_classes.py) instead of its own.
-# grpcio's stubs are for users alone, so they are in proto.
+# Runs protoc, and patches its Python output to use our package and descriptor pool (raftd/shared/pb/message_classes.py).
+# Only users need grpcio's stubs, so those go into proto.
 GENERATED ?= raftd/shared/pb
 STUBS ?= proto
 WITH_STUBS := auth election health keys lock rpc table
@@ -119,8 +119,8 @@ proto: $(READY)
 	  --grpc_python_out="$$made" --mypy_grpc_out=quiet:"$$made" $(WITH_STUBS:%=proto/%.proto); \
 	mv "$$made"/proto/* $(STUBS)
 
-# Hashes of every file of each release, so one list serves every Python and processor. `make requirements` keeps what is
-# pinned as long as setup.cfg allows it; UPGRADE=--upgrade takes the newest.
+# Pins the hashes of all files of each release, so one list serves every Python version and architecture. `make
+# requirements` keeps existing pins as long as setup.cfg allows them; UPGRADE=--upgrade takes the newest versions.
 PIN = $(UV) pip compile --quiet --universal --python-version 3.11 --generate-hashes --no-annotate \
   --custom-compile-command 'make requirements' $(UPGRADE)
 requirements: $(UV)

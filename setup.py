@@ -1,7 +1,7 @@
-"""Compiles the modules that every call passes through, if RAFTD_COMPILE is set (`make wheel`).
+"""Compiles the hot-path modules with mypyc if RAFTD_COMPILE is set (`make wheel`).
 
-Otherwise setup.cfg says everything, and an installation needs no compiler. Compiled modules have rules of
-their own (tests/project/test_compiled_modules.py).
+Otherwise all configuration is in setup.cfg, and installing needs no compiler. Compiled modules must follow
+extra rules (tests/project/test_compiled_modules.py).
 """
 
 import os
@@ -97,7 +97,8 @@ COLD = (
     "raftd/shared/process",
     "raftd/shared/etcd/token_format.py",
 )
-"""Modules in which a request runs a few lines at most. Compiling them would only lengthen the build."""
+"""Modules off the hot path: a request runs at most a few of their lines. Compiling them would only slow the
+build."""
 
 
 def modules_in(names: Iterable[str]) -> list[Path]:
@@ -119,27 +120,30 @@ def hot_modules() -> list[str]:
 
 
 class BuildOnAllCores(build_ext):
-    """Compiles the C files of one extension side by side; setuptools would take one core."""
+    """Compiles the C files of one extension in parallel; setuptools would use a single core."""
 
     def build_extensions(self) -> None:
-        in_a_row = self.compiler.compile
+        compile_serially = self.compiler.compile
 
-        def side_by_side(sources: list[str], **options: object) -> list[str]:
+        def compile_in_parallel(sources: list[str], **options: object) -> list[str]:
             with ThreadPoolExecutor(os.cpu_count()) as pool:
-                return [file for (file,) in pool.map(lambda source: in_a_row([source], **options), sources)]
+                return [
+                    file
+                    for (file,) in pool.map(lambda source: compile_serially([source], **options), sources)
+                ]
 
-        self.compiler.compile = side_by_side
+        self.compiler.compile = compile_in_parallel
         super().build_extensions()
 
 
-# pip asks for the metadata first, twice.
+# pip runs this file twice just for the metadata; skip compiling then.
 if os.environ.get("RAFTD_COMPILE") and not {"dist_info", "egg_info"} & set(sys.argv):
     from mypyc.build import mypycify
 
-    # One C file for all modules takes gcc nearly twice as long as one for each.
+    # gcc takes nearly twice as long for a single C file as for one file per module.
     modules = mypycify(hot_modules(), opt_level="2", debug_level="0", multi_file=True, group_name="raftd")
     for module in modules:
-        # Calls between the files then need no table.
+        # Lets calls between the files bypass the procedure linkage table.
         module.extra_compile_args = [*module.extra_compile_args, "-fvisibility=hidden"]
     setup(ext_modules=modules, cmdclass={"build_ext": BuildOnAllCores})
 else:

@@ -1,4 +1,4 @@
-"""`raftd.shared.bolt`, under the path that programs import."""
+"""An alias of `raftd.shared.bolt` under its public import path."""
 
 import sys
 

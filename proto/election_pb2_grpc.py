@@ -85,7 +85,7 @@ class ElectionServicer:
         raise NotImplementedError('Method not implemented!')
 
     def Observe(self, request, context):
-        """Every value of every leader, in order; some may be left out.
+        """Streams the leaders' values in order; some may be skipped.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -1,4 +1,4 @@
-"""`raftd.shared.errors`, under the path that programs import."""
+"""An alias of `raftd.shared.errors` under its public import path."""
 
 import sys
 

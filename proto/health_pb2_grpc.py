@@ -61,14 +61,14 @@ class HealthServicer:
         raise NotImplementedError('Method not implemented!')
 
     def List(self, request, context):
-        """Optional, and not answered by these servers.
+        """Optional; these servers do not implement it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Watch(self, request, context):
-        """Answers at once, and at each change.
+        """Responds immediately, and again on every change.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -55,21 +55,21 @@ class KeysServicer:
     """Missing associated documentation comment in .proto file."""
 
     def Folders(self, request, context):
-        """The folders and keys that are right within a prefix, in their order.
+        """Lists the folders and keys directly under a prefix, in key order.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Changed(self, request, context):
-        """The keys of a range that are not what they were at an earlier revision.
+        """Lists the keys of a range that have changed since an earlier revision.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def TakeBack(self, request, context):
-        """Makes these keys what they were, by one transaction.
+        """Reverts these keys to their earlier values, in one transaction.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -50,7 +50,7 @@ class LockServicer:
     """Missing associated documentation comment in .proto file."""
 
     def Lock(self, request, context):
-        """Waits until the caller holds the lock `name`. It is held until Unlock, or until the lease is over.
+        """Waits until the caller holds the lock `name`. It is held until Unlock, or until the lease ends.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -32,14 +32,14 @@ class LockStub:
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> LockAsyncStub: ...
     Lock: _grpc.UnaryUnaryMultiCallable[_lock_pb2.LockRequest, _lock_pb2.LockResponse]
-    """Waits until the caller holds the lock `name`. It is held until Unlock, or until the lease is over."""
+    """Waits until the caller holds the lock `name`. It is held until Unlock, or until the lease ends."""
     Unlock: _grpc.UnaryUnaryMultiCallable[_lock_pb2.UnlockRequest, _lock_pb2.UnlockResponse]
 
 @_typing.type_check_only
 class LockAsyncStub(LockStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     Lock: _aio.UnaryUnaryMultiCallable[_lock_pb2.LockRequest, _lock_pb2.LockResponse]  # type: ignore[assignment]
-    """Waits until the caller holds the lock `name`. It is held until Unlock, or until the lease is over."""
+    """Waits until the caller holds the lock `name`. It is held until Unlock, or until the lease ends."""
     Unlock: _aio.UnaryUnaryMultiCallable[_lock_pb2.UnlockRequest, _lock_pb2.UnlockResponse]  # type: ignore[assignment]
 
 class LockServicer(metaclass=_abc_1.ABCMeta):
@@ -49,7 +49,7 @@ class LockServicer(metaclass=_abc_1.ABCMeta):
         request: _lock_pb2.LockRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_lock_pb2.LockResponse, _abc.Awaitable[_lock_pb2.LockResponse]]:
-        """Waits until the caller holds the lock `name`. It is held until Unlock, or until the lease is over."""
+        """Waits until the caller holds the lock `name`. It is held until Unlock, or until the lease ends."""
 
     @_abc_1.abstractmethod
     def Unlock(

@@ -50,14 +50,14 @@ class LeaderTableServicer:
     """Missing associated documentation comment in .proto file."""
 
     def Watch(self, request, context):
-        """The current view at once, then each change as it happens, and a heartbeat every 100 ms.
+        """Sends the current view immediately, then every change, and a heartbeat every 100 ms.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Counters(self, request, context):
-        """What this process has counted since it started, by name.
+        """This process's counters since it started, by name.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

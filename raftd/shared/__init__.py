@@ -1,8 +1,8 @@
-"""What all programs of this project use.
+"""Code shared by all programs of this project.
 
 The generated modules in `pb` are also importable as `proto.rpc_pb2` and `raftd.shared.rpc_pb2`, through the
 aliases in the top-level folder `proto`. Another package may own the name `proto`, as proto-plus does, so an
-import hook searches that folder after everything else has failed.
+import hook searches that folder after all other finders have failed.
 """
 
 import sys

@@ -1,8 +1,8 @@
-"""A call's failure as a value: gRPC status code, text and, for writes, the known outcome.
+"""The failure of a call: gRPC status code, text and, for writes, the outcome.
 
-Codes and texts are etcd's (`rpctypes/error.go`), because clients match on both. The transport turns a
-`Status` that a service raises into the call's status, and a failed call back into one. All etcd errors come
-from the table below: `raise Status(*KEY_NOT_PROVIDED)`.
+Codes and texts are etcd's (`rpctypes/error.go`), because clients match on both. The transport converts a
+`Status` raised by a service into the call's status, and a failed call back into a `Status`. All etcd errors
+come from the table below: `raise Status(*KEY_NOT_PROVIDED)`.
 """
 
 from collections.abc import Callable
@@ -53,8 +53,8 @@ UNKNOWN_OUTCOME: Final = "unknown"
 class Status(Exception):
     """A call failed.
 
-    `code` is the gRPC status code as a number, `text` its message. `outcome` is set where the fate of a write
-    is at stake: "not-done" (it surely changed nothing), "unknown" (it may have happened), or None.
+    `code` is the numeric gRPC status code, and `text` its message. `outcome` is set for writes: "not-done"
+    (it certainly had no effect) or "unknown" (it may have happened). Otherwise it is None.
     """
 
     def __init__(self, code: int, text: str, outcome: str | None = None) -> None:
@@ -70,15 +70,15 @@ class Status(Exception):
 
 
 def without_groups(error: Exception) -> Exception:
-    """Return the exception that a nursery has wrapped, if it is a single one."""
+    """Unwrap a nursery's exception group if it holds a single exception."""
     while isinstance(error, ExceptionGroup) and len(error.exceptions) == 1:
         error = error.exceptions[0]
     return error
 
 
 def status_for(error: Exception, log_failure: Callable[[Exception], None]) -> Status:
-    """Return the status that ends a call whose handler has raised this. What is no `Status` is our own
-    mistake, and `log_failure` takes it."""
+    """Return the status for an exception raised by a handler. Anything other than a `Status` is a bug, and is
+    passed to `log_failure`."""
     error = without_groups(error)
     if isinstance(error, Status) and 0 < error.code < len(CODE_NAMES):
         return error
@@ -87,12 +87,12 @@ def status_for(error: Exception, log_failure: Callable[[Exception], None]) -> St
 
 
 def unexpected(error: BaseException) -> Status:
-    """Return what a client is told of an error that its server did not expect. The reason is in the log."""
+    """Return the status that a client gets for an unexpected server error. The details go only to the log."""
     return Status(INTERNAL, f"unexpected {type(error).__name__} in the server, see its log")
 
 
 class Error(NamedTuple):
-    """A row of the table."""
+    """A status code and its text."""
 
     code: int
     text: str
@@ -175,7 +175,7 @@ PERMISSION_DENIED_ERROR: Final = Error(PERMISSION_DENIED, "etcdserver: permissio
 INVALID_AUTH_TOKEN: Final = Error(UNAUTHENTICATED, "etcdserver: invalid auth token")
 USERS_CHANGED: Final = Error(UNAVAILABLE, "raftd: users or roles have changed: make the call again")
 SIGN_IN_NEEDED: Final = (INVALID_AUTH_TOKEN, USER_EMPTY)
-"""Refusals of a caller's credentials, after which clients sign in again."""
+"""Errors that reject a caller's credentials, after which clients sign in again."""
 
 # Leadership and availability.
 NOT_LEADER: Final = Error(FAILED_PRECONDITION, "etcdserver: not leader")

@@ -1,7 +1,8 @@
-"""The loggers of the servers. A daemon's log is set up by `raftd.shared.process.logs`.
+"""The servers' loggers. A daemon's logging is configured by `raftd.shared.process.logs`.
 
-A server within another program, such as a test, must not write between that program's output, nor through the
-processors that it has given structlog: its log goes to `logging`, under the name raftd."""
+A server embedded in another program, such as a test, must not write into that program's output or use its
+structlog processors. It logs through `logging` instead, under the name raftd.
+"""
 
 import logging
 from contextvars import Context, ContextVar
@@ -9,8 +10,8 @@ from typing import Any, Final
 
 import structlog
 
-_is_guest: Final = ContextVar("is_guest", default=False)
-_GUEST: Final = structlog.wrap_logger(
+_is_embedded: Final = ContextVar("is_embedded", default=False)
+_EMBEDDED: Final = structlog.wrap_logger(
     logging.getLogger("raftd"),
     processors=[
         structlog.stdlib.filter_by_level,
@@ -21,22 +22,23 @@ _GUEST: Final = structlog.wrap_logger(
 
 
 class _Logger:
-    """Chooses anew at each call, because modules make their loggers before anything is known."""
+    """Picks the daemon's or the embedded logger on every call, because modules create their loggers at import
+    time."""
 
     def __init__(self) -> None:
-        self._of_daemon = structlog.get_logger()
+        self._daemon_logger = structlog.get_logger()
 
     def __getattr__(self, method: str) -> Any:
-        return getattr(_GUEST if _is_guest.get() else self._of_daemon, method)
+        return getattr(_EMBEDDED if _is_embedded.get() else self._daemon_logger, method)
 
 
 def get_logger() -> Any:
-    """Return a logger with the methods of structlog's."""
+    """Return a logger with structlog's interface."""
     return _Logger()
 
 
 def guest_context() -> Context:
-    """Return a context for the thread of a server that runs within another program."""
+    """Return a context for the thread of a server that is embedded in another program."""
     context = Context()
-    context.run(_is_guest.set, True)
+    context.run(_is_embedded.set, True)
     return context

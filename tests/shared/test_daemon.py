@@ -170,7 +170,7 @@ async def test_a_second_signal_does_not_make_an_orderly_end_a_failure(program: P
         it.process.send_signal(signal.SIGTERM)
         await it.logged("stopping")
         it.process.send_signal(signal.SIGTERM)
-        await it.logged("told again to stop")
+        await it.logged("second stop signal")
         assert it.process.stdin is not None
         await it.process.stdin.aclose()
         await it.logged("stopped")
@@ -199,7 +199,7 @@ async def test_a_second_signal_cuts_off_what_does_not_end(program: Path) -> None
         await it.logged("stopped")
         assert await it.process.wait() == 1
         cut_off = it.lines[-2]
-        assert cut_off["event"] == "cut off: what was under way is not finished"
+        assert cut_off["event"] == "shutdown timed out with work in flight"
         assert cut_off["after"] == "a second signal"
 
 
@@ -209,7 +209,7 @@ async def test_a_third_signal_kills_what_cannot_be_cancelled(program: Path) -> N
         it.process.send_signal(signal.SIGINT)
         await it.logged("stopping")
         it.process.send_signal(signal.SIGINT)
-        await it.logged("told again to stop")
+        await it.logged("second stop signal")
         it.process.send_signal(signal.SIGINT)
         await it.logged("killed by a third signal")
         assert await it.process.wait() == 1

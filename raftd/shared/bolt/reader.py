@@ -1,4 +1,5 @@
-"""Reads a bbolt file. Every place that it names is checked: the file may be damaged, or another one."""
+"""Reads a bbolt file. Every offset is bounds-checked, because the file may be damaged or of another
+format."""
 
 import mmap
 import struct
@@ -23,18 +24,18 @@ from raftd.shared.bolt.layout import (
 )
 
 _PAGE_SIZES: Final = (4096, 8192, 16384, 32768, 65536)
-"""bbolt takes the size of the machine's pages."""
+"""bbolt uses the page size of the machine that created the file."""
 
 
 class NotBolt(Exception):
-    """A file that is not one of bbolt, or is damaged; the text says how."""
+    """The file is not a bbolt database, or is damaged. The text gives details."""
 
 
 class BoltFile:
-    """A context manager. All methods raise NotBolt."""
+    """An open bbolt file, used as a context manager. All methods may raise NotBolt."""
 
     def __init__(self, path: Path, size_bytes: int | None = None) -> None:
-        """Only the first `size_bytes` of the file count."""
+        """Open the file, ignoring anything after the first `size_bytes`."""
         with path.open("rb") as file:
             if not path.stat().st_size:
                 raise NotBolt("the file is empty")
@@ -51,7 +52,7 @@ class BoltFile:
         self._data.close()
 
     def buckets(self) -> dict[bytes, int]:
-        """Return the names of all buckets with their root pages, for `rows`."""
+        """Return the root page of each bucket, by name."""
         found = {}
         for flags, name, value in self._elements(self._root, set()):
             if flags & IS_BUCKET and len(value) >= BUCKET.size:
@@ -59,7 +60,7 @@ class BoltFile:
         return found
 
     def rows(self, bucket: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the rows of a bucket in the order of their keys; none if there is no such bucket."""
+        """Yield a bucket's rows in key order, or nothing if the bucket does not exist."""
         for flags, name, value in self._elements(self._root, set()):
             if name == bucket and flags & IS_BUCKET:
                 if len(value) < BUCKET.size:
@@ -85,8 +86,7 @@ class BoltFile:
         return max(valid)[1:]
 
     def _elements(self, page: int, seen: set[int]) -> Iterator[tuple[int, bytes, bytes]]:
-        """Yield flags, key and value of all leaf elements below a page. None of the pages in `seen` may come
-        again, or there would be no end."""
+        """Yield the flags, key and value of every leaf element under a page. `seen` detects cycles."""
         begin = page * self.page_bytes
         if page in seen or not 0 <= begin <= self._end - self.page_bytes:
             raise NotBolt(f"page {page} is not there")
@@ -112,8 +112,8 @@ def _leaf_elements(data: mmap.mmap | bytes, begin: int, end: int) -> Iterator[tu
         count = HEAD.unpack_from(data, begin)[2]
         for index in range(count):
             at = begin + HEAD.size + index * LEAF_ELEMENT.size
-            flags, place, key_bytes, value_bytes = LEAF_ELEMENT.unpack_from(data, at)
-            key_at, value_at = at + place, at + place + key_bytes
+            flags, offset, key_bytes, value_bytes = LEAF_ELEMENT.unpack_from(data, at)
+            key_at, value_at = at + offset, at + offset + key_bytes
             if value_at + value_bytes > end:
                 raise NotBolt("a row lies beyond its page")
             yield flags, bytes(data[key_at:value_at]), bytes(data[value_at : value_at + value_bytes])

@@ -1,4 +1,4 @@
-"""Writes a bbolt file bucket by bucket, each row once and in order."""
+"""Writes a bbolt file in a single pass, bucket by bucket, from sorted rows."""
 
 from collections.abc import Iterable, Mapping
 from typing import BinaryIO, Final
@@ -26,11 +26,11 @@ _FREELIST_PAGE: Final = 2
 _TRANSACTION: Final = 1
 
 Child = tuple[bytes, int]
-"""The first key of a page, and its number."""
+"""A page's first key and its page number."""
 
 
 def write_bolt(file: BinaryIO, buckets: Mapping[bytes, Iterable[tuple[bytes, bytes]]]) -> int:
-    """Write a file with these buckets, whose rows come in the order of their keys. Return its length."""
+    """Write a file with these buckets, whose rows must be sorted by key. Return the file's size."""
     writer = _Writer(file)
     roots = {name: writer.bucket(rows) for name, rows in sorted(buckets.items())}
     root = writer.leaf([(name, BUCKET.pack(page, 0)) for name, page in roots.items()], IS_BUCKET)
@@ -41,22 +41,22 @@ class _Writer:
     def __init__(self, file: BinaryIO) -> None:
         self._file = file
         self._pages = _FREELIST_PAGE + 1
-        """The number of pages so far, and so the next page's number."""
+        """The number of pages written so far, which is also the next page number."""
         file.write(bytes(self._pages * PAGE_BYTES))
 
     def bucket(self, rows: Iterable[tuple[bytes, bytes]]) -> int:
         """Write a bucket and return its root page."""
         children: list[Child] = []
-        gathered: list[tuple[bytes, bytes]] = []
+        pending: list[tuple[bytes, bytes]] = []
         size_bytes = HEAD.size
         for key, value in rows:
             row_bytes = LEAF_ELEMENT.size + len(key) + len(value)
-            if gathered and size_bytes + row_bytes > PAGE_BYTES:
-                children.append((gathered[0][0], self.leaf(gathered)))
-                gathered, size_bytes = [], HEAD.size
-            gathered.append((key, value))
+            if pending and size_bytes + row_bytes > PAGE_BYTES:
+                children.append((pending[0][0], self.leaf(pending)))
+                pending, size_bytes = [], HEAD.size
+            pending.append((key, value))
             size_bytes += row_bytes
-        children.append((gathered[0][0] if gathered else b"", self.leaf(gathered)))
+        children.append((pending[0][0] if pending else b"", self.leaf(pending)))
         while len(children) > 1:
             children = self._branches(children)
         return children[0][1]
@@ -66,24 +66,24 @@ class _Writer:
         elements = []
         content_at = LEAF_ELEMENT.size * len(rows)
         for number, (key, value) in enumerate(rows):
-            place = content_at - LEAF_ELEMENT.size * number
-            elements.append(LEAF_ELEMENT.pack(flags, place, len(key), len(value)))
+            offset = content_at - LEAF_ELEMENT.size * number
+            elements.append(LEAF_ELEMENT.pack(flags, offset, len(key), len(value)))
             content_at += len(key) + len(value)
         return self._page(LEAF, len(rows), [*elements, *(part for row in rows for part in row)])
 
     def _branches(self, children: list[Child]) -> list[Child]:
-        """Write the pages above these, and return them."""
+        """Write one level of branch pages above `children`, and return those pages."""
         parents: list[Child] = []
-        gathered: list[Child] = []
+        pending: list[Child] = []
         size_bytes = HEAD.size
         for child in children:
             child_bytes = BRANCH_ELEMENT.size + len(child[0])
-            if len(gathered) > 1 and size_bytes + child_bytes > PAGE_BYTES:
-                parents.append((gathered[0][0], self._branch(gathered)))
-                gathered, size_bytes = [], HEAD.size
-            gathered.append(child)
+            if len(pending) > 1 and size_bytes + child_bytes > PAGE_BYTES:
+                parents.append((pending[0][0], self._branch(pending)))
+                pending, size_bytes = [], HEAD.size
+            pending.append(child)
             size_bytes += child_bytes
-        parents.append((gathered[0][0], self._branch(gathered)))
+        parents.append((pending[0][0], self._branch(pending)))
         return parents
 
     def _branch(self, children: list[Child]) -> int:

@@ -1,8 +1,8 @@
-"""msgpack for plain values, with one packer for each thread.
+"""msgpack encoding for plain values, with one packer per thread.
 
-A new packer for each value, as `msgpack.packb` makes it, costs 1.7 µs for its buffer, and the value 0.2 µs.
-But threads must not share one: a garbage collection inside `pack` may run code that lets another thread in
-(Python 3.11 collects wherever an object is allocated), and then both write into one buffer.
+`msgpack.packb` creates a packer per value, which costs 1.7 µs for its buffer against 0.2 µs for the value.
+But threads must not share a packer: a garbage collection inside `pack` may run code that switches threads
+(Python 3.11 can collect on any allocation), and both would then write into the same buffer.
 """
 
 import threading
@@ -24,14 +24,15 @@ _packers: Final = _Packers()
 
 
 def pack(value: Any) -> bytes:
-    """Serialize None, an int, bytes, a str, or a list or tuple of such."""
+    """Serialize None, an int, bytes, a str, or a list or tuple of these."""
     return _packers.pack(value)
 
 
 def packer() -> Pack:
-    """Return the current thread's own `pack`, for many values in a row. No other thread may call it."""
+    """Return the current thread's `pack` function, for packing many values in a row. No other thread may call
+    it."""
     return _packers.pack
 
 
 unpack: Final[Callable[[bytes], Any]] = partial(msgpack.unpackb, use_list=False)
-"""Return tuples where `pack` was given tuples; msgpack would make lists."""
+"""Deserialize a value, returning arrays as tuples instead of msgpack's default lists."""

@@ -1,4 +1,4 @@
-"""protobuf's wire format, for programs and messages that its generated classes would slow down."""
+"""A minimal protobuf wire codec, for code where the generated classes are too slow to import or to use."""
 
 from collections.abc import Iterable, Iterator
 from typing import Final
@@ -6,11 +6,11 @@ from typing import Final
 _VARINT: Final = 0
 _BYTES: Final = 2
 _FIXED_SIZES: Final = {1: 8, 5: 4}
-"""The sizes of the other types, in bytes."""
+"""The sizes of the fixed-width wire types, in bytes."""
 
 
 def encoded(fields: Iterable[tuple[int, int | bytes]]) -> bytes:
-    """Serialize a message from number and value of each field. Those with default values are left out."""
+    """Serialize a message from (field number, value) pairs. Fields with default values are omitted."""
     parts = []
     for number, value in fields:
         if isinstance(value, bytes) and value:
@@ -21,7 +21,8 @@ def encoded(fields: Iterable[tuple[int, int | bytes]]) -> bytes:
 
 
 def fields_of(message: bytes) -> Iterator[tuple[int, int | bytes]]:
-    """Yield number and value of each field of a serialized message: an int for a varint, else bytes.
+    """Yield (field number, value) for each field of a serialized message. Varints are ints, all else is
+    bytes.
 
     Raises ValueError if the message is malformed.
     """
@@ -46,7 +47,7 @@ def fields_of(message: bytes) -> Iterator[tuple[int, int | bytes]]:
 
 
 def varint(value: int) -> bytes:
-    """Encode a number that is not negative."""
+    """Encode a non-negative integer."""
     assert value >= 0, value
     if value < 0x80:
         return bytes((value,))
@@ -59,7 +60,7 @@ def varint(value: int) -> bytes:
 
 
 def read_varint(message: bytes, at: int) -> tuple[int, int]:
-    """Return the number at a place, and the place after it. Raises ValueError."""
+    """Return the varint at offset `at`, and the offset after it. Raises ValueError."""
     value = shift = 0
     while shift < 64 and at < len(message):
         byte = message[at]

@@ -1,4 +1,4 @@
-"""Decodes text files as people save them: in UTF-8 or UTF-16, with a byte-order mark or without one."""
+"""Decodes user-edited text files: UTF-8 or UTF-16, with or without a byte-order mark."""
 
 import codecs
 from typing import Final
@@ -14,10 +14,10 @@ _MARKS: Final = (
 
 
 def encoding_of(start: bytes) -> str:
-    """Return the codec for a text whose first bytes are `start`.
+    """Return the codec for a text that starts with these bytes.
 
-    A text without a byte-order mark is UTF-8, unless one of its first two bytes is zero: only UTF-16 begins
-    so, because no text here begins with the character NUL.
+    Without a byte-order mark the text is UTF-8, unless one of its first two bytes is zero. That means UTF-16,
+    because no input here starts with a NUL character.
     """
     for mark, encoding in _MARKS:
         if start.startswith(mark):

@@ -1,4 +1,4 @@
-"""Areas of keys: those that a request names, and whether permissions allow them together."""
+"""Key ranges: converting them from requests, merging them, and checking whether permissions cover one."""
 
 from bisect import bisect_right
 from collections.abc import Iterable
@@ -19,33 +19,33 @@ class KeyRange(NamedTuple):
 
 
 def range_of(key: bytes, range_end: bytes) -> KeyRange:
-    """Return the keys that etcd's (key, range_end) means."""
+    """Convert etcd's (key, range_end) to a KeyRange."""
     if not range_end:
         return KeyRange(key, key + b"\0")
     return KeyRange(key, None if range_end == NO_END else range_end)
 
 
-def joined(areas: Iterable[KeyRange]) -> list[KeyRange]:
-    """Return the same keys in the fewest areas, in order."""
+def joined(ranges: Iterable[KeyRange]) -> list[KeyRange]:
+    """Merge overlapping and adjacent ranges, and return them sorted."""
     found: list[KeyRange] = []
-    for area in sorted(areas, key=lambda area: area.start):
+    for key_range in sorted(ranges, key=lambda key_range: key_range.start):
         last = found[-1] if found else None
-        if last is None or (last.end is not None and last.end < area.start):
-            found.append(area)
-        elif last.end is not None and (area.end is None or area.end > last.end):
-            found[-1] = KeyRange(last.start, area.end)
+        if last is None or (last.end is not None and last.end < key_range.start):
+            found.append(key_range)
+        elif last.end is not None and (key_range.end is None or key_range.end > last.end):
+            found[-1] = KeyRange(last.start, key_range.end)
     return found
 
 
-def range_with(areas: list[KeyRange], key: bytes) -> KeyRange | None:
-    """Return the one of these areas, as `joined` returns them, that holds a key."""
-    index = bisect_right(areas, key, key=lambda area: area.start) - 1
-    return areas[index] if index >= 0 and areas[index].holds(key) else None
+def range_with(ranges: list[KeyRange], key: bytes) -> KeyRange | None:
+    """Return the range that contains `key`, or None. `ranges` must be the result of `joined`."""
+    index = bisect_right(ranges, key, key=lambda key_range: key_range.start) - 1
+    return ranges[index] if index >= 0 and ranges[index].holds(key) else None
 
 
-def covers(areas: list[KeyRange], asked: KeyRange) -> bool:
-    """True if one of these areas, as `joined` returns them, holds all keys that are asked for."""
-    area = range_with(areas, asked.start)
-    if area is None or (asked.end is not None and asked.end <= asked.start):
+def covers(ranges: list[KeyRange], requested: KeyRange) -> bool:
+    """True if one of `ranges` contains all of `requested`. `ranges` must be the result of `joined`."""
+    key_range = range_with(ranges, requested.start)
+    if key_range is None or (requested.end is not None and requested.end <= requested.start):
         return False
-    return area.end is None or (asked.end is not None and asked.end <= area.end)
+    return key_range.end is None or (requested.end is not None and requested.end <= key_range.end)

@@ -1,7 +1,7 @@
-"""etcd's recipe for locks and elections: a queue of keys under one name, the oldest first.
+"""etcd's recipe for locks and elections: a queue of keys under one name, ordered by create revision.
 
-The keys are those of etcd's Go client, `<name>/<lease in hexadecimal>`. So it stands in the same queues as
-`clientctl`, and as the callers for whom a node waits.
+Keys have the same form as in etcd's Go client, `<name>/<lease in hexadecimal>`. So Go clients, `clientctl`,
+and callers of a node's lock service all wait in the same queues.
 """
 
 from collections.abc import Awaitable, Callable
@@ -24,38 +24,38 @@ def keys_of(name: bytes) -> tuple[bytes, bytes]:
 
 
 def key_of(name: bytes, lease: int) -> bytes:
-    """Return the key by which the holder of a lease stands in a queue."""
+    """Return the queue key for the holder of `lease`."""
     return b"%b/%x" % (name, lease)
 
 
 def is_held(key: bytes, revision: int) -> Compare:
-    """Return the condition that the key created at this revision is still there."""
+    """Return the condition that the key created at `revision` still exists."""
     return Compare(target=Compare.CREATE, key=key, create_revision=revision)
 
 
 def change(key: bytes, revision: int, lease: int, value: bytes) -> TxnRequest:
-    """Return the transaction that sets a value at a place, unless that is lost."""
+    """Return a transaction that sets the value of a queue entry, if the entry still exists."""
     put = PutRequest(key=key, value=value, lease=lease)
     return TxnRequest(compare=[is_held(key, revision)], success=[RequestOp(request_put=put)])
 
 
 def entry(key: bytes, lease: int, value: bytes) -> TxnRequest:
-    """Return the transaction that creates a key at the end of its queue, or reads it if it stands there."""
+    """Return a transaction that adds a key to the end of its queue, or reads it if it already exists."""
     request = change(key, 0, lease, value)
     request.failure.add(request_range=RangeRequest(key=key))
     return request
 
 
 def release(key: bytes, revision: int) -> TxnRequest:
-    """Return the transaction that gives up a place, unless that is lost."""
+    """Return a transaction that deletes a queue entry, if it still exists."""
     delete = RequestOp(request_delete_range=DeleteRangeRequest(key=key))
     return TxnRequest(compare=[is_held(key, revision)], success=[delete])
 
 
 def withdrawal(name: bytes, key: bytes, revision: int) -> TxnRequest:
-    """Return the transaction that gives up a place only while an older key is ahead of it.
+    """Return a transaction that deletes a queue entry only while an older key is ahead of it.
 
-    A retry of an abandoned call has the same key. Once that is first, the retry may hold the lock.
+    A retry of an abandoned call uses the same key. Once that key is first, the retry may be holding the lock.
     """
     prefix, end = keys_of(name)
     is_first = Compare(
@@ -65,7 +65,7 @@ def withdrawal(name: bytes, key: bytes, revision: int) -> TxnRequest:
 
 
 def first(name: bytes) -> RangeRequest:
-    """Return the request for the key that holds the name."""
+    """Return a request for the key at the head of the queue, which is the current holder's."""
     prefix, end = keys_of(name)
     return RangeRequest(
         key=prefix, range_end=end, sort_target=RangeRequest.CREATE, sort_order=RangeRequest.ASCEND, limit=1
@@ -79,9 +79,9 @@ async def wait_for_turn(
     read: Callable[[RangeRequest], Awaitable[RangeResponse]],
     until_deleted: Callable[[bytes, int], Awaitable[None]],
 ) -> ResponseHeader | None:
-    """Wait until nobody stands before the key created at `revision`, and return the header of the reply that
-    shows it; None if the place is lost. `until_deleted` watches a key from a revision on; it may end
-    early."""
+    """Wait until the key created at `revision` is first in the queue. Return the header of the reply that
+    shows this, or None if the key was deleted. `until_deleted` watches a key from a given revision, and may
+    return early."""
     older = first(name)
     older.sort_order, older.max_create_revision = RangeRequest.DESCEND, revision - 1
     while True:
@@ -91,5 +91,5 @@ async def wait_for_turn(
             return None
         if not before.kvs:
             return own.header
-        # Each watches only the key before its own, so that a deletion wakes one of them and not all.
+        # Each waiter watches only its predecessor, so that a deletion wakes one waiter and not all.
         await until_deleted(before.kvs[0].key, before.header.revision + 1)

@@ -1,6 +1,6 @@
-"""The form of the tokens of signed-in users: NAME.EXPIRES.SIGNATURE, with the name in URL-safe Base64.
+"""The format of auth tokens: NAME.EXPIRES.SIGNATURE, with the name in URL-safe Base64.
 
-Only nodes can tell if a token is good.
+Only nodes can verify a token.
 """
 
 from base64 import urlsafe_b64decode, urlsafe_b64encode
@@ -9,17 +9,18 @@ from functools import lru_cache
 from typing import Final
 
 TOKEN_METADATA: Final = "token"
-"""Metadata with a caller's token; HTTP has it in the header Authorization."""
+"""The metadata key for a caller's token. HTTP requests use the Authorization header."""
 
-NAMES_REMEMBERED: Final = 16_384
-"""Tokens whose names are known: each stands in many calls."""
+NAME_CACHE_SIZE: Final = 16_384
+"""The size of the cache from tokens to user names. Each token appears in many calls."""
 
 CALLER_METADATA: Final = "raftd-caller"
-"""By this key a proxy tells the address of whoever signs in, so that callers take turns."""
+"""The metadata key with which a proxy forwards the address of a client that signs in, so that sign-ins are
+queued fairly."""
 
 
 def token_in(metadata: Mapping[str, str]) -> str:
-    """Return the token in the metadata of a call, or nothing."""
+    """Return the token in a call's metadata, or ""."""
     token = metadata.get(TOKEN_METADATA) or metadata.get("authorization", "")
     return token.removeprefix("Bearer ")
 
@@ -29,9 +30,9 @@ def encoded_name(name: str) -> str:
     return urlsafe_b64encode(name.encode()).decode().rstrip("=")
 
 
-@lru_cache(maxsize=NAMES_REMEMBERED)
+@lru_cache(maxsize=NAME_CACHE_SIZE)
 def named_in(token: str) -> str | None:
-    """Return the user whom a token names; None if it is no token."""
+    """Return the user name in a token without verifying it, or None if the token is malformed."""
     encoded, separator, _ = token.partition(".")
     try:
         name = urlsafe_b64decode(encoded + "=" * (-len(encoded) % 4)).decode()

@@ -1,4 +1,4 @@
-"""Questions about transactions that clients, proxies and nodes ask alike."""
+"""Predicates on transactions, shared by clients, proxies and nodes."""
 
 from raftd.shared.pb.rpc_pb2 import RangeRequest, TxnRequest
 
@@ -17,7 +17,7 @@ def is_read_only(request: TxnRequest) -> bool:
 
 
 def has_put(request: TxnRequest) -> bool:
-    """True if a branch of the transaction puts a key, whether or not it comes to that."""
+    """True if any branch of the transaction has a put, whether or not that branch would run."""
     for operations in (request.success, request.failure):
         for operation in operations:
             which = operation.WhichOneof("request")
@@ -27,8 +27,8 @@ def has_put(request: TxnRequest) -> bool:
 
 
 def is_serializable(request: RangeRequest | TxnRequest) -> bool:
-    """True if one node may answer a read from its own state. Each operation of a transaction must be a range
-    that says so, as in etcd. A transaction that only compares cannot say so, and is linearizable."""
+    """True if a node may answer the read from its local state. As in etcd, every operation of a transaction
+    must be a serializable range. A transaction with only comparisons is linearizable."""
     if isinstance(request, RangeRequest):
         return request.serializable
     operations = [*request.success, *request.failure]

@@ -1,4 +1,4 @@
-"""The services that nodes and proxies offer alike: what a call means, and the rules of each stream.
+"""The services that both nodes and proxies offer: the semantics of each call, and the rules of each stream.
 
-A node answers by itself (`raftd.services`), a proxy by the cluster (`proxyd.services`).
+A node executes calls itself (`raftd.services`); a proxy forwards them to the cluster (`proxyd.services`).
 """

@@ -1,4 +1,4 @@
-"""What the front asks of the node or the proxy behind it."""
+"""The interfaces that a node or a proxy implements for the frontend."""
 
 from collections.abc import Mapping, Sequence
 from typing import Protocol
@@ -11,29 +11,29 @@ from raftd.shared.transport.call import Call
 
 
 class Leadership(Protocol):
-    """What a server knows of the cluster's leader."""
+    """A server's knowledge of the cluster's leader."""
 
     @property
     def has_leader(self) -> bool:
         """True if a leader is known."""
 
     async def wait_change(self) -> None:
-        """Wait until that may have changed."""
+        """Wait until `has_leader` may have changed."""
 
 
 class Backend(Protocol):
-    """Executes calls. Requests and replies are serialized unless a type says otherwise. All methods raise
-    Status, `write` with an outcome."""
+    """Executes calls. Requests and replies are serialized unless typed otherwise. All methods may raise
+    Status; `write` sets its outcome."""
 
     async def write(self, kind: Kind, request: bytes, call: Call) -> bytes:
-        """Execute a command of the log."""
+        """Execute a command through the Raft log."""
 
     async def read(self, request: bytes, parsed: RangeRequest | TxnRequest, call: Call) -> Serialized:
-        """Execute a range, or a transaction that changes nothing."""
+        """Execute a range request or a read-only transaction."""
 
     async def renew(self, leases: list[int], call: Call) -> Sequence[LeaseKeepAliveResponse]:
-        """Renew leases, up to the first one that is refused; raise the refusal if that is the first of all.
-        One that does not exist is answered with a TTL of 0."""
+        """Renew leases in order, stopping at the first one that is denied. If that is the very first, raise
+        the error. A lease that does not exist gets a TTL of 0."""
 
     async def time_to_live(self, request: bytes, call: Call) -> bytes:
         """Answer a LeaseTimeToLiveRequest."""
@@ -43,7 +43,7 @@ class Backend(Protocol):
 
 
 def wants_leader(metadata: Mapping[str, str]) -> bool:
-    """True if a client would rather be refused than wait for a leader."""
+    """True if the client prefers an error to waiting for a leader (etcd's `WithRequireLeader`)."""
     return metadata.get("hasleader") == "true"
 
 

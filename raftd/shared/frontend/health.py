@@ -1,4 +1,4 @@
-"""grpc.health.v1: SERVING while a leader is known, so that a balancer chooses servers that can work."""
+"""grpc.health.v1: reports SERVING while a leader is known, so that load balancers pick working servers."""
 
 from collections.abc import Callable, Sequence
 
@@ -12,8 +12,8 @@ from raftd.shared.transport.service import Service
 
 
 class Health:
-    """Handlers of grpc.health.v1.Health. Clients may ask for one of `services`, or by the empty name for the
-    whole server. `leadership` tells of changes of `is_leaving`, too."""
+    """Handlers of grpc.health.v1.Health. Clients may query one of `services`, or the whole server with an
+    empty name. `leadership.wait_change` must also return when `is_leaving` changes."""
 
     def __init__(
         self, leadership: Leadership, services: Sequence[Service], is_leaving: Callable[[], bool] = bool
@@ -34,8 +34,8 @@ class Health:
         return self._response(request.service)
 
     async def watch(self, request: HealthCheckRequest, call: Call) -> None:
-        """Send the status at once and whenever it changes; an unknown service stays SERVICE_UNKNOWN, as the
-        protocol demands."""
+        """Send the status immediately and on every change. An unknown service stays SERVICE_UNKNOWN, as the
+        protocol requires."""
         if self._watchers >= limits.MAX_HEALTH_WATCHERS:
             raise Status(*errors.TOO_MANY_REQUESTS)
         self._watchers += 1
@@ -43,7 +43,7 @@ class Health:
             while True:
                 sent = self._response(request.service)
                 await call.send(sent)
-                while self._response(request.service) == sent:  # it may have changed during the sending
+                while self._response(request.service) == sent:  # it may have changed during the send
                     await self._leadership.wait_change()
         finally:
             self._watchers -= 1

@@ -1,4 +1,4 @@
-"""etcd's KV service: tells reads from writes. Requests and replies pass as bytes."""
+"""etcd's KV service: separates reads from writes. Requests and replies stay serialized."""
 
 from collections.abc import Mapping
 from functools import partial
@@ -15,7 +15,8 @@ from raftd.shared.transport.service import Handler, Service, Start
 
 
 class KV:
-    """Handlers of etcdserverpb.KV; `starts` are tried before them. RangeStream is not implemented."""
+    """Handlers of etcdserverpb.KV. `starts` are fast-path handlers that are tried first. RangeStream is not
+    implemented."""
 
     def __init__(self, backend: Backend, starts: Mapping[str, Start] | None = None) -> None:
         self._backend = backend
@@ -27,7 +28,7 @@ class KV:
             "Put": partial(self._backend.write, Kind.PUT),
             "DeleteRange": partial(self._backend.write, Kind.DELETE_RANGE),
             "Txn": self.txn,
-            # `physical` asks to wait until old versions are removed, which no reader can notice.
+            # `physical` is ignored: it waits for old versions to be removed, which no reader can observe.
             "Compact": partial(self._backend.write, Kind.COMPACT),
         }
         return Service(rpc_pb2.DESCRIPTOR.services_by_name["KV"], handlers, raw=handlers, starts=self._starts)
@@ -43,8 +44,8 @@ class KV:
 
 
 def read_only_txn(request: bytes) -> rpc_pb2.TxnRequest | None:
-    """Return the transaction, or None if it may write. Raises Status."""
-    if begins_with_write(request):  # protobuf's objects cost a proxy a tenth of the call
+    """Return the parsed transaction if it is read-only, otherwise None. Raises Status."""
+    if begins_with_write(request):  # parsing would cost a proxy a tenth of the call
         return None
     parsed = parse(rpc_pb2.TxnRequest, request)
     return parsed if is_read_only(parsed) else None

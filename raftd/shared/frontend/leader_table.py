@@ -1,7 +1,7 @@
-"""The leader table as a server sees it, pushed to every proxy and client that watches.
+"""Pushes a server's leader table to every proxy and client that watches it.
 
-A change is sent as soon as the server knows it. Between changes a heartbeat shows that the server is alive,
-and how far the log is applied.
+Changes are sent immediately. Between changes, heartbeats show that the server is alive and carry its applied
+index.
 """
 
 from abc import ABC, abstractmethod
@@ -27,10 +27,11 @@ class TableFrontend(ABC):
         return Service(descriptor, {"Watch": self.watch, "Counters": self.counters})
 
     async def watch(self, request: WatchTableRequest, call: Call) -> None:
-        """A slow watcher gets fewer updates, each the newest: it is made when there is room to send it."""
+        """Stream updates. A slow watcher skips intermediate states, because each update is built only when it
+        can be sent."""
         members_sent: object = None
         while True:
-            # Before the sending, which may wait: a change meanwhile must not be missed.
+            # Take the event before sending, which may block, so that no change is missed.
             members, changed = self._members(), self._next_change()
             await call.send(self._view(with_members=members is not members_sent))
             members_sent = members
@@ -40,16 +41,16 @@ class TableFrontend(ABC):
     async def counters(self, request: CountersRequest, call: Call) -> CountersReply:
         return CountersReply(counters=self._counters())
 
-    # What a node and a proxy do in their own ways.
+    # Implemented by nodes and proxies.
 
     @abstractmethod
     def _view(self, *, with_members: bool) -> TableUpdate:
-        """Return the table as it is now."""
+        """Return the current table."""
 
     @abstractmethod
     def _members(self) -> object:
-        """Return the same object until the members change."""
+        """Return an object whose identity changes whenever the membership does."""
 
     @abstractmethod
     def _next_change(self) -> trio.Event:
-        """Return the event that is set when there is news that watchers need at once."""
+        """Return an event that is set at the next change that watchers need immediately."""

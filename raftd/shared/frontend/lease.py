@@ -1,4 +1,4 @@
-"""etcd's Lease service. Grant and revoke are commands in the log; the leader alone counts the time."""
+"""etcd's Lease service. Grants and revocations go through the log; only the leader tracks expiry."""
 
 from collections.abc import Mapping
 from contextlib import suppress
@@ -14,7 +14,7 @@ from raftd.shared.transport.stream import StreamEnded
 
 
 class Lease:
-    """Handlers of etcdserverpb.Lease; `starts` are tried before them."""
+    """Handlers of etcdserverpb.Lease. `starts` are fast-path handlers that are tried first."""
 
     def __init__(self, backend: Backend, starts: Mapping[str, Start] | None = None) -> None:
         self._backend = backend
@@ -31,8 +31,8 @@ class Lease:
         return Service(rpc_pb2.DESCRIPTOR.services_by_name["Lease"], handlers, raw=unary, starts=self._starts)
 
     async def keep_alive(self, call: Call) -> None:
-        """Answer in the order of the requests, until the client ends its side. A lease that the caller may
-        not renew ends the stream, after all answers before it."""
+        """Answer keepalives in order until the client half-closes. A lease that the caller may not renew ends
+        the stream, after all earlier responses are sent."""
         with suppress(StreamEnded):
             while True:
                 leases = [request.ID for request in await call.receive_all()]

@@ -1,4 +1,4 @@
-"""The responses that wait for the client of one watch stream."""
+"""The send queue of one watch stream."""
 
 from collections import deque
 from collections.abc import Callable
@@ -8,35 +8,36 @@ from raftd.shared.limits import WATCH_SEND_BYTES
 
 
 class Backlog:
-    """Counts the bytes of several outboxes together."""
+    """The total size of several outboxes."""
 
     def __init__(self) -> None:
         self.size_bytes = 0
 
 
 class Outbox:
-    """`ring` is called when the first message has to wait. `send_at_once` is offered one before which nothing
-    waits, and returns False if it cannot send it."""
+    """A queue of responses. If it is empty, a message is first offered to `send_at_once`, which returns False
+    if it cannot send directly. `notify` is called when the queue becomes non-empty."""
 
     def __init__(
         self,
-        ring: Callable[[], None],
+        notify: Callable[[], None],
         send_at_once: Callable[[Serialized], bool] = lambda message: False,
         backlog: Backlog | None = None,
     ) -> None:
         self._messages: deque[Serialized] = deque()
-        self._ring = ring
+        self._notify = notify
         self._send_at_once = send_at_once
         self._backlog = backlog or Backlog()
         self.size_bytes = 0
         self.shown_revision = 0
-        """The revision of the last header; no later message of this stream has an older one (hazard 40)."""
+        """The revision in the last header. Header revisions on a stream never decrease."""
 
     def __len__(self) -> int:
         return len(self._messages)
 
     def show(self, revision: int) -> int:
-        """Return the revision for the header of the next message: at least this one."""
+        """Return the revision for the next message's header: `revision`, or the previous one if that is
+        higher."""
         self.shown_revision = max(self.shown_revision, revision)
         return self.shown_revision
 
@@ -47,18 +48,18 @@ class Outbox:
         self._messages.extend(messages)
         self._count(sum(map(len, messages)))
         if was_empty:
-            self._ring()
+            self._notify()
 
     def next_together(self) -> list[Serialized]:
-        """Return the first messages, as many as are sent together. They stay until they are taken."""
-        together: list[Serialized] = []
+        """Return the next batch of messages to send. They stay queued until `take` removes them."""
+        batch: list[Serialized] = []
         size_bytes = 0
         for message in self._messages:
             size_bytes += len(message)
-            if together and size_bytes > WATCH_SEND_BYTES:
+            if batch and size_bytes > WATCH_SEND_BYTES:
                 break
-            together.append(message)
-        return together
+            batch.append(message)
+        return batch
 
     def take(self) -> Serialized:
         message = self._messages.popleft()

@@ -1,4 +1,4 @@
-"""Parses the requests of clients, large ones on a worker thread."""
+"""Parses client requests, using a worker thread for large ones."""
 
 from collections.abc import Callable, Sequence
 from typing import ParamSpec, TypeVar
@@ -17,16 +17,15 @@ _P = ParamSpec("_P")
 async def off_trio_if_large(
     requests: Sequence[bytes], check: Callable[_P, _Checked], *args: _P.args, **kwargs: _P.kwargs
 ) -> _Checked:
-    """Return `check(*args, **kwargs)`. If one of `requests` is large, a worker thread computes it: to check a
-    transaction of 32,000 operations takes 0.3 s, in which a leader would send no heartbeat.
-    """
+    """Return `check(*args, **kwargs)`, computed on a worker thread if any of `requests` is large. Validating
+    a transaction of 32,000 operations takes 0.3 s, which would stall a leader's heartbeats."""
     if max(map(len, requests), default=0) <= limits.CHECKED_AT_ONCE_BYTES:
         return check(*args, **kwargs)
     return await trio.to_thread.run_sync(lambda: check(*args, **kwargs))
 
 
 def parse(request_type: type[_Request], serialized: bytes) -> _Request:
-    """Parse a serialized message. Raises Status if the bytes are no such message."""
+    """Parse a serialized message. Raises Status if it is malformed."""
     request = request_type()
     try:
         request.ParseFromString(serialized)

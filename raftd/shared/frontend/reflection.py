@@ -13,7 +13,7 @@ from raftd.shared.transport.service import Service
 
 
 def with_reflection(services: Sequence[Service]) -> list[Service]:
-    """Return `services`, and both versions of the service that describes them."""
+    """Return `services` plus both versions of the reflection service that describes them."""
     descriptors = [
         module.DESCRIPTOR.services_by_name["ServerReflection"]
         for module in (reflection_pb2, reflection_alpha_pb2)
@@ -45,13 +45,13 @@ class _Reflection:
                 await call.send(response)
 
     def _answer(self, request: ServerReflectionRequest, response: ServerReflectionResponse) -> None:
-        """Raises KeyError."""
+        """Fill in `response`. Raises KeyError for an unknown file, symbol or extension."""
         match request.WhichOneof("message_request"):
             case "list_services":
                 for name in self._services:
                     response.list_services_response.service.add(name=name)
                 return
-            case "all_extension_numbers_of_type":  # no message of ours has any
+            case "all_extension_numbers_of_type":  # our messages have no extensions
                 kind = POOL.FindMessageTypeByName(request.all_extension_numbers_of_type)
                 response.all_extension_numbers_response.base_type_name = kind.full_name
                 return
@@ -66,7 +66,7 @@ class _Reflection:
 
 
 def _file_with(symbol: str) -> FileDescriptor:
-    """Raises KeyError."""
+    """Return the file that defines a symbol. Raises KeyError."""
     try:
         file: FileDescriptor = POOL.FindFileContainingSymbol(symbol)
     except KeyError:

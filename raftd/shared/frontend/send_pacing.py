@@ -1,7 +1,7 @@
-"""The pace of sending to many watchers: to a few streams, then other tasks get their time.
+"""Paces the fan-out to watchers: sends to a few streams, then yields to other tasks.
 
-One event may go to ten thousand streams. Each costs tens of microseconds; served all at once, they hold up
-the heartbeats and everything else for half a second. Every watch stream's writer uses this module.
+One event may go to ten thousand streams, at tens of microseconds each. Sending to all in one go would stall
+heartbeats and everything else for half a second. All watch streams share this pacing.
 """
 
 from collections.abc import Awaitable, Callable
@@ -15,51 +15,53 @@ from raftd.shared.transport.stream import MessageStream, StreamEnded
 
 
 class SendPacing:
-    """`caught_up` returns when other tasks have had their turn."""
+    """Grants a limited number of sends per turn of the event loop. `caught_up` returns once other tasks have
+    run."""
 
     def __init__(self, sends_per_turn: int, caught_up: Callable[[], Awaitable[None]]) -> None:
         self._sends_per_turn = sends_per_turn
         self._caught_up = caught_up
-        self._left = sends_per_turn
-        self._left_at_once = WATCH_SENDS_AT_ONCE
+        self._permits = sends_per_turn
+        self._direct_permits = WATCH_SENDS_AT_ONCE
         self._waiting = trio.lowlevel.ParkingLot()
-        self._used_up = trio.Event()
+        self._exhausted = trio.Event()
 
     def may_send_at_once(self) -> bool:
-        """Return True for the right to send one message now. Otherwise its stream's writer has to wait for
-        its turn."""
-        has_right = self._left_at_once > 0
-        self._left_at_once -= has_right
-        if not self._left_at_once:
-            self._used_up.set()
-        return has_right
+        """Take a permit for one direct send. If this returns False, the message must go through the stream's
+        writer."""
+        has_permit = self._direct_permits > 0
+        self._direct_permits -= has_permit
+        if not self._direct_permits:
+            self._exhausted.set()
+        return has_permit
 
     async def next(self) -> None:
-        """Wait for the right to send once, first come first served."""
+        """Wait for a permit to send once. Waiters are served in order of arrival."""
         await trio.lowlevel.checkpoint_if_cancelled()
-        if self._left:
-            self._left -= 1
+        if self._permits:
+            self._permits -= 1
             return
-        self._used_up.set()
+        self._exhausted.set()
         await self._waiting.park()
 
     async def run(self) -> None:
-        """Run until cancelled. It may be begun again: some may have been waiting since."""
-        self._used_up.set()
+        """Replenish the permits until cancelled. Safe to restart: it first wakes any writers that are already
+        waiting."""
+        self._exhausted.set()
         while True:
-            await self._used_up.wait()
-            self._used_up = trio.Event()
+            await self._exhausted.wait()
+            self._exhausted = trio.Event()
             await self._caught_up()
             woken = self._waiting.unpark(count=self._sends_per_turn)
-            self._left = self._sends_per_turn - len(woken)
-            self._left_at_once = WATCH_SENDS_AT_ONCE
+            self._permits = self._sends_per_turn - len(woken)
+            self._direct_permits = WATCH_SENDS_AT_ONCE
             if self._waiting:
-                self._used_up.set()
+                self._exhausted.set()
 
 
 def send_at_once(stream: MessageStream, pacing: SendPacing, message: Serialized) -> bool:
-    """Send a message without waiting, if nothing waits for this stream. Return False if it is to be sent by
-    the stream's writer, which also notices a client that has left."""
+    """Send a message directly if the stream is idle. Return False to leave it to the stream's writer, which
+    also detects a disconnected client."""
     try:
         return stream.takes_now() and pacing.may_send_at_once() and stream.offer(message)
     except (StreamEnded, Status):

@@ -1,7 +1,7 @@
-"""The server's end of a session stream: takes batches of numbered commands, and reads, as there is room.
+"""The server side of a session stream: accepts batches of numbered commands, and reads, as capacity allows.
 
-While too much of a client is pending its stream is not read, so that flow control pushes back on this client
-alone.
+While a client has too much pending, its stream is not read, so HTTP/2 flow control applies backpressure to
+that client alone.
 """
 
 from abc import ABC, abstractmethod
@@ -18,8 +18,8 @@ from raftd.shared.transport.stream import ServedStream, StreamEnded
 
 
 class SessionFrontend(ABC):
-    """A subclass has commands and reads executed, and adds their results to `_replies`. It gets at most
-    `commands_max` commands at a time."""
+    """Receives a session stream's requests. A subclass executes the commands and reads, and adds their
+    results to `_replies`. It gets at most `commands_max` commands at a time."""
 
     def __init__(self, stream: ServedStream, memory_budget: MemoryBudget, commands_max: int) -> None:
         self._stream = stream
@@ -28,7 +28,7 @@ class SessionFrontend(ABC):
         self._room = trio.Event()
 
     async def _receive(self) -> None:
-        """Take requests until the client ends its side."""
+        """Handle requests until the client half-closes."""
         with suppress(StreamEnded):
             while True:
                 requests = await self._stream.pass_all(self._take_at_once)
@@ -38,8 +38,8 @@ class SessionFrontend(ABC):
                         await trio.lowlevel.checkpoint()
 
     def _take_at_once(self, requests: Sequence[Request]) -> Sequence[Request] | None:
-        """Take a message of reads or of one batch, as most are, without waking a task. Return the requests
-        that are left to `_take`."""
+        """Fast path: handle a message that holds only reads or a single batch, as most do, without waking a
+        task. Return the requests that are left for `_take`."""
         request = requests[0]
         if len(requests) > 1 or (request.reads and request.batches) or self._is_full():
             return requests
@@ -50,16 +50,16 @@ class SessionFrontend(ABC):
         return None if is_small and self._start_commands(batches[0]) else requests
 
     async def _take(self, request: Request) -> None:
-        """Take a message part by part, so that one of very many commands does not hold up other work."""
+        """Handle a message in parts, so that one with very many commands does not stall other work."""
         reads = reads_of(request)
         while reads:
             await self._wait_for_room()
-            room = self._room_for_reads()
-            await self._take_reads(reads[:room])
-            reads = reads[room:]
+            capacity = self._room_for_reads()
+            await self._take_reads(reads[:capacity])
+            reads = reads[capacity:]
         for number, batch in enumerate(batches_of(request), start=1):
-            for place, part in enumerate(batch.in_parts(self._commands_max)):
-                if place or number % limits.BATCHES_AT_ONCE == 0:
+            for index, part in enumerate(batch.in_parts(self._commands_max)):
+                if index or number % limits.BATCHES_AT_ONCE == 0:
                     await trio.lowlevel.checkpoint()
                 await self._wait_for_room()
                 await self._take_commands(part)
@@ -69,14 +69,14 @@ class SessionFrontend(ABC):
             self._room = trio.Event()
             await self._room.wait()
 
-    # What a node and a proxy do in their own ways.
+    # Implemented by nodes and proxies.
 
     def _is_full(self) -> bool:
-        """True if no more requests are taken until the client has taken answers."""
+        """True if no more requests are accepted until the client has consumed some replies."""
         return self._room_for_reads() <= 0 or self._replies.room_bytes < 0
 
     def _make_room(self) -> None:
-        """Go on, because a message has left."""
+        """Wake the receiver, because a reply was sent."""
         self._room.set()
 
     @abstractmethod
@@ -85,16 +85,17 @@ class SessionFrontend(ABC):
 
     @abstractmethod
     def _start_reads(self, reads: Sequence[Read]) -> bool:
-        """Take reads. Return False, and take none, if that needs a task."""
+        """Start reads synchronously. Return False, and start none, if that would have to wait."""
 
     @abstractmethod
     def _start_commands(self, batch: Batch) -> bool:
-        """Take commands. Return False, and take none, if that needs a task."""
+        """Start commands synchronously. Return False, and start none, if that would have to wait."""
 
     async def _take_reads(self, reads: Sequence[Read]) -> None:
-        """Take reads on the stream's task. Whoever may decline to start them overrides this."""
+        """Start reads on the stream's task. A subclass whose `_start_reads` can return False must override
+        this."""
         self._start_reads(reads)
 
     async def _take_commands(self, batch: Batch) -> None:
-        """The same for commands."""
+        """Like `_take_reads`, for commands."""
         self._start_commands(batch)

@@ -1,7 +1,7 @@
-"""One stream of etcd's Watch service.
+"""Serves one stream of etcd's Watch service.
 
-One task takes requests, another writes the messages in the outbox; `SendPacing` sets the pace of all writers
-together. Messages are handled as bytes, because one event may go to very many streams.
+One task handles requests, and another sends the messages in the outbox; `SendPacing` paces the writers of all
+streams. Messages stay serialized, because one event may go to very many streams.
 """
 
 from abc import ABC, abstractmethod
@@ -23,8 +23,8 @@ from raftd.shared.transport.stream import ServedStream, StreamEnded, ends_its_ca
 
 
 class WatchFrontend(ABC):
-    """A subclass keeps the watches, and puts their responses into an outbox that it has made with `_ring` and
-    `_send_at_once`."""
+    """The protocol logic of a watch stream. A subclass manages the watches, and puts their responses into an
+    outbox that it creates with `_ring` and `_send_at_once`."""
 
     def __init__(
         self, stream: ServedStream, leadership: Leadership, election_timeout_s: float, pacing: SendPacing
@@ -39,12 +39,13 @@ class WatchFrontend(ABC):
         self._nursery: trio.Nursery
 
     async def _serve(self, outbox: Outbox, ids: Container[int]) -> None:
-        """Serve until the client leaves. `ids` are always those of the present watches. Raises Status."""
+        """Serve until the client disconnects. `ids` is a live view of the current watch ids. Raises
+        Status."""
         async with trio.open_nursery() as self._nursery:
             self._nursery.start_soon(self._write, outbox)
             if wants_leader(self._stream.metadata):
                 self._nursery.start_soon(self._end_without_leader)
-            # A client that ends its side goes on seeing events, as in etcd; it leaves by ending the call.
+            # As in etcd, a client that half-closes keeps receiving events until it ends the call.
             with suppress(StreamEnded):
                 while True:
                     messages = await self._stream.receive_all()
@@ -55,7 +56,7 @@ class WatchFrontend(ABC):
 
     async def _wait_for_room(self) -> None:
         await trio.lowlevel.checkpoint()
-        while not self.has_room:  # the client sends requests faster than it takes the answers
+        while not self.has_room:  # backpressure: the client is not reading its responses
             self._room = trio.Event()
             await self._room.wait()
 
@@ -74,7 +75,7 @@ class WatchFrontend(ABC):
                 else:
                     self._create(self._ids.choose(create.watch_id, ids), create)
             case "cancel_request":
-                if request.cancel_request.watch_id in ids:  # etcd passes over others, and clients rely on it
+                if request.cancel_request.watch_id in ids:  # etcd ignores unknown ids; clients rely on it
                     self._cancel_watch(request.cancel_request.watch_id)
             case "progress_request":
                 await self._ask_progress()
@@ -106,61 +107,63 @@ class WatchFrontend(ABC):
                     await self._pacing.next()
                     messages = [self._completed(message) for message in outbox.next_together()]
                     await self._send(messages)
-                    for _ in messages:  # not earlier, or `_send_at_once` would overtake them
+                    for _ in messages:  # only now, or `_send_at_once` could overtake them
                         outbox.take()
                     self._room.set()
                     self._sent()
-        self._nursery.cancel_scope.cancel()  # the client has left
+        self._nursery.cancel_scope.cancel()  # the client has disconnected
 
     async def _is_sent_within(self, messages: Sequence[Serialized], timeout_s: float) -> bool:
-        """Send all of the messages and return True, or none if the client takes nothing."""
+        """Send all messages and return True. If the client reads nothing within `timeout_s`, send none and
+        return False."""
         with trio.move_on_after(timeout_s) as sending:
             await self._stream.send_all(messages)
         return not sending.cancelled_caught
 
-    # What a node and a proxy do in their own ways.
+    # Implemented by nodes and proxies.
 
     def _completed(self, message: Serialized) -> Serialized:
-        """Return a message of the outbox with its whole header."""
+        """Return a queued message with its header completed."""
         return message
 
     @property
     @abstractmethod
     def has_room(self) -> bool:
-        """True if the outbox takes more."""
+        """True if the outbox can accept more messages."""
 
     @abstractmethod
     def _requests_arrived(self) -> None:
-        """Forget what was asked of the store: only requests that arrive together may share an answer."""
+        """Discard cached reads of the store: only requests that arrive together may share one."""
 
     @abstractmethod
     async def _look_at_store(self, request: WatchCreateRequest) -> None:
-        """Learn as much of the present as is needed to create this watch."""
+        """Read whatever current state is needed to create this watch."""
 
     @abstractmethod
     def _reason_to_refuse(self, request: WatchCreateRequest) -> str:
-        """Return why this server does not take a watch that etcd's rules allow, or nothing."""
+        """Return why this server rejects a watch that is valid by etcd's rules, or ""."""
 
     @abstractmethod
     def _present_header(self) -> ResponseHeader:
-        """Return the header for a response that is about no watch."""
+        """Return the header for a response that belongs to no watch."""
 
     @abstractmethod
     def _create(self, watch_id: int, request: WatchCreateRequest) -> None:
-        """Begin a watch, and tell the client."""
+        """Start a watch, and notify the client."""
 
     @abstractmethod
     def _cancel_watch(self, watch_id: int) -> None:
-        """End a watch, and tell the client."""
+        """Cancel a watch, and notify the client."""
 
     @abstractmethod
     async def _ask_progress(self) -> None:
-        """Have the client told once all its watches have reached the present."""
+        """Send a progress notification once all of the stream's watches have caught up."""
 
     @abstractmethod
     async def _send(self, messages: Sequence[Serialized]) -> None:
-        """Send messages. Raises Status if the client takes nothing for too long (hazard 93)."""
+        """Send messages. Raises Status if the client reads nothing for too long, so that it cannot pin
+        memory."""
 
     @abstractmethod
     def _sent(self) -> None:
-        """Go on with the watches that had no room, if there is enough."""
+        """Resume the watches that were paused by backpressure, if there is capacity again."""

@@ -1,4 +1,4 @@
-"""Rules of etcd's Watch protocol that nodes and proxies apply alike."""
+"""The rules of etcd's Watch protocol that nodes and proxies share."""
 
 from collections.abc import Container
 from contextlib import suppress
@@ -10,16 +10,16 @@ from raftd.shared.pb.rpc_pb2 import ResponseHeader, WatchCreateRequest, WatchRes
 from raftd.shared.transport.stream import ServedStream, StreamEnded
 
 METHOD: Final = "/etcdserverpb.Watch/Watch"
-"""For the log."""
+"""The method's path, for log events."""
 INVALID_WATCH_ID: Final = -1
-"""Stands where a response is about no watch, or about all of the stream."""
+"""The watch id of a response that refers to no watch, or to all watches on the stream."""
 
 EMPTY_RANGE_TEXT: Final = "mvcc: watcher range is empty"
 DUPLICATE_ID_TEXT: Final = "mvcc: duplicate watch ID provided on the WatchStream"
 
 
 class EventOptions(NamedTuple):
-    """Which events a watch is shown, and how. Watches with the same ones share their messages."""
+    """A watch's event filters and format. Watches with equal options share their serialized messages."""
 
     no_put: bool = False
     no_delete: bool = False
@@ -36,8 +36,8 @@ def event_options(request: WatchCreateRequest) -> EventOptions:
 
 
 def reason_to_refuse(request: WatchCreateRequest, ids: Container[int]) -> str:
-    """Return why a watch cannot be created beside those with `ids`, or nothing. The order of the checks and
-    the texts are etcd's."""
+    """Return why a watch cannot be created on a stream with these watch `ids`, or "". The texts and the order
+    of the checks are etcd's."""
     if request.start_revision < 0:
         return errors.COMPACTED.text
     if request.range_end not in (b"", b"\0") and (request.key or b"\0") >= request.range_end:
@@ -48,8 +48,8 @@ def reason_to_refuse(request: WatchCreateRequest, ids: Container[int]) -> str:
 
 
 def refusal_text(status: Status) -> str:
-    """Return the reason in etcd's words for a caller who may not watch. Go's client compares them, to know if
-    it is to sign in again."""
+    """Format an error as etcd's cancel reason for an unauthorized watch. The Go client matches on it to
+    decide whether to sign in again."""
     name = CODE_NAMES[status.code].title().replace("_", "")
     return f"rpc error: code = {name} desc = {status.text}"
 
@@ -58,7 +58,7 @@ MAY_NOT: Final = refusal_text(Status(*errors.PERMISSION_DENIED_ERROR))
 
 
 def refusal_of(reason: str) -> Status:
-    """Return the error that a server's reason for refusing a watch stands for: see `refusal_text`."""
+    """Parse a cancel reason back into a Status; the inverse of `refusal_text`."""
     _, _, text = reason.partition(" desc = ")
     statuses = [Status(code, text) for code in range(len(CODE_NAMES))]
     return next(
@@ -67,9 +67,9 @@ def refusal_of(reason: str) -> Status:
 
 
 async def refuse_watches(stream: ServedStream, reason: Status) -> None:
-    """Answer each request for a watch that its caller may not have any, until the client leaves. `stream` is
-    that of a raw method. A transient `reason` ends the stream instead: clients resume their watches after
-    that, but never one that was canceled."""
+    """Reject every request on a raw watch stream with `reason`, until the client disconnects. A transient
+    `reason` ends the stream instead, because clients resume their watches after a stream error, but not after
+    a cancellation."""
     if reason.code in (errors.UNAVAILABLE, errors.DEADLINE_EXCEEDED, errors.RESOURCE_EXHAUSTED):
         raise Status(errors.UNAVAILABLE, reason.text)
     response = control_response(
@@ -87,7 +87,7 @@ class WatchIds:
         self._next = 0
 
     def choose(self, wanted: int, taken: Container[int]) -> int:
-        """Return `wanted`, or where the client leaves the choice (0) the next id that is not taken."""
+        """Return `wanted`, or the next free id if it is 0."""
         if wanted != 0:
             return wanted
         while self._next in taken:
@@ -105,7 +105,7 @@ def control_response(
     compact_revision: int = 0,
     cancel_reason: str = "",
 ) -> bytes:
-    """Return a serialized response without events. With none of the flags it reports progress."""
+    """Return a serialized response without events. With no flags set, it is a progress notification."""
     return WatchResponse(
         header=header,
         watch_id=watch_id,

@@ -1,5 +1,6 @@
 """etcd's JSON gateway: HTTP with JSON in front of the same handlers that serve gRPC.
 
-`application` answers requests, each an `exchange`; `routes` names the methods, `calls` presents a request to
-a handler, `encoding` is protobuf's JSON mapping as in etcd. `client_port` joins the gateway with monitoring.
+`application` dispatches requests, each wrapped in an `exchange`. `routes` maps paths to methods, `calls`
+invokes their handlers, and `encoding` is etcd's JSON mapping of protobuf. `client_port` combines the gateway
+with monitoring.
 """

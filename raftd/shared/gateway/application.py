@@ -1,6 +1,7 @@
-"""The gateway's HTTP, as an ASGI application: it dispatches requests and words errors.
+"""The gateway as an ASGI application: dispatches requests and formats errors.
 
-A request's body is read completely before anything is done. Replies of a stream are one JSON object per line.
+A request's body is read completely before it is handled. A stream's replies are sent as one JSON object per
+line.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
@@ -22,17 +23,18 @@ from raftd.shared.transport.options import CERTIFICATES_POLL_S
 from raftd.shared.transport.server.asgi import Receive, Scope, Send
 
 HealthPage = Callable[[bytes], Awaitable[tuple[int, str]]]
-"""Takes the query of /health and returns HTTP status and body."""
+"""Takes the query string of /health, and returns the HTTP status and body."""
 
 HEALTH_RIGHT: Final = "/grpc.health.v1.Health/Check"
-"""Whoever may call this method may also see /health and /version."""
+"""Permission to call this method also grants access to /health and /version."""
 
 _WRONG_METHOD: Final = (errors.UNIMPLEMENTED, "Method Not Allowed")
 _STOPPING: Final = (errors.UNAVAILABLE, "the server is stopping")
 
 
 class Gateway:
-    """An ASGI application. `under_way` counts the requests. `hosts` are the names of --host-whitelist."""
+    """An ASGI application. `under_way` counts the requests in flight. `hosts` are the names from
+    --host-whitelist."""
 
     def __init__(self, routes: Mapping[str, Route], health: HealthPage, hosts: Collection[str] = ()) -> None:
         self._hosts = hosts
@@ -43,7 +45,7 @@ class Gateway:
         self.under_way = 0
 
     def stop(self, grace_s: float) -> None:
-        """End streams now and other calls after `grace_s`, as the server of gRPC does."""
+        """End streams now and other calls after `grace_s`, as the gRPC server does."""
         self._grace_s = grace_s
         self._stopping.set()
 
@@ -53,7 +55,7 @@ class Gateway:
         try:
             await self._answer(exchange)
         except ClientLeft:
-            return  # there is nobody to answer
+            return  # the client has disconnected
         finally:
             self.under_way -= 1
 
@@ -64,7 +66,7 @@ class Gateway:
             exchange.check_host(self._hosts)
             match exchange.method, exchange.path:
                 case "OPTIONS", _:
-                    # As etcd does it: HAProxy's `option httpchk` asks for `/`, and takes this for alive.
+                    # As in etcd. HAProxy's `option httpchk` sends OPTIONS / as its health check.
                     await exchange.respond(200, "")
                 case "GET" | "HEAD", "/version":
                     exchange.admit(HEALTH_RIGHT)
@@ -104,12 +106,12 @@ class Gateway:
     async def _run(
         self, exchange: Exchange, route: Route, requests: Sequence[Message], call: Call
     ) -> Message | None:
-        """Return the reply, or None after a stream."""
+        """Run the call. Return the reply, or None for a streaming method."""
         reply = None
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._end_with_server, route)
+            nursery.start_soon(self._end_on_shutdown, route)
             if call.identity is not None:
-                nursery.start_soon(_end_with_rights, exchange, route)
+                nursery.start_soon(_end_when_unauthorized, exchange, route)
             if route.method.is_stream:
                 await call_stream(route, requests, call, exchange.send_results)
             else:
@@ -117,15 +119,15 @@ class Gateway:
             nursery.cancel_scope.cancel()
         return reply
 
-    async def _end_with_server(self, route: Route) -> None:
+    async def _end_on_shutdown(self, route: Route) -> None:
         await self._stopping.wait()
         if not route.method.is_stream:
             await trio.sleep(self._grace_s)
         raise Status(*_STOPPING)
 
 
-async def _end_with_rights(exchange: Exchange, route: Route) -> None:
-    """End the call of somebody whose certificate has expired or was revoked."""
+async def _end_when_unauthorized(exchange: Exchange, route: Route) -> None:
+    """End the call if the caller's certificate expires or is revoked."""
     while True:
         await trio.sleep(CERTIFICATES_POLL_S)
         exchange.admit(route.method.path)

@@ -1,4 +1,4 @@
-"""Presents an HTTP request to a handler in the same form as a gRPC call."""
+"""Adapts an HTTP request to the `Call` interface that gRPC handlers expect."""
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
@@ -19,21 +19,21 @@ from raftd.shared.transport.tls.identity import Identity
 
 
 def http_call(method: Method, peer: str, metadata: Mapping[str, str], identity: Identity | None) -> Call:
-    """Return a call without a deadline. `metadata` are the headers Grpc-Metadata-…, without that prefix."""
+    """Return a call without a deadline. `metadata` holds the Grpc-Metadata-* headers, without that prefix."""
     call = Call(method, tuple(metadata.items()), None, peer)
     call.identity = identity
     return call
 
 
 def own_call(peer: str, deadline: float) -> Call:
-    """Return a call by which a page of this server asks a handler itself."""
+    """Return an internal call, with which a page of this server invokes a handler directly."""
     call = http_call(Method.unknown(peer), peer, {}, None)
     call.deadline = deadline
     return call
 
 
 class _Replies:
-    """Carries a stream's replies to the task that writes the response."""
+    """Queues a stream's replies for the task that writes the HTTP response."""
 
     def __init__(self) -> None:
         self.waiting: list[Serialized] = []
@@ -46,7 +46,7 @@ class _Replies:
         self.changed.set()
 
     def taken(self, stream: Stream, size: int) -> None:
-        """All requests are there already."""
+        """Do nothing: all requests have already been read, so there is no flow control."""
 
 
 def _size_bytes(messages: Sequence[Serialized]) -> int:
@@ -67,8 +67,8 @@ async def call_stream(
     call: Call,
     reply: Callable[[Sequence[Message]], Awaitable[None]],
 ) -> None:
-    """Call a handler and give `reply` its replies as they come; a slow `reply` holds the handler back. Raises
-    Status."""
+    """Call a streaming handler, and pass its replies to `reply` as they come. A slow `reply` applies
+    backpressure to the handler. Raises Status."""
     serialized = [request.SerializeToString() for request in requests]
     only_request = None if route.method.client_streaming else serialized.pop(0)
     replies, has_ended = _Replies(), trio.Event()
@@ -85,17 +85,17 @@ async def call_stream(
         nursery.start_soon(answer)
         while replies.waiting or not has_ended.is_set():
             await replies.changed.wait()
-            together, replies.waiting, replies.changed = replies.waiting, [], trio.Event()
-            if together:
-                await reply([route.reply.FromString(bytes(it)) for it in together])
-                replies.unsent_bytes -= _size_bytes(together)
+            batch, replies.waiting, replies.changed = replies.waiting, [], trio.Event()
+            if batch:
+                await reply([route.reply.FromString(bytes(it)) for it in batch])
+                replies.unsent_bytes -= _size_bytes(batch)
                 call.has_room()
     if call.status is not None:
         raise call.status
 
 
 async def _answer(route: Route, request: bytes | None, call: Call, path: str) -> None:
-    """Run the handler, and leave its result in the call."""
+    """Run the handler, and store its result in `call`."""
     if route.handler is None:
         call.status = Status(errors.UNIMPLEMENTED, f"{route.method.path} is not implemented")
         return
@@ -114,6 +114,5 @@ async def _end_when_cancelled(call: Call) -> None:
 
 
 def status_of(error: Exception, path: str) -> Status:
-    """Return the status for an exception, as the transport does. The path of the method or the page is for
-    the log."""
+    """Convert an exception to a status, as the transport does. `path` is for the log."""
     return status_for(error, partial(log_unexpected, path))

@@ -1,4 +1,4 @@
-"""HTTP on a port that also serves gRPC: the gateway, and monitoring's pages beside it."""
+"""Routes HTTP requests on the gRPC client port to the gateway or to the monitoring pages."""
 
 from typing import Final
 
@@ -8,13 +8,14 @@ from raftd.shared.gateway.exchange import Exchange
 from raftd.shared.transport.server.asgi import Application, Receive, Scope, Send
 
 MONITORING_RIGHT: Final = "/etcdserverpb.Maintenance/Status"
-"""Whoever may call this method may also see the pages of monitoring."""
+"""Permission to call this method also grants access to the monitoring pages."""
 
 _MONITORING: Final = ("metrics", "livez", "readyz", "status", "status.json", "keys", "keys.json")
 
 
 class ClientPort:
-    """An ASGI application. `monitoring` has its own bound, so that it answers when the gateway is full."""
+    """An ASGI application. `monitoring` has its own request limit, so it still responds when the gateway is
+    saturated."""
 
     def __init__(self, gateway: Gateway, monitoring: Application) -> None:
         self._gateway = gateway

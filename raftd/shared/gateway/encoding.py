@@ -1,7 +1,7 @@
 """protobuf's JSON mapping as etcd's gateway uses it.
 
-Names are those of the .proto files, 64-bit numbers are strings, bytes are in base64, enums are names; unset
-fields are left out, and unknown ones are ignored.
+Field names are as in the .proto files, 64-bit numbers are strings, bytes are base64, and enums are names.
+Unset fields are omitted, and unknown ones are ignored.
 """
 
 import json
@@ -19,7 +19,7 @@ _BASE64: Final = re.compile(r"[A-Za-z0-9+/_-]*={0,2}")
 
 
 def parse(body: bytes, kind: type[Message]) -> list[Message]:
-    """Return the JSON objects of a request's body, one after the other; without any, an empty one. Raises
+    """Parse the concatenated JSON objects in a request body. An empty body yields one empty message. Raises
     Status."""
     try:
         text = body.decode().strip()
@@ -43,7 +43,7 @@ def render(message: Message) -> str:
 
 
 def compact(value: object) -> str:
-    """Return JSON without spaces, as Go writes it: scripts search etcd's answers for `"health":"true"`."""
+    """Return JSON without spaces, as Go writes it: scripts grep etcd's responses for `"health":"true"`."""
     return json.dumps(value, separators=(",", ":"))
 
 
@@ -57,9 +57,9 @@ def _message(value: Any, kind: type[Message]) -> Message:
 
 
 def _check(value: dict[str, Any], descriptor: Any) -> None:
-    """Refuse values that json_format accepts wrongly. Its base64 decoder drops characters that do not belong
-    there, and so would write another key; a name that the enum does not have it takes for the default, and so
-    would compare or sort by something else."""
+    """Reject values that json_format wrongly accepts. Its base64 decoder drops invalid characters, which
+    would write to the wrong key. It maps an unknown enum name to the default, which would compare or sort by
+    the wrong field."""
     for name, content in value.items():
         field = descriptor.fields_by_name.get(name) or descriptor.fields_by_camelcase_name.get(name)
         if field is None or content is None:

@@ -1,4 +1,4 @@
-"""One HTTP request as the gateway sees it: who asks, the whole body, and a response in JSON."""
+"""Wraps one HTTP request for the gateway: its caller, its body, and the JSON response."""
 
 from collections.abc import Callable, Collection, Sequence
 from typing import Final
@@ -38,7 +38,7 @@ _METADATA_PREFIX: Final = "grpc-metadata-"
 
 
 class ClientLeft(Exception):
-    """There is nobody to answer."""
+    """The client disconnected before it got a response."""
 
 
 class Exchange:
@@ -58,7 +58,7 @@ class Exchange:
             for name, value in headers.items()
             if name.startswith(_METADATA_PREFIX)
         }
-        if "authorization" in headers:  # where etcd's gateway has the token
+        if "authorization" in headers:  # etcd's gateway takes the token from this header
             self.metadata[TOKEN_METADATA] = headers["authorization"]
         self._headers = headers
         self._is_tls = scope.get("scheme") == "https"
@@ -68,23 +68,24 @@ class Exchange:
         self._streams = False
 
     def admit(self, method_path: str) -> Identity | None:
-        """Return for whom the request is. Raises Status if they may not call this gRPC method.
+        """Authorize the request, and return the caller's identity. Raises Status if it may not call this gRPC
+        method.
 
-        On a port of its own, which is on loopback, HTTP is open to all.
+        A dedicated HTTP port, which listens on loopback only, is open to all callers.
         """
         return None if self._admit is None else self._admit(method_path)
 
     def check_host(self, allowed: Collection[str]) -> None:
-        """Raise Status if the request is for a host name that this server does not answer to."""
+        """Raise Status if the request's Host header is not allowed."""
         if not self._is_tls:
             check_host(self.method, self.path, self._headers, allowed)
 
     def check_site(self, allowed: Collection[str]) -> None:
-        """Raise Status if a page of another site has caused the request."""
+        """Raise Status if this is a cross-site request from a browser."""
         check_site(self._headers, allowed)
 
     async def body(self) -> bytes:
-        """Return the whole body. Raises Status if it is too long, or takes too long to arrive (hazard 93)."""
+        """Return the whole body. Raises Status if it is too large, or so slow that it would tie up memory."""
         with trio.move_on_after(HTTP_IDLE_S):
             return await self._read()
         raise Status(errors.DEADLINE_EXCEEDED, "the request did not arrive in time")
@@ -105,7 +106,7 @@ class Exchange:
         return b"".join(parts)
 
     async def watch_for_leaving(self, scope: trio.CancelScope) -> None:
-        """Cancel the call when its client leaves."""
+        """Cancel `scope` when the client disconnects."""
         while (await self._receive())["type"] != "http.disconnect":
             pass
         scope.cancel()
@@ -118,7 +119,7 @@ class Exchange:
         if not self._streams:
             await self._start(200)
             self._streams = True
-        for reply in replies:  # a chunk each, as from etcd: etcd3gw parses chunks, not lines
+        for reply in replies:  # one chunk each, as in etcd: etcd3gw parses chunks, not lines
             line = f'{{"result":{render(reply)}}}\n'
             await self._send({"type": "http.response.body", "body": line.encode(), "more_body": True})
 
@@ -128,8 +129,8 @@ class Exchange:
         await self._send({"type": "http.response.body", "body": b""})
 
     async def fail(self, status: Status) -> None:
-        """Answer with an error. Clients of etcd's older gateway read `error` and `code`, those of the newer
-        one `code` and `message`."""
+        """Send an error response. Clients of etcd's older gateway read `error` and `code`; those of the newer
+        one read `code` and `message`."""
         http_status = HTTP_STATUSES[status.code]
         if self._streams:
             error = {

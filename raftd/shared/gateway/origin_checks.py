@@ -1,4 +1,5 @@
-"""Rejects requests that another site's page makes a browser send, with the rights of the browser's user."""
+"""Protects against cross-site request forgery and DNS rebinding, where another site's page makes a browser
+call this server."""
 
 import ipaddress
 from collections.abc import Collection, Mapping
@@ -9,16 +10,17 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 
 _OWN: Final = ("same-origin", "none")
-"""Values of Sec-Fetch-Site for a page of this server, and for what a person has typed."""
+"""The values of Sec-Fetch-Site for this server's own pages, and for a URL that the user typed."""
 _PROBES: Final = ("health", "livez", "readyz")
-"""Load balancers probe these under whatever name they were configured with. They show no data."""
+"""Load balancers probe these paths under any host name. They expose no data."""
 
 
 def check_host(method: str, path: str, headers: Mapping[str, str], allowed: Collection[str]) -> None:
-    """Raise Status if a plaintext request names a host that a stranger's DNS could point here (rebinding).
+    """Raise Status if a plaintext request names a host that an attacker's DNS could point here (DNS
+    rebinding).
 
-    IP addresses and names without a dot, such as localhost, always pass; `allowed` has further names, or "*".
-    With TLS the check is not needed, because browsers match the name against the certificate.
+    IP addresses and names without a dot, such as localhost, always pass; `allowed` lists further names, or
+    "*". TLS needs no such check, because browsers match the name against the certificate.
     """
     if method == "OPTIONS" or path.removeprefix("/").partition("/")[0] in _PROBES or "*" in allowed:
         return
@@ -32,9 +34,9 @@ def check_host(method: str, path: str, headers: Mapping[str, str], allowed: Coll
 
 
 def check_site(headers: Mapping[str, str], allowed: Collection[str]) -> None:
-    """Raise Status if a page of another site has caused the request. Other programs than browsers send none
-    of these headers. Old browsers send `origin` alone; behind a reverse proxy that terminates TLS it may
-    differ from `host`, and then has to be in `allowed`."""
+    """Raise Status if this is a cross-site request. Only browsers send these headers, and old ones send only
+    `origin`. Behind a reverse proxy that terminates TLS, `origin` may differ from `host`, and must then be in
+    `allowed`."""
     site, origin, host = (headers.get(name, "") for name in ("sec-fetch-site", "origin", "host"))
     if site:
         is_own = site in _OWN
@@ -46,7 +48,7 @@ def check_site(headers: Mapping[str, str], allowed: Collection[str]) -> None:
 
 
 def _hostname(url: str) -> str:
-    """Return the host of a URL in lower case; nothing if the URL is malformed."""
+    """Return the host of a URL in lower case, or "" if the URL is malformed."""
     try:
         return urlsplit(url).hostname or ""
     except ValueError:

@@ -1,4 +1,4 @@
-"""The paths of the gateway and the methods behind them, as in etcd's .proto files. All are POST."""
+"""Maps the gateway's paths to gRPC methods, as in etcd's .proto files. All use POST."""
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
@@ -12,7 +12,7 @@ from raftd.shared.pb import auth_pb2, election_pb2, keys_pb2, lock_pb2, rpc_pb2
 from raftd.shared.transport.service import Handler, Method, Service
 
 _VERSIONS: Final = ("v3", "v3beta", "v3alpha")
-"""What paths begin with. Older clients have the names that it had until etcd 3.4."""
+"""The path prefixes. Older clients use the ones from before etcd 3.4."""
 
 _Paths = Mapping[str, tuple[str, ...]]
 
@@ -82,12 +82,12 @@ _KEYS: _Paths = {
     "Changed": ("keys/changed",),
     "TakeBack": ("keys/take-back",),
 }
-"""Ours, and not etcd's."""
+"""raftd's own methods, which etcd does not have."""
 
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """A method, the serialization of its messages, and its handler; None if it is not implemented."""
+    """A method, its message types, and its handler (None if it is not implemented)."""
 
     method: Method
     request: type[Message]
@@ -96,7 +96,7 @@ class Route:
 
 
 def routes(services: Iterable[Service]) -> Mapping[str, Route]:
-    """Return the routes by path. Methods that `services` lack answer that they are not implemented."""
+    """Return the routes by path. Methods missing from `services` respond with UNIMPLEMENTED."""
     served = {service.name: service for service in services}
     found: dict[str, Route] = {}
     for descriptor, methods in (

@@ -81,7 +81,7 @@ Global___UserAddOptions: _TypeAlias = UserAddOptions  # noqa: Y015
 
 @_typing.final
 class StoredUser(_message.Message):
-    """A row of bucket authUsers in etcd's database file."""
+    """A row of the bucket authUsers in etcd's database file."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -113,7 +113,7 @@ Global___StoredUser: _TypeAlias = StoredUser  # noqa: Y015
 
 @_typing.final
 class StoredRole(_message.Message):
-    """A row of bucket authRoles."""
+    """A row of the bucket authRoles."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -547,7 +547,7 @@ class AuthenticateResponse(_message.Message):
     HEADER_FIELD_NUMBER: _builtins.int
     TOKEN_FIELD_NUMBER: _builtins.int
     token: _builtins.str
-    """The metadata `token` of the user's calls."""
+    """To be sent as the metadata `token` with the user's calls."""
     @_builtins.property
     def header(self) -> _rpc_pb2.ResponseHeader: ...
     def __init__(

@@ -46,7 +46,7 @@ class LockResponse(_message.Message):
     HEADER_FIELD_NUMBER: _builtins.int
     KEY_FIELD_NUMBER: _builtins.int
     key: _builtins.bytes
-    """Exists for as long as the lock is held, and is what Unlock takes."""
+    """Exists for as long as the lock is held. Pass it to Unlock."""
     @_builtins.property
     def header(self) -> _rpc_pb2.ResponseHeader: ...
     def __init__(

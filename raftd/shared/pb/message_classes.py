@@ -1,8 +1,8 @@
-"""The classes of our protobuf messages, apart from those of all other packages.
+"""Builds our protobuf message classes in a private descriptor pool.
 
-protobuf's generated code adds its messages to one pool of the whole process, where each name exists once. But
-every etcd client has its own `etcdserverpb.PutRequest`, and a program may use several clients. So ours are in
-a pool of their own; `make proto` generates code that calls this module.
+Generated code normally registers messages in one process-wide pool, where each name may exist only once. But
+every etcd client library defines `etcdserverpb.PutRequest`, and a program may use several. `make proto`
+therefore generates code that calls this module instead.
 """
 
 from typing import Any
@@ -28,7 +28,7 @@ def define(file: FileDescriptor, module: str, names: dict[str, Any]) -> None:
 
 
 def _class_of(descriptor: Descriptor, module: str, qualified_name: str) -> type[Message]:
-    """Return the class under the name by which pickle finds it."""
+    """Return a message's class, named so that pickle can find it."""
     message_class = GetMessageClass(descriptor)
     message_class.__module__ = module
     message_class.__qualname__ = qualified_name

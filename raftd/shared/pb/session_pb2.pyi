@@ -4,8 +4,8 @@ isort:skip_file
 The session stream, the data plane of our own clients and of proxyd: numbered, exactly-once
 commands and batched reads, many sessions on one stream.
 
-What a message carries is msgpack and not protobuf: a batch of hundreds is packed or unpacked by one call
-into C, where each message object would cost Python a microsecond. `proto/session_stream/messages.py` has the types.
+The payloads are msgpack, not protobuf: one call into C packs or unpacks a batch of hundreds, whereas each message
+object would cost Python a microsecond. `raftd/shared/session_stream/messages.py` has the types.
 """
 
 from collections import abc as _abc
@@ -25,7 +25,7 @@ DESCRIPTOR: _descriptor.FileDescriptor
 
 @_typing.final
 class Request(_message.Message):
-    """One message carries whatever had gathered while the previous one was being written."""
+    """One message batches everything that was queued while the previous one was being written."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -64,13 +64,13 @@ class Reply(_message.Message):
     read_results: _builtins.bytes
     """[[id, code, text, body], ...]; empty for none."""
     written: _builtins.bytes
-    """[[session, [sequence, ...], first_revision, header], ...]; empty for none. Results of puts, all OK, each with
-    a revision of its own, counted from the first one; header is what is to stand before each reply's own.
+    """[[session, [sequence, ...], first_revision, header], ...]; empty for none. Results of successful puts at
+    consecutive revisions, starting with first_revision. header is prepended to each reply.
     """
     @_builtins.property
     def not_leader(self) -> Global___NotLeader:
-        """Set when the stream's node does not lead: every command it had not answered was, as far as
-        this node knows, not decided here. Send them again, under the same numbers, to the leader.
+        """Set if the stream's node is not the leader. As far as it knows, it has executed none of the unanswered commands.
+        Resend them to the leader under the same sequence numbers.
         """
 
     def __init__(
@@ -139,7 +139,7 @@ Global___Registered: _TypeAlias = Registered  # noqa: Y015
 
 @_typing.final
 class LeaseExpiry(_message.Message):
-    """Leases whose time is over, as the leader of `term` says. Void in an entry of any other term."""
+    """Leases that the leader of `term` has found expired. Ignored in an entry of any other term."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -151,7 +151,7 @@ class LeaseExpiry(_message.Message):
         GRANT_FIELD_NUMBER: _builtins.int
         id: _builtins.int
         grant: _builtins.int
-        """Which grant of this id: one that was revoked and granted anew meanwhile has all its time left."""
+        """Identifies the grant, so that a lease that was revoked and granted again meanwhile does not expire."""
         def __init__(
             self,
             *,

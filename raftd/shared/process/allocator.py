@@ -1,13 +1,13 @@
-"""Memory that a process has freed, and keeps for its next large messages."""
+"""Tunes glibc's allocator to keep freed memory for reuse by large messages."""
 
 import ctypes
 from typing import Final
 
 KEPT_BYTES: Final = 64 << 20
-"""As many may stay unused."""
+"""How much free memory the process may keep."""
 
 LARGEST_BYTES: Final = 32 << 20
-"""The memory of larger objects goes back at once."""
+"""Larger allocations use mmap, and are returned to the kernel immediately."""
 
 # From glibc's malloc.h.
 _M_TRIM_THRESHOLD: Final = -1
@@ -15,8 +15,8 @@ _M_MMAP_THRESHOLD: Final = -3
 
 
 def keep_freed_memory() -> None:
-    """Have the C library keep freed memory instead of returning it to the kernel. To get a page again takes
-    longer than to fill it, so a put of 1 MB took twice the CPU time."""
+    """Make the C library keep freed memory instead of returning it to the kernel. Faulting a page back in
+    takes longer than filling it, which doubled the CPU time of a 1 MB put."""
     mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
     if mallopt is not None:  # only glibc has it
         mallopt(_M_TRIM_THRESHOLD, KEPT_BYTES)

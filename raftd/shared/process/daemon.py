@@ -1,4 +1,4 @@
-"""The process around a daemon's Trio program: options, logs, signals, systemd, exit status.
+"""Runs a Trio program as a daemon: options, logging, signals, systemd and exit status.
 
 Used by the entry modules of raftd and proxyd.
 """
@@ -34,20 +34,21 @@ EXIT_STORAGE_REFUSED: Final = 3
 EXIT_FENCED: Final = 4
 
 SHUTDOWN_S: Final = 5.0
-"""A program that has not ended so long after the first signal is cancelled."""
+"""The grace period after the first stop signal. After it, the program is cancelled."""
 
 HURRY_S: Final = 1.0
-"""After a second signal it has at most so long: a program that is about to end in order may do so."""
+"""The grace period after a second signal, enough for a program that has almost shut down."""
 
 SWITCH_INTERVAL_S: Final = 0.00005
-"""The longest time for which a thread keeps the GIL while another one wants it. Python's 5 ms would be the
-latency of every change between the Trio thread and the writer threads beside a thread that computes. The
-median of a call fell from 0.71 to 0.45 ms with 0.2 ms; with this value a single put takes 3% less again, and
-many puts take no more."""
+"""The longest time that a thread holds the GIL while another one waits for it. With Python's default of 5 ms,
+every handoff between the Trio thread and the writer threads would take that long whenever a thread is
+computing. At 0.2 ms the median call fell from 0.71 to 0.45 ms; this value saves another 3% on a single put,
+and costs nothing under load."""
 
 GC_THRESHOLDS: Final = (5_000, 5, 40)
-"""Full collections a fifteenth as often as by Python's default (700, 10, 10): with 1,000 open streams each
-one holds up every thread, heartbeats included, for some 0.1 s, and finds a few dozen objects."""
+"""Makes full collections a fifteenth as frequent as with Python's default (700, 10, 10). With 1,000 open
+streams, each one stalls all threads, including heartbeats, for about 0.1 s, and finds only a few dozen
+objects."""
 
 _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 
@@ -55,21 +56,23 @@ _C = TypeVar("_C", bound=Configuration)
 
 
 class Daemon(ServiceManager):
-    """The process, as the program in it sees it."""
+    """The program's interface to its process: shutdown, reload and systemd."""
 
     def __init__(self, environ: Mapping[str, str]) -> None:
         super().__init__(environ)
         self.shutdown_requested = trio.Event()
-        """Set by the first SIGTERM or SIGINT: hand over, drain and return within `SHUTDOWN_S`."""
+        """Set by the first SIGTERM or SIGINT. The program should hand over, drain, and return within
+        `SHUTDOWN_S`."""
         self.hurried = False
-        """Set by the second signal: `HURRY_S` are left."""
+        """Set by the second signal, after which `HURRY_S` seconds remain."""
         self.on_reload: list[Callable[[], Awaitable[None]]] = []
-        """Awaited at each SIGHUP, one after the other, to read again what can change while the program runs.
-        They log mistakes and raise nothing."""
+        """Callbacks awaited in order at each SIGHUP, to reload settings that can change at runtime. They must
+        log errors instead of raising them."""
         self.why_not_alive: Callable[[], str] = lambda: ""
-        """Returns why this process should be restarted, or nothing; for systemd's watchdog and /livez."""
+        """Returns why this process should be restarted, or "" if it is healthy. Used by systemd's watchdog
+        and /livez."""
         self.program: Any = None
-        """What runs in this process, for a test that looks inside or harms it."""
+        """The running program, for tests that inspect it or inject faults."""
 
 
 def run(
@@ -82,31 +85,31 @@ def run(
     arguments: Sequence[str] | None = None,
     environ: Mapping[str, str] = os.environ,
 ) -> int:
-    """Run `main(configuration, daemon)` on Trio until it returns its exit status, and return that.
+    """Run `main(configuration, daemon)` on Trio, and return its exit status.
 
-    `exit_statuses` are the errors whose text alone explains them, and their exit status; `ConfigurationError`
-    and OSError are among them already. Any other exception is logged with its traceback.
+    `exit_statuses` maps expected errors, which are reported by their message alone, to exit statuses.
+    `ConfigurationError` and OSError are always included. Any other exception is logged with its traceback.
     """
     if not __debug__:
-        return _complain(
+        return _print_error(
             program, "python -O removes the checks that guard the data; run without it", EXIT_USAGE
         )
     try:
         given = sys.argv[1:] if arguments is None else arguments
-        load_again = partial(load, kind, program, installed_version(), about, given, environ)
-        configuration = load_again()
+        load_configuration = partial(load, kind, program, installed_version(), about, given, environ)
+        configuration = load_configuration()
     except Answered as answer:
         try:
             print(answer, flush=True)
-        except BrokenPipeError:  # whoever reads, such as `head`, has enough
+        except BrokenPipeError:  # the reader, such as `head`, closed the pipe
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return EXIT_OK
     except ConfigurationError as error:
-        return _complain(program, str(error), EXIT_USAGE)
+        return _print_error(program, str(error), EXIT_USAGE)
     set_up_logging(configuration.log_level)
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     gc.set_threshold(*GC_THRESHOLDS)
-    gc.freeze()  # what has been imported stays
+    gc.freeze()  # exempts everything imported so far from collection
     keep_freed_memory()
     structlog.get_logger().info("starting", program=program, pid=os.getpid(), **changed(configuration))
     for flag, reason in without_effect(configuration).items():
@@ -114,31 +117,31 @@ def run(
     known: dict[type[Exception], int] = {ConfigurationError: EXIT_USAGE, OSError: EXIT_FAILURE}
     known.update(exit_statuses or {})
     daemon = Daemon(environ)
-    daemon.on_reload.append(partial(_reload, load_again, configuration))
-    _ignore_signals_that_come_late(daemon)
+    daemon.on_reload.append(partial(_reload, load_configuration, configuration))
+    _install_fallback_handlers(daemon)
     try:
         status = trio.run(_supervise, main, configuration, daemon)
     except Exception as error:
-        status = _explain(program, error, known)
+        status = _report_error(program, error, known)
     if daemon.shutdown_requested.is_set():
-        # The interpreter's own end resets handlers that are functions.
+        # Interpreter shutdown resets Python signal handlers to the default, but leaves SIG_IGN in place.
         for number in _STOP_SIGNALS:
             signal.signal(number, signal.SIG_IGN)
     structlog.get_logger().info("stopped", program=program, status=status)
     return status
 
 
-def _ignore_signals_that_come_late(daemon: Daemon) -> None:
-    """Handle signals that arrive before Trio receives them, by the default, and after it has stopped: then an
-    orderly end stays one."""
+def _install_fallback_handlers(daemon: Daemon) -> None:
+    """Install the handler for when Trio is not receiving signals. Before startup, a signal has its default
+    effect. After a shutdown was requested it is ignored, so that a clean exit stays clean."""
 
-    def obey(number: int, frame: object) -> None:
+    def handle(number: int, frame: object) -> None:
         if not daemon.shutdown_requested.is_set():
             signal.signal(number, signal.SIG_DFL)
             signal.raise_signal(number)
 
     for number in _STOP_SIGNALS:
-        signal.signal(number, obey)
+        signal.signal(number, handle)
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
 
 
@@ -147,9 +150,9 @@ async def _supervise(
 ) -> int:
     status, scope = EXIT_FAILURE, trio.CancelScope()
     async with trio.open_nursery() as nursery:
-        # Outside the scope, so that signals are still obeyed when what it cancels does not end.
-        await nursery.start(_obey_signals, daemon, scope)
-        await nursery.start(_reload_at_signals, daemon)
+        # Outside the scope, so that signals are still handled if the cancelled program hangs.
+        await nursery.start(_handle_stop_signals, daemon, scope)
+        await nursery.start(_handle_reload_signals, daemon)
         nursery.start_soon(daemon.show_life, lambda: daemon.why_not_alive())
         nursery.start_soon(daemon.tell_late)
         with scope:
@@ -157,16 +160,15 @@ async def _supervise(
         nursery.cancel_scope.cancel()
     if scope.cancelled_caught:
         after, bound_s = ("a second signal", HURRY_S) if daemon.hurried else ("a signal", SHUTDOWN_S)
-        structlog.get_logger().error(
-            "cut off: what was under way is not finished", after=after, bound_s=bound_s
-        )
+        structlog.get_logger().error("shutdown timed out with work in flight", after=after, bound_s=bound_s)
     return status
 
 
-async def _obey_signals(
+async def _handle_stop_signals(
     daemon: Daemon, scope: trio.CancelScope, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
 ) -> None:
-    """The first signal asks, the second hurries, the third kills."""
+    """The first signal starts a graceful shutdown, the second shortens it, and the third exits
+    immediately."""
     with trio.open_signal_receiver(*_STOP_SIGNALS) as signals:
         task_status.started()
         async for number in signals:
@@ -177,7 +179,7 @@ async def _obey_signals(
                 scope.deadline = trio.current_time() + SHUTDOWN_S
                 daemon.shutdown_requested.set()
             elif not daemon.hurried:
-                structlog.get_logger().warning("told again to stop", signal=name, bound_s=HURRY_S)
+                structlog.get_logger().warning("second stop signal", signal=name, bound_s=HURRY_S)
                 daemon.hurried = True
                 scope.deadline = min(scope.deadline, trio.current_time() + HURRY_S)
             else:
@@ -185,21 +187,22 @@ async def _obey_signals(
                 os._exit(EXIT_FAILURE)
 
 
-async def _reload_at_signals(
+async def _handle_reload_signals(
     daemon: Daemon, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
 ) -> None:
     with trio.open_signal_receiver(signal.SIGHUP) as signals:
         task_status.started()
         async for _ in signals:
             with daemon.reload():
-                for read_again in daemon.on_reload:
-                    await read_again()
+                for callback in daemon.on_reload:
+                    await callback()
 
 
-async def _reload(load_again: Callable[[], Configuration], running: Configuration) -> None:
-    """Change the log level at once. Other changes wait for a restart, and a mistake changes nothing."""
+async def _reload(load_configuration: Callable[[], Configuration], running: Configuration) -> None:
+    """Reload the configuration and apply the log level. Other changes need a restart; an invalid
+    configuration changes nothing."""
     try:
-        configuration = await trio.to_thread.run_sync(load_again)
+        configuration = await trio.to_thread.run_sync(load_configuration)
     except ConfigurationError as error:
         structlog.get_logger().error("not reloaded", reason=str(error))
         return
@@ -220,19 +223,19 @@ def _leaves(error: BaseException) -> Iterator[BaseException]:
         yield error
 
 
-def _explain(program: str, error: Exception, known: Mapping[type[Exception], int]) -> int:
-    """Print what went wrong, one line for each error that speaks for itself; the gravest decides the
-    status."""
+def _report_error(program: str, error: Exception, known: Mapping[type[Exception], int]) -> int:
+    """Print one line per expected error, and return the highest of their exit statuses. An unexpected error
+    is logged with its traceback."""
     statuses = []
     for leaf in _leaves(error):
         kinds = [kind for kind in type(leaf).__mro__ if kind in known]
         if not kinds:
             structlog.get_logger().critical("unexpected error", exc_info=error)
-            return _complain(program, f"unexpected {type(leaf).__name__}: {leaf}", EXIT_FAILURE)
-        statuses.append(_complain(program, str(leaf), known[kinds[0]]))
+            return _print_error(program, f"unexpected {type(leaf).__name__}: {leaf}", EXIT_FAILURE)
+        statuses.append(_print_error(program, str(leaf), known[kinds[0]]))
     return max(statuses)
 
 
-def _complain(program: str, problem: str, status: int) -> int:
+def _print_error(program: str, problem: str, status: int) -> int:
     print(f"{program}: {' '.join(problem.split())}", file=sys.stderr)
     return status

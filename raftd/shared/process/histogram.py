@@ -1,7 +1,7 @@
-"""A histogram of durations as plain numbers: cheap to add to, read on demand.
+"""A lock-free histogram of durations: cheap to update, and read on demand.
 
-prometheus_client's own histogram, with its locks, would cost more than what it measures. One thread adds;
-others may read at any time and miss the newest durations.
+prometheus_client's histogram takes locks, which would cost more than the operations it measures. One thread
+writes; others may read at any time, and may miss the newest observations.
 """
 
 from bisect import bisect_left
@@ -11,12 +11,12 @@ from typing import Final
 DISK_BOUNDS_S: Final = tuple(0.001 * 2**power for power in range(14))
 """etcd's buckets for disk durations: 1 ms to 8 s."""
 CALL_BOUNDS_S: Final = tuple(round(digit * 10.0**power, 4) for power in range(-4, 1) for digit in (1, 2, 5))
-"""Buckets for durations of calls: 0.1 ms to 5 s."""
+"""Buckets for call durations: 0.1 ms to 5 s."""
 
 
 class Histogram:
-    """`sum_s` is the sum of all durations; for each of `bounds_s`, which ascend, the durations at or below it
-    are counted."""
+    """Counts durations in buckets with the ascending, inclusive upper bounds `bounds_s`. `sum_s` is their
+    sum."""
 
     def __init__(self, bounds_s: Sequence[float] = DISK_BOUNDS_S) -> None:
         self.bounds_s = tuple(bounds_s)
@@ -28,8 +28,8 @@ class Histogram:
         self.sum_s += duration_s
 
     def cumulative(self) -> Iterator[tuple[str, int]]:
-        """Return (bound, number of durations not above it) for each bound, the last for "+Inf", as Prometheus
-        wants it."""
+        """Yield (upper bound, cumulative count) for each bucket, ending with "+Inf", as Prometheus
+        expects."""
         total = 0
         for bound, count in zip((*map(str, self.bounds_s), "+Inf"), list(self._counts), strict=True):
             total += count

@@ -1,4 +1,4 @@
-"""HTTP/1.1 on a port of its own, for the JSON gateway and for monitoring."""
+"""An HTTP/1.1 server on a dedicated port, for the JSON gateway and monitoring."""
 
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -20,8 +20,8 @@ async def serve_http(
     *,
     task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Serve until `shutdown_requested` returns; then requests under way have `grace_s`. `address` is
-    "host:port"; `task_status` is given the port. Raises AddressInUse or CannotListen."""
+    """Serve until `shutdown_requested` returns, then give requests in flight `grace_s` to finish. `address`
+    is "host:port"; `task_status` receives the bound port. Raises AddressInUse or CannotListen."""
     connections: set[Http1Connection] = set()
 
     async def serve(accepted: trio.SocketStream) -> None:

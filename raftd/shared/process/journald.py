@@ -1,8 +1,8 @@
-"""Log events as entries of systemd's journal, by its native protocol, so that `journalctl` filters by field.
+"""Writes log events to systemd's journal using its native protocol, so that `journalctl` can filter by field.
 
-An entry has the whole event as one JSON line (MESSAGE), its level (PRIORITY), and each of its values as a
-field of its own: `role=leader` becomes RAFTD_ROLE=leader, the event's name RAFTD_EVENT. Used by
-`raftd.shared.process.logs` only. See systemd's "Native Journal Protocol".
+An entry holds the whole event as one JSON line (MESSAGE), its level (PRIORITY), and each value as a separate
+field: `role=leader` becomes RAFTD_ROLE=leader, and the event name RAFTD_EVENT. Used only by
+`raftd.shared.process.logs`. See systemd's "Native Journal Protocol".
 """
 
 import os
@@ -21,7 +21,8 @@ _NOT_IN_NAMES: Final = re.compile("[^A-Z0-9_]")
 
 
 def writes_to_journal(stream: TextIO, environ: Mapping[str, str]) -> bool:
-    """True if the journal reads this stream: systemd names its own file in JOURNAL_STREAM."""
+    """True if this stream is connected to the journal, whose device and inode systemd passes in
+    JOURNAL_STREAM."""
     try:
         found = os.fstat(stream.fileno())
     except (OSError, ValueError):  # a stream without a file
@@ -30,8 +31,8 @@ def writes_to_journal(stream: TextIO, environ: Mapping[str, str]) -> bool:
 
 
 class JournalLogger:
-    """A logger for structlog, behind `entry`. Entries that the journal's socket does not take, because it is
-    full or the event is too long for a datagram, go to `stream`, which the journal reads line by line."""
+    """A structlog logger for the output of `entry`. If the journal's socket is full or an entry is too large
+    for a datagram, it falls back to `stream`, which the journal reads line by line."""
 
     def __init__(self, stream: TextIO, path: str = SOCKET) -> None:
         self._stream = stream
@@ -62,7 +63,7 @@ def entry(
 
 
 def datagram(fields: Mapping[str, str]) -> bytes:
-    """Write each field as NAME=VALUE, or, for a value of several lines, with its length before it."""
+    """Encode each field as NAME=VALUE, or length-prefixed if the value has several lines."""
     parts = []
     for name, text in fields.items():
         content = text.encode(errors="replace")

@@ -1,8 +1,8 @@
-"""Sets up a daemon's log: structlog, as coloured lines on a terminal, as entries of systemd's journal if
-stderr is connected to it, and as JSON lines otherwise.
+"""Configures structlog for a daemon: coloured lines on a terminal, journal entries if stderr is connected to
+systemd's journal, and JSON lines otherwise.
 
-`raftd.shared.process.daemon` calls this once; all other modules call `structlog.get_logger()`. Levels below
-the chosen one cost a method call that does nothing, and the level can be changed while the program runs.
+`raftd.shared.process.daemon` calls this once; other modules just get a logger. Logging below the configured
+level costs one no-op method call, and the level can be changed at runtime.
 """
 
 import logging
@@ -30,7 +30,7 @@ def set_up_logging(level: str, *, stream: TextIO | None = None) -> None:
     ]
     if stream.isatty():
         colours = not os.environ.get("NO_COLOR")
-        # Without rich: its tracebacks print local variables, and with them what clients store.
+        # Avoid rich's tracebacks: they print local variables, which may hold clients' data.
         plain = structlog.dev.plain_traceback
         processors.append(structlog.dev.ConsoleRenderer(colors=colours, exception_formatter=plain))
     elif writes_to_journal(stream, os.environ):

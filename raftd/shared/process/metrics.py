@@ -1,7 +1,7 @@
-"""Metrics for Prometheus, made from plain numbers when somebody asks, so that counting costs nothing.
+"""Builds Prometheus metrics from plain counters at scrape time, so that counting is nearly free.
 
-Programs give an iterator of families; the metrics that every process has (CPU, memory, files, garbage
-collection) are added here. Names are etcd's where they mean the same.
+Programs supply their metric families, and the standard process metrics (CPU, memory, files, garbage
+collection) are added here. Metrics that have an etcd equivalent use etcd's name.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -24,7 +24,7 @@ def gauge(name: str, about: str, value: float) -> Metric:
 
 
 def counter(name: str, about: str, value: float) -> Metric:
-    """`name` ends in "_total"."""
+    """Return a counter. `name` must end in "_total"."""
     return CounterMetricFamily(name, about, value=value)
 
 
@@ -45,17 +45,19 @@ def gauges(name: str, about: str, label: str, values: Mapping[str, float]) -> Me
 
 
 def histogram(name: str, about: str, durations: Histogram) -> Metric:
-    """`name` ends in "_seconds"."""
+    """Return a histogram. `name` must end in "_seconds"."""
     return HistogramMetricFamily(name, about, buckets=list(durations.cumulative()), sum_value=durations.sum_s)
 
 
 def of_security(counted: Mapping[str, int]) -> Iterator[Metric]:
-    """Return the metrics of `Security.counters` of either daemon."""
+    """Return the metrics for either daemon's `Security.counters`."""
     refused = counted.get("calls_refused", 0)
     yield counter(
-        "raftd_calls_refused_total", "Calls refused for who called, or for no certificate.", refused
+        "raftd_calls_refused_total",
+        "Calls refused because of the caller's identity or a missing certificate.",
+        refused,
     )
-    about = "When a certificate in use is over, in seconds since 1970."
+    about = "When a certificate in use expires, in seconds since 1970."
     ends = {
         name.removesuffix("expires_s").rstrip("_"): float(end)
         for name, end in counted.items()
@@ -67,8 +69,8 @@ def of_security(counted: Mapping[str, int]) -> Iterator[Metric]:
 def of_traffic(traffic: Traffic) -> Iterator[Metric]:
     """Return the metrics of a server's calls, with the names and labels that etcd's dashboards expect."""
     labels = ["grpc_type", "grpc_service", "grpc_method"]
-    started = CounterMetricFamily("grpc_server_started", "Calls that have begun.", labels=labels)
-    about = "Calls that have ended, by the code of their status."
+    started = CounterMetricFamily("grpc_server_started", "Calls started.", labels=labels)
+    about = "Calls completed, by status code."
     handled = CounterMetricFamily("grpc_server_handled", about, labels=[*labels, "grpc_code"])
     for method, calls in traffic.methods():
         of = [_TYPES[method.client_streaming, method.server_streaming], *method.path[1:].split("/")]
@@ -78,9 +80,9 @@ def of_traffic(traffic: Traffic) -> Iterator[Metric]:
                 handled.add_metric([*of, _go_name(code)], count)
     yield started
     yield handled
-    about = "Bytes that clients of gRPC have sent."
+    about = "Bytes received from gRPC clients."
     yield counter("etcd_network_client_grpc_received_bytes_total", about, traffic.received_bytes)
-    about = "Bytes that clients of gRPC were sent."
+    about = "Bytes sent to gRPC clients."
     yield counter("etcd_network_client_grpc_sent_bytes_total", about, traffic.sent_bytes)
 
 
@@ -93,14 +95,14 @@ _TYPES: Final = {
 
 
 def _go_name(code: int) -> str:
-    """Return a code's name as Go writes it: InvalidArgument."""
+    """Return a status code's name in Go's spelling, such as InvalidArgument."""
     name = CODE_NAMES[code]
     special = {"OK": "OK", "CANCELLED": "Canceled"}
     return special.get(name) or "".join(word.capitalize() for word in name.split("_"))
 
 
 class _Families:
-    """The part of a registry that `choose_encoder` needs."""
+    """The minimal registry interface that `choose_encoder` needs."""
 
     def __init__(self, families: Iterable[Metric]) -> None:
         self._families = families
@@ -112,7 +114,7 @@ class _Families:
 
 
 def rendered(families: Iterable[Metric], accept: str) -> tuple[bytes, str]:
-    """Return the text of the families and of the process's own metrics, in the format that the header
-    `accept` prefers, and its content type. Reads files of /proc."""
+    """Render the families and the process metrics in the format that the `accept` header prefers. Returns the
+    body and its content type. Reads files in /proc."""
     encode, content_type = choose_encoder(accept)
     return encode(_Families(families)), content_type

@@ -1,8 +1,8 @@
-"""Answers /metrics, /livez, /readyz and /health by HTTP, as etcd does.
+"""Serves /metrics, /livez, /readyz and /health over HTTP, as etcd does.
 
-/livez fails if the process should be restarted, /readyz if it cannot serve now. Each is a set of named
-checks: `?verbose` shows them, /readyz/NAME is one of them, and a failure always says why. A program may add
-pages of its own.
+/livez fails if the process should be restarted, and /readyz if it cannot serve right now. Each is a set of
+named checks: `?verbose` lists them, /readyz/NAME runs one, and a failure always gives its reason. A program
+may add its own pages.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
@@ -22,7 +22,7 @@ from raftd.shared.transport import options
 from raftd.shared.transport.server.asgi import Receive, Scope, Send
 
 Check = Callable[[], Awaitable[str]]
-"""Returns why the check fails, or nothing. May raise Status."""
+"""Returns why the check fails, or "" if it passes. May raise Status."""
 
 SERIALIZABLE_READ = "serializable_read"
 """The check that /health?serializable=true runs besides those of /livez."""
@@ -32,7 +32,7 @@ _TEXT = "text/plain; charset=utf-8"
 
 @dataclass(frozen=True, slots=True)
 class Page:
-    """What is served at one path. `headers` come besides the content type."""
+    """A page served at one path. `headers` are sent in addition to the content type."""
 
     content_type: str
     body: Callable[[], Awaitable[bytes]]
@@ -40,10 +40,10 @@ class Page:
 
 
 class Monitoring:
-    """An ASGI application. `live` and `ready` are checks by name. `collect` returns the program's metrics, on
-    the Trio thread, and `collect_in_thread` those that need a look at a disk. `alarms` returns the names of
-    etcd's alarms that are raised: they matter for /health alone, because the program serves. `pages` are
-    further pages by their paths, `hosts` the names of --host-whitelist."""
+    """An ASGI application. `live` and `ready` are checks by name. `collect` returns the program's metrics on
+    the Trio thread, and `collect_in_thread` those that need disk access. `alarms` returns the names of the
+    active alarms; they only affect /health, because the program still serves. `pages` are additional pages by
+    path, and `hosts` the names from --host-whitelist."""
 
     def __init__(
         self,
@@ -61,7 +61,7 @@ class Monitoring:
         self._collect_in_thread = collect_in_thread
         self._alarms = alarms
         self._pages = pages or {}
-        self._under_way = 0
+        self._in_flight = 0
         self._rendering = trio.CapacityLimiter(1)
         self._lag = Histogram()
 
@@ -71,8 +71,8 @@ class Monitoring:
         *,
         task_status: trio.TaskStatus[list[str]] = trio.TASK_STATUS_IGNORED,
     ) -> None:
-        """Serve on each "host:port" until cancelled; `task_status` is given the addresses with their ports.
-        Raises AddressInUse or CannotListen."""
+        """Serve on each "host:port" until cancelled; `task_status` receives the bound addresses. Raises
+        AddressInUse or CannotListen."""
         bound = []
         async with trio.open_nursery() as nursery:
             for address in addresses:
@@ -82,23 +82,23 @@ class Monitoring:
             task_status.started(bound)
 
     async def watch_lag(self) -> None:
-        """Measure how late the loop is, for /metrics, until cancelled."""
+        """Measure the event loop's lag for /metrics, until cancelled."""
         while True:
             due = trio.current_time() + options.LAG_PROBE_S
             await trio.sleep_until(due)
             self._lag.observe(trio.current_time() - due)
 
     async def health(self, query: bytes) -> tuple[int, str]:
-        """Answer /health, on every port of nodes and proxies: return HTTP status and body. As in etcd, an
-        alarm comes first, unless `exclude` names it."""
-        asked = parse_qs(query.decode("latin-1"))
+        """Return the HTTP status and body for /health, on any port of a node or proxy. As in etcd, an alarm
+        takes precedence over other failures, unless `exclude` names it."""
+        parameters = parse_qs(query.decode("latin-1"))
         checks = self._checks["readyz"]
-        if asked.get("serializable", [""])[-1] == "true":
+        if parameters.get("serializable", [""])[-1] == "true":
             checks = {it: checks[it] for it in checks if it in (*self._checks["livez"], SERIALIZABLE_READ)}
 
         async def no_alarm() -> str:
             raised = await self._alarms() if self._alarms else ()
-            return next((f"ALARM {name}" for name in raised if name not in asked.get("exclude", ())), "")
+            return next((f"ALARM {name}" for name in raised if name not in parameters.get("exclude", ())), "")
 
         failures = await _failures({"alarms": no_alarm, **checks})
         if failures.get("alarms", "").startswith("ALARM"):
@@ -118,11 +118,11 @@ class Monitoring:
             await exchange.fail(refusal)
             return
         page = self._pages.get(scope["path"])
-        self._under_way += 1
+        self._in_flight += 1
         try:
             status, content_type, body = await self._answer(scope, page)
         finally:
-            self._under_way -= 1
+            self._in_flight -= 1
         headers = [(b"content-type", content_type.encode()), (b"x-content-type-options", b"nosniff")]
         if page is not None:
             headers += page.headers
@@ -131,20 +131,20 @@ class Monitoring:
 
     async def _answer(self, scope: Scope, page: Page | None) -> tuple[int, str, bytes]:
         if scope["method"] == "OPTIONS":
-            return 200, _TEXT, b""  # as on the clients' port
+            return 200, _TEXT, b""  # as on the client port
         if scope["method"] not in ("GET", "HEAD"):
-            is_api = scope["path"].startswith("/v3")  # The keys page then says where the API is served.
+            is_api = scope["path"].startswith("/v3")  # on a 404, the keys page shows where the API is served
             return (404, _TEXT, b"Not Found\n") if is_api else (405, _TEXT, b"Method Not Allowed\n")
-        if self._under_way > options.MAX_MONITORING_REQUESTS:
+        if self._in_flight > options.MAX_MONITORING_REQUESTS:
             return 503, _TEXT, b"too many requests\n"
         if page is not None:
             return 200, page.content_type, await page.body()
         kind, *name = scope["path"].removeprefix("/").split("/", 1)
-        asked = scope["query_string"]
+        parameters = scope["query_string"]
         if kind == "metrics" and not name:
             return await self._metrics(scope)
         if kind == "health" and not name:
-            status, text = await self.health(asked)
+            status, text = await self.health(parameters)
             return status, "application/json", text.encode()
         checks = self._checks.get(kind, {})
         if name:
@@ -155,12 +155,12 @@ class Monitoring:
         lines = [f"[-]{it} failed: {failures[it]}" if it in failures else f"[+]{it} ok" for it in checks]
         if failures:
             return 503, _TEXT, "\n".join([*lines, ""]).encode()
-        return 200, _TEXT, "\n".join([*(lines if b"verbose" in asked else []), "ok", ""]).encode()
+        return 200, _TEXT, "\n".join([*(lines if b"verbose" in parameters else []), "ok", ""]).encode()
 
     async def _metrics(self, scope: Scope) -> tuple[int, str, bytes]:
         accept = next((value.decode("latin-1") for name, value in scope["headers"] if name == b"accept"), "")
-        late = "By how much Trio's loop comes late to a timer: what the process does not get done in time."
-        families = [*self._collect(), histogram("raftd_loop_lag_seconds", late, self._lag)]
+        about = "How late the event loop runs its timers; a measure of overload."
+        families = [*self._collect(), histogram("raftd_loop_lag_seconds", about, self._lag)]
         body, content_type = await trio.to_thread.run_sync(
             lambda: rendered([*families, *self._collect_in_thread()], accept), limiter=self._rendering
         )
@@ -168,7 +168,7 @@ class Monitoring:
 
 
 async def _failures(checks: Mapping[str, Check]) -> dict[str, str]:
-    """Return the reasons of the checks that fail, in their order."""
+    """Run the checks concurrently, and return the reasons of those that fail, in their original order."""
     found: dict[str, str] = {}
 
     async def run(name: str, check: Check) -> None:

@@ -1,4 +1,4 @@
-"""Finds loopback ports for our processes, and keeps them while the processes are down."""
+"""Finds free loopback ports for local processes, and reserves them while those processes are down."""
 
 import random
 import socket
@@ -8,11 +8,11 @@ ATTEMPTS_MAX = 200
 PORT_MIN = 10_000
 """Lower ports belong to well-known services."""
 EPHEMERAL_PORT_MIN = 32_768
-"""For systems that do not tell it: Linux' own, and a Mac's begin higher."""
+"""The fallback if the system does not expose its range. This is Linux's default; macOS starts higher."""
 
 
 class PortBusy(OSError):
-    """A program that is not ours listens on a port that we need."""
+    """Another program is listening on a required port."""
 
     def __init__(self, port: int) -> None:
         super().__init__(f"port {port} of 127.0.0.1 is in use by another program")
@@ -26,21 +26,21 @@ def _first_ephemeral_port() -> int:
 
 
 class PortGuard:
-    """Sockets bound to our ports, which never listen.
+    """Reserves ports by binding sockets to them without listening.
 
-    A server that sets SO_REUSEADDR, as ours and etcd do, may listen beside its guard; whoever looks for a
-    free port finds this one taken, even while its node is down. New ports lie below the range from which the
-    kernel serves outgoing connections: a client that redials a dead node from that very port would connect to
-    itself and keep it busy.
+    A server that sets SO_REUSEADDR, as ours and etcd do, can still listen on a reserved port, but a search
+    for a free port sees it as taken, even while its node is down. New ports are chosen below the ephemeral
+    range. Otherwise a client redialling a dead node could be assigned that very port, connect to itself, and
+    block it.
 
-    Not every system lets a server listen beside a guard. There ports are found, and not kept.
+    Some systems do not let a server listen on a reserved port. There, ports are found but not reserved.
     """
 
     def __init__(self) -> None:
         self._sockets: list[socket.socket] = []
 
     def take_free(self) -> int:
-        """Return a free port, guarded from now on. Raises OSError if none is found."""
+        """Find a free port and reserve it. Raises OSError if there is none."""
         limit = _first_ephemeral_port()
         if limit <= PORT_MIN:
             return self._bind(0, reuse=False)
@@ -52,9 +52,9 @@ class PortGuard:
         raise OSError(f"no free port between {PORT_MIN} and {limit}")
 
     def take(self, port: int) -> None:
-        """Guard a port of an earlier run. Raises PortBusy."""
+        """Reserve a port from an earlier run. Raises PortBusy."""
         try:
-            # SO_REUSEADDR at once: connections of the earlier run may linger in TIME_WAIT.
+            # Set SO_REUSEADDR before binding: connections from the earlier run may linger in TIME_WAIT.
             self._bind(port, reuse=True)
         except OSError:
             raise PortBusy(port) from None

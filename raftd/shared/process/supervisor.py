@@ -1,4 +1,4 @@
-"""Background tasks that serve all clients: a mistake in one must not end the program."""
+"""Restarts background tasks that crash, so that a bug in one does not take down the program."""
 
 from collections.abc import Awaitable, Callable
 
@@ -11,8 +11,8 @@ from raftd.shared.log import get_logger
 async def supervise(
     run: Callable[[], Awaitable[None]], ends_program: Callable[[Exception], bool] = lambda error: False
 ) -> None:
-    """Run a task until cancelled, and begin it anew if it fails. Raises only errors that are to end the
-    program, as `ends_program` says."""
+    """Run a task until it returns or is cancelled, restarting it if it fails. Errors for which `ends_program`
+    is true are raised instead."""
     while True:
         try:
             await run()
@@ -21,5 +21,5 @@ async def supervise(
             if ends_program(error):
                 raise
             task = getattr(run, "__qualname__", repr(run))
-            get_logger().error("unexpected error: the task begins anew", task=task, exc_info=error)
+            get_logger().error("unexpected error: restarting the task", task=task, exc_info=error)
         await trio.sleep(limits.TASK_PAUSE_S)

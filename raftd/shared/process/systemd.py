@@ -1,7 +1,7 @@
-"""Tells systemd about a daemon, by the protocol of sd_notify(3): ready, status, reloading, stopping, alive.
+"""Notifies systemd of a daemon's state through the sd_notify(3) protocol: ready, status, reloading, stopping,
+watchdog.
 
-Without NOTIFY_SOCKET in the environment every call does nothing. Only `raftd.shared.process.daemon` uses this
-module.
+Without NOTIFY_SOCKET in the environment, every call is a no-op. Used only by `raftd.shared.process.daemon`.
 """
 
 import os
@@ -15,27 +15,27 @@ import structlog
 import trio
 
 SIGNS_OF_LIFE: Final = 4
-"""Signs of life in the time that systemd's watchdog allows; two would do if none were ever late."""
+"""Watchdog pings per watchdog timeout. Two would suffice if none were ever late."""
 
 _SOCKET: Final = "NOTIFY_SOCKET"
 
 
 class ServiceManager:
-    """systemd, if it has started this process. It may be too busy to take a message: then the last one of
-    each kind is kept, and `tell_late` repeats it."""
+    """The connection to systemd, if it started this process. If systemd is too busy to accept a message, the
+    latest one of each kind is queued, and `tell_late` retries it."""
 
     def __init__(self, environ: Mapping[str, str]) -> None:
         address = environ.get(_SOCKET, "")
-        # "@" stands for the zero byte of an abstract socket's name.
+        # "@" represents the leading zero byte of an abstract socket's name.
         self._address = f"\0{address[1:]}" if address.startswith("@") else address
         self._socket: socket.socket | None = None
-        self._untold: dict[str, str] = {}
-        self._late = trio.Event()
+        self._unsent: dict[str, str] = {}
+        self._retry_needed = trio.Event()
         self._watchdog_interval_s = _watchdog_interval_s(environ)
         self._is_ready = False
 
     def ready(self) -> None:
-        """Say that the program listens, and has read its data."""
+        """Report that the program has loaded its data and is listening."""
         self._is_ready = True
         self._notify("READY=1")
 
@@ -45,8 +45,8 @@ class ServiceManager:
 
     @contextmanager
     def reload(self) -> Iterator[None]:
-        """Surrounds a reload. With Type=notify-reload `systemctl reload` returns at its end; with
-        Type=notify, as in our units, it does not wait."""
+        """Report a reload for the duration of the block. With Type=notify-reload, `systemctl reload` waits
+        for it; with Type=notify, as in our units, it does not."""
         if self._is_ready:
             self._notify(f"RELOADING=1\nMONOTONIC_USEC={time.monotonic_ns() // 1000}")
         yield
@@ -57,54 +57,54 @@ class ServiceManager:
         self._notify("STOPPING=1")
 
     async def show_life(self, why_not_alive: Callable[[], str]) -> None:
-        """Feed the watchdog until cancelled, if there is one, as long as Trio's loop turns and
-        `why_not_alive` gives no reason. If that lasts, systemd ends the process."""
+        """Ping the watchdog, if there is one, until cancelled. Pings stop while the event loop is stuck or
+        `why_not_alive` returns a reason; if that lasts, systemd kills the process."""
         if self._watchdog_interval_s is None:
             return
-        said = ""
+        logged = ""
         while True:
             reason = why_not_alive()
             if not reason:
                 self._notify("WATCHDOG=1")
-            elif reason != said:
+            elif reason != logged:
                 structlog.get_logger().error("the watchdog gets no sign of life", reason=reason)
-            said = reason
+            logged = reason
             await trio.sleep(self._watchdog_interval_s)
 
     async def tell_late(self) -> None:
-        """Repeat messages that systemd did not take at once, until cancelled."""
+        """Retry the messages that systemd did not accept immediately, until cancelled."""
         try:
             while True:
-                await self._late.wait()
-                self._late = trio.Event()
+                await self._retry_needed.wait()
+                self._retry_needed = trio.Event()
                 if self._socket is not None:
-                    # The socket is connected, so the kernel says when the other side has room again.
+                    # The socket is connected, so it becomes writable when the receiver has capacity again.
                     await trio.lowlevel.wait_writable(self._socket)
-                self._tell()
+                self._send_queued()
         finally:
             self._close()
 
     def _notify(self, message: str) -> None:
         if self._address:
             kind = message.partition("=")[0]
-            self._untold.pop(kind, None)  # the new one goes behind what came before it
-            self._untold[kind] = message
-            self._tell()
+            self._unsent.pop(kind, None)  # moves this kind to the end of the queue
+            self._unsent[kind] = message
+            self._send_queued()
 
-    def _tell(self) -> None:
-        while self._untold:
-            kind, message = next(iter(self._untold.items()))
+    def _send_queued(self) -> None:
+        while self._unsent:
+            kind, message = next(iter(self._unsent.items()))
             try:
                 if self._socket is None:
                     self._socket = _connected(self._address)
                 self._socket.send(message.encode())
             except BlockingIOError:
-                self._late.set()
+                self._retry_needed.set()
                 return
             except OSError as error:
                 structlog.get_logger().warning("cannot notify systemd", message=message, error=str(error))
                 self._close()
-            del self._untold[kind]
+            del self._unsent[kind]
 
     def _close(self) -> None:
         if self._socket is not None:

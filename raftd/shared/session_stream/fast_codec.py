@@ -1,8 +1,9 @@
-"""Reads and composes the most frequent messages by hand, because an object of protobuf would cost more than
-the command itself.
+"""Hand-written codecs for the most frequent messages, where a protobuf object would cost more than the
+command itself.
 
-A response's first field is its header, and protobuf merges two occurrences of one message field. So the
-replicated body has `header.revision` only, and each answering node puts the rest in front of it, unparsed.
+A response's first field is its header, and protobuf merges repeated occurrences of a message field. So the
+replicated body holds only `header.revision`, and the responding node prepends the other header fields without
+parsing it.
 """
 
 from functools import lru_cache
@@ -30,8 +31,8 @@ _COMPARES_SKIPPED_MAX: Final = 16
 
 
 def plain_put(request: bytes) -> tuple[bytes, bytes] | None:
-    """Return key and value of a serialized PutRequest that has nothing else, as most. Return None for any
-    other request, for a long key or value, and for malformed bytes: protobuf decides on those."""
+    """Return the key and value of a serialized PutRequest with no other fields, the common case. Return None
+    for any other request, a long key or value, or malformed bytes; those are left to protobuf."""
     key_end = 2 + request[1] if len(request) > 2 else 0
     before_value = _before_value(len(request) - key_end)
     if (
@@ -45,8 +46,8 @@ def plain_put(request: bytes) -> tuple[bytes, bytes] | None:
 
 
 def plain_get(request: bytes) -> tuple[bytes, bool] | None:
-    """Return the key of a serialized RangeRequest for the latest version of that key alone, and True if it is
-    to be serializable. Return None for any other request, for a long key, and for malformed bytes."""
+    """If a serialized RangeRequest reads just the latest version of one key, return the key and whether it is
+    serializable. Return None for any other request, a long key, or malformed bytes."""
     key_end = 2 + request[1] if len(request) > 2 else 0
     if 2 < key_end < 2 + 0x80 and request[0] == _KEY_TAG:
         if key_end == len(request):
@@ -57,8 +58,8 @@ def plain_get(request: bytes) -> tuple[bytes, bool] | None:
 
 
 def begins_with_write(txn: bytes) -> bool:
-    """True if the first operation of a serialized TxnRequest is a put or a delete. False says nothing, and
-    protobuf decides if the bytes are malformed."""
+    """True if the first success operation of a serialized TxnRequest is a put or a delete. False is
+    inconclusive. Detecting malformed bytes is left to protobuf."""
     at = 0
     try:
         for _ in range(_COMPARES_SKIPPED_MAX):
@@ -68,7 +69,7 @@ def begins_with_write(txn: bytes) -> bool:
                 return tag == _SUCCESS_TAG and size > 0 and txn[at] in _WRITE_TAGS
             at += size
     except (IndexError, ValueError):
-        pass  # the bytes are cut short: the caller parses them, and protobuf refuses them
+        pass  # truncated; protobuf will reject it when the caller parses it
     return False
 
 
@@ -87,7 +88,7 @@ def revision_of(reply: bytes) -> int:
 
 
 def found(header: bytes, key_value: bytes) -> bytes:
-    """Return a serialized RangeResponse with one KeyValue, after its serialized header."""
+    """Build a serialized RangeResponse from a serialized header and one serialized KeyValue."""
     return header + _before_key_value(len(key_value)) + key_value + _COUNT_OF_ONE
 
 
@@ -98,10 +99,10 @@ def _before_key_value(size_bytes: int) -> bytes:
 
 @lru_cache(maxsize=1024)
 def _before_value(field_bytes: int) -> bytes | None:
-    """Return tag and length of a value that takes so many bytes together with them. None if there is no such
-    value, or it is long."""
+    """Return the tag and length prefix of a value field whose total size is `field_bytes`. None if that size
+    is impossible, or needs a length of more than two bytes."""
     if field_bytes == 0:
-        return b""  # an empty value is left out
+        return b""  # an empty value is omitted
     for length_bytes in (1, 2):
         value_bytes = field_bytes - len(_VALUE_TAG) - length_bytes
         if value_bytes > 0 and len(varint(value_bytes)) == length_bytes:
@@ -110,7 +111,7 @@ def _before_value(field_bytes: int) -> bytes | None:
 
 
 def header_only(revision: int) -> bytes:
-    """Return a serialized response (PutResponse, …) that has nothing but `header.revision`."""
+    """Return a serialized response (PutResponse, …) that holds only `header.revision`."""
     if revision < len(_LOW_SEVEN_BITS):
         return _HEADER_TAG + b"\x02" + _REVISION_TAG + varint(revision)
     before, after = _around_low_bits(revision >> 7)
@@ -130,18 +131,18 @@ def headers_only(first: int, count: int) -> list[bytes]:
 
 
 _LOW_SEVEN_BITS: Final = tuple(bytes((bits | 0x80,)) for bits in range(1 << 7))
-"""The first byte of a varint that has more than one."""
+"""The first byte of a multi-byte varint, indexed by the number's low seven bits."""
 
 
 @lru_cache(maxsize=16)
 def _around_low_bits(high_bits: int) -> tuple[bytes, bytes]:
-    """Return the bytes that 128 successive revisions share."""
+    """Return the prefix and suffix that 128 successive revisions share."""
     after = varint(high_bits)
     return _HEADER_TAG + bytes((2 + len(after),)) + _REVISION_TAG, after
 
 
 def header_prefix(cluster_id: int, member_id: int, raft_term: int) -> bytes:
-    """Return the header fields that differ from node to node, to be put in front of a body."""
+    """Serialize the header fields that differ between nodes, for prepending to a body."""
     header = rpc_pb2.ResponseHeader(cluster_id=cluster_id, member_id=member_id, raft_term=raft_term)
     field = header.SerializeToString()
     return _HEADER_TAG + varint(len(field)) + field

@@ -1,10 +1,10 @@
-"""The numbers that say what a command is, and what has become of it."""
+"""The enums for a command's kind and its outcome."""
 
 from enum import IntEnum
 
 
 class Kind(IntEnum):
-    """The kind of a command. The numbers stand on the wire and on disk; 7 is not used any more."""
+    """The kind of a command. The numbers appear on the wire and on disk; 7 is retired."""
 
     PUT = 1
     DELETE_RANGE = 2
@@ -15,27 +15,28 @@ class Kind(IntEnum):
     CLOSE = 6
     """Request: empty. Ends the session."""
     LEASE_GRANT = 8
-    """In the log the request's ID is set: the node that receives a client's 0 chooses one."""
+    """The request's ID is always set in the log: if a client sends 0, the receiving node chooses one."""
     LEASE_REVOKE = 9
     LEASE_EXPIRE = 10
-    """Only the leader writes it. Request: LeaseExpiry."""
+    """Proposed only by the leader. Request: LeaseExpiry."""
     COMPACT_STEP = 11
-    """Only the leader writes it. Request: empty. Continues a compaction."""
+    """Proposed only by the leader. Request: empty. Continues a compaction."""
     AUTH = 12
     """Changes users, roles and permissions (`raftd.kv.auth.commands`)."""
     RENEW_TOKENS = 13
-    """Only members write it. Extends the life of tokens that are in use (`raftd.kv.auth.token_renewals`)."""
+    """Proposed only by members. Extends the lifetime of tokens that are in use
+    (`raftd.kv.auth.token_renewals`)."""
 
 
 class Outcome(IntEnum):
-    """The fate of a command, as far as it is known."""
+    """What is known about whether a command was executed."""
 
     DECIDED = 0
-    """The code says it: OK is done, any other code means that nothing was changed."""
+    """The result is final: the code OK means done, and any other code means that nothing changed."""
     NOT_DONE = 1
     """The command was not executed and will not be: it never entered the log."""
     UNKNOWN = 2
-    """This sending was not executed, or its reply is gone; the text says which."""
+    """The outcome is unknown: this attempt was not executed, or its reply is lost. The text says which."""
     SESSION_EXPIRED = 3
-    """The session is not known (any more). This sending did nothing; the outcome of an earlier one is
+    """The session is unknown or has expired. This attempt had no effect; the outcome of earlier attempts is
     unknown."""

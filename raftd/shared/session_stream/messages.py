@@ -1,7 +1,7 @@
-"""The content of session streams (`proto/session.proto`) as tuples, which are packed and unpacked in C.
+"""The payloads of the session stream (`proto/session.proto`), as tuples that are packed and unpacked in C.
 
-Both ends of a session stream use this module. Messages from the network are checked here for form, as the
-fields below are annotated; their receiver checks what they mean.
+Both ends of the stream use this module. Incoming messages are checked here against the type annotations
+below; the receiver validates their meaning.
 """
 
 from collections.abc import Iterable, Sequence
@@ -23,7 +23,7 @@ _Row = TypeVar("_Row", bound=tuple[Any, ...])
 
 
 def named(kind: type[_Row], rows: Iterable[tuple[Any, ...]]) -> list[_Row]:
-    """Return rows that have all fields of a NamedTuple as such, in half the time of calls of the class."""
+    """Convert complete plain tuples to a NamedTuple type, twice as fast as calling its constructor."""
     return list(map(tuple.__new__, repeat(kind), rows))
 
 
@@ -31,19 +31,19 @@ class Command(NamedTuple):
     sequence: int
     kind: int
     request: bytes = b""
-    """The serialized etcd request, untouched on its way to every node's disk."""
+    """The serialized etcd request, passed unchanged all the way to every node's disk."""
     remaining_ms: int = 0
-    """Until the caller's deadline; 0 means none was given."""
+    """The time left until the caller's deadline; 0 for no deadline."""
 
 
 class Batch(NamedTuple):
-    """Commands of one session, column by column, because columns are packed, unpacked and handled in C: a
-    tuple for each command would cost every program on their way as much as everything else."""
+    """Commands of one session in columnar form. Columns are packed, unpacked and processed in C; a tuple per
+    command would double the cost at every hop."""
 
     session: Number
     """0 only for a batch whose one command is a REGISTER."""
     first_outstanding: Number
-    """The lowest sequence number whose result the client has not seen. Results below it may be forgotten, and
+    """The lowest sequence number whose result the client has not seen. Results below it may be discarded, and
     numbers below it are never executed."""
     sequences: tuple[Number, ...]
     kinds: bytes
@@ -61,11 +61,12 @@ class Batch(NamedTuple):
         return named(Command, columns)
 
     def between(self, start: int, end: int) -> "Batch":
-        """Return some of the commands, by their places."""
+        """Return a batch with the commands at the indexes from `start` up to `end`."""
         return Batch._make((*self[:2], *(column[start:end] for column in self[2:])))
 
     def in_parts(self, commands_max: int) -> Sequence["Batch"]:
-        """Return batches of at most `commands_max` commands each; the batch itself if it has no more."""
+        """Split into batches of at most `commands_max` commands. A batch that is small enough is returned as
+        it is."""
         count = len(self.kinds)
         if count <= commands_max:
             return (self,)
@@ -82,12 +83,12 @@ class Read(NamedTuple):
     """Serve only from a state of at least this revision (read-your-writes)."""
     remaining_ms: Number = 0
     client: Number = 0
-    """The sender's number for the client that asks. Clients take turns, so that one with many reads holds up
-    only itself."""
+    """The sender's id for the requesting client. Clients are served round-robin, so one with many reads
+    delays only itself."""
 
 
 class Result(NamedTuple):
-    """The result of a command. `code` is a gRPC status code; with 0, OK, `body` is the serialized etcd
+    """The result of a command. `code` is a gRPC status code; if it is 0 (OK), `body` is the serialized etcd
     response."""
 
     session: Number = 0
@@ -99,19 +100,19 @@ class Result(NamedTuple):
 
 
 class Written(NamedTuple):
-    """The results of successive commands of one session that put one key each: OK, each at a revision of its
-    own, with nothing but that in its reply."""
+    """A compact form for the results of successive single-key puts of one session. All succeeded, at
+    consecutive revisions, and their replies hold nothing but a header."""
 
     session: Number
     sequences: tuple[Number, ...]
     first_revision: Number
     header: bytes = b""
-    """The fields of the replies' headers beside the revision, serialized. Empty in results of the log, which
-    are the same on each node."""
+    """The serialized header fields other than the revision. Empty in results that come from the log, which
+    are identical on all nodes."""
 
     @property
     def size_bytes(self) -> int:
-        """The size in a message, at most."""
+        """An upper bound on the encoded size."""
         return len(self.header) + _NUMBER_BYTES_MAX * len(self.sequences)
 
     @property
@@ -119,7 +120,7 @@ class Written(NamedTuple):
         return self.first_revision + len(self.sequences) - 1
 
     def results(self) -> list[Result]:
-        """Return the results one by one."""
+        """Expand into individual results."""
         bodies = headers_only(self.first_revision, len(self.sequences))
         session, header, ok, decided = self.session, self.header, int(OK), int(Outcome.DECIDED)
         results = [
@@ -137,15 +138,15 @@ class ReadResult(NamedTuple):
 
 
 BATCHES_MAX: Final = 4_096
-"""Batches in one message: each takes its receiver some microseconds, in which it does nothing else. Our own
-programs send at most `PipelineLimits.message_operations_max`."""
+"""The most batches in one message. Each blocks the receiver for a few microseconds. Our own programs send at
+most `PipelineLimits.message_operations_max`."""
 
 _NUMBER_BYTES_MAX: Final = 9
 
 
 def _decoder(shape: type) -> msgspec.msgpack.Decoder[list[Any]]:
-    """Return a decoder of plain tuples that have every field of `shape`. For `shape` itself fewer fields
-    would do, if some have defaults."""
+    """Return a decoder for plain tuples with every field of `shape`. Decoding into `shape` itself would
+    accept rows that omit fields with defaults."""
     fields = tuple(get_type_hints(shape, include_extras=True).values())
     rows: Any = GenericAlias(list, (GenericAlias(tuple, fields),))
     return msgspec.msgpack.Decoder(rows)
@@ -189,7 +190,7 @@ def batches_of(request: Request) -> list[Batch]:
 
 
 def reads_of(request: Request) -> list[Read]:
-    """Raises Status if the message is malformed, as do the next three."""
+    """Return the reads of a message. Raises Status if it is malformed, as do the next three functions."""
     return named(Read, _unpacked(_reads, request.reads))
 
 

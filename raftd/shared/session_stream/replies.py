@@ -1,4 +1,4 @@
-"""The server's end of a session stream: results on their way to one client."""
+"""The server side of a session stream: batches results and sends them to one client."""
 
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -16,35 +16,35 @@ from raftd.shared.transport.stream import MessageStream, StreamEnded
 
 REPLY_BYTES_MAX: Final = 256 * KIB
 REPLY_RESULTS_MAX: Final = 512
-"""A message with so many bytes or results is full, and the next one is begun."""
+"""A message is full at this many bytes or results, and a new one is started."""
 RESULT_OVERHEAD_BYTES: Final = 64
-"""Memory that a result takes beside its body and text."""
+"""The memory overhead of a result, beyond its body and text."""
 
 
 @dataclass(slots=True)
 class MemoryBudget:
-    """Shared by all session streams of a server. The less of it is left, the less each stream may hold, but
-    never less than `each_bytes_min`: a client that takes its answers is served, however many others do not.
-    """
+    """The memory for unsent replies, shared by all session streams of a server. Each stream's share shrinks
+    as the budget fills, but never below `each_bytes_min`, so a client that reads its replies is served
+    however many others do not."""
 
     each_bytes_min: int = 512 * KIB
-    """Enough for the answers that hundreds of callers on one stream may get at once."""
+    """Enough for simultaneous replies to hundreds of callers on one stream."""
     each_bytes_max: int = 16 * MIB
     all_bytes_max: int = 256 * MIB
     used_bytes: int = 0
 
     @property
     def share_bytes(self) -> int:
-        """Bytes that one stream may hold now; the answer that exceeds them is its last."""
+        """The bytes that one stream may hold now. It may exceed this by one reply."""
         return max(self.each_bytes_min, min(self.each_bytes_max, self.all_bytes_max - self.used_bytes))
 
 
 class Replies:
-    """Results that have not been sent yet. They are gathered into messages, and count against the memory
-    budget of all streams until the client has taken them.
+    """The unsent results of one stream. They are batched into messages, and count against the shared memory
+    budget until they are sent.
 
-    The owner runs `run` as a task, and after it has added results calls either `send_now` or `send_soon`.
-    `sent` is called after each message that has left.
+    The owner runs `run` as a task, and calls `send_now` or `send_soon` after adding results. `sent` is called
+    after each message is sent.
     """
 
     def __init__(self, stream: MessageStream, budget: MemoryBudget, sent: Callable[[], None]) -> None:
@@ -56,20 +56,20 @@ class Replies:
         self._read_results: list[ReadResult] = []
         self._not_leader: NotLeader | None = None
         self._open_bytes = 0
-        """The size of the message that is being gathered."""
+        """The size of the message that is being built."""
         self._full: deque[tuple[Reply, int]] = deque()
-        """Messages that are full, and the size of each."""
+        """Completed messages and their sizes."""
         self._due = trio.Event()
         self.size_bytes = 0
 
     @property
     def room_bytes(self) -> int:
-        """The client's share of the memory budget that is left; negative when it has more than its share."""
+        """What remains of this stream's share of the memory budget; negative if it is over its share."""
         return self._budget.share_bytes - self.size_bytes
 
     @property
     def is_due(self) -> bool:
-        """True if `run` has been told to send what there is."""
+        """True if a send by `run` is already scheduled."""
         return self._due.is_set()
 
     def add_results(self, results: Sequence[Result], header_bytes: int = 0) -> None:
@@ -93,23 +93,24 @@ class Replies:
             self._added(size_bytes)
 
     def set_not_leader(self, not_leader: NotLeader) -> None:
-        """Tell the client that this node does not lead, and so leaves its commands undecided."""
+        """Notify the client that this node is not the leader, and will not execute its pending commands."""
         self._not_leader = not_leader
         self._added(RESULT_OVERHEAD_BYTES)
 
     def send_now(self) -> None:
-        """Send what has been gathered, unless earlier messages or the client hold it up; then `run` does."""
+        """Send the buffered results now. If earlier messages are queued or the stream is busy, leave it to
+        `run`."""
         if self._full or not self._open_bytes or not self._stream.takes_now():
             self._due.set()
             return
         self._close_message()
         reply, size_bytes = self._full.popleft()
-        with suppress(StreamEnded, Status):  # the task that receives meets the same end
+        with suppress(StreamEnded, Status):  # the receiving task gets the same error
             self._stream.offer(reply)
-        self._left(size_bytes)
+        self._on_sent(size_bytes)
 
     def send_soon(self) -> None:
-        """Let `run` send what has been gathered by the time it gets its turn."""
+        """Schedule `run` to send whatever is buffered when it next runs."""
         self._due.set()
 
     async def run(self) -> None:
@@ -124,10 +125,10 @@ class Replies:
                 await self._stream.send(reply)
                 del reply  # it may be large, and the client slow
                 await self._stream.idle()
-                self._left(size_bytes)
+                self._on_sent(size_bytes)
 
     def drop(self) -> None:
-        """Give the memory back when the stream has ended."""
+        """Release this stream's share of the budget after the stream has ended."""
         self._count(-self.size_bytes)
 
     def _added(self, size_bytes: int) -> None:
@@ -145,7 +146,7 @@ class Replies:
         self._results, self._read_results, self._not_leader, self._written = [], [], None, []
         self._open_bytes = 0
 
-    def _left(self, size_bytes: int) -> None:
+    def _on_sent(self, size_bytes: int) -> None:
         self._count(-size_bytes)
         self._sent()
 

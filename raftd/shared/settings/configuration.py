@@ -1,8 +1,8 @@
-"""Reads a program's options from flags, environment, TOML file and defaults into one frozen dataclass.
+"""Loads a program's options from flags, the environment, a TOML file and defaults into a frozen dataclass.
 
-The dataclass is the declaration: each field is an `option`. Precedence: flag, environment
-variable, file, default. A mistake becomes a `ConfigurationError`, one line that names the place and says what
-to do. `raftd.shared.process.daemon` calls this module for both daemons.
+The dataclass declares the options: each field is an `option`. Precedence is flag, environment variable, file,
+default. Invalid input raises a `ConfigurationError`: one line that names its source and says how to fix it.
+`raftd.shared.process.daemon` uses this module for both daemons.
 """
 
 import dataclasses
@@ -34,7 +34,7 @@ _PART_OF_DURATION: Final = re.compile(r"(\d+(?:\.\d+)?)(h|ms|m|s)")
 
 
 class Answered(Exception):
-    """`--help` or `--version` was given: the text is to be printed, and nothing to be run."""
+    """`--help` or `--version` was given. Print the text and exit."""
 
 
 def option(
@@ -46,19 +46,19 @@ def option(
     default: Any = dataclasses.MISSING,
     retired: str = "",
 ) -> _T:
-    """Return the field for an option: `name: str = option("name", text, "...", default="default")`.
+    """Return the dataclass field for an option: `name: str = option("name", text, "...", default="default")`.
 
-    `flag` without dashes ("data-dir") is also the key in the file; the environment variable comes from it
-    (RAFTD_DATA_DIR). `parse` turns text into the value or raises ValueError saying what is wanted ("a whole
-    number from 1"). With `boolean` for `parse`, a bare flag means true. A field without default must be
-    given.
+    `flag`, without leading dashes ("data-dir"), is also the key in the file, and determines the environment
+    variable (RAFTD_DATA_DIR). `parse` converts text to the value, or raises ValueError describing what is
+    expected ("a whole number from 1"). If `parse` is `boolean`, a bare flag means true. An option without a
+    default is required.
     """
     metadata = {"flag": flag, "parse": parse, "help": help, "metavar": metavar or flag.split("-")[-1].upper()}
     return cast(_T, field(default=default, metadata={**metadata, "retired": retired}))
 
 
 def retired(flag: str, parse: Callable[[str], _T], why: str, metavar: str) -> _T:
-    """Return the field for an option that is still accepted; programs say that it has no effect."""
+    """Return the field for a deprecated option, which is accepted with a warning and has no effect."""
     return option(flag, parse, f"Has no effect any more: {why}", metavar, default=0, retired=why)
 
 
@@ -82,7 +82,7 @@ def boolean(value: str) -> bool:
 
 
 def integer(low: int, high: int) -> Callable[[str], int]:
-    """Whole numbers from `low` to `high`."""
+    """Return a parser for integers from `low` to `high`."""
 
     def parse(value: str) -> int:
         digits = value.removeprefix("-")
@@ -94,14 +94,14 @@ def integer(low: int, high: int) -> Callable[[str], int]:
 
 
 def seconds_of(value: str) -> float:
-    """The seconds of a duration such as 1h30m, as Go writes it; 0 needs no unit."""
+    """Parse a Go-style duration such as 1h30m into seconds. 0 needs no unit."""
     if value != "0" and not _DURATION.fullmatch(value):
         raise ValueError("a duration such as 12h or 90m, or 0")
     return sum(float(number) * _UNITS_S[unit] for number, unit in _PART_OF_DURATION.findall(value))
 
 
 def port_if_any(value: str) -> int | None:
-    """A port, 0 for any that is free, or "none"."""
+    """Parse a port number, 0 for any free port, or "none"."""
     try:
         return None if value == "none" else integer(0, 65535)(value)
     except ValueError:
@@ -118,17 +118,17 @@ def choice(*allowed: str) -> Callable[[str], str]:
 
 
 def log_level(value: str) -> str:
-    """One of LOG_LEVELS, also by etcd's names."""
+    """Parse one of LOG_LEVELS, or etcd's name for it."""
     return choice(*LOG_LEVELS)(_ETCD_LEVELS.get(value.lower(), value))
 
 
 def listing(parse: Callable[[str], _T]) -> Callable[[str], tuple[_T, ...]]:
-    """Values separated by commas; in the file an array will do as well."""
+    """Return a parser for comma-separated values. The file may also use an array."""
     return lambda value: tuple(parse(part.strip()) for part in text(value).split(","))
 
 
 def host_names(value: str) -> tuple[str, ...]:
-    """Host names separated by commas, in lower case. As in etcd there may be none."""
+    """Parse comma-separated host names into lower case. As in etcd, the list may be empty."""
     names = tuple(name for part in value.lower().split(",") if (name := part.strip()))
     for name in names:
         is_ipv6 = name.count(":") > 1
@@ -138,7 +138,7 @@ def host_names(value: str) -> tuple[str, ...]:
 
 
 def host_port(value: str) -> str:
-    """An address such as 127.0.0.1:2379, example.org:2379 or [::1]:2379."""
+    """Parse an address such as 127.0.0.1:2379, example.org:2379 or [::1]:2379."""
     host, _, port = value.rpartition(":")
     bracketed = host.startswith("[") and host.endswith("]")
     number = port.isascii() and port.isdecimal() and len(port) <= 5 and int(port) <= 65535
@@ -148,7 +148,7 @@ def host_port(value: str) -> str:
 
 
 def url(value: str) -> str:
-    """A URL http://HOST:PORT or https://HOST:PORT, returned without a trailing slash."""
+    """Parse http://HOST:PORT or https://HOST:PORT, dropping a trailing slash."""
     scheme, _, rest = value.removesuffix("/").partition("://")
     try:
         return f"{choice('http', 'https')(scheme)}://{host_port(rest)}"
@@ -157,7 +157,7 @@ def url(value: str) -> str:
 
 
 def local_url(value: str) -> str:
-    """A URL http://HOST:PORT of this machine alone: nothing is served in plaintext to others."""
+    """Parse a loopback URL http://HOST:PORT. Plaintext is never served to other machines."""
     parsed = url(value)
     host = parsed.partition("://")[2].rpartition(":")[0].strip("[]")
     try:
@@ -171,12 +171,11 @@ def local_url(value: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Foreign:
-    """Options of another program, whose configuration is taken as well.
+    """Describes the options of another program (etcd) whose configuration is also accepted.
 
-    Its environment variables begin with `prefix`. `renamed` has its flags that have another name here. Keys
-    in one of the `sections` of its file get that section's prefix. What is `without_effect` is named in the
-    log, with the reason; what is `refused` ends the program, and says what to do. Both are passed over if
-    they are switched off.
+    Its environment variables start with `prefix`. `renamed` maps its flags to their names here. Keys in one
+    of its file's `sections` get that section's prefix. Options in `without_effect` are logged with the
+    reason; those in `refused` stop the program with advice. Both are ignored if they are switched off.
     """
 
     prefix: str
@@ -185,10 +184,10 @@ class Foreign:
     without_effect: Mapping[str, str]
     refused: Mapping[str, str]
     verbs: Mapping[str, str] = field(default_factory=dict)
-    """Its other programs, which begin with a word, and what to do instead."""
+    """Its subcommands, and what to do instead."""
     lacks: frozenset[str] = frozenset()
-    """Our flags that it does not have. They count also beside its own file, where its program ignores all
-    others."""
+    """Our flags that it lacks. They still apply alongside its configuration file, which overrides all other
+    flags."""
 
     def __contains__(self, flag: str) -> bool:
         return flag in self.renamed or flag in self.without_effect or flag in self.refused
@@ -201,19 +200,19 @@ SWITCHED_OFF: Final = frozenset({"", "false", "off", "0", "0s"})
 
 @dataclass(frozen=True, kw_only=True)
 class Configuration:
-    """The options of every daemon. A program derives its own class and adds fields."""
+    """The options common to all daemons. Each program subclasses it and adds fields."""
 
     foreign: ClassVar[Foreign] = NOTHING_FOREIGN
 
     ignored: Mapping[str, str] = field(default_factory=dict)
-    """Options of another program that were given and have no effect here, and why."""
+    """The other program's options that were given but have no effect here, with the reasons."""
     config_file: Path | None = option("config-file", path, "TOML file to read options from.", default=None)
     log_level: str = option("log-level", log_level, f"{'|'.join(LOG_LEVELS)}.", default="info")
     listen_metrics_urls: tuple[str, ...] = option(
         "listen-metrics-urls",
         listing(local_url),
-        "Addresses of this machine to serve /metrics, /livez, /readyz and /health on, by HTTP, and by "
-        "proxyd a page for the browser; port 0 takes a free one.",
+        "Addresses of this machine to serve /metrics, /livez, /readyz and /health on, over HTTP; "
+        "proxyd also serves a status page there. Port 0 picks a free one.",
         default=(),
     )
     host_whitelist: tuple[str, ...] = option(
@@ -231,7 +230,7 @@ class Configuration:
 
 @dataclass(frozen=True, slots=True)
 class _Given:
-    """One option's text and where it stood, for example "--name" or "RAFTD_NAME"."""
+    """An option's text and its source, such as "--name" or "RAFTD_NAME"."""
 
     value: str
     where: str
@@ -245,7 +244,8 @@ def load(
     arguments: Sequence[str],
     environ: Mapping[str, str],
 ) -> _C:
-    """The configuration, checked. Raises `ConfigurationError`, or `Answered` for --help and --version."""
+    """Load and validate the configuration. Raises `ConfigurationError`, or `Answered` for --help and
+    --version."""
     fields = {it.metadata["flag"]: it for it in _options_of(kind)}
     foreign = kind.foreign
     given = _from_arguments(program, fields, foreign, arguments)
@@ -253,9 +253,9 @@ def load(
         raise Answered(_help(program, about, fields))
     if "version" in given:
         raise Answered(f"{program} {version}")
-    its_file = {"config-file": fields["config-file"]}
-    _take_variables(given, program, fields, foreign, environ)
-    _take_variables(given, foreign.prefix, its_file, foreign, environ)
+    file_option = {"config-file": fields["config-file"]}
+    _add_from_environment(given, program, fields, foreign, environ)
+    _add_from_environment(given, foreign.prefix, file_option, foreign, environ)
     overruled: dict[str, str] = {}
     if "config-file" in given:
         file: Path = _parsed(fields["config-file"], given["config-file"])
@@ -264,11 +264,11 @@ def load(
         given = _from_file(file, fields, foreign) | given
     else:
         others = [*foreign.renamed, *foreign.without_effect, *foreign.refused]
-        _take_variables(given, foreign.prefix, (*fields, *others), foreign, environ)
+        _add_from_environment(given, foreign.prefix, (*fields, *others), foreign, environ)
     for flag, it in fields.items():
         if flag not in given and _is_required(it):
-            ways = f"set {_variable(program, flag)}, or {flag} in the --config-file"
-            raise ConfigurationError(f"--{flag} is missing; give it, or {ways}")
+            alternatives = f"set {_variable(program, flag)}, or {flag} in the --config-file"
+            raise ConfigurationError(f"--{flag} is missing; give it, or {alternatives}")
     ignored = _ignored(foreign, {flag: it for flag, it in given.items() if flag not in fields})
     values = {fields[flag].name: _parsed(it, given[flag]) for flag, it in fields.items() if flag in given}
     configuration = kind(ignored=ignored | overruled, **values)
@@ -276,17 +276,17 @@ def load(
     return configuration
 
 
-def _take_variables(
+def _add_from_environment(
     given: dict[str, _Given],
     prefix: str,
     flags: Iterable[str],
     foreign: Foreign,
     environ: Mapping[str, str],
 ) -> None:
-    """Add what the environment says of these flags, where nothing has been given."""
+    """Add these flags' values from the environment, unless they are already given."""
     for flag in flags if prefix else ():
         variable, known = _variable(prefix, flag), foreign.renamed.get(flag, flag)
-        # As in etcd, a variable that is set to nothing is not set.
+        # As in etcd, an empty variable counts as unset.
         if known not in given and environ.get(variable):
             given[known] = _Given(environ[variable], variable)
 
@@ -294,12 +294,17 @@ def _take_variables(
 def _without_overruled(
     given: dict[str, _Given], file: Path, fields: _Fields, foreign: Foreign, environ: Mapping[str, str]
 ) -> dict[str, str]:
-    """Remove what the other program would ignore because of its file: its flags, where the file is of its
-    kind, and its variables in any case, which may be left over. Return these by where they stood."""
-    is_its_own = file.suffix.lower() in YAML_ENDINGS
+    """Drop the options that the other program ignores when it has a configuration file: its flags if the file
+    is in its format, and always its variables, which may be leftovers. Return them by source."""
+    is_foreign_format = file.suffix.lower() in YAML_ENDINGS
     overruled = {}
     for flag, it in list(given.items()):
-        if is_its_own and it.where.startswith("--") and flag != "config-file" and flag not in foreign.lacks:
+        if (
+            is_foreign_format
+            and it.where.startswith("--")
+            and flag != "config-file"
+            and flag not in foreign.lacks
+        ):
             overruled[it.where.removeprefix("--")] = OVERRULED
             del given[flag]
     for flag in fields:
@@ -310,13 +315,13 @@ def _without_overruled(
 
 
 def changed(configuration: Configuration) -> dict[str, str]:
-    """Return the options that differ from their defaults, by flag; for the log line at the start."""
+    """Return the options that differ from their defaults, by flag, for the startup log line."""
     values = {it: getattr(configuration, it.name) for it in _options_of(configuration)}
     return {it.metadata["flag"]: _shown(value) for it, value in values.items() if value != it.default}
 
 
 def without_effect(configuration: Configuration) -> dict[str, str]:
-    """Return the options that were given and have no effect, or none any more, and why."""
+    """Return the given options that are ignored or deprecated, with the reasons."""
     given = changed(configuration)
     metadata = {it.metadata["flag"]: it.metadata for it in _options_of(configuration)}
     retired = {flag: metadata[flag]["retired"] for flag in given if metadata[flag]["retired"]}
@@ -328,8 +333,8 @@ def _options_of(configuration: Configuration | type[Configuration]) -> "list[dat
 
 
 def _ignored(foreign: Foreign, given: Mapping[str, _Given]) -> dict[str, str]:
-    """Return the foreign options that have no effect, by where they stood. Raises ConfigurationError for one
-    that is refused."""
+    """Return the other program's options that have no effect, by source. Raises ConfigurationError for a
+    refused one."""
     ignored = {}
     for flag, it in given.items():
         if it.value.lower() in SWITCHED_OFF:
@@ -355,7 +360,7 @@ def _from_arguments(
     rest = list(arguments)
     while rest:
         argument = rest.pop(0)
-        # One dash will do for who is used to a program in Go.
+        # Accept a single dash too, as Go programs do.
         is_flag = argument.startswith("--") or (foreign.prefix and len(argument) > 2 and argument[0] == "-")
         if not is_flag and argument != "-h":
             instead = foreign.verbs.get(argument, f"see {program} --help")
@@ -366,7 +371,7 @@ def _from_arguments(
         flag = foreign.renamed.get(flag, flag)
         if flag not in fields and flag not in foreign:
             raise ConfigurationError(
-                f"unknown flag --{flag}{_meant(flag, fields, '--')}; see {program} --help"
+                f"unknown flag --{flag}{_suggestion(flag, fields, '--')}; see {program} --help"
             )
         if flag in given:
             raise ConfigurationError(f"--{flag} is given twice; give it once")
@@ -392,7 +397,9 @@ def _from_file(file: Path, fields: _Fields, foreign: Foreign) -> dict[str, _Give
         where = f"{key} in {file}"
         flag = foreign.renamed.get(key, key)
         if (flag not in fields and flag not in foreign) or flag == "config-file":
-            raise ConfigurationError(f"unknown key {where}{_meant(key, fields, '')}; remove or correct it")
+            raise ConfigurationError(
+                f"unknown key {where}{_suggestion(key, fields, '')}; remove or correct it"
+            )
         if isinstance(value, Unquoted):
             value = value.text if flag in fields and _accepts(fields[flag], value.text) else value.value
         given[flag] = _Given(_as_text(value, where), where)
@@ -408,7 +415,7 @@ def _accepts(it: "dataclasses.Field[Any]", value: str) -> bool:
 
 
 def _flat(keys: Mapping[str, Any], sections: Mapping[str, str]) -> Iterator[tuple[str, Any]]:
-    """Yield keys and values, and those within sections under their flags."""
+    """Yield keys and values, flattening the keys within sections into flag names."""
     for key, value in keys.items():
         if key in sections and isinstance(value, dict):
             yield from (
@@ -436,7 +443,7 @@ def _parsed(it: "dataclasses.Field[Any]", given: _Given) -> Any:
         raise ConfigurationError(f"{given.where} must be {error}, not {_short(given.value)}") from None
 
 
-def _meant(name: str, known: Iterable[str], dashes: str) -> str:
+def _suggestion(name: str, known: Iterable[str], dashes: str) -> str:
     close = difflib.get_close_matches(name, known, n=1)
     return f" (did you mean {dashes}{close[0]}?)" if close else ""
 
@@ -467,8 +474,10 @@ def _help(program: str, about: str, fields: _Fields) -> str:
         description = f"{it.metadata['help']} [{ending}; {_variable(program, flag)}]"
         lines += textwrap.wrap(description, HELP_WIDTH, initial_indent=" " * 6, subsequent_indent=" " * 6)
     lines += ["  -h, --help", "      Show this.", "  --version", "      Show the version.", ""]
-    ways = "Each flag may also be an environment variable, or a key (without dashes) in the TOML file."
+    alternatives = (
+        "Each flag may also be an environment variable, or a key (without dashes) in the TOML file."
+    )
     precedence = (
         "A flag takes precedence over a variable, a variable over the file, the file over the default."
     )
-    return "\n".join([*lines, *textwrap.wrap(f"{ways} {precedence}", HELP_WIDTH)])
+    return "\n".join([*lines, *textwrap.wrap(f"{alternatives} {precedence}", HELP_WIDTH)])

@@ -1,4 +1,4 @@
-"""Reads files of options: TOML, and YAML as etcd has it."""
+"""Reads configuration files: TOML, and etcd's YAML."""
 
 import re
 import tomllib
@@ -9,27 +9,28 @@ from typing import Any, Final, NamedTuple
 from raftd.shared.encoding.text_files import decode_text
 
 YAML_ENDINGS: Final = (".yaml", ".yml")
-_MISREAD: Final = (ValueError, LookupError, AttributeError, RecursionError)
-"""What the parsers raise beside their own errors, for a date that does not exist and the like."""
+_PARSER_ERRORS: Final = (ValueError, LookupError, AttributeError, RecursionError)
+"""What the parsers raise besides their own errors, for example for an impossible date."""
 _YAML_LINE: Final = re.compile(r"^[\w-]+:( |$)", re.MULTILINE)
 _QUOTES_AND_COMMENTS: Final = re.compile(r""""(?:[^"\\]|\\.)*"|'[^']*'|(?:^|(?<=[ \t]))#.*""")
 _INVISIBLE: Final = re.compile("[\u00a0\u2000-\u200d\u202f\u205f\u2060\u3000\ufeff]")
-"""Copying from a web page or a word processor brings these in place of spaces."""
+"""Invisible characters that replace spaces in text copied from a web page or a word processor."""
 
 
 class Unquoted(NamedTuple):
-    """A YAML value that is not text to YAML, such as `no` or `010`. Only the option knows which was meant."""
+    """An unquoted YAML scalar such as `no` or `010`, kept as both text and value. The option decides which
+    was meant."""
 
     text: str
     value: object
 
 
 class ConfigurationError(Exception):
-    """The options cannot be used. One line: what is wrong, where it was said, what would be right."""
+    """The options are invalid. The one-line message says what is wrong, where, and how to fix it."""
 
 
 def read_options(file: Path) -> dict[str, Any]:
-    """Return the keys and values of the file of `--config-file`: YAML if its name says so, else TOML. Raises
+    """Read the `--config-file` as YAML if its extension says so, otherwise as TOML. Raises
     ConfigurationError."""
     if file.suffix.lower() in YAML_ENDINGS:
         return read_yaml(file)
@@ -44,16 +45,17 @@ def read_options(file: Path) -> dict[str, Any]:
 
 
 def read_toml(file: Path) -> dict[str, Any]:
-    """Raises ConfigurationError."""
+    """Read a TOML file. Raises ConfigurationError."""
     try:
         return tomllib.loads(_text(file))
-    except _MISREAD as error:
+    except _PARSER_ERRORS as error:
         _refuse_invisible(file, _text(file))
         raise ConfigurationError(f"--config-file {file} is not valid TOML: {error}") from None
 
 
 def read_yaml(file: Path) -> dict[str, Any]:
-    """Leave out keys without a value, as etcd's sample has them. Raises ConfigurationError."""
+    """Read a YAML file, omitting keys without a value, as found in etcd's sample. Raises
+    ConfigurationError."""
     import yaml  # most programs have no such file
 
     class Loader(yaml.SafeLoader):
@@ -65,10 +67,10 @@ def read_yaml(file: Path) -> dict[str, Any]:
     for kind in ("bool", "int", "float", "timestamp"):
         Loader.add_constructor(f"tag:yaml.org,2002:{kind}", unquoted)
     text = _text(file)
-    _refuse_invisible(file, text)  # YAML would take them for part of a key or a value
+    _refuse_invisible(file, text)  # YAML would treat them as part of a key or value
     try:
         found = yaml.load(text, Loader)
-    except (yaml.YAMLError, *_MISREAD) as error:
+    except (yaml.YAMLError, *_PARSER_ERRORS) as error:
         raise ConfigurationError(f"--config-file {file} is not valid YAML: {_one_line(error)}") from None
     if not isinstance(found or {}, dict):
         raise ConfigurationError(f"--config-file {file} has no keys with values")
@@ -76,7 +78,7 @@ def read_yaml(file: Path) -> dict[str, Any]:
 
 
 def as_written(value: object) -> str:
-    """Return a key or a value of a file as its author typed it."""
+    """Return a key or value exactly as it was written in the file."""
     return value.text if isinstance(value, Unquoted) else str(value)
 
 

@@ -1,7 +1,8 @@
-"""Files that a user names for the output of a program.
+"""Writes user-specified output files safely.
 
-A plain file appears when it is whole; until then, and after a failure, there is the old one. A FIFO or a
-device is written into, never replaced. A link stays: what it leads to is written. `-` is standard output.
+A regular file is replaced atomically once it is complete; until then, and after a failure, the old one
+remains. A FIFO or device is written to, never replaced. A symbolic link is kept, and its target is written.
+`-` is standard output.
 """
 
 import errno
@@ -18,7 +19,8 @@ _STANDARD_OUTPUT: Final = 1
 
 
 def names_standard_output(path: str | PathLike[str]) -> bool:
-    """Return True for `-`, and for a path such as /dev/stdout to what standard output writes anyway."""
+    """Return True for `-`, and for a path such as /dev/stdout that refers to the same file as standard
+    output."""
     if os.fspath(path) == "-":
         return True
     try:
@@ -28,8 +30,9 @@ def names_standard_output(path: str | PathLike[str]) -> bool:
 
 
 def check_writable(path: str | PathLike[str]) -> None:
-    """Raise OSError if a plain file cannot be written there. Others may wait for a reader until they open."""
-    if not names_standard_output(path) and _is_plain(Path(path)):
+    """Raise OSError if a regular file cannot be written at `path`. Other file types are not checked, because
+    opening them may block."""
+    if not names_standard_output(path) and _is_regular(Path(path)):
         output = OutputFile(path)
         output.open()
         output.discard()
@@ -42,20 +45,20 @@ def write_output(path: str | PathLike[str], content: bytes, mode: int | None = N
 
 
 class OutputFile:
-    """The context of a file that is being written. What raises in it leaves the old file.
+    """A context manager for writing a file. An exception in the block leaves the old file in place.
 
-    `mode` is that of a plain file; without it, the umask decides. The methods raise OSError. They may wait
-    for the reader of a FIFO, in a thread that may be given up.
+    `mode` applies to a regular file; the default follows the umask. Methods may raise OSError. They may block
+    on a FIFO's reader, so they are safe to call from a thread that gets abandoned.
     """
 
     def __init__(self, path: str | PathLike[str], mode: int | None = None) -> None:
         self._path = Path(path)
         self._mode = mode
         self._descriptor = -1
-        self._unfinished: Path | None = None
-        """The plain file, beside its place, until it is whole."""
-        self._place = self._path
-        self._is_begun = self._is_writing = False
+        self._temporary: Path | None = None
+        """The temporary file next to the target, until it is complete."""
+        self._target = self._path
+        self._has_written = self._is_writing = False
 
     def __enter__(self) -> Self:
         self.open()
@@ -68,38 +71,38 @@ class OutputFile:
             self.discard()
 
     def open(self) -> None:
-        """Open what is written into. Has to be called first."""
+        """Open the output. Must be called first."""
         if names_standard_output(self._path):
             if sys.stdout is None:
                 raise OSError(errno.EBADF, "standard output is closed", str(self._path))
             self._descriptor = os.dup(_STANDARD_OUTPUT)
-        elif not _is_plain(self._path):
+        elif not _is_regular(self._path):
             self._descriptor = os.open(self._path, os.O_WRONLY | os.O_NOCTTY | os.O_CLOEXEC)
         else:
-            self._place = Path(os.path.realpath(self._path))
-            unfinished = self._place.with_name(f"{self._place.name}.part")
-            unfinished.unlink(missing_ok=True)  # of a program that was killed
+            self._target = Path(os.path.realpath(self._path))
+            temporary = self._target.with_name(f"{self._target.name}.part")
+            temporary.unlink(missing_ok=True)  # left by a process that was killed
             flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
-            self._descriptor = os.open(unfinished, flags, 0o666 if self._mode is None else self._mode)
-            self._unfinished = unfinished
+            self._descriptor = os.open(temporary, flags, 0o666 if self._mode is None else self._mode)
+            self._temporary = temporary
             if self._mode is not None:
                 os.fchmod(self._descriptor, self._mode)
 
     @property
     def may_start_over(self) -> bool:
-        """False if somebody may have read what was written."""
-        return self._unfinished is not None or not self._is_begun
+        """False if a reader may already have seen some of the output."""
+        return self._temporary is not None or not self._has_written
 
     def start_over(self) -> None:
-        """Drop what was written."""
-        if self._unfinished is not None:
+        """Discard what was written so far."""
+        if self._temporary is not None:
             os.ftruncate(self._descriptor, 0)
             os.lseek(self._descriptor, 0, os.SEEK_SET)
 
     def write(self, content: bytes) -> None:
-        """Write all of it."""
+        """Write all of `content`."""
         left = memoryview(content)
-        self._is_begun = self._is_writing = True
+        self._has_written = self._is_writing = True
         try:
             while left:
                 left = left[os.write(self._descriptor, left) :]
@@ -107,47 +110,47 @@ class OutputFile:
             self._is_writing = False
 
     def finish(self) -> None:
-        """Put a plain file in its place, for good."""
-        if self._unfinished is None:
+        """Sync a regular file and move it into place, or close any other output."""
+        if self._temporary is None:
             self._close()
             return
         try:
             os.fsync(self._descriptor)
-            if not os.path.samestat(os.fstat(self._descriptor), os.stat(self._unfinished)):
+            if not os.path.samestat(os.fstat(self._descriptor), os.stat(self._temporary)):
                 raise OSError(errno.EBUSY, "another program is writing it as well", str(self._path))
-            _put(self._unfinished, self._place)
+            _move_into_place(self._temporary, self._target)
         finally:
             self.discard()
 
     def discard(self) -> None:
-        """Leave things as they were. Idempotent."""
-        unfinished, self._unfinished = self._unfinished, None
-        if unfinished is not None:
-            with suppress(FileNotFoundError):  # `finish` has moved it to its place
-                if os.path.samestat(os.fstat(self._descriptor), os.stat(unfinished)):
-                    unfinished.unlink()
+        """Delete the temporary file, if any, and close the output. Idempotent."""
+        temporary, self._temporary = self._temporary, None
+        if temporary is not None:
+            with suppress(FileNotFoundError):  # `finish` has already renamed it
+                if os.path.samestat(os.fstat(self._descriptor), os.stat(temporary)):
+                    temporary.unlink()
         self._close()
 
     def _close(self) -> None:
-        # A thread that was given up still writes there, and must not find another file under this number.
+        # An abandoned thread may still be writing, so the descriptor must not be reused for another file.
         if self._descriptor >= 0 and not self._is_writing:
             os.close(self._descriptor)
             self._descriptor = -1
 
 
-def _is_plain(path: Path) -> bool:
-    """Return True also for a file that does not exist yet."""
+def _is_regular(path: Path) -> bool:
+    """True for a regular file, or one that does not exist yet."""
     try:
         return stat.S_ISREG(path.stat().st_mode)
     except FileNotFoundError:
         return True
 
 
-def _put(unfinished: Path, place: Path) -> None:
+def _move_into_place(temporary: Path, target: Path) -> None:
     try:
-        unfinished.replace(place)
+        temporary.replace(target)
     except OSError as error:
         if error.errno != errno.EBUSY:
             raise
-        # A container has the file mounted from outside: only its content can be replaced.
-        shutil.copyfile(unfinished, place)
+        # The file is bind-mounted into a container, so only its content can be replaced.
+        shutil.copyfile(temporary, target)

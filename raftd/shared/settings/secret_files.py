@@ -1,14 +1,16 @@
-"""Files that hold secrets: keys and passwords."""
+"""Checks the permissions of files that hold keys or passwords."""
 
 import os
 import stat
 
 
 def mode_if_exposed(file: int) -> str:
-    """Return the mode of an open file, such as "0644", if others than its owner have access; else "".
+    """Return the mode of an open file, such as "0644", if users other than its owner have access; otherwise
+    "".
 
-    root may lend a file to a group, as systemd's LoadCredential does and PostgreSQL allows. Where files
-    cannot be changed, as in a secret of Kubernetes, whoever has put it there decides.
+    A file owned by root may be group-readable, as with systemd's LoadCredential and as PostgreSQL allows.
+    Files on a read-only file system, such as Kubernetes secrets, always pass, because their mode cannot be
+    changed here.
     """
     status = os.fstat(file)
     mode = stat.S_IMODE(status.st_mode)

@@ -1,4 +1,4 @@
-"""One answer for one task that waits for it."""
+"""A minimal future for Trio: one value for one waiting task."""
 
 import math
 from typing import Generic, TypeVar
@@ -9,13 +9,13 @@ T = TypeVar("T")
 
 
 class Future(Generic[T]):
-    """Whoever answers calls `set` once; the task that asked awaits `wait`."""
+    """The producer calls `set` once, and the consumer awaits `wait`."""
 
     __slots__ = ("_arrived", "value")
 
     def __init__(self) -> None:
         self.value: T | None = None
-        """None until there is one."""
+        """None until it is set."""
         self._arrived = trio.Event()
 
     def set(self, value: T) -> None:
@@ -23,7 +23,7 @@ class Future(Generic[T]):
         self._arrived.set()
 
     async def wait(self, deadline: float = math.inf) -> T | None:
-        """Return the answer, or None if there is none at `deadline`, a time of Trio's clock."""
+        """Return the value, or None if it is not set by `deadline` on Trio's clock."""
         with trio.move_on_at(deadline):
             await self._arrived.wait()
         return self.value

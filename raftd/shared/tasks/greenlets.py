@@ -1,10 +1,10 @@
-"""Trio where gevent or eventlet have replaced the threads of a process by greenlets, which take turns in one.
+"""Makes Trio work in a process where gevent or eventlet has monkey-patched threads into greenlets.
 
-Trio's own thread is a greenlet there, too. It would wait for its sockets by epoll, and everybody with it. So
-it gets an epoll that waits by the replaced `select`, which lets others run. Everything else in Trio is as
-without those packages, threads for blocking calls included.
+Trio's thread is then a greenlet too, and its blocking epoll call would stall all others. So Trio gets an
+epoll that waits through the patched `select`, which yields. Everything else in Trio uses the unpatched
+modules, including real threads for blocking calls.
 
-`clientctl` imports this module, where it is needed, before anything imports Trio.
+Where needed, `clientctl` imports this module before anything imports Trio.
 """
 
 import _thread
@@ -20,7 +20,7 @@ from typing import Any, Final
 
 
 def are_threads_replaced() -> bool:
-    """Return True if somebody has replaced the threads of this process."""
+    """Return True if threading has been monkey-patched."""
     return not isinstance(_thread.start_new_thread, BuiltinFunctionType)
 
 
@@ -33,9 +33,9 @@ class _Epoll:
         self.unregister, self.close = self._epoll.unregister, self._epoll.close
 
     def poll(self, timeout: float, maxevents: int) -> list[tuple[int, int]]:
-        """Wait until there are events, for `timeout` seconds at most."""
+        """Wait up to `timeout` seconds for events."""
         if timeout <= 0:
-            time.sleep(0)  # the replaced one, which gives the others a turn
+            time.sleep(0)  # the patched sleep, which yields to other greenlets
         else:
             select.select([self._epoll.fileno()], [], [], timeout)
         found: list[tuple[int, int]] = self._epoll.poll(0, maxevents)
@@ -44,7 +44,7 @@ class _Epoll:
 
 @contextmanager
 def _originals(*names: str) -> Iterator[dict[str, ModuleType]]:
-    """While the block runs, imports find these modules as they were before anybody changed them."""
+    """Make imports inside the block get fresh, unpatched copies of these modules."""
     replaced = {name: sys.modules[name] for name in names}
     try:
         for name in names:
@@ -61,13 +61,13 @@ def _originals(*names: str) -> Iterator[dict[str, ModuleType]]:
 _real_epoll: Any = None
 _IS_TRIO_READY: Final = are_threads_replaced() and "raftd.shared.tasks.trio_thread" not in sys.modules
 if _IS_TRIO_READY:
-    # Somebody may have imported it before: eventlet does.
+    # Trio may already have been imported, for example by eventlet.
     for imported in [name for name in sys.modules if name.partition(".")[0] == "trio"]:
         del sys.modules[imported]
     with _originals("_thread", "threading", "select", "socket") as modules:
         _real_epoll = getattr(modules["select"], "epoll", None)
         vars(modules["select"])["epoll"] = _Epoll
-        # Trio keeps the modules that it finds now.
+        # Trio keeps its references to the unpatched modules.
         import trio  # noqa: F401
 
 
@@ -84,11 +84,11 @@ def check_trio() -> None:
 
 @contextmanager
 def signals_kept() -> Iterator[None]:
-    """Leave signals to the others while Trio starts: it would take Ctrl-C for itself, because it runs in the
-    main thread."""
+    """Keep Trio from taking over signal handling as it starts. It runs in the main thread here, and would
+    claim Ctrl-C."""
     try:
         wakeup = signal.set_wakeup_fd(-1)
-    except ValueError:  # they go to another thread
+    except ValueError:  # not the main thread, so it gets no signals
         yield
         return
     at_interrupt = signal.signal(signal.SIGINT, signal.SIG_IGN)

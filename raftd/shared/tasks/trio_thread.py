@@ -1,6 +1,6 @@
-"""Runs Trio in a thread of its own, for programs that use asyncio or nothing of the kind.
+"""Runs Trio on a background thread, for asyncio programs and blocking programs.
 
-`clientctl.sync` and `clientctl.aio` are built on it: the client itself stays one.
+`clientctl.sync` and `clientctl.aio` are built on it, so that there is only one client implementation.
 """
 
 import os
@@ -31,37 +31,37 @@ def _start_thread(function: Callable[[], object], context: Context) -> None:
 
 
 class _SharedRun:
-    """Trio in a greenlet, for all clients: it can run only once in a thread."""
+    """One Trio run in a greenlet, shared by all clients, because a thread can host only one run."""
 
-    _present: "_SharedRun | None" = None
+    _current: "_SharedRun | None" = None
 
     def __init__(self) -> None:
         greenlets.check_trio()
         self.pid = os.getpid()
-        self._begun: Future[trio.lowlevel.TrioToken] = Future()
+        self._started: Future[trio.lowlevel.TrioToken] = Future()
         _start_thread(self._run, Context())
-        self.token = self._begun.result()
+        self.token = self._started.result()
 
     @classmethod
     def get(cls) -> "_SharedRun":
-        if cls._present is None or cls._present.pid != os.getpid():
-            cls._present = cls()
-        return cls._present
+        if cls._current is None or cls._current.pid != os.getpid():
+            cls._current = cls()
+        return cls._current
 
     def _run(self) -> None:
         with ExitStack() as start:
             start.enter_context(greenlets.signals_kept())
-            trio.run(self._stay, start)
+            trio.run(self._run_forever, start)
 
-    async def _stay(self, start: ExitStack) -> None:
+    async def _run_forever(self, start: ExitStack) -> None:
         start.close()
-        self._begun.set_result(trio.lowlevel.current_trio_token())
+        self._started.set_result(trio.lowlevel.current_trio_token())
         await trio.sleep_forever()
 
 
 class TrioThread:
-    """A thread that runs Trio until `stop`, or until the process ends. Using it after that raises what
-    `ended` returns."""
+    """A thread that runs Trio until `stop` is called or the process exits. Using it afterwards raises the
+    exception that `ended` returns."""
 
     def __init__(self, context: Context | None = None, ended: Callable[[], Exception] = ThreadEnded) -> None:
         self._ended = ended
@@ -70,20 +70,20 @@ class TrioThread:
         self._nursery: trio.Nursery
         self._token: trio.lowlevel.TrioToken
         self._over = threading.Event()
-        has_begun = threading.Event()
+        has_started = threading.Event()
         if greenlets.are_threads_replaced():
-            run = partial(trio.lowlevel.spawn_system_task, self._run, has_begun, context=context)
+            run = partial(trio.lowlevel.spawn_system_task, self._run, has_started, context=context)
             _SharedRun.get().token.run_sync_soon(run)
         else:
-            _start_thread(partial(trio.run, self._run, has_begun), context or Context())
-        has_begun.wait()
+            _start_thread(partial(trio.run, self._run, has_started), context or Context())
+        has_started.wait()
 
-    async def _run(self, has_begun: threading.Event) -> None:
+    async def _run(self, has_started: threading.Event) -> None:
         self._token = trio.lowlevel.current_trio_token()
         self._stopping = trio.Event()
         try:
             async with trio.open_nursery() as self._nursery:
-                has_begun.set()
+                has_started.set()
                 await self._stopping.wait()
                 self._nursery.cancel_scope.cancel()
         finally:
@@ -91,16 +91,17 @@ class TrioThread:
 
     @property
     def is_inherited(self) -> bool:
-        """True in a forked child. The thread does not exist there, and its sockets are still the parent's."""
+        """True in a forked child, where the thread does not exist and its sockets still belong to the
+        parent."""
         return os.getpid() != self._pid
 
     @property
     def is_gone(self) -> bool:
-        """True in a forked child, and while the interpreter exits: waiting for the thread would never end."""
+        """True in a forked child and during interpreter shutdown, where waiting for the thread would hang."""
         return self.is_inherited or sys.is_finalizing()
 
     def start(self, function: Callable[[], Awaitable[_T]]) -> Future[_T]:
-        """Run an async function as a task. If the result is cancelled, so is the task."""
+        """Run an async function as a task. Cancelling the returned future cancels the task."""
         if self.is_inherited:
             raise RuntimeError(FORKED_TEXT)
         if self._over.is_set() or sys.is_finalizing():
@@ -121,7 +122,7 @@ class TrioThread:
         def begin() -> None:
             try:
                 self._nursery.start_soon(run)
-            except RuntimeError:  # the thread is about to end
+            except RuntimeError:  # the thread is shutting down
                 _fail(result, self._ended())
 
         try:
@@ -137,55 +138,58 @@ class TrioThread:
         return result
 
     def call_soon(self, function: Callable[[], object]) -> None:
-        """Call a function on the thread. Nothing happens once the thread has ended, or in a forked child."""
+        """Schedule a call on the thread. Does nothing once the thread has ended, or in a forked child."""
         if not self.is_gone:
             with suppress(trio.RunFinishedError):
                 self._token.run_sync_soon(function)
 
     def wait(self, function: Callable[[], Awaitable[_T]]) -> _T:
-        """Run an async function, and return what it returns. Ctrl-C cancels it."""
+        """Run an async function and return its result. Ctrl-C cancels it."""
         return self.wait_for(self.start(function))
 
     def wait_for(self, result: Future[_T]) -> _T:
-        """Wait for what `start` has begun. Ctrl-C cancels it."""
+        """Wait for a future from `start`. Ctrl-C cancels it."""
         try:
             return result.result()
         finally:
             result.cancel()
 
     def stop_soon(self) -> None:
-        """Have the thread and all its tasks end. Any thread may call this, including this one."""
+        """Ask the thread and all its tasks to stop, without waiting. Safe to call from any thread, including
+        this one."""
         self.call_soon(lambda: self._stopping.set())
 
     def stop(self) -> None:
-        """End the thread and all its tasks. Idempotent."""
+        """Stop the thread and all its tasks, and wait for them. Idempotent."""
         if not self.is_gone:
             self.stop_soon()
             self._over.wait()
 
 
 class Entered(Generic[_T]):
-    """An async context manager that a task of the thread has entered, and leaves when it is told to."""
+    """Enters an async context manager in a task on the thread, and holds it until `leave` is called."""
 
     def __init__(self, thread: TrioThread, manager: Callable[[], AbstractAsyncContextManager[_T]]) -> None:
         self._thread = thread
         self._manager = manager
         self._leaving: trio.Event
         self.value: Future[_T] = Future()
-        """What the context manager has returned when it was entered."""
+        """Resolves to the value that the context manager returned on entry."""
         self.over = thread.start(self._hold)
-        """Done when it has been left: early if its block was cancelled, as that of a lost lease is."""
+        """Resolves once the context manager has exited. That happens early if it cancels its block, as a lost
+        lease does."""
         self.over.add_done_callback(self._end_waiting)
 
     def _end_waiting(self, over: Future[None]) -> None:
         if over.cancelled():
-            self.value.cancel()  # unless it is there
+            self.value.cancel()  # no effect if it is already set
         elif not self.value.done() and isinstance(error := over.exception(), Exception):
             _fail(self.value, error)
 
     @property
     def is_over(self) -> bool:
-        """True once it has been left, and always in a forked child: nothing keeps it up for that process."""
+        """True once the context manager has exited, and always in a forked child, where nothing keeps it
+        alive."""
         return self._thread.is_inherited or self.over.done()
 
     async def _hold(self) -> None:
@@ -200,7 +204,8 @@ class Entered(Generic[_T]):
             _fail(self.value, error)
 
     def leave(self) -> Future[None]:
-        """Leave it. The result is there when that is done. A forked child leaves it to its parent."""
+        """Exit the context manager, and return a future for its completion. Does nothing in a forked
+        child."""
         if self._thread.is_gone:
             nothing: Future[None] = Future()
             nothing.set_result(None)
@@ -210,7 +215,7 @@ class Entered(Generic[_T]):
 
 
 def _finish(result: Future[_T], value: _T) -> None:
-    """Set a result, unless nobody wants it any more."""
+    """Set a future's result, unless it was cancelled."""
     if result.set_running_or_notify_cancel():
         result.set_result(value)
 
