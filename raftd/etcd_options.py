@@ -53,7 +53,7 @@ ETCD: Final = Foreign(
             *("client-stream-port", "peer-stream-port"),
         }
     ),
-    verbs={"gateway": _RUN_PROXYD, "grpc-proxy": _RUN_PROXYD},
+    subcommands={"gateway": _RUN_PROXYD, "grpc-proxy": _RUN_PROXYD},
     renamed={
         "experimental-corrupt-check-time": "corrupt-check-time",
         "experimental-watch-progress-notify-interval": "watch-progress-notify-interval",

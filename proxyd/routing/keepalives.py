@@ -250,7 +250,7 @@ class KeepAlives:
                     await self._work.wait()
                     continue
                 requests: list[LeaseKeepAliveRequest] = []
-                for lease in leases[: limits.KEEP_ALIVES_TOGETHER]:
+                for lease in leases[: limits.KEEP_ALIVE_BATCH_MAX]:
                     question = self._unsent.pop(lease)
                     if question.waiting > 0:  # else all have given up
                         self._sent[lease] = question

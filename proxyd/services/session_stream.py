@@ -136,23 +136,23 @@ class RelayedStream(SessionFrontend):
 
     async def _finish_pending(self) -> None:
         while self._under_way() or self._replies.size_bytes:
-            self._room = trio.Event()
-            await self._room.wait()
+            self._capacity_freed = trio.Event()
+            await self._capacity_freed.wait()
 
     def _is_full(self) -> bool:
         return super()._is_full() or self._under_way() >= config.MAX_STREAM_PENDING or bool(self._reader.held)
 
-    def _room_for_reads(self) -> int:
+    def _read_capacity(self) -> int:
         return config.MAX_STREAM_READS - self._reads
 
     @ends_its_call
     def _has_room(self) -> bool:
-        return self._replies.room_bytes >= 0
+        return self._replies.free_bytes >= 0
 
-    def _make_room(self) -> None:
+    def _on_reply_sent(self) -> None:
         if self._reader.held:
-            self._router.go_on(self._reader, self._replies.room_bytes)
-        super()._make_room()
+            self._router.go_on(self._reader, self._replies.free_bytes)
+        super()._on_reply_sent()
 
     def _under_way(self) -> int:
         return self._commands + len(self._registrations) + self._reads
@@ -262,7 +262,7 @@ class RelayedStream(SessionFrontend):
         self._count(session)
         if isinstance(results, Written) and not results.sequences:
             # The client has gone on with its session on another stream.
-            self._room.set()
+            self._capacity_freed.set()
             return
         # The client's serializable reads show its writes; the last one done has the highest revision.
         if isinstance(results, Written):

@@ -48,7 +48,7 @@ class WatchStream(WatchFrontend):
         self._owes_notifications = False
         self._refusal = ""
         """Why the user may not have the watch that is being created."""
-        self._outbox = Outbox(self._ring, self._send_at_once, shared_watches.backlog)
+        self._outbox = Outbox(self._wake_writer, self._send_at_once, shared_watches.backlog)
         self._present = _Present(shared_watches)
 
     async def serve(self) -> None:
@@ -68,7 +68,7 @@ class WatchStream(WatchFrontend):
     def _requests_arrived(self) -> None:
         self._present = _Present(self._shared)
 
-    async def _look_at_store(self, request: WatchCreateRequest) -> None:
+    async def _read_store_state(self, request: WatchCreateRequest) -> None:
         if self._shared.is_of_user:
             self._refusal = await self._shared.refusal(_key_range(request))
         if request.start_revision > 0:
@@ -93,7 +93,7 @@ class WatchStream(WatchFrontend):
         return self._refusal if self._shared.has_room(_key_range(request)) else TOO_MANY_TEXT
 
     def _create(self, watch_id: int, request: WatchCreateRequest) -> None:
-        header = self._present_header() if request.start_revision else self._header(self._present.revision)
+        header = self._current_header() if request.start_revision else self._header(self._present.revision)
         watch = ClientWatch(
             self,
             watch_id,
@@ -238,7 +238,7 @@ class WatchStream(WatchFrontend):
             self._table.term,
         )
 
-    def _present_header(self) -> ResponseHeader:
+    def _current_header(self) -> ResponseHeader:
         return self._header(self._shared.known_revision)
 
     def _sent(self) -> None:

@@ -121,7 +121,7 @@ class SessionStream(SessionFrontend):
 
     # Requests.
 
-    def _room_for_reads(self) -> int:
+    def _read_capacity(self) -> int:
         return config.MAX_STREAM_READS - self._pending_reads
 
     def _start_commands(self, batch: Batch) -> bool:
@@ -325,15 +325,15 @@ class SessionStream(SessionFrontend):
 
     @ends_its_call
     def _has_room_for_reads(self) -> bool:
-        has_room = self._replies.room_bytes >= 0
+        has_room = self._replies.free_bytes >= 0
         self._are_reads_paused |= not has_room
         return has_room
 
-    def _make_room(self) -> None:
-        if self._are_reads_paused and self._replies.room_bytes >= 0:
+    def _on_reply_sent(self) -> None:
+        if self._are_reads_paused and self._replies.free_bytes >= 0:
             self._are_reads_paused = False
             self._node.reads.resume()
-        super()._make_room()
+        super()._on_reply_sent()
 
     async def _watch_leadership(self) -> None:
         while True:

@@ -18,7 +18,7 @@ from raftd.shared.etcd.key_ranges import NO_END
 from raftd.shared.frontend.backend import check_leader_wanted
 from raftd.shared.frontend.send_pacing import SendPacing
 from raftd.shared.frontend.watch import WatchFrontend
-from raftd.shared.frontend.watch_rules import MAY_NOT, event_options
+from raftd.shared.frontend.watch_rules import PERMISSION_DENIED_REASON, event_options
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.transport.call import Call
@@ -111,7 +111,7 @@ class WatchStream(WatchFrontend):
         super().__init__(stream, service.node, service.election_timeout_s, service.pacing)
         self._service = service
         self._hub = service.publisher.hub
-        self._outbox = WatchersOutbox(self._ring, self._send_at_once)
+        self._outbox = WatchersOutbox(self._wake_writer, self._send_at_once)
         self._is_caught_up: bool | None = None
         self._latest_revision: int | None = None
         self._is_notifying = False
@@ -130,7 +130,7 @@ class WatchStream(WatchFrontend):
     def _requests_arrived(self) -> None:
         self._is_caught_up = self._latest_revision = None
 
-    async def _look_at_store(self, request: rpc_pb2.WatchCreateRequest) -> None:
+    async def _read_store_state(self, request: rpc_pb2.WatchCreateRequest) -> None:
         if self._is_caught_up is None:
             self._is_caught_up = await self._service.catch_up()
 
@@ -152,7 +152,7 @@ class WatchStream(WatchFrontend):
             not self._is_caught_up
         ):  # this node may have missed a grant, and clients never resume a refused watch
             raise Status(*errors.NO_LEADER)
-        return MAY_NOT
+        return PERMISSION_DENIED_REASON
 
     def _create(self, watch_id: int, request: rpc_pb2.WatchCreateRequest) -> None:
         next_revision = self._service.node.revision + 1
@@ -181,7 +181,7 @@ class WatchStream(WatchFrontend):
         """Cancel the watches on keys that the user may no longer read."""
         for watcher in list(self._outbox.watchers.values()):
             if not self._may_watch(watcher.key_range):
-                self._hub.cancel(watcher, reason=MAY_NOT)
+                self._hub.cancel(watcher, reason=PERMISSION_DENIED_REASON)
 
     # Responses.
 
@@ -189,10 +189,10 @@ class WatchStream(WatchFrontend):
     def has_room(self) -> bool:
         return self._outbox.size_bytes < config.WATCH_OUTBOX_BYTES
 
-    def _present_header(self) -> rpc_pb2.ResponseHeader:
+    def _current_header(self) -> rpc_pb2.ResponseHeader:
         return rpc_pb2.ResponseHeader(revision=self._outbox.show(self._service.node.revision))
 
-    def _completed(self, message: Serialized) -> Serialized:
+    def _with_full_header(self, message: Serialized) -> Serialized:
         if self._service.node.has_wrong_data:
             raise Status(*errors.WRONG_DATA)
         return self._service.headers.complete_any(message)

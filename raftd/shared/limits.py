@@ -46,7 +46,7 @@ stream, where they would block other replies, and are retried as unary calls."""
 CHECKED_AT_ONCE_BYTES: Final = 8 * KIB
 """Larger requests are validated on a worker thread: they may have hundreds of operations, at 10 µs each."""
 
-KEEP_ALIVES_TOGETHER: Final = 1_024
+KEEP_ALIVE_BATCH_MAX: Final = 1_024
 """The largest batch of one stream's keepalives that is sent to the leader and answered together."""
 
 MAX_HEALTH_WATCHERS: Final = 1_024

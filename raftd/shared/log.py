@@ -37,7 +37,7 @@ def get_logger() -> Any:
     return _Logger()
 
 
-def guest_context() -> Context:
+def embedded_context() -> Context:
     """Return a context for the thread of a server that is embedded in another program."""
     context = Context()
     context.run(_is_embedded.set, True)

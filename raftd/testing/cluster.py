@@ -15,7 +15,7 @@ from raftd import config
 from raftd.lifecycle import startup
 from raftd.options import NodeConfiguration
 from raftd.shared.errors import without_groups
-from raftd.shared.log import guest_context
+from raftd.shared.log import embedded_context
 from raftd.shared.process.daemon import Daemon
 from raftd.shared.process.ports import PortGuard
 from raftd.shared.tasks.greenlets import are_threads_replaced
@@ -138,7 +138,7 @@ class Cluster:
             )
         self._ports = PortGuard()
         self._clients: list[Client] = []
-        self.thread = TrioThread(guest_context())
+        self.thread = TrioThread(embedded_context())
         names = [f"n{number}" for number in range(1, size + 1)]
         peers = tuple((name, f"http://127.0.0.1:{self._ports.take_free()}") for name in names)
         self.members: Sequence[Member] = [

@@ -9,7 +9,7 @@ import trio
 
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.frontend.watch_rules import MAY_NOT
+from raftd.shared.frontend.watch_rules import PERMISSION_DENIED_REASON
 from raftd.shared.pb import auth_pb2 as auth
 from raftd.shared.pb import rpc_pb2 as rpc
 from tests.auth.test_authentication import WATCH, responses_until, with_users
@@ -91,7 +91,7 @@ async def test_ghsa_xg4h_6gfc_h4m8_a_right_to_one_key_is_none_to_a_range(tmp_pat
             create = rpc.WatchCreateRequest(key=OWN, range_end=end)
             await stream.send(rpc.WatchRequest(create_request=create))
             (*_, last) = await responses_until(stream, lambda response: response.canceled)
-            assert last.cancel_reason == MAY_NOT
+            assert last.cancel_reason == PERMISSION_DENIED_REASON
             await stream.send(rpc.WatchRequest(create_request=rpc.WatchCreateRequest(key=OWN)))
             await responses_until(stream, lambda response: response.created)
             await call("root", rpc.PutRequest(key=OWN))

@@ -18,7 +18,7 @@ from raftd.services.auth.authentication import NEEDS
 from raftd.services.auth.tokens import TOKEN_S
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.frontend.watch_rules import MAY_NOT, refusal_text
+from raftd.shared.frontend.watch_rules import PERMISSION_DENIED_REASON, refusal_text
 from raftd.shared.pb import auth_pb2 as auth
 from raftd.shared.pb import election_pb2 as election
 from raftd.shared.pb import health_pb2, lock_pb2, session_pb2, table_pb2
@@ -135,10 +135,14 @@ async def test_a_lost_role_ends_watches(tmp_path, way):
             assert told[-1].events[0].kv.value == b"seen"
             await call("root", auth.AuthUserRevokeRoleRequest(name="ann", role="a"))
             (*_, last) = await responses_until(stream, lambda response: response.canceled)
-            assert last.cancel_reason == MAY_NOT
+            assert last.cancel_reason == PERMISSION_DENIED_REASON
             await stream.send(rpc.WatchRequest(create_request=create))
             (first,) = await responses_until(stream, lambda response: response.canceled)
-            assert (first.created, first.watch_id, first.cancel_reason) == (True, -1, MAY_NOT)
+            assert (first.created, first.watch_id, first.cancel_reason) == (
+                True,
+                -1,
+                PERMISSION_DENIED_REASON,
+            )
 
 
 @pytest.mark.parametrize("way", ["node", "proxy"])

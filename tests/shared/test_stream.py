@@ -71,7 +71,7 @@ async def test_messages_sent_together_wait_for_room_for_one(autojump_clock: trio
 def sent_together(messages):
     outbox = Outbox(lambda: None)
     outbox.put(*messages)
-    return outbox.next_together()
+    return outbox.next_batch()
 
 
 def test_what_is_sent_together_has_a_bound() -> None:

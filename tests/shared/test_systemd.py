@@ -16,7 +16,7 @@ async def test_a_busy_systemd_hears_the_last_of_each_kind_later(tmp_path: Path) 
         await systemd.bind(address)
         service = ServiceManager({"NOTIFY_SOCKET": address})
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(service.tell_late)
+            nursery.start_soon(service.retry_unsent)
             filled = 0
             with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as others:
                 others.setblocking(False)

@@ -37,6 +37,6 @@ class Lease:
             while True:
                 leases = [request.ID for request in await call.receive_all()]
                 while leases:
-                    replies = await self._backend.renew(leases[: limits.KEEP_ALIVES_TOGETHER], call)
+                    replies = await self._backend.renew(leases[: limits.KEEP_ALIVE_BATCH_MAX], call)
                     await call.send_all(replies)
                     del leases[: len(replies)]

@@ -50,7 +50,7 @@ class Outbox:
         if was_empty:
             self._notify()
 
-    def next_together(self) -> list[Serialized]:
+    def next_batch(self) -> list[Serialized]:
         """Return the next batch of messages to send. They stay queued until `take` removes them."""
         batch: list[Serialized] = []
         size_bytes = 0

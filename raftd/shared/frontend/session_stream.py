@@ -23,9 +23,9 @@ class SessionFrontend(ABC):
 
     def __init__(self, stream: ServedStream, memory_budget: MemoryBudget, commands_max: int) -> None:
         self._stream = stream
-        self._replies = Replies(stream, memory_budget, self._make_room)
+        self._replies = Replies(stream, memory_budget, self._on_reply_sent)
         self._commands_max = commands_max
-        self._room = trio.Event()
+        self._capacity_freed = trio.Event()
 
     async def _receive(self) -> None:
         """Handle requests until the client half-closes."""
@@ -44,7 +44,7 @@ class SessionFrontend(ABC):
         if len(requests) > 1 or (request.reads and request.batches) or self._is_full():
             return requests
         if reads := reads_of(request):
-            return None if len(reads) <= self._room_for_reads() and self._start_reads(reads) else requests
+            return None if len(reads) <= self._read_capacity() and self._start_reads(reads) else requests
         batches = batches_of(request)
         is_small = len(batches) == 1 and len(batches[0].kinds) <= self._commands_max
         return None if is_small and self._start_commands(batches[0]) else requests
@@ -53,34 +53,34 @@ class SessionFrontend(ABC):
         """Handle a message in parts, so that one with very many commands does not stall other work."""
         reads = reads_of(request)
         while reads:
-            await self._wait_for_room()
-            capacity = self._room_for_reads()
+            await self._wait_for_capacity()
+            capacity = self._read_capacity()
             await self._take_reads(reads[:capacity])
             reads = reads[capacity:]
         for number, batch in enumerate(batches_of(request), start=1):
             for index, part in enumerate(batch.in_parts(self._commands_max)):
                 if index or number % limits.BATCHES_AT_ONCE == 0:
                     await trio.lowlevel.checkpoint()
-                await self._wait_for_room()
+                await self._wait_for_capacity()
                 await self._take_commands(part)
 
-    async def _wait_for_room(self) -> None:
+    async def _wait_for_capacity(self) -> None:
         while self._is_full():
-            self._room = trio.Event()
-            await self._room.wait()
+            self._capacity_freed = trio.Event()
+            await self._capacity_freed.wait()
 
     # Implemented by nodes and proxies.
 
     def _is_full(self) -> bool:
         """True if no more requests are accepted until the client has consumed some replies."""
-        return self._room_for_reads() <= 0 or self._replies.room_bytes < 0
+        return self._read_capacity() <= 0 or self._replies.free_bytes < 0
 
-    def _make_room(self) -> None:
+    def _on_reply_sent(self) -> None:
         """Wake the receiver, because a reply was sent."""
-        self._room.set()
+        self._capacity_freed.set()
 
     @abstractmethod
-    def _room_for_reads(self) -> int:
+    def _read_capacity(self) -> int:
         """Return how many more reads may be pending."""
 
     @abstractmethod

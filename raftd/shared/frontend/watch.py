@@ -24,7 +24,7 @@ from raftd.shared.transport.stream import ServedStream, StreamEnded, ends_its_ca
 
 class WatchFrontend(ABC):
     """The protocol logic of a watch stream. A subclass manages the watches, and puts their responses into an
-    outbox that it creates with `_ring` and `_send_at_once`."""
+    outbox that it creates with `_wake_writer` and `_send_at_once`."""
 
     def __init__(
         self, stream: ServedStream, leadership: Leadership, election_timeout_s: float, pacing: SendPacing
@@ -35,7 +35,7 @@ class WatchFrontend(ABC):
         self._pacing = pacing
         self._ids = WatchIds()
         self._filled = trio.Event()
-        self._room = trio.Event()
+        self._capacity_freed = trio.Event()
         self._nursery: trio.Nursery
 
     async def _serve(self, outbox: Outbox, ids: Container[int]) -> None:
@@ -51,22 +51,22 @@ class WatchFrontend(ABC):
                     messages = await self._stream.receive_all()
                     self._requests_arrived()
                     for message in messages:
-                        await self._wait_for_room()
+                        await self._wait_for_capacity()
                         await self._take(parse(WatchRequest, message), outbox, ids)
 
-    async def _wait_for_room(self) -> None:
+    async def _wait_for_capacity(self) -> None:
         await trio.lowlevel.checkpoint()
         while not self.has_room:  # backpressure: the client is not reading its responses
-            self._room = trio.Event()
-            await self._room.wait()
+            self._capacity_freed = trio.Event()
+            await self._capacity_freed.wait()
 
     async def _take(self, request: WatchRequest, outbox: Outbox, ids: Container[int]) -> None:
         match request.WhichOneof("request_union"):
             case "create_request":
                 create = request.create_request
-                await self._look_at_store(create)
+                await self._read_store_state(create)
                 if reason := reason_to_refuse(create, ids) or self._reason_to_refuse(create):
-                    header = self._present_header()
+                    header = self._current_header()
                     outbox.put(
                         control_response(
                             header, INVALID_WATCH_ID, created=True, canceled=True, cancel_reason=reason
@@ -91,12 +91,12 @@ class WatchFrontend(ABC):
             if not leadership.has_leader:
                 raise Status(*errors.NO_LEADER)
 
-    def _ring(self) -> None:
+    def _wake_writer(self) -> None:
         self._filled.set()
 
     @ends_its_call
     def _send_at_once(self, message: Serialized) -> bool:
-        return send_at_once(self._stream, self._pacing, self._completed(message))
+        return send_at_once(self._stream, self._pacing, self._with_full_header(message))
 
     async def _write(self, outbox: Outbox) -> None:
         with suppress(StreamEnded):
@@ -105,11 +105,11 @@ class WatchFrontend(ABC):
                 self._filled = trio.Event()
                 while len(outbox):
                     await self._pacing.next()
-                    messages = [self._completed(message) for message in outbox.next_together()]
+                    messages = [self._with_full_header(message) for message in outbox.next_batch()]
                     await self._send(messages)
                     for _ in messages:  # only now, or `_send_at_once` could overtake them
                         outbox.take()
-                    self._room.set()
+                    self._capacity_freed.set()
                     self._sent()
         self._nursery.cancel_scope.cancel()  # the client has disconnected
 
@@ -122,7 +122,7 @@ class WatchFrontend(ABC):
 
     # Implemented by nodes and proxies.
 
-    def _completed(self, message: Serialized) -> Serialized:
+    def _with_full_header(self, message: Serialized) -> Serialized:
         """Return a queued message with its header completed."""
         return message
 
@@ -136,7 +136,7 @@ class WatchFrontend(ABC):
         """Discard cached reads of the store: only requests that arrive together may share one."""
 
     @abstractmethod
-    async def _look_at_store(self, request: WatchCreateRequest) -> None:
+    async def _read_store_state(self, request: WatchCreateRequest) -> None:
         """Read whatever current state is needed to create this watch."""
 
     @abstractmethod
@@ -144,7 +144,7 @@ class WatchFrontend(ABC):
         """Return why this server rejects a watch that is valid by etcd's rules, or ""."""
 
     @abstractmethod
-    def _present_header(self) -> ResponseHeader:
+    def _current_header(self) -> ResponseHeader:
         """Return the header for a response that belongs to no watch."""
 
     @abstractmethod

@@ -25,7 +25,7 @@ from raftd.shared.transport.server.asgi import Receive, Scope, Send
 HealthPage = Callable[[bytes], Awaitable[tuple[int, str]]]
 """Takes the query string of /health, and returns the HTTP status and body."""
 
-HEALTH_RIGHT: Final = "/grpc.health.v1.Health/Check"
+HEALTH_METHOD: Final = "/grpc.health.v1.Health/Check"
 """Permission to call this method also grants access to /health and /version."""
 
 _WRONG_METHOD: Final = (errors.UNIMPLEMENTED, "Method Not Allowed")
@@ -33,7 +33,7 @@ _STOPPING: Final = (errors.UNAVAILABLE, "the server is stopping")
 
 
 class Gateway:
-    """An ASGI application. `under_way` counts the requests in flight. `hosts` are the names from
+    """An ASGI application. `in_flight` counts the requests in flight. `hosts` are the names from
     --host-whitelist."""
 
     def __init__(self, routes: Mapping[str, Route], health: HealthPage, hosts: Collection[str] = ()) -> None:
@@ -42,7 +42,7 @@ class Gateway:
         self._health = health
         self._stopping = trio.Event()
         self._grace_s = 0.0
-        self.under_way = 0
+        self.in_flight = 0
 
     def stop(self, grace_s: float) -> None:
         """End streams now and other calls after `grace_s`, as the gRPC server does."""
@@ -51,17 +51,17 @@ class Gateway:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         exchange = Exchange(scope, receive, send)
-        self.under_way += 1
+        self.in_flight += 1
         try:
             await self._answer(exchange)
         except ClientLeft:
             return  # the client has disconnected
         finally:
-            self.under_way -= 1
+            self.in_flight -= 1
 
     async def _answer(self, exchange: Exchange) -> None:
         try:
-            if self.under_way > limits.MAX_REQUESTS:
+            if self.in_flight > limits.MAX_REQUESTS:
                 raise Status(*errors.TOO_MANY_REQUESTS)
             exchange.check_host(self._hosts)
             match exchange.method, exchange.path:
@@ -69,11 +69,11 @@ class Gateway:
                     # As in etcd. HAProxy's `option httpchk` sends OPTIONS / as its health check.
                     await exchange.respond(200, "")
                 case "GET" | "HEAD", "/version":
-                    exchange.admit(HEALTH_RIGHT)
+                    exchange.admit(HEALTH_METHOD)
                     version = {"etcdserver": ETCD_VERSION, "etcdcluster": CLUSTER_VERSION}
                     await exchange.respond(200, compact(version))
                 case "GET" | "HEAD", "/health":
-                    exchange.admit(HEALTH_RIGHT)
+                    exchange.admit(HEALTH_METHOD)
                     await exchange.respond(*await self._health(exchange.query))
                 case _, "/version" | "/health":
                     raise Status(*_WRONG_METHOD)

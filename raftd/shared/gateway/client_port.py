@@ -7,7 +7,7 @@ from raftd.shared.gateway.application import Gateway
 from raftd.shared.gateway.exchange import Exchange
 from raftd.shared.transport.server.asgi import Application, Receive, Scope, Send
 
-MONITORING_RIGHT: Final = "/etcdserverpb.Maintenance/Status"
+MONITORING_METHOD: Final = "/etcdserverpb.Maintenance/Status"
 """Permission to call this method also grants access to the monitoring pages."""
 
 _MONITORING: Final = ("metrics", "livez", "readyz", "status", "status.json", "keys", "keys.json")
@@ -27,7 +27,7 @@ class ClientPort:
             return
         exchange = Exchange(scope, receive, send)
         try:
-            exchange.admit(MONITORING_RIGHT)
+            exchange.admit(MONITORING_METHOD)
         except Status as refusal:
             await exchange.fail(refusal)
         else:

@@ -153,8 +153,8 @@ async def _supervise(
         # Outside the scope, so that signals are still handled if the cancelled program hangs.
         await nursery.start(_handle_stop_signals, daemon, scope)
         await nursery.start(_handle_reload_signals, daemon)
-        nursery.start_soon(daemon.show_life, lambda: daemon.why_not_alive())
-        nursery.start_soon(daemon.tell_late)
+        nursery.start_soon(daemon.ping_watchdog, lambda: daemon.why_not_alive())
+        nursery.start_soon(daemon.retry_unsent)
         with scope:
             status = await main(configuration, daemon)
         nursery.cancel_scope.cancel()

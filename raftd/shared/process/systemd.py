@@ -14,7 +14,7 @@ from typing import Final
 import structlog
 import trio
 
-SIGNS_OF_LIFE: Final = 4
+PINGS_PER_TIMEOUT: Final = 4
 """Watchdog pings per watchdog timeout. Two would suffice if none were ever late."""
 
 _SOCKET: Final = "NOTIFY_SOCKET"
@@ -22,7 +22,7 @@ _SOCKET: Final = "NOTIFY_SOCKET"
 
 class ServiceManager:
     """The connection to systemd, if it started this process. If systemd is too busy to accept a message, the
-    latest one of each kind is queued, and `tell_late` retries it."""
+    latest one of each kind is queued, and `retry_unsent` retries it."""
 
     def __init__(self, environ: Mapping[str, str]) -> None:
         address = environ.get(_SOCKET, "")
@@ -56,7 +56,7 @@ class ServiceManager:
     def stopping(self) -> None:
         self._notify("STOPPING=1")
 
-    async def show_life(self, why_not_alive: Callable[[], str]) -> None:
+    async def ping_watchdog(self, why_not_alive: Callable[[], str]) -> None:
         """Ping the watchdog, if there is one, until cancelled. Pings stop while the event loop is stuck or
         `why_not_alive` returns a reason; if that lasts, systemd kills the process."""
         if self._watchdog_interval_s is None:
@@ -71,7 +71,7 @@ class ServiceManager:
             logged = reason
             await trio.sleep(self._watchdog_interval_s)
 
-    async def tell_late(self) -> None:
+    async def retry_unsent(self) -> None:
         """Retry the messages that systemd did not accept immediately, until cancelled."""
         try:
             while True:
@@ -127,4 +127,4 @@ def _watchdog_interval_s(environ: Mapping[str, str]) -> float | None:
     allowed_us, pid = environ.get("WATCHDOG_USEC", ""), environ.get("WATCHDOG_PID", "")
     if not allowed_us.isdecimal() or int(allowed_us) == 0 or pid not in ("", str(os.getpid())):
         return None
-    return int(allowed_us) / 1_000_000 / SIGNS_OF_LIFE
+    return int(allowed_us) / 1_000_000 / PINGS_PER_TIMEOUT

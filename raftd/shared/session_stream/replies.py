@@ -63,7 +63,7 @@ class Replies:
         self.size_bytes = 0
 
     @property
-    def room_bytes(self) -> int:
+    def free_bytes(self) -> int:
         """What remains of this stream's share of the memory budget; negative if it is over its share."""
         return self._budget.share_bytes - self.size_bytes
 

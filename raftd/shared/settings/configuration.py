@@ -183,7 +183,7 @@ class Foreign:
     sections: Mapping[str, str]
     without_effect: Mapping[str, str]
     refused: Mapping[str, str]
-    verbs: Mapping[str, str] = field(default_factory=dict)
+    subcommands: Mapping[str, str] = field(default_factory=dict)
     """Its subcommands, and what to do instead."""
     lacks: frozenset[str] = frozenset()
     """Our flags that it lacks. They still apply alongside its configuration file, which overrides all other
@@ -363,7 +363,7 @@ def _from_arguments(
         # Accept a single dash too, as Go programs do.
         is_flag = argument.startswith("--") or (foreign.prefix and len(argument) > 2 and argument[0] == "-")
         if not is_flag and argument != "-h":
-            instead = foreign.verbs.get(argument, f"see {program} --help")
+            instead = foreign.subcommands.get(argument, f"see {program} --help")
             raise ConfigurationError(f"unexpected argument {_short(argument)}; {instead}")
         flag, equals, value = ("help" if argument == "-h" else argument.lstrip("-")).partition("=")
         if flag in ("help", "version"):
