@@ -1,4 +1,4 @@
-"""Entry of the program `proxyd`."""
+"""The entry point of `proxyd`."""
 
 import sys
 
@@ -15,6 +15,6 @@ ABOUT = (
 
 def main() -> None:
     """Run the program and exit with its status; never returns."""
-    # After a failure systemd tries again, until the clock is right.
+    # After a failure, systemd retries until the clock is right.
     exit_statuses: dict[type[Exception], int] = {NotValidYet: daemon.EXIT_FAILURE}
     sys.exit(daemon.run(ProxyConfiguration, "proxyd", ABOUT, server.run, exit_statuses=exit_statuses))

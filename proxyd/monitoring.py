@@ -1,7 +1,7 @@
-"""The checks and metrics of a proxyd, served by HTTP.
+"""A proxy's health checks and metrics, served over HTTP.
 
-Metrics have the names of etcd's grpc-proxy where they mean the same. The parts of the proxy count in plain
-numbers, which become metrics when Prometheus asks.
+Metrics use the names of etcd's grpc-proxy where the meaning is the same. The proxy's components keep plain
+counters, which are converted to metrics on each scrape.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -36,7 +36,7 @@ class ProxyMonitoring:
     ) -> None:
         self._proxy = proxy
         self.traffic = Traffic()
-        """Counted by the server of clients."""
+        """Updated by the client port's server."""
         self._why_not_alive = why_not_alive
         self._is_stopping = is_stopping
         live = {"progress": self._progress}
@@ -86,7 +86,7 @@ class ProxyMonitoring:
         version = {metadata.version("raftd"): 1.0}
         yield gauges("proxyd_version", "1, for this program's version.", "version", version)
         yield gauge("proxyd_has_leader", "Whether a leader is known.", table.leader is not None)
-        yield counter("proxyd_leader_changes_seen_total", "Leaders that came.", table.leader_changes)
+        yield counter("proxyd_leader_changes_seen_total", "Leader changes seen.", table.leader_changes)
         healthy = {view.member_id for view in table.live_nodes() if table.health(view, now) == HEALTHY}
         nodes = {member.name: float(member.id in healthy) for member in table.members}
         yield gauges("proxyd_node_healthy", "Whether it keeps up and follows the leader.", "node", nodes)
@@ -120,7 +120,9 @@ class ProxyMonitoring:
             "proxyd_watch_outbox_bytes", "Events that wait for clients.", shared_watches.backlog.size_bytes
         )
         yield counter(
-            "proxyd_watch_catch_ups_total", "Watches that fetched the past.", counts["watch_catch_ups"]
+            "proxyd_watch_catch_ups_total",
+            "Watches that caught up from the history.",
+            counts["watch_catch_ups"],
         )
         resumptions = counts["watch_resumptions"]
         yield counter("proxyd_watch_resumptions_total", "Moves of all watches to another node.", resumptions)

@@ -1,4 +1,4 @@
-"""proxyd's flags. Each also comes from the environment (`PROXYD_…`) and from the TOML file."""
+"""proxyd's flags. Each can also be set in the environment (`PROXYD_…`) or the TOML file."""
 
 from dataclasses import dataclass
 from pathlib import Path
@@ -32,7 +32,7 @@ CLIENT_TLS: Final = ("cert", "key", "cacert")
 
 
 def node_address(value: str) -> str:
-    """Parse HOST:PORT, with or without http:// or https:// in front, as etcdctl takes it."""
+    """Parse HOST:PORT, with an optional http:// or https:// prefix, as etcdctl does."""
     host_port(address_of_url(value))
     return value.rstrip("/")
 
@@ -55,7 +55,7 @@ class ProxyConfiguration(Configuration):
         default="127.0.0.1:2379",
     )
     stream_port: int | None = retired(
-        "stream-port", port_if_any, "streams go by the port of --listen-addr.", "PORT"
+        "stream-port", port_if_any, "streams use the port of --listen-addr.", "PORT"
     )
     listen_http_addr: str = option(
         "listen-http-addr",
@@ -77,7 +77,7 @@ class ProxyConfiguration(Configuration):
     )
     key_file: Path | None = file_option("key-file", "The key of --cert-file, readable by its owner alone.")
     trusted_ca_file: Path | None = file_option(
-        "trusted-ca-file", "The authorities whose certificates clients must have."
+        "trusted-ca-file", "The CAs that must have signed the clients' certificates."
     )
     client_cert_auth: bool = option(
         "client-cert-auth",
@@ -93,16 +93,16 @@ class ProxyConfiguration(Configuration):
         "cert", "This proxy's certificate for the nodes, with the role of a proxy."
     )
     key: Path | None = file_option("key", "The key of --cert, readable by its owner alone.")
-    cacert: Path | None = file_option("cacert", "The authorities whose certificates the nodes must have.")
+    cacert: Path | None = file_option("cacert", "The CAs that must have signed the nodes' certificates.")
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """Return the endpoints as they are dialled: "host:port"."""
+        """The endpoints in the form for dialing: "host:port"."""
         return tuple(address_of_url(endpoint) for endpoint in self.endpoints)
 
     @property
     def server_certificates(self) -> CertificateFiles | None:
-        """Return None if clients are served in plaintext."""
+        """The certificates for serving clients; None for plaintext."""
         return client_port_files(
             self.cert_file,
             self.key_file,
@@ -113,7 +113,7 @@ class ProxyConfiguration(Configuration):
 
     @property
     def client_certificates(self) -> CertificateFiles | None:
-        """Return None if nodes are dialled in plaintext."""
+        """The certificates for dialing nodes; None for plaintext."""
         return certificate_files(CLIENT_TLS, self.cert, self.key, self.cacert)
 
     def check(self) -> None:

@@ -1,6 +1,7 @@
-"""A proxyd without its network: the leader table, the links and services that depend on it, and their tasks.
+"""Wires up a proxy, independent of the network: the leader table, the links and services that depend on it,
+and their tasks.
 
-`proxyd.server` gives it the real way to dial and serves its services; tests give it fake nodes.
+`proxyd.server` supplies the real dialer and serves the services; tests supply fake nodes.
 """
 
 import secrets
@@ -45,7 +46,7 @@ from raftd.shared.transport.service import Service
 
 
 class UserOf(NamedTuple):
-    """Makes a proxy that of one user within `proxy`; the other fields are those of `UserLinks`."""
+    """Makes a `Proxy` the per-user proxy within `proxy`. The other fields are passed to `UserLinks`."""
 
     proxy: "Proxy"
     credentials: Mapping[str, str]
@@ -53,8 +54,8 @@ class UserOf(NamedTuple):
 
 
 class Proxy:
-    """One proxyd. `addresses` are "host:port" of nodes, any of which may be down. Idle watches that ask for
-    it are told of their progress every `notify_s`."""
+    """One proxyd. `addresses` are the "host:port" of nodes, any of which may be down. Idle watches that
+    request progress notifications get one every `notify_s`."""
 
     def __init__(
         self,
@@ -80,7 +81,7 @@ class Proxy:
             self.leader_link = UserLeaderLink(self.table, self._links)
         self._security = security
         self.users: set[Proxy] = set()
-        """The proxies of signed-in users within this one."""
+        """The per-user proxies within this one."""
         self._ended_users: Counter[str] = Counter()
         self._make_routing(user)
         self._make_services(user, notify_s)
@@ -126,7 +127,8 @@ class Proxy:
         self.table_service = TableService(table, self.id, self.counters)
 
     async def run(self) -> None:
-        """Run until cancelled. A proxy has nothing that an error could endanger."""
+        """Run until cancelled. A failed task is restarted, since a proxy has no state that an error could
+        corrupt."""
         parts = (
             self._links,
             self.leader_link,
@@ -141,11 +143,11 @@ class Proxy:
                 nursery.start_soon(supervise, part.run)
 
     async def close(self) -> None:
-        """End the proxy's sessions, while `run` still runs. Bounded in time."""
+        """Close the proxy's sessions, within a time limit. Call this while `run` is still running."""
         await self.writes.close()
 
     def services(self) -> list[Service]:
-        """Return the services. Methods without a handler answer that they are not implemented."""
+        """Return all services. Methods without a handler return UNIMPLEMENTED."""
         return with_reflection([*self.checked_services(), self.health.service()])
 
     @cached_property
@@ -153,7 +155,7 @@ class Proxy:
         return Health(self.table, self.checked_services())
 
     def checked_services(self) -> list[Service]:
-        """Return those for whose health clients may ask."""
+        """Return the services whose health clients may check."""
         return [
             self.kv.service(),
             self.keys.service(),
@@ -165,7 +167,7 @@ class Proxy:
         ]
 
     def counters(self) -> dict[str, int]:
-        """Return counters since the start of this process, of all users together."""
+        """Return the counters since the process started, summed over all users."""
         counters = self._ended_users.copy()
         for proxy in (self, *self.users):
             counters.update(proxy._own_counters())
@@ -173,7 +175,7 @@ class Proxy:
         return {**counters, **({} if self._security is None else self._security.counters())}
 
     def remove_user(self, proxy: "Proxy") -> None:
-        """Forget a user's proxy that has ended, but not what it has counted."""
+        """Remove a user's proxy that has stopped, keeping its counts."""
         self.users.remove(proxy)
         self._ended_users.update(proxy._own_counters())
 

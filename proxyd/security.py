@@ -1,6 +1,6 @@
-"""The certificates of a proxy, towards clients and towards nodes, and the guard of its port.
+"""A proxy's certificates, for serving clients and for calling nodes, and the access control of its port.
 
-Without certificates everything is plaintext, on loopback only; `proxyd.options` ensures that.
+Without certificates, everything is plaintext and restricted to loopback; `proxyd.options` enforces that.
 """
 
 from contextlib import AbstractAsyncContextManager
@@ -41,11 +41,12 @@ class Security(DaemonCertificates):
 
     @property
     def forwards(self) -> bool:
-        """True if nodes can be told for whom a call is: they believe it because of our certificate."""
+        """True if the proxy can forward a caller's identity, which nodes trust because of the proxy's
+        certificate."""
         return self._calling is not None
 
     def dial(self, address: str) -> AbstractAsyncContextManager[Channel]:
-        """Open a connection to a node for one link alone, so that bulk never delays another link's
+        """Open a dedicated connection to a node, so that one link's bulk traffic never delays another link's
         heartbeats."""
         credentials = None if self._calling is None else self._calling.credentials
         return connect(address, credentials=credentials, options=LINK_OPTIONS, isolated=True)

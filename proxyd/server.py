@@ -1,4 +1,4 @@
-"""One proxyd process: opens its ports, serves, and stops in order."""
+"""The main sequence of a proxyd process: opens its ports, serves, and shuts down gracefully."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -39,7 +39,7 @@ async def run(
     host, _, _ = configuration.listen_addr.rpartition(":")
     configuration = replace(configuration, listen_addr=f"{host}:{port}")
     while not process.shutdown_requested.is_set():
-        structlog.get_logger().warning("the cluster was replaced by another one: starting anew with that")
+        structlog.get_logger().warning("the cluster was replaced by another one: restarting with the new one")
         await _serve(configuration, process, security, lambda port: None)
     return daemon.EXIT_OK
 
@@ -50,8 +50,8 @@ async def _serve(
     security: Security,
     started: Callable[[int], None],
 ) -> int:
-    """Serve a cluster until asked to stop, or until another one has taken its place: then nothing that is
-    known here holds any more, and clients have to ask again. Return the port."""
+    """Serve one cluster until asked to stop, or until another cluster replaces it. In that case all cached
+    state is invalid and clients must reconnect. Return the port."""
     log = structlog.get_logger()
     proxy = Proxy(configuration.addresses, security.dial, log, security, notify_s=configuration.notify_s)
     users = UserProxies(proxy, lambda user: Proxy((), security.dial, log, security, user=user))
@@ -107,7 +107,7 @@ async def _serve(
 
 
 async def _report_status(proxy: Proxy, process: daemon.Daemon) -> None:
-    """For `systemctl status`."""
+    """Keep the line shown by `systemctl status` up to date."""
     while True:
         leader = proxy.table.leader
         leads = "no leader" if leader is None else f"leader {proxy.table.name_of(leader.member_id)}"

@@ -1,11 +1,11 @@
-"""Isolates signed-in users: each token, or user named by a certificate, has its own proxy within this one.
+"""Isolates signed-in users: each token, or user named by a certificate, gets its own proxy within this one.
 
-Nodes see the credentials on every stream of that proxy and check each request themselves, so nothing is
-shared across rights, and a change of users or roles counts at once. Callers without credentials share one
-proxy.
+Nodes see the credentials on every stream of that proxy and check each request themselves. So nothing is
+shared between users with different permissions, and a change of users or roles takes effect at once. Callers
+without credentials share one proxy.
 
-When a node refuses a user's stream, the clients' streams end as UNAVAILABLE. Clients then open them again,
-get the refusal, and sign in.
+When a node refuses a user's stream, that user's client streams end with UNAVAILABLE. The clients then reopen
+them, get the refusal, and authenticate again.
 """
 
 from collections.abc import Callable, Mapping
@@ -28,7 +28,7 @@ from raftd.shared.transport.service import Handler, Service, Start
 from raftd.shared.transport.tls.identity import Identity, forwarded
 
 _USER_GET: Final = auth_pb2.DESCRIPTOR.services_by_name["Auth"].methods_by_name["UserGet"]
-_FOR_EVERYBODY: Final = frozenset(
+_PUBLIC_SERVICES: Final = frozenset(
     {
         "raftd.table.LeaderTable",
         "grpc.health.v1.Health",
@@ -36,7 +36,7 @@ _FOR_EVERYBODY: Final = frozenset(
         "grpc.reflection.v1alpha.ServerReflection",
     }
 )
-"""Services that tell no keys."""
+"""Services that reveal no keys."""
 _SWITCHES: Final = {"/etcdserverpb.Auth/AuthEnable": True, "/etcdserverpb.Auth/AuthDisable": False}
 
 _Credentials = str | Identity
@@ -44,7 +44,7 @@ _Credentials = str | Identity
 
 
 class _User:
-    """A proxy, its handlers by the paths of their methods, and the calls that they serve."""
+    """One user's proxy, its handlers by method path, and its calls in flight."""
 
     def __init__(self, proxy: Proxy) -> None:
         self.proxy = proxy
@@ -71,24 +71,26 @@ class _User:
                 self.used_at = trio.current_time()
 
     def _is_busy(self) -> bool:
-        """Calls without a task are not in `calls`, and may wait for a leader for as long as they like."""
+        """True if a call is in flight. Calls without a task are not in `calls`, and may wait indefinitely for
+        a leader."""
         return bool(self.calls or len(self.proxy.leader_link.pipeline) or len(self.proxy.reads))
 
 
 class UserProxies:
-    """`make` returns the proxy of a user. `run` has to run while calls are served."""
+    """Routes each call to its user's proxy, which `make` creates on demand. `run` must be running while calls
+    are served."""
 
-    def __init__(self, everybody: Proxy, make: Callable[[UserOf], Proxy]) -> None:
-        self._table = everybody.table
-        self._everybody = _User(everybody)
+    def __init__(self, anonymous: Proxy, make: Callable[[UserOf], Proxy]) -> None:
+        self._table = anonymous.table
+        self._anonymous = _User(anonymous)
         self._make = make
         self._users: dict[_Credentials, _User] = {}
         self._nursery: trio.Nursery | None = None
         self._runs = trio.Event()
 
     def services(self) -> list[Service]:
-        """Return the services of all proxies together."""
-        return [self._divided(service) for service in self._everybody.proxy.services()]
+        """Return the services, with handlers that dispatch by user."""
+        return [self._per_user(service) for service in self._anonymous.proxy.services()]
 
     async def run(self) -> None:
         """Run the users' proxies until cancelled."""
@@ -98,25 +100,25 @@ class UserProxies:
                 had_users = self._table.has_users
                 await self._table.wait_change()
                 if self._table.has_users and not had_users:
-                    self._everybody.end_streams()
+                    self._anonymous.end_streams()
 
     async def drain(self) -> None:
-        """Take nothing new on session streams; return when all that was taken is answered."""
+        """Stop accepting requests on session streams, and return once all accepted ones are answered."""
         async with trio.open_nursery() as nursery:
             for proxy in self._proxies():
                 nursery.start_soon(proxy.relay.drain)
 
     async def close(self) -> None:
-        """End the sessions of all proxies. Bounded in time."""
+        """Close the sessions of all proxies, within a time limit."""
         async with trio.open_nursery() as nursery:
             for proxy in self._proxies():
                 nursery.start_soon(proxy.close)
 
     def _proxies(self) -> list[Proxy]:
-        return [self._everybody.proxy, *self._everybody.proxy.users]
+        return [self._anonymous.proxy, *self._anonymous.proxy.users]
 
-    def _divided(self, service: Service) -> Service:
-        if service.name in _FOR_EVERYBODY:
+    def _per_user(self, service: Service) -> Service:
+        if service.name in _PUBLIC_SERVICES:
             return service
         for name, (method, handler) in service.methods.items():
             if handler is None or method.path == "/etcdserverpb.Auth/Authenticate":
@@ -128,7 +130,7 @@ class UserProxies:
 
     def _start(self, path: str, request: Any, call: Call) -> bool:
         user = self._known_user(call)
-        if user is not self._everybody:
+        if user is not self._anonymous:
             if user is None or call.method.is_stream:
                 return False
             user.used_at = trio.current_time()
@@ -148,40 +150,40 @@ class UserProxies:
         finally:
             del user.calls[call]
             user.used_at = trio.current_time()
-        if path in _SWITCHES:  # the caller's next call may be routed by the table
+        if path in _SWITCHES:  # the caller's next call is routed by the leader table
             with trio.move_on_after(config.AUTH_SWITCH_S):
                 while self._table.has_users != _SWITCHES[path]:
                     await self._table.wait_change()
         return reply
 
     def _known_user(self, call: Call) -> _User | None:
-        """Return who serves a call, or None if a node has to check its credentials first."""
+        """Return the call's user, or None if a node must check its credentials first."""
         token = token_in(call.metadata)
         if token and named_in(token) is not None:
             return self._users.get(token)  # the table may not show yet that authentication is enabled
         if not self._table.has_users:
-            return self._everybody
+            return self._anonymous
         return None if token or call.identity is None else self._users.get(call.identity)
 
     async def _checked_user(self, call: Call) -> _User:
-        """Have a node check the credentials of a call, and return who serves it. Raises Status."""
+        """Have a node check a call's credentials, and return its user. Raises Status."""
         token, identity = token_in(call.metadata), call.identity
         if token:
             name = named_in(token)
             await self._check(name or "", metadata := {TOKEN_METADATA: token})
-            return self._everybody if name is None else await self._user(token, metadata)
+            return self._anonymous if name is None else await self._user(token, metadata)
         if identity is not None and identity.user:
-            await self._check(identity.user, named := forwarded(identity) or {})
-            return await self._user(identity, named)
-        await self._check("", {})  # it passes if authentication was disabled a moment ago
-        return self._everybody
+            await self._check(identity.user, certified := forwarded(identity) or {})
+            return await self._user(identity, certified)
+        await self._check("", {})  # passes if authentication has just been disabled
+        return self._anonymous
 
     async def _check(self, name: str, metadata: Mapping[str, str]) -> None:
-        """Raise Status unless nodes accept calls with this metadata, by this user."""
+        """Raise Status unless the nodes accept this metadata as this user's credentials."""
         request = auth_pb2.AuthUserGetRequest(name=name).SerializeToString()
         deadline = trio.current_time() + config.TOKEN_CHECK_TIMEOUT_S
         try:
-            await self._everybody.proxy.nodes.ask_as(_USER_GET, request, metadata, deadline)
+            await self._anonymous.proxy.nodes.ask_as(_USER_GET, request, metadata, deadline)
         except Status as refused:
             if (refused.code, refused.text) != errors.USER_NOT_FOUND:  # only while authentication is off
                 raise Status(refused.code, refused.text, errors.NOT_DONE_OUTCOME) from None
@@ -191,30 +193,30 @@ class UserProxies:
         assert self._nursery is not None
         if (user := self._users.get(key)) is not None:
             return user
-        if len(self._users) >= config.USERS_AT_ONCE:
-            text = f"proxyd: more than {config.USERS_AT_ONCE} tokens and certificates are in use: add a proxy"
+        if len(self._users) >= config.MAX_USERS:
+            text = f"proxyd: more than {config.MAX_USERS} tokens and certificates are in use: add a proxy"
             raise Status(errors.RESOURCE_EXHAUSTED, text, errors.NOT_DONE_OUTCOME)
 
         def refused(status: Status) -> None:
             if (status.code, status.text) in errors.SIGN_IN_NEEDED:
-                self._forget(key, made)
-                made.end_streams()
+                self._evict(key, created)
+                created.end_streams()
 
-        made = self._users[key] = _User(self._make(UserOf(self._everybody.proxy, metadata, refused)))
-        self._everybody.proxy.users.add(made.proxy)
-        self._nursery.start_soon(self._run, key, made)
-        return made
+        created = self._users[key] = _User(self._make(UserOf(self._anonymous.proxy, metadata, refused)))
+        self._anonymous.proxy.users.add(created.proxy)
+        self._nursery.start_soon(self._run, key, created)
+        return created
 
     async def _run(self, key: _Credentials, user: _User) -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(supervise, user.proxy.run)
             await user.wait_until_idle()
-            self._forget(key, user)
+            self._evict(key, user)
             await user.proxy.close()
             nursery.cancel_scope.cancel()
-        self._everybody.proxy.remove_user(user.proxy)
+        self._anonymous.proxy.remove_user(user.proxy)
 
-    def _forget(self, key: _Credentials, user: _User) -> None:
-        """Have the next call with these credentials checked again."""
+    def _evict(self, key: _Credentials, user: _User) -> None:
+        """Evict a user, so that the next call with these credentials is checked again."""
         if self._users.get(key) is user:
             del self._users[key]

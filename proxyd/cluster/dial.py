@@ -1,7 +1,7 @@
-"""The seam between proxyd's logic and the transport: how a node is reached, and what a connection to it
-offers.
+"""The interface between proxyd's logic and the transport: how to dial a node, and what a connection offers.
 
-In production `Dial` opens a new, isolated channel; in tests it leads to fake nodes on in-memory streams.
+In production, `Dial` opens a new, isolated channel; in tests it connects to fake nodes over in-memory
+streams.
 """
 
 from collections.abc import Callable, Mapping
@@ -17,8 +17,8 @@ WATCH_TABLE: Final = table_pb2.DESCRIPTOR.services_by_name["LeaderTable"].method
 WATCH: Final = rpc_pb2.DESCRIPTOR.services_by_name["Watch"].methods_by_name["Watch"]
 
 PROXY_METADATA: Final = "raftd-proxy"
-"""Metadata of a proxyd's LeaderTable.Watch: the random id of the process that watches, against loops (hazard
-88)."""
+"""The metadata key under which a proxyd sends its random process id with LeaderTable.Watch, to detect
+forwarding loops."""
 
 
 class Channel(Protocol):
@@ -34,7 +34,8 @@ class Channel(Protocol):
         raw: bool = False,
         keeps_parts: bool = False,
     ) -> Any:
-        """Make one call. With `keeps_parts` a large reply to a raw one comes as `Chunks`. Raises Status."""
+        """Make one call. With `keeps_parts`, a large reply to a raw call is returned as `Chunks`. Raises
+        Status."""
 
     def stream(
         self,
@@ -44,7 +45,7 @@ class Channel(Protocol):
         timeout: float | None = None,
         metadata: Mapping[str, str] | None = None,
     ) -> AbstractAsyncContextManager[MessageStream]:
-        """Open a stream that ends with the context. Failures may come from entering it or from the stream."""
+        """Open a stream that is closed with the context. Errors may be raised on entry or by the stream."""
 
 
 Dial = Callable[[str], AbstractAsyncContextManager[Channel]]
@@ -52,6 +53,6 @@ Dial = Callable[[str], AbstractAsyncContextManager[Channel]]
 
 
 def address_of_url(url: str) -> str:
-    """Turn "http://host:port", as the members advertise it, into "host:port", as it is dialled."""
+    """Convert an advertised "http://host:port" to the "host:port" that is dialed."""
     _, separator, rest = url.partition("://")
     return (rest if separator else url).rstrip("/")

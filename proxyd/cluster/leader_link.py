@@ -1,9 +1,9 @@
-"""Carries all commands to the leader, whoever leads: one pipeline, bound to one stream at a time.
+"""Sends all commands to the current leader, through one pipeline that is attached to one stream at a time.
 
-A session stream to every node that may lead next is kept ready: when the leader table names a new leader, the
-commands leave over it at once. They are all those that the former leader left unanswered, under their old
-numbers; the replicated sessions ensure that each takes effect once (hazard 87). Commands come from proxyd's
-own sessions (`proxyd.routing.writes`) and from clients' streams (`proxyd.services.session_stream`).
+A standby session stream is kept open to every node that may lead next, so commands can go out as soon as the
+leader table names a new leader. All commands that the old leader left unanswered are resent with their old
+sequence numbers; the replicated sessions deduplicate them. Commands come from proxyd's own sessions
+(`proxyd.routing.writes`) and from clients' streams (`proxyd.services.session_stream`).
 """
 
 from contextlib import suppress
@@ -21,30 +21,30 @@ from raftd.shared.transport.stream import MessageStream, StreamEnded
 
 
 class LeaderLink:
-    """`pipeline` takes commands at any time; `run` carries them while a leader is known."""
+    """`pipeline` accepts commands at any time; `run` sends them while a leader is known."""
 
     def __init__(self, table: LeaderTable, dial: Dial) -> None:
         self.pipeline = Pipeline(config.WRITE_LIMITS)
         self._table = table
         self._dial = dial
-        self._kept: set[str] = set()
+        self._maintained: set[str] = set()
         """Addresses that have a task."""
         self._driving = trio.Lock()
 
     async def run(self) -> None:
         """Run until cancelled."""
-        self._kept.clear()
+        self._maintained.clear()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.pipeline.run)
             while True:
-                for address in sorted(self._addresses() - self._kept):
-                    self._kept.add(address)
+                for address in sorted(self._addresses() - self._maintained):
+                    self._maintained.add(address)
                     nursery.start_soon(self._keep_stream, address)
                 await self._table.wait_change()
 
     def _addresses(self) -> set[str]:
-        """Return the addresses of the nodes that answer, and of the leader, whom others may hear while we do
-        not."""
+        """Return the addresses of the live nodes, and of the leader, which other nodes may reach even if this
+        proxy does not."""
         members = {view.member_id for view in self._table.live_nodes()}
         if self._table.leader is not None:
             members.add(self._table.leader.member_id)
@@ -55,51 +55,50 @@ class LeaderLink:
         return self._table.leader if self._table.leader_address() == address else None
 
     async def _keep_stream(self, address: str) -> None:
-        """Keep one stream after another to this node, as long as it may lead."""
+        """Keep a stream open to this node, as long as it may become the leader."""
         while address in self._addresses():
             await self._pause(address, await self._use_stream(address))
-        self._kept.remove(address)
+        self._maintained.remove(address)
 
     async def _pause(self, address: str, tried: Leader | None) -> None:
-        """Wait before dialling a node again that does not answer, or no longer leads. A leader that has not
-        been tried ends the wait."""
+        """Wait before redialing a node that is unreachable or no longer leads. Stop waiting if it becomes the
+        leader in a term not yet tried."""
         with self._table.as_long_as(lambda: self._leader_at(address) in (None, tried)):
             await trio.sleep(redial_pause_s())
 
     async def _use_stream(self, address: str) -> Leader | None:
-        """Open a stream, keep it until its node leads, and drive it until another node does. Return the
-        leader for whom that was, or None if the stream ended before.
+        """Open a stream, hold it until its node leads, and drive it until another node does. Return the
+        leader that it was used for, or None if it ended first.
 
-        A stream that has been driven is not driven again: its node may still be busy with commands of that
-        time.
+        A stream is never driven twice, because its node may still be working on commands from the first time.
         """
         leader = self._leader_at(address)
-        stands = False
+        is_open = False
         with (
-            suppress(Status, OSError, StreamEnded),  # the table tells of its loss, or it is dialled again
-            # A stream that was begun ahead and does not stand yet may hang: then the leader is dialled anew.
-            self._table.as_long_as(lambda: stands or self._leader_at(address) in (None, leader)),
+            suppress(Status, OSError, StreamEnded),  # the caller redials
+            # A standby dial may hang. If its node becomes the leader meanwhile, dial again.
+            self._table.as_long_as(lambda: is_open or self._leader_at(address) in (None, leader)),
         ):
             async with self._dial(address) as channel, channel.stream(SESSION_STREAM) as stream:
-                stands = True
-                with self._table.as_long_as(lambda: self._is_ahead(address)):
-                    await stream.receive_all()  # nothing comes but its end
+                is_open = True
+                with self._table.as_long_as(lambda: self._is_standby(address)):
+                    await stream.receive_all()  # only detects the end of the stream
                 leader = self._leader_at(address)
                 if leader is not None:
                     await self._drive(stream, leader, address)
         return leader
 
-    def _is_ahead(self, address: str) -> bool:
+    def _is_standby(self, address: str) -> bool:
         return self._leader_at(address) is None and address in self._addresses()
 
     async def _drive(self, stream: MessageStream, leader: Leader, address: str) -> None:
-        """Drive the pipeline on a stream until the stream ends, or another leader is known.
+        """Drive the pipeline on a stream until the stream ends or another leader is known.
 
-        While no leader is known the old one is kept: it may be the only node that knows the outcome of a
-        command.
+        While there is no leader, stay with the old one: it may be the only node that knows a command's
+        outcome.
         """
         with self._table.as_long_as(
             lambda: self._table.leader_address() is None or self._leader_at(address) == leader
         ):
-            async with self._driving:  # as soon as the former leader's stream has been left
+            async with self._driving:  # wait until the old leader's stream is released
                 end_if_refused(self.pipeline, (await self.pipeline.drive(stream)).error)

@@ -1,11 +1,11 @@
-"""The leader table: the last word of each node, and the conclusions from all of them.
+"""The leader table: each node's latest report, and the view of the cluster derived from them.
 
-The table does no I/O: `proxyd.cluster.leader_watch` feeds it what arrives on the watch streams; all others
-ask it and wait for changes.
+The table does no I/O. `proxyd.cluster.leader_watch` feeds it the updates from the watch streams; everything
+else queries it and waits for changes.
 
 Invariants:
-- The known leader's term never goes down: the highest term wins, and a stale leader cannot come back.
-- All views belong to one cluster, the first that was heard of.
+- The known leader's term never decreases: the highest term wins, and a stale leader cannot come back.
+- All views belong to one cluster, the first one seen.
 """
 
 import math
@@ -27,9 +27,9 @@ LEADERLESS: Final = "leaderless"
 
 @dataclass(slots=True, eq=False)
 class NodeView:
-    """The state of the node at one address, as it was last reported. `live` is True while its stream stands.
-    `heard_at` is the time of the last update on Trio's clock. `led_term` is the last term in which the node
-    said that it leads. `alarms` is None if its release does not report them."""
+    """The last reported state of the node at one address. `live` is True while its stream is open. `heard_at`
+    is the time of the last update, on Trio's clock. `led_term` is the last term in which the node reported
+    itself as leader. `alarms` is None if its release does not report them."""
 
     address: str
     member_id: int = 0
@@ -57,19 +57,19 @@ class Leader:
 
 
 class ForeignCluster(Exception):
-    """The address speaks for another cluster than the one this proxyd serves."""
+    """The address belongs to a different cluster than the one that this proxyd serves."""
 
 
 class Replaced(ForeignCluster):
-    """The cluster that this proxyd serves is gone, and another one has taken its addresses: it was begun anew
-    with a backup."""
+    """The cluster that this proxyd serves is gone, and another one, restored from a backup, has taken over
+    its addresses."""
 
 
 @dataclass(slots=True, eq=False)
 class LeaderTable:
-    """`leader` is None while none is known. `members` are ordered by id, and empty until a node has named
-    them. `version` changes with everything that is taken in, progress and silence included. `no_endpoint`
-    says why none of the addresses can be an endpoint, or is empty."""
+    """What a proxy knows about the cluster. `leader` is None while unknown. `members` are sorted by id, and
+    empty until a node has reported them. `version` increases with every update, including progress and
+    silence. `no_endpoint` is empty, or says why none of the addresses is a valid endpoint."""
 
     cluster_id: int = 0
     members: tuple[TableMember, ...] = ()
@@ -89,11 +89,11 @@ class LeaderTable:
     _leader_term: int = 0
     _conditions: dict[trio.CancelScope, Callable[[], bool]] = field(default_factory=dict)
 
-    # Methods for the watches.
+    # Updates, from the watch streams.
 
     def observe(self, address: str, update: TableUpdate, now: float) -> None:
-        """Take one update. Raises ForeignCluster, and then nothing has changed. That is Replaced if the
-        address spoke for a member before, and no member answers any more."""
+        """Apply one update. Raises ForeignCluster, without changing anything; or its subclass Replaced if the
+        address used to belong to a member and no member is live."""
         if update.cluster_id:
             if self.cluster_id not in (0, update.cluster_id):
                 was_member = address in self._views and self._views[address].member_id
@@ -120,31 +120,31 @@ class LeaderTable:
         usable = self.is_usable(view, now)
         notable |= usable and not view.was_usable
         view.was_usable = usable
-        self._decide(notable)
+        self._recompute(notable)
 
     def compacted(self, revision: int) -> None:
-        """Note a compaction that a node has told of, or that went through this proxy."""
+        """Record a compaction that a node has reported, or that went through this proxy."""
         self.compacted_revision = max(self.compacted_revision, revision)
 
     def silent(self, address: str) -> None:
-        """Note that nothing has come from this address for an election timeout."""
+        """Record that this address has been silent for an election timeout."""
         view = self._views[address]
         view.silent, view.was_usable = True, False
-        self._decide(True)
+        self._recompute(True)
 
     def lost(self, address: str) -> None:
-        """Note that the stream of this address has ended. Its member id is remembered."""
+        """Record that this address's stream has ended. Its member id is kept."""
         view = self._views.get(address)
         if view is not None and view.live:
             view.live = view.was_usable = False
-            self._decide(True)
+            self._recompute(True)
 
     def forget(self, address: str) -> None:
         """Forget an address that is no longer watched."""
         self.lost(address)
         self._views.pop(address, None)
 
-    # Methods for everybody else.
+    # Queries.
 
     @property
     def election_timeout_s(self) -> float:
@@ -156,15 +156,16 @@ class LeaderTable:
         return self.leader is not None
 
     async def wait_change(self) -> None:
-        """Wait until the leader, a node's presence or health, or the members change.
+        """Wait until the leader, the members, or a node's presence or health change.
 
-        There is no await between a caller's look at the table and this wait, so no change is missed.
+        No change is missed, provided that the caller does not await between reading the table and calling
+        this.
         """
         await self.changed.wait()
 
     @contextmanager
     def as_long_as(self, holds: Callable[[], bool]) -> Iterator[None]:
-        """Cancel the block with the change that makes `holds` false, or at once if it is false already."""
+        """Cancel the block as soon as a change makes `holds` false, or at once if it is already false."""
         with trio.CancelScope() as scope:
             self._conditions[scope] = holds
             if not holds():
@@ -175,7 +176,7 @@ class LeaderTable:
                 del self._conditions[scope]
 
     def health(self, view: NodeView | None, now: float) -> str:
-        """Return a node's health. Routing, metrics and the status page all go by this."""
+        """Return a node's health, as used by routing, metrics and the status page."""
         if view is None or not view.live:
             return "unreachable"
         if view.leaving:
@@ -187,9 +188,9 @@ class LeaderTable:
         return HEALTHY if self.leader is not None and view.leader == self.leader.member_id else LEADERLESS
 
     def alarms(self, now: float) -> TableAlarms | None:
-        """Return the alarms that nodes report, or None if they are unknown. The leader's report is preferred:
-        followers lag a little, but the leader's release may not report any. A node without a leader knows of
-        no other member's alarms, so it counts only if it has one."""
+        """Return the alarms that nodes report, or None if they are unknown. The leader's report is preferred,
+        since followers lag a little, but its release may not report any. A node without a leader does not
+        know other members' alarms, so its report is used only if it contains one."""
         views = sorted(self.live_nodes(), key=lambda view: view.member_id != view.leader)
         for view in views:
             if view.alarms is not None and self.health(view, now) == HEALTHY:
@@ -205,7 +206,7 @@ class LeaderTable:
         return view is not None and view.silent
 
     def live_nodes(self) -> list[NodeView]:
-        """Return one view per node that answers, ordered by member id; the newest, if a node has several
+        """Return one view per live node, sorted by member id; the newest one, if a node has several
         addresses."""
         nodes: dict[int, NodeView] = {}
         for view in self._views.values():
@@ -216,7 +217,7 @@ class LeaderTable:
         return [nodes[member_id] for member_id in sorted(nodes)]
 
     def view_of(self, member_id: int) -> NodeView | None:
-        """Return the last word of a node, also if it does not answer any more; None if it never did."""
+        """Return a node's last report, even if it is no longer live; None if there never was one."""
         views = [view for view in self._views.values() if view.member_id == member_id]
         return max(views, key=lambda view: (view.live, view.heard_at), default=None)
 
@@ -228,9 +229,9 @@ class LeaderTable:
         return None if self.leader is None else self.address_of(self.leader.member_id)
 
     def address_of(self, member_id: int) -> str | None:
-        """Return the address of a node, even if its own watch does not stand at the moment."""
+        """Return a node's address, even if its watch is currently down."""
         known = [view for view in self._views.values() if view.member_id == member_id]
-        if known:  # of several live addresses always the same one
+        if known:  # with several live addresses, always pick the same one
             return max(known, key=lambda view: view.live).address
         for member in self.members:
             if member.id == member_id and member.client_urls:
@@ -238,7 +239,8 @@ class LeaderTable:
         return None
 
     def addresses_of_unknown_members(self, besides: Sequence[str]) -> list[str]:
-        """Return client addresses of members that none of the addresses `besides` has ever spoken for."""
+        """Return the client addresses of members that have never been seen at any of the addresses
+        `besides`."""
         claimed = {self._views[address].member_id for address in besides if address in self._views}
         unknown = [member for member in self.members if member.id not in claimed]
         addresses = [address_of_url(url) for member in unknown for url in member.client_urls]
@@ -269,7 +271,7 @@ class LeaderTable:
         """The highest term that was seen with a leader."""
         return self._leader_term
 
-    # Conclusions.
+    # Derived state.
 
     def _update_members(self, update: TableUpdate) -> bool:
         if not update.members or (update.members_index, update.term) < self._members_at:
@@ -281,9 +283,9 @@ class LeaderTable:
         self.members = members
         return True
 
-    def _decide(self, notable: bool) -> None:
+    def _recompute(self, notable: bool) -> None:
         self.version += 1
-        leader = self._leader_named_highest()
+        leader = self._highest_term_leader()
         if leader is not None:
             self._leader_term = leader.term
             self.leader_changes += leader != self.leader
@@ -301,17 +303,17 @@ class LeaderTable:
                 if not holds():
                     scope.cancel()
 
-    def _leader_named_highest(self) -> Leader | None:
-        """Return the leader of the highest term in which one is named, by itself or by a follower, whoever is
-        heard first. A node that has resigned, or is in a later term, is no leader, even if followers have not
-        noticed."""
+    def _highest_term_leader(self) -> Leader | None:
+        """Return the leader of the highest term for which any node reports one, be it the leader or a
+        follower. A node that has stepped down, or is in a later term, does not count, even if its followers
+        have not noticed yet."""
         live = [view for view in self._views.values() if view.live]
-        said = {view.member_id: view for view in self.live_nodes()}
+        by_member = {view.member_id: view for view in self.live_nodes()}
         best: Leader | None = None
         for view in live:
             if not view.leader or view.term < self._leader_term or (best and view.term <= best.term):
                 continue
-            own = said.get(view.leader)
+            own = by_member.get(view.leader)
             resigned = (
                 own is not None
                 and own.leader != own.member_id

@@ -1,8 +1,7 @@
-"""The control plane: one `LeaderTable.Watch` per node, for as long as proxyd runs.
+"""The control plane: one `LeaderTable.Watch` stream per node, for as long as proxyd runs.
 
-It watches all of --endpoints and the members that they name, dials lost ones again, feeds the leader table,
-and keeps a data link to every node that answers. Nothing is polled: in a quiet minute only heartbeats come
-in.
+It watches all --endpoints and the members that they report, redials lost ones, feeds the leader table, and
+keeps a data link to every live node. Nothing is polled: an idle cluster sends only heartbeats.
 """
 
 import math
@@ -24,27 +23,28 @@ from raftd.shared.transport.tls.handshake_errors import is_refusal
 
 
 class Refused(Exception):
-    """The address answers, but cannot be an endpoint."""
+    """The address answers, but is not a valid endpoint."""
 
 
 class Lost(Exception):
-    """The node at the address cannot be heard (any more)."""
+    """The node at the address is unreachable."""
 
 
 @dataclass(slots=True)
 class _Watch:
-    """The watch of one address, and the last that was logged about it."""
+    """The watch of one address, and what was last logged about it."""
 
     scope: trio.CancelScope
     up: bool = False
-    last_said: str = ""
+    last_logged: str = ""
     refusal: str = ""
     is_wanted: bool = True
-    """False for a former member. Its watch ends with its connection: it may still have calls to answer."""
+    """False for a removed member. Its watch lasts until its connection ends, since it may still have calls to
+    answer."""
 
 
 class LeaderWatch:
-    """`links` holds the data link of every address whose watch stands."""
+    """Watches all nodes. `links` holds the data link of every address whose watch is up."""
 
     def __init__(
         self,
@@ -55,7 +55,7 @@ class LeaderWatch:
         log: structlog.stdlib.BoundLogger,
     ) -> None:
         self.is_replaced = trio.Event()
-        """Set when another cluster has taken the place of this one: what this proxy knows is void."""
+        """Set when another cluster has replaced this one, which invalidates all the proxy's state."""
         self._configured = tuple(addresses)
         self._table = table
         self._dial = dial
@@ -89,7 +89,7 @@ class LeaderWatch:
             self._log.info("leader changed", leader=name, term=leader.term, address=address)
 
     def _reconcile(self, nursery: trio.Nursery) -> None:
-        """Watch the configured addresses, and members that none of them speaks for."""
+        """Watch the configured addresses, and any members that they do not cover."""
         wanted = [*self._configured, *self._table.addresses_of_unknown_members(self._configured)]
         wanted = wanted[: config.MAX_ENDPOINTS]
         for address in wanted:
@@ -109,25 +109,26 @@ class LeaderWatch:
                 try:
                     await self._watch_once(address, watch, nursery)
                 except Lost as lost:
-                    if watch.up or not watch.last_said:
+                    if watch.up or not watch.last_logged:
                         event = "node down" if watch.up else "node not reachable yet"
                         self._log.warning(event, address=address, reason=str(lost))
-                    watch.up, watch.last_said, watch.refusal = False, "lost", ""
+                    watch.up, watch.last_logged, watch.refusal = False, "lost", ""
                 except Refused as refused:
-                    if watch.last_said != str(refused):
+                    if watch.last_logged != str(refused):
                         self._log.error("endpoint refused", address=address, reason=str(refused))
-                    watch.up, watch.last_said, watch.refusal = False, str(refused), str(refused)
+                    watch.up, watch.last_logged, watch.refusal = False, str(refused), str(refused)
                     pause_s = config.REFUSED_REDIAL_S
                 finally:
                     self._table.lost(address)
-                self._tell_refusals()
+                self._update_no_endpoint()
                 await trio.sleep(pause_s)
         if self._watches.get(address) is watch:
             del self._watches[address]
         self._table.forget(address)
 
-    def _tell_refusals(self) -> None:
-        """Tell the leader table if no address can be an endpoint: then waiting for one is in vain."""
+    def _update_no_endpoint(self) -> None:
+        """Record in the leader table whether all addresses have refused, so that calls fail instead of
+        waiting."""
         refusals = [f"{address}: {watch.refusal}" for address, watch in self._watches.items()]
         all_refused = all(watch.refusal for watch in self._watches.values())
         # For a replaced cluster the proxy restarts, and then serves the clients that retry.
@@ -158,38 +159,38 @@ class LeaderWatch:
     async def _follow(
         self, address: str, watch: _Watch, updates: MessageStream, nursery: trio.Nursery
     ) -> None:
-        self._take(address, await _receive(updates, config.FIRST_UPDATE_TIMEOUT_S))
-        watch.up, watch.last_said, watch.refusal = True, "up", ""
-        self._tell_refusals()
+        self._observe(address, await _receive(updates, config.FIRST_UPDATE_TIMEOUT_S))
+        watch.up, watch.last_logged, watch.refusal = True, "up", ""
+        self._update_no_endpoint()
         self._log.info("node up", address=address, node=self._name(address))
         link = self._links[address] = NodeLink(address, self._dial)
         nursery.start_soon(link.run)
         try:
             while True:
-                self._take(address, await self._next_updates(address, updates, link))
+                self._observe(address, await self._next_updates(address, updates, link))
         finally:
-            # The link leaves the table first, so that nothing asks for it any more; then its reads move.
+            # Remove the link first, so that nothing selects it any more; then move its reads elsewhere.
             self._table.lost(address)
             del self._links[address]
             link.close()
 
     async def _next_updates(self, address: str, updates: MessageStream, link: NodeLink) -> list[TableUpdate]:
-        """Take updates of a node. After one election timeout of silence it serves no reads; after some more
-        it is lost. A node that is busy with a very large answer does not count as silent: any other node
-        would take as long for it."""
-        patience_s = self._table.election_timeout_s
+        """Receive a node's next updates. After one election timeout of silence it gets no more reads; after
+        several it counts as lost. A node that is busy sending a very large reply is not silent: any other
+        node would take as long."""
+        timeout_s = self._table.election_timeout_s
         received_bytes = -1
         while received_bytes != link.received_bytes:
             received_bytes = link.received_bytes
-            with trio.move_on_after(patience_s):
+            with trio.move_on_after(timeout_s):
                 return await updates.receive_all()
-            await trio.lowlevel.checkpoint()  # this program may be the one that was busy: look first
+            await trio.lowlevel.checkpoint()  # this process may have been the slow one: check again
         self._table.silent(address)
         link.give_up_reads()
-        limit_s = max(config.SILENCE_MIN_S, config.SILENCE_ELECTION_TIMEOUTS * patience_s)
-        return await _receive(updates, limit_s - patience_s)
+        limit_s = max(config.SILENCE_MIN_S, config.SILENCE_ELECTION_TIMEOUTS * timeout_s)
+        return await _receive(updates, limit_s - timeout_s)
 
-    def _take(self, address: str, updates: Sequence[TableUpdate]) -> None:
+    def _observe(self, address: str, updates: Sequence[TableUpdate]) -> None:
         now = trio.current_time()
         for update in updates:
             if not update.member_id:

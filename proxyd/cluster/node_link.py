@@ -1,8 +1,8 @@
-"""The data plane towards one node: its session stream for reads, and unary calls.
+"""The data plane to one node: a session stream for reads, and unary calls.
 
-A link lives as long as the watch on its node stands (`proxyd.cluster.leader_watch` runs it). A read that its
-node does not answer ends as UNAVAILABLE, at once if the stream breaks, and `proxyd.routing.reads` sends it to
-another node. Writes have a stream of their own (`proxyd.cluster.leader_link`).
+A link lives as long as its node's watch is up (`proxyd.cluster.leader_watch` runs it). A read that the node
+does not answer fails with UNAVAILABLE, at once if the stream breaks, and `proxyd.routing.reads` retries it on
+another node. Writes have their own stream (`proxyd.cluster.leader_link`).
 """
 
 import math
@@ -30,7 +30,7 @@ MOVED = (errors.UNAVAILABLE, "proxyd: the node does not answer")
 
 
 class HasLinks(Protocol):
-    """Knows the present links to nodes, by their addresses."""
+    """Provides the current links to nodes, by address."""
 
     @property
     def links(self) -> "Mapping[str, NodeLink]": ...
@@ -53,11 +53,11 @@ class NodeLink:
 
     @property
     def received_bytes(self) -> int:
-        """Bytes of answers to reads, counted like `MessageStream.received_bytes`."""
+        """The bytes of read replies received, counted like `MessageStream.received_bytes`."""
         return 0 if self._stream is None else self._stream.received_bytes
 
     def offer_reads(self, reads: Sequence[WaitingRead], finish: FinishReads) -> bool:
-        """Take reads, whose results go to `finish`. Return False if too much is pending here."""
+        """Queue reads, whose results go to `finish`. Return False if this link is full."""
         size = sum([len(read.request) for read in reads]) + COMMAND_BYTES_OVERHEAD * len(reads)
         if not self._pipeline.has_capacity(size, len(reads)):
             return False
@@ -84,13 +84,13 @@ class NodeLink:
     def stream(
         self, method: MethodDescriptor, request: Any = None, *, metadata: Mapping[str, str] | None = None
     ) -> AbstractAsyncContextManager[MessageStream]:
-        """Open a stream on the connection of the reads. Raises Status UNAVAILABLE if there is none."""
+        """Open a stream on this link's connection. Raises Status UNAVAILABLE if there is none."""
         if self._channel is None:
             raise Status(*MOVED)
         return self._channel.stream(method, request, metadata=metadata)
 
     def give_up_reads(self) -> None:
-        """Send the pending reads to other nodes, because this one has fallen silent."""
+        """Fail the pending reads, so that they are retried on other nodes."""
         self._pipeline.end_all(*MOVED)
 
     async def run(self) -> None:
@@ -105,7 +105,7 @@ class NodeLink:
         self.give_up_reads()
 
     def close(self) -> None:
-        """End the connection, because the watch on the node has ended; its reads go elsewhere."""
+        """Close the connection after the node's watch has ended. Its reads are retried elsewhere."""
         self._scope.cancel()
         self.give_up_reads()
 
@@ -117,12 +117,12 @@ class NodeLink:
                 while await self._drive(channel) == errors.USERS_CHANGED:
                     self.give_up_reads()
         except (Status, OSError):
-            return  # the watch on this node reports its loss; here there is only the next attempt
+            return  # the node's watch reports the loss; just retry here
         finally:
             self._channel = self._stream = None
 
     async def _drive(self, channel: Channel) -> tuple[int, str] | None:
-        """Carry reads on a new stream, and return the error that ends it."""
+        """Send reads on a new stream, and return the error that ends it."""
         async with channel.stream(SESSION_STREAM, metadata={SMALL_REPLIES: "true"}) as stream:
             self._channel, self._stream = channel, stream
             error = (await self._pipeline.drive(stream)).error
@@ -131,12 +131,12 @@ class NodeLink:
 
 
 def end_if_refused(pipeline: Pipeline, error: Status | None, refused: Refused = ignore) -> None:
-    """End all operations with the error of their stream, if a retry would only repeat it."""
+    """Fail all operations with their stream's error, if that error is permanent."""
     if error is not None and is_permanent(error):
         refused(error)
         pipeline.end_all(error.code, error.text)
 
 
 def redial_pause_s() -> float:
-    """Return a pause that is bounded and jittered: many proxies must not return in step (hazard 95)."""
+    """Return a jittered pause, so that many proxies do not reconnect in lockstep."""
     return config.REDIAL_S * random.uniform(*config.REDIAL_JITTER)

@@ -1,4 +1,4 @@
-"""Chooses among the nodes, for everything that any of them can answer: reads, watches, snapshots."""
+"""Chooses a node for requests that any node can serve: reads, watches and snapshots."""
 
 from collections.abc import Mapping
 from enum import IntEnum
@@ -10,18 +10,18 @@ from proxyd.cluster.node_link import NodeLink
 
 
 class Rank(IntEnum):
-    """How well a node would serve; the lowest is the best."""
+    """How suitable a node is; lower is better."""
 
     FOLLOWER = 0
     LEADER = 1
-    """Its time is left for writes."""
+    """Ranked after followers, to leave its CPU for writes."""
     CUT_OFF = 2
-    """It does not hear the leader, and may stand still for long even if it answers quickly."""
+    """It has no contact with the leader, so its data may be stale even though it answers quickly."""
     UNHEALTHY = 3
 
 
 class NodeSelector:
-    """Offers only nodes that are connected. Each user has one, and with it a turn of its own."""
+    """Ranks the connected nodes. Each component has its own selector, and so its own round-robin position."""
 
     def __init__(self, table: LeaderTable, links: Mapping[str, NodeLink]) -> None:
         self._table = table
@@ -40,13 +40,13 @@ class NodeSelector:
         return {view: rank for view, rank in self._ranks.items() if self._is_connected(view)}
 
     def best(self, besides: str = "") -> list[NodeView]:
-        """Return the nodes of the best rank, without that at the address `besides` if there is another."""
+        """Return the nodes of the best rank, excluding the address `besides` unless it is the only one."""
         ranks = self.ranks()
         return _best({view: rank for view, rank in ranks.items() if view.address != besides} or ranks)
 
     def in_turn(self, preferred: int = 0) -> list[NodeView]:
-        """Return the nodes in the order in which to ask them: first the member `preferred` if it is healthy,
-        or else another one of the best at each call."""
+        """Return the nodes in the order in which to try them: first the member `preferred` if it is healthy,
+        otherwise one of the best in round robin."""
         ranks = self.ranks()
         first = [it for it, rank in ranks.items() if it.member_id == preferred and rank is not Rank.UNHEALTHY]
         if not first and (best := _best(ranks)):

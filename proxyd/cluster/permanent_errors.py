@@ -1,4 +1,5 @@
-"""Tells a node's permanent refusals, which must reach the client, from failures that a retry may cure."""
+"""Distinguishes a node's permanent refusals, which must reach the client, from errors that are worth a
+retry."""
 
 from collections.abc import Callable
 from typing import Final
@@ -15,8 +16,9 @@ _PERMANENT: Final = frozenset(
 
 
 def is_permanent(status: Status) -> bool:
-    """True if every node would refuse the same stream again. A refusal of the proxy's own certificate is not
-    among these: that node leaves the table (`proxyd.cluster.leader_watch`), and another one may accept it."""
+    """True if every node would refuse the same stream again. A refusal of the proxy's own certificate does
+    not count: that node is dropped from the table (`proxyd.cluster.leader_watch`), and another may accept
+    it."""
     return status.code in _PERMANENT or (status.code, status.text) == errors.INVALID_AUTH_TOKEN
 
 

@@ -11,7 +11,7 @@ from proxyd.cluster.user_streams import UserLink
 
 
 class UserLinks(Mapping[str, UserLink]):
-    """The arguments are those of `UserLink`."""
+    """A user's links, by address. The arguments are passed to `UserLink`."""
 
     def __init__(
         self,

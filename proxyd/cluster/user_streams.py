@@ -24,7 +24,7 @@ from raftd.shared.transport.stream import MessageStream
 
 class UserLink(NodeLink):
     """One user's reads and calls to the node at `address`. `shared` are the proxy's own links, and
-    `credentials` is the metadata that shows nodes who calls."""
+    `credentials` is the metadata that identifies the user to nodes."""
 
     def __init__(
         self,
@@ -54,8 +54,8 @@ class UserLink(NodeLink):
         *,
         keeps_parts: bool = False,
     ) -> Any:
-        together = {**(metadata or {}), **self._credentials}
-        return await self._link().unary(method, request, deadline, together, keeps_parts=keeps_parts)
+        merged = {**(metadata or {}), **self._credentials}
+        return await self._link().unary(method, request, deadline, merged, keeps_parts=keeps_parts)
 
     def stream(
         self, method: MethodDescriptor, request: Any = None, *, metadata: Mapping[str, str] | None = None
@@ -75,7 +75,7 @@ class UserLink(NodeLink):
                 end_if_refused(pipeline, (await pipeline.drive(stream)).error, self._refused)
 
     async def run(self) -> None:
-        """Carry reads until cancelled."""
+        """Send reads until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._pipeline.run)
             while True:
@@ -91,7 +91,7 @@ class UserLink(NodeLink):
 
 
 class UserLeaderLink:
-    """Carries one user's commands to the leader, as `LeaderLink` does."""
+    """Sends one user's commands to the leader, like `LeaderLink`."""
 
     def __init__(self, table: LeaderTable, links: Mapping[str, UserLink]) -> None:
         self.pipeline = Pipeline(config.WRITE_LIMITS)
@@ -110,7 +110,7 @@ class UserLeaderLink:
         table, leader = self._table, self._table.leader
         link = self._links.get(table.leader_address() or "")
         if link is not None:
-            # While no leader is known the old one is kept: only it may know the outcome of a command.
+            # While there is no leader, stay with the old one: it alone may know a command's outcome.
             await link.drive(self.pipeline, lambda: table.leader in (None, leader))
         with table.as_long_as(lambda: table.leader == leader):
             await trio.sleep(redial_pause_s())

@@ -1,5 +1,5 @@
-"""The page that shows the keys in a browser, with their past. It calls etcd's JSON API for whoever is signed
-in, or has a certificate, and so can do no more than they."""
+"""The web page for browsing keys and their history. It calls etcd's JSON API with the visitor's token or
+certificate, so it has only their permissions."""
 
 from collections.abc import Mapping
 
@@ -9,7 +9,7 @@ from raftd.shared.process.monitoring import Page
 
 
 class KeysPage:
-    """With `may_change` the page offers changes also while authentication is off."""
+    """With `may_change`, the page allows changes even while authentication is disabled."""
 
     def __init__(self, proxy: Proxy, *, may_change: bool) -> None:
         self._proxy = proxy
@@ -17,9 +17,9 @@ class KeysPage:
 
     def pages(self) -> Mapping[str, Page]:
         """Return the page and its JSON by their paths."""
-        return {"/keys": html_page("keys_page.html"), "/keys.json": json_page(self.rights)}
+        return {"/keys": html_page("keys_page.html"), "/keys.json": json_page(self.permissions)}
 
-    async def rights(self) -> dict[str, bool]:
-        """Return what the page may offer: changes, and to sign in."""
+    async def permissions(self) -> dict[str, bool]:
+        """Return whether the page should offer changes and signing in."""
         has_users = self._proxy.table.has_users
         return {"may_change": self._may_change or has_users, "has_users": has_users}

@@ -1,4 +1,4 @@
-"""Pages for a browser: one file each, without outside resources, and the JSON that they ask for."""
+"""HTTP responses for the web pages, each a single self-contained file, and for the JSON that they fetch."""
 
 import base64
 import hashlib
@@ -10,36 +10,36 @@ from typing import Any, Final
 
 from raftd.shared.process.monitoring import Page
 
-_NOT_KEPT: Final = (b"cache-control", b"no-store")
+_NO_STORE: Final = (b"cache-control", b"no-store")
 
 
 def html_page(name: str) -> Page:
-    """Return the page in a file of this package."""
+    """Return a page that serves a file of this package."""
     html = resources.files("proxyd.pages").joinpath(name).read_bytes()
 
     async def body() -> bytes:
         return html
 
     headers = [
-        _NOT_KEPT,
+        _NO_STORE,
         (b"content-security-policy", _policy(html)),
         (b"referrer-policy", b"no-referrer"),
     ]
     return Page("text/html; charset=utf-8", body, headers)
 
 
-def json_page(tell: Callable[[], Awaitable[Any]]) -> Page:
-    """Return the page that has what `tell` returns as JSON."""
+def json_page(produce: Callable[[], Awaitable[Any]]) -> Page:
+    """Return a page that serves the result of `produce` as JSON."""
 
     async def body() -> bytes:
-        return json.dumps(await tell()).encode()
+        return json.dumps(await produce()).encode()
 
-    return Page("application/json", body, [_NOT_KEPT])
+    return Page("application/json", body, [_NO_STORE])
 
 
 def _policy(html: bytes) -> bytes:
-    """Return the Content-Security-Policy that lets this page run its own style and script, ask its own
-    server, and do nothing else."""
+    """Return a Content-Security-Policy that allows only the page's own style and script, and requests to its
+    own server."""
     parts = dict(re.findall(rb"<(style|script)>(.*?)</\1>", html, re.DOTALL))
     style, script = (
         base64.b64encode(hashlib.sha256(parts[part]).digest()).decode() for part in (b"style", b"script")

@@ -1,7 +1,7 @@
-"""The page that shows the cluster in a browser, as this proxy sees it, and the JSON that it asks for.
+"""The web page that shows the cluster as this proxy sees it, and the JSON behind it.
 
-The page is one file without outside resources. It asks once a second, and computes rates and latencies from
-the differences of two answers.
+The page is a single self-contained file. It polls once a second, and computes rates and latencies from the
+differences between two responses.
 """
 
 from collections.abc import Mapping
@@ -22,13 +22,13 @@ class StatusPage:
         self._proxy = proxy
 
     def pages(self) -> Mapping[str, Page]:
-        """Return the page and its JSON by their paths: /status is for ports that have something else at /."""
+        """Return the page and its JSON by path. /status is for ports that serve something else at /."""
         page = html_page("status_page.html")
         return {"/": page, "/status": page, "/status.json": json_page(self.status)}
 
     async def status(self) -> dict[str, Any]:
-        """Return what the page shows. `alarms` is null if the leader does not tell them in time, `leader` if
-        none is known; then `reason` may say why."""
+        """Return the page's data. `alarms` is null if they are unknown. `leader` is null if none is known,
+        and `reason` may then say why."""
         alarms = await self._alarms()
         table = self._proxy.table
         members = sorted(table.members, key=lambda member: table.name_of(member.id))
@@ -61,15 +61,15 @@ class StatusPage:
     def _member(self, member: TableMember) -> dict[str, Any]:
         table, now = self._proxy.table, trio.current_time()
         view = table.view_of(member.id)
-        answers = view is not None and view.live
+        is_live = view is not None and view.live
         leads = table.leader is not None and table.leader.member_id == member.id
         return {
             "id": f"{member.id:x}",
             "name": table.name_of(member.id),
             "client_urls": list(member.client_urls),
-            "role": "leader" if leads else "follower" if answers else None,
+            "role": "leader" if leads else "follower" if is_live else None,
             "state": table.health(view, now),
-            "entries_behind": table.entries_behind(view) if view is not None and answers else None,
+            "entries_behind": table.entries_behind(view) if view is not None and is_live else None,
             "heard_ago_s": None if view is None else now - view.heard_at,
         }
 

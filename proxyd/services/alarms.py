@@ -17,8 +17,8 @@ _NAMES: Final[dict[int, str]] = {number: name for name, number in rpc_pb2.AlarmT
 
 
 class Alarms:
-    """Asks the leader. With authentication on that call needs a user, and a proxy is none: then, and
-    without a leader, it goes by the alarms that nodes report with each heartbeat."""
+    """Gets the alarms from the leader. With authentication enabled that call needs a user, which the proxy is
+    not. In that case, and without a leader, it uses the alarms that nodes report in their heartbeats."""
 
     def __init__(self, table: LeaderTable, nodes: Nodes) -> None:
         self._table = table
@@ -27,7 +27,7 @@ class Alarms:
     async def raised(self) -> list[tuple[int, str]] | None:
         """Return the member and the name of each alarm, such as NOSPACE; None if they are unknown."""
         can_ask = self._table.leader is not None and not self._table.has_users
-        raised = await self._asked() if can_ask else self._reported()
+        raised = await self._ask_leader() if can_ask else self._reported()
         if raised is None:
             return None
         return [(member, _NAMES.get(alarm, str(alarm))) for member, alarm in raised]
@@ -36,7 +36,7 @@ class Alarms:
         alarms = self._table.alarms(trio.current_time())
         return None if alarms is None else [(it.member_id, it.alarm) for it in alarms.raised]
 
-    async def _asked(self) -> list[tuple[int, int]] | None:
+    async def _ask_leader(self) -> list[tuple[int, int]] | None:
         call = own_call("http:alarms", trio.current_time() + config.ALARMS_TIMEOUT_S)
         try:
             reply = rpc_pb2.AlarmResponse.FromString(await self._nodes.ask_leader(_ALARM, b"", call))

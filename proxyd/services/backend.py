@@ -1,7 +1,8 @@
-"""A proxy's answers to the unary calls of the front: each is passed on, and its wait is bounded.
+"""The proxy's backend for the frontend's unary calls: forwards each call, with a deadline.
 
-Writes are commands in proxyd's sessions, so they are executed exactly once. Nodes check the requests and word
-the errors. The usual calls begin without a task, which would cost as much as all the rest of a call.
+Writes become commands in proxyd's sessions, so they are executed exactly once. The nodes validate the
+requests and produce the error texts. Common calls take a fast path without a task, which would cost as much
+as the rest of the call.
 """
 
 from collections.abc import Sequence
@@ -37,7 +38,8 @@ _MAY_BE_LARGE: Final = {Kind.PUT: _KV["Put"], Kind.DELETE_RANGE: _KV["DeleteRang
 
 
 class ClusterBackend:
-    """See `raftd.shared.frontend.backend.Backend`. The starts are by the names of their methods."""
+    """See `raftd.shared.frontend.backend.Backend`. `kv_starts` and `lease_starts` hold the fast-path
+    handlers, by method name."""
 
     def __init__(
         self,
@@ -70,7 +72,7 @@ class ClusterBackend:
             "LeaseKeepAlive": keep_alives.start,
         }
 
-    # Without a task.
+    # The fast path, without a task.
 
     def _start_write(self, kind: Kind, request: bytes, call: Call) -> bool:
         self.write_durations.begins(call)
@@ -96,15 +98,15 @@ class ClusterBackend:
             request, call, txn=isinstance(parsed, rpc_pb2.TxnRequest), serializable=is_serializable(parsed)
         )
 
-    # With a task: calls by HTTP, and those that have to wait for something.
+    # With a task: HTTP calls, and calls that must wait for something.
 
     async def write(self, kind: Kind, request: bytes, call: Call) -> bytes:
         if len(request) > REQUEST_BYTES_MAX and kind in _MAY_BE_LARGE:
-            # It cannot share a stream. The leader says if it takes it, and without a session the outcome is
-            # unknown if the connection is lost.
+            # Too large for a shared stream, so call the leader directly and let it decide. Without a session,
+            # the outcome is unknown if the connection is lost.
             return await self._nodes.call_leader(_MAY_BE_LARGE[kind], request, call, again=False)
         reply = await self._writes.execute(kind, request, call)
-        if kind is Kind.COMPACT:  # the leader table would tell of it a little after this reply
+        if kind is Kind.COMPACT:  # the leader table would learn of it only after this reply
             self._table.compacted(rpc_pb2.CompactionRequest.FromString(request).revision)
         return reply
 

@@ -1,6 +1,6 @@
-"""Cluster, Maintenance, Auth, Lock and Election. The nodes implement them; a proxy only chooses the node.
+"""Forwards the Cluster, Maintenance, Auth, Lock and Election services. The proxy only chooses the node.
 
-A method that is not named here goes to the leader, and is not repeated: that is right for any change.
+A method that is not listed here goes to the leader without retries, which is safe for any change.
 """
 
 from collections.abc import Awaitable, Callable
@@ -80,8 +80,8 @@ class Forwarded:
                 return partial(self._nodes.call_leader, again=False)
 
     async def _queue_up(self, method: MethodDescriptor, request: bytes, call: Call) -> bytes:
-        """A call that names its lease stands in the queue under a key made of that lease, so it can be
-        repeated and finds its place. For one without, the leader has made a lease that nobody here knows."""
+        """Forward a Lock or Campaign call. With a lease it can be retried, because its queue key is derived
+        from the lease. Without one, the leader grants a lease that the proxy does not know."""
         if method.name == "Lock":
             lease = parse(lock_pb2.LockRequest, request).lease
         else:
@@ -93,12 +93,12 @@ class Forwarded:
 
     async def _status(self, method: MethodDescriptor, request: bytes, call: Call) -> bytes:
         reply = await self._nodes.ask_leader(method, request, call)
-        # Serialized messages in a row are one message, in which all repeated fields count.
+        # Concatenated protobuf messages are merged, which appends repeated fields.
         return reply + rpc_pb2.StatusResponse(errors=self._warnings()).SerializeToString()
 
     async def _member_list(self, method: MethodDescriptor, request: bytes, call: Call) -> bytes:
-        """Ask the leader, which has seen any change that was answered; or else another node. If none can be
-        reached, answer with the members of the leader table, unless the client asks for the present state."""
+        """Ask the leader, which has seen every acknowledged change, or else another node. If none is
+        reachable, answer from the leader table, unless the request is linearizable."""
         table = self._table
         is_linearizable = parse(rpc_pb2.MemberListRequest, request).linearizable
         if self._nodes.links_to_leader():
@@ -115,7 +115,7 @@ class Forwarded:
         return rpc_pb2.MemberListResponse(header=header, members=members).SerializeToString()
 
     async def _snapshot(self, method: MethodDescriptor, request: rpc_pb2.SnapshotRequest, call: Call) -> None:
-        """Pass on the snapshot of a healthy node. One that breaks off is the client's to ask for again."""
+        """Relay a snapshot from a healthy node. If it breaks off, the client must retry."""
         async with self._nodes.stream_of_any(method, request, call) as stream:
             with suppress(StreamEnded):
                 while True:
@@ -123,9 +123,9 @@ class Forwarded:
                         await call.send(part)
 
     async def _observe(self, method: MethodDescriptor, request: LeaderRequest, call: Call) -> None:
-        """Send the leaders of an election until the client leaves. A value that it was shown is not repeated
-        by the next node."""
-        shown = (0, 0)
+        """Stream an election's leaders until the client disconnects. After a change of node, values already
+        sent are skipped."""
+        last_sent = (0, 0)
         while True:
             link = await self._nodes.leader_link(call)
             try:
@@ -133,13 +133,13 @@ class Forwarded:
                     while True:
                         responses: list[LeaderResponse] = await stream.receive_all()
                         for response in responses:
-                            # A successor's key is younger, but may be unchanged since before the last value.
+                            # A successor's key was created later, but may have an older mod revision.
                             position = response.kv.create_revision, response.kv.mod_revision
-                            if position > shown:
-                                shown = position
+                            if position > last_sent:
+                                last_sent = position
                                 await call.send(response)
             except StreamEnded:
-                pass  # the node has left; the next one goes on
+                pass  # the node has stopped; continue with the next
             except Status as status:
                 if status.code != errors.UNAVAILABLE:
                     raise

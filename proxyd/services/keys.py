@@ -1,6 +1,6 @@
-"""raftd's Keys service: keys as folders, and the way back to what they were.
+"""raftd's Keys service: browses keys as folders, and reverts them to earlier revisions.
 
-It asks nodes by etcd's calls, each as the caller, and so shows and changes no more than they may.
+It uses etcd's API with the caller's credentials, so it can read and change only what the caller may.
 """
 
 from typing import Any
@@ -19,7 +19,7 @@ _KEYS = keys_pb2.DESCRIPTOR.services_by_name["Keys"]
 
 
 class _CallersKeys(Keys):
-    """The keys that the caller may use. The methods raise Status, and not `NotDone`."""
+    """The KV interface, on behalf of one caller. The methods raise Status rather than `NotDone`."""
 
     def __init__(self, kv: KV, call: Any) -> None:
         self._kv = kv

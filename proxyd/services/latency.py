@@ -1,4 +1,4 @@
-"""How long reads and writes take, for the metrics and for the status page."""
+"""Samples the latency of reads and writes, for the metrics and the status page."""
 
 from collections.abc import Iterable
 from functools import partial
@@ -11,13 +11,13 @@ from raftd.shared.transport.call import Call
 
 
 class Latencies(Histogram):
-    """Durations from the arrival of a request until its answer. One in `CALLS_PER_SAMPLE` calls is measured,
-    the first for a start: measuring all would cost each call more than is learned."""
+    """A histogram of the time from a request's arrival to its reply. Only one in `CALLS_PER_SAMPLE` calls is
+    measured, starting with the first, because measuring all would cost too much."""
 
     def __init__(self) -> None:
         super().__init__(CALL_BOUNDS_S)
         self._unmeasured = 0
-        """Calls that pass before the next one is measured."""
+        """Calls to skip before the next sample."""
 
     def is_due(self) -> bool:
         """Return True if the call, or message, that has just arrived is to be measured."""
@@ -28,7 +28,7 @@ class Latencies(Histogram):
         return True
 
     def begins(self, call: Call) -> None:
-        """Take note of a unary call that has just arrived."""
+        """Start timing a unary call that has just arrived, if it is sampled."""
         if self.is_due():
             call.at_end = partial(self.ended, trio.current_time())
 
@@ -37,7 +37,7 @@ class Latencies(Histogram):
 
 
 class StreamSample:
-    """The operation of a session stream that is being measured, one at a time."""
+    """Times one operation of a session stream at a time."""
 
     def __init__(self, durations: Latencies) -> None:
         self._durations = durations
@@ -47,13 +47,13 @@ class StreamSample:
         self._began = 0.0
 
     def begins(self, session: int, number: int, *, alone: bool) -> None:
-        """Take note of an operation that has just arrived; reads have session 0. `alone` is True if nothing
-        else is under way: then one that was being measured has been dropped."""
+        """Start timing an operation that has just arrived, if it is sampled; reads have session 0. `alone`
+        means that nothing else is in flight, so any earlier sample was dropped."""
         if (alone or self._session is None) and self._durations.is_due():
             self._session, self._number, self._began = session, number, trio.current_time()
 
     def answered(self, session: int, numbers: Iterable[int]) -> None:
-        """Take note of the operations of a session that have just been answered."""
+        """Stop timing if the sampled operation is among those just answered."""
         if session == self._session and self._number in numbers:
             self._session = None
             self._durations.ended(self._began)

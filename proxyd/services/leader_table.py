@@ -1,8 +1,8 @@
-"""The leader table for proxyd's own clients: they follow the cluster through the proxy as they would at a
-node.
+"""The LeaderTable service for proxyd's own clients, which follow the cluster through the proxy as they would
+through a node.
 
-A proxyd is not a node: its updates carry `member_id` 0, and another proxyd that watches it, or it itself, is
-refused (hazard 88: requests would go in circles).
+A proxyd is not a node: its updates have `member_id` 0. It refuses to be watched by a proxyd, including
+itself, because requests could then loop.
 """
 
 from collections.abc import Callable

@@ -1,8 +1,8 @@
-"""Relays the session streams of our own clients: commands go to the leader, reads to followers.
+"""Relays the session streams of raftd's own clients: commands go to the leader, and reads to followers.
 
-Sessions and numbers are the clients' own, so a client may continue at another proxy. While its stream stands,
-proxyd keeps its pending commands and sends them to each new leader; the client never sees `not_leader`. When
-the stream ends, pending commands are dropped here, and the client repeats them elsewhere.
+Sessions and sequence numbers belong to the client, so it can resume at another proxy. While its stream is
+open, proxyd keeps its pending commands and resends them to each new leader; the client never sees
+`not_leader`. When the stream ends, proxyd drops them, and the client retries elsewhere.
 """
 
 from collections.abc import Sequence
@@ -85,7 +85,8 @@ class Relay:
             self._streams.discard(stream)
 
     async def drain(self) -> None:
-        """Take nothing new; return when all that was taken is answered and the streams have ended."""
+        """Stop accepting requests, and return once all accepted ones are answered and the streams have
+        ended."""
         self._draining = True
         async with trio.open_nursery() as nursery:
             for stream in self._streams:
@@ -95,8 +96,8 @@ class Relay:
 class RelayedStream(SessionFrontend):
     """One client's stream.
 
-    Invariants: `_sessions` has the number of pending commands of each session that has any, and `_commands`
-    is their sum; a registration is in `_registrations` while it is pending; `_reads` counts the pending ones.
+    Invariants: `_sessions` maps each session with pending commands to their number, and `_commands` is the
+    sum; `_registrations` holds the pending registrations; `_reads` counts the pending reads.
     """
 
     def __init__(self, relay: Relay, stream: ServedStream, number: int) -> None:
@@ -115,7 +116,7 @@ class RelayedStream(SessionFrontend):
         self._ended = trio.Event()
 
     async def serve(self) -> None:
-        """Serve until the client ends its side."""
+        """Serve until the client closes its side."""
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._replies.run)
@@ -135,12 +136,12 @@ class RelayedStream(SessionFrontend):
         await self._ended.wait()
 
     async def _finish_pending(self) -> None:
-        while self._under_way() or self._replies.size_bytes:
+        while self._in_flight() or self._replies.size_bytes:
             self._capacity_freed = trio.Event()
             await self._capacity_freed.wait()
 
     def _is_full(self) -> bool:
-        return super()._is_full() or self._under_way() >= config.MAX_STREAM_PENDING or bool(self._reader.held)
+        return super()._is_full() or self._in_flight() >= config.MAX_STREAM_PENDING or bool(self._reader.held)
 
     def _read_capacity(self) -> int:
         return config.MAX_STREAM_READS - self._reads
@@ -154,11 +155,11 @@ class RelayedStream(SessionFrontend):
             self._router.go_on(self._reader, self._replies.free_bytes)
         super()._on_reply_sent()
 
-    def _under_way(self) -> int:
+    def _in_flight(self) -> int:
         return self._commands + len(self._registrations) + self._reads
 
-    def _count(self, session: int) -> None:
-        """Count the pending commands of a session anew."""
+    def _recount(self, session: int) -> None:
+        """Recount a session's pending commands."""
         waiting = self._pipeline.waiting_for(session, self._finish)
         self._commands += waiting - self._sessions.pop(session, 0)
         if waiting:
@@ -181,7 +182,7 @@ class RelayedStream(SessionFrontend):
         return True
 
     def _relay_commands(self, batch: Batch) -> None:
-        """Take commands of one batch, which stay together on their way to the leader."""
+        """Queue the commands of one batch, which are sent to the leader together."""
         session, first_outstanding, numbers, kinds, requests, remaining_ms = self._without_large(batch)
         size = sum(map(len, requests)) + COMMAND_BYTES_OVERHEAD * len(requests)
         if not self._pipeline.has_capacity(size, len(requests)):
@@ -194,10 +195,10 @@ class RelayedStream(SessionFrontend):
             self._relay.relayed += len(waiting)
             self._command_sample.begins(session, numbers[-1], alone=not self._commands)
             self._pipeline.take(session, first_outstanding, waiting, self._finish, self._number)
-            self._count(session)
+            self._recount(session)
 
     def _without_large(self, batch: Batch) -> Batch:
-        """Refuse commands that are too large to go with others, and return the rest."""
+        """Refuse the commands that are too large for a shared stream, and return the rest."""
         if max(map(len, batch.requests), default=0) <= REQUEST_BYTES_MAX:
             return batch
         fitting = []
@@ -235,8 +236,8 @@ class RelayedStream(SessionFrontend):
         linearizable: list[WaitingRead] = []
         serializable: list[WaitingRead] = []
         for read_id, request, txn, min_revision, remaining_ms, _ in reads:
-            its_kind = serializable if _serializable(request, txn) else linearizable
-            its_kind.append(WaitingRead(read_id, request, txn, min_revision, deadlines[remaining_ms], client))
+            target = serializable if _serializable(request, txn) else linearizable
+            target.append(WaitingRead(read_id, request, txn, min_revision, deadlines[remaining_ms], client))
         self._read_sample.begins(0, reads[-1].id, alone=not self._reads)
         self._reads += len(reads)
         self._router.start(self._reader, linearizable, serializable=False)
@@ -259,12 +260,12 @@ class RelayedStream(SessionFrontend):
     @ends_its_call
     def _finish(self, results: Results) -> None:
         session = results.session if isinstance(results, Written) else results[0].session
-        self._count(session)
+        self._recount(session)
         if isinstance(results, Written) and not results.sequences:
-            # The client has gone on with its session on another stream.
+            # The client has resumed its session on another stream.
             self._capacity_freed.set()
             return
-        # The client's serializable reads show its writes; the last one done has the highest revision.
+        # The client's serializable reads must see its writes. The last result has the highest revision.
         if isinstance(results, Written):
             self._command_sample.answered(session, results.sequences)
             connection = self._reader.connection
@@ -280,7 +281,7 @@ class RelayedStream(SessionFrontend):
         self._reply(results)
 
     def _explained(self, result: Result) -> Result:
-        """Return the result of a command whose wait was in vain, with the reason in its text."""
+        """If a command timed out without being executed, put the reason into its error text."""
         session, number, code, text, _, outcome = result
         if outcome == Outcome.NOT_DONE and (code, text) == errors.TIMEOUT:
             return Result(session, number, *timeout_error(self._table), outcome=outcome)
@@ -291,15 +292,15 @@ class RelayedStream(SessionFrontend):
         self._send()
 
     def _send(self) -> None:
-        """Send the last pending answer at once, earlier ones together with others of this turn."""
-        if self._under_way():
+        """Send at once if nothing else is pending; otherwise batch with this turn's other replies."""
+        if self._in_flight():
             self._replies.send_soon()
         else:
             self._replies.send_now()
 
 
 def _serializable(request: bytes, txn: bool) -> bool:
-    """Malformed requests count as linearizable, because raftd refuses them."""
+    """True for a serializable read. A malformed request counts as linearizable; raftd will refuse it."""
     if SERIALIZABLE_TAG not in request:
         return False
     try:

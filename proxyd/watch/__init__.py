@@ -1,5 +1,5 @@
-"""Watches through proxyd: one watch at a node for each range, however many clients share it.
+"""Watch coalescing: the proxy opens one watch per range at a node, however many clients share it.
 
-`shared_watches` knows all watches and their ranges, `upstream` keeps the stream to a node, `catch_up` fetches
-the past for one watch, `stream` speaks etcd's protocol with one client.
+`shared_watches` tracks all watches, `feed` is one shared range, `upstream` maintains the stream to a node,
+`catch_up` fetches history for one watch, and `stream` speaks etcd's protocol with one client.
 """

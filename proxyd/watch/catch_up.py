@@ -1,8 +1,8 @@
-"""Fetches the past for one watch, on a stream of its own to a node, until the watch reaches the events that
-its feed keeps.
+"""Catches one watch up from the history, on a separate stream to a node, until it reaches the events that its
+feed has cached.
 
-The node's answers to requests for progress show how far the watch has come without events; on a stream of one
-watch they concern this watch alone.
+Progress responses show how far the watch has got when there are no events. They apply to a whole stream,
+which is why the watch needs its own.
 """
 
 import random
@@ -23,18 +23,18 @@ from raftd.shared.transport.stream import MessageStream
 
 
 async def catch_up(
-    shared_watches: SharedWatches, watch: ClientWatch, feed: Feed, *, asks_first: bool = False
+    shared_watches: SharedWatches, watch: ClientWatch, feed: Feed, *, verify_first: bool = False
 ) -> None:
-    """Run until the watch has joined the feed, is paused or is over. Survives the loss of nodes. With
-    `asks_first` a node must have taken the watch before it joins."""
+    """Run until the watch has joined the feed, is paused or has ended. Survives the loss of nodes. With
+    `verify_first`, a node must accept the watch before it may join."""
     try:
         async with shared_watches.catch_up_limit:
             shared_watches.catch_ups += 1
-            await _CatchUp(shared_watches, watch, feed).run(asks_first=asks_first)
+            await _CatchUp(shared_watches, watch, feed).run(verify_first=verify_first)
     except Status as refusal:
         watch.sink.failed(watch, refusal)
     finally:
-        shared_watches.not_expected(feed)
+        shared_watches.catch_up_ended(feed)
 
 
 class _CatchUp:
@@ -45,10 +45,10 @@ class _CatchUp:
         self._done = False
         self._awaits_progress = False
 
-    async def run(self, *, asks_first: bool) -> None:
+    async def run(self, *, verify_first: bool) -> None:
         sources = self._shared.sources
-        if not asks_first:
-            self._join_if_reached()  # it may have waited for its turn
+        if not verify_first:
+            self._join_if_reached()  # the feed may have changed while this was queued
         failed = ""
         while not self._done:
             if self._feed.is_blamed:
@@ -63,9 +63,9 @@ class _CatchUp:
             before = self._watch.next_revision
             if await sources.use(view, self._drive) and self._watch.next_revision == before:
                 self._feed.lost_nodes.add(view.address)
-                # The range's own watch may have been the end of another node at the same moment.
+                # The range's feed may have taken down another node at the same moment.
                 await trio.sleep(redial_pause_s())
-            failed = "" if sources.is_outdone(view.address) else view.address
+            failed = "" if sources.has_better_node(view.address) else view.address
 
     async def _drive(self, stream: MessageStream) -> None:
         watch = self._watch
@@ -74,7 +74,7 @@ class _CatchUp:
         await self._ask_progress(stream)
         while True:
             for response in await stream.receive_all():
-                if not self._take(response, fragments) or self._done:
+                if not self._handle(response, fragments) or self._done:
                     return
             if not self._awaits_progress:
                 # This node is behind the one that serves the feed.
@@ -103,9 +103,9 @@ class _CatchUp:
         self._awaits_progress = True
         await stream.send(request)
 
-    def _take(self, response: WatchResponse, fragments: Fragments) -> bool:
-        """Return False if the node ends the watch for reasons of its own. Raises Status if the caller may
-        have no watch at all."""
+    def _handle(self, response: WatchResponse, fragments: Fragments) -> bool:
+        """Handle one response. Return False if the node cancels the watch for its own reasons. Raises Status
+        if the caller must authenticate again."""
         watch = self._watch
         if response.canceled:
             refusal = refusal_of(response.cancel_reason)
@@ -120,7 +120,7 @@ class _CatchUp:
             self._done = True
             return True
         if response.created:
-            return True  # the node may end it at once
+            return True  # the node may still cancel it
         if response.events:
             batch = fragments.add(response)
             if batch is None:

@@ -1,7 +1,7 @@
-"""Events as they came from a node, and the WatchResponses made of them for many clients.
+"""Events received from a node, and the WatchResponses built from them for many clients.
 
-An event is serialized once with and once without the previous value, however many clients are shown it; the
-parts that differ from client to client are put around it.
+An event is serialized once with and once without its previous value, however many clients receive it. The
+per-client fields are added around it.
 """
 
 from collections.abc import Sequence
@@ -18,9 +18,9 @@ _FRAGMENT: Final = WatchResponse(fragment=True).SerializeToString()
 
 
 class EventBatch:
-    """Events of one range in the order of their revisions, complete for each revision that occurs. They are
-    in parts, as they came in fragments. `encoded` are these, serialized without anything else, and `options`
-    those of the watch that has brought them."""
+    """Events of one range in revision order, with every revision complete. `parts` are the fragments in which
+    they arrived, `encoded` the same fragments serialized without other fields, and `options` those of the
+    watch that received them."""
 
     __slots__ = ("_encoded", "_parts", "_size_bytes", "first", "last")
 
@@ -50,8 +50,8 @@ class EventBatch:
         return EventBatch([part for part in parts if part]) if any(parts) else None
 
     def encoded(self, since: int, options: EventOptions) -> Sequence[bytes]:
-        """Return the events from revision `since` on that pass the filters, as serialized WatchResponses that
-        hold nothing else. With `fragment` each of these is small enough for one, unless it is one event."""
+        """Return the events from revision `since` on that pass the filters, as serialized WatchResponses
+        without other fields. With `fragment`, each fits into one fragment, unless it is a single event."""
         no_put, no_delete, prev_kv, fragment = options
         variant = no_put, no_delete, prev_kv, max(since, self.first)
         encoded = self._encoded.get(variant)
@@ -73,14 +73,14 @@ class EventBatch:
         return encoded
 
     def forget_encoded(self) -> None:
-        """Forget the serialized events. All present watches have them; the few that come later may serialize
-        them again."""
+        """Drop the serialized events once all current watches have them. The few later watches serialize them
+        again."""
         self._encoded.clear()
 
 
 class Fragments:
-    """Puts the events of a watch together that a node sends in fragments: a revision may have very many, and
-    other work goes on between two of them. The node applies these filters."""
+    """Reassembles the events that a node sends in fragments. A revision may have very many events, and other
+    work can run between fragments. `options` are the filters that the node applies."""
 
     def __init__(self, options: EventOptions) -> None:
         self._options = options
@@ -88,7 +88,7 @@ class Fragments:
         self._encoded: list[bytes] = []
 
     def add(self, response: WatchResponse) -> EventBatch | None:
-        """Take over a response with events. Return all that belong together, once they are complete."""
+        """Consume a response with events. Return the batch once its last fragment has arrived."""
         is_last = not response.fragment
         for field in ("header", "watch_id", "fragment"):
             response.ClearField(field)
@@ -113,10 +113,10 @@ def encoded_header(cluster_id: int, member_id: int, revision: int, raft_term: in
 def events_responses(
     header: bytes, watch_id: bytes, encoded: Sequence[bytes], fragment_bytes: int | None
 ) -> list[Serialized]:
-    """Return one message, or with `fragment_bytes` as many as are needed to keep each at about that size.
+    """Return one message or, with `fragment_bytes`, as many as needed to keep each at about that size.
 
-    `header` and `watch_id` are serialized WatchResponses that have nothing else: one after the other, such
-    parts are one message.
+    `header` and `watch_id` are serialized WatchResponses with only that field; protobuf merges concatenated
+    messages.
     """
     if fragment_bytes is None:
         return [joined((header, watch_id, *encoded))]

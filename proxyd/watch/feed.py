@@ -1,8 +1,8 @@
-"""One range that is watched at a node, and the clients' watches that have reached it.
+"""A feed: one range that the proxy watches at a node, and the client watches that share it.
 
-Every watch has a `next_revision`: it has been shown all events of its range below that, and none from there
-on. Delivery depends on this number alone, so nothing is lost, doubled or out of order, whichever node the
-events come from and in whichever way (hazards 40, 41). This module does no I/O and has no clock.
+Every watch has a `next_revision`: it has been sent all events in its range below that, and none from there
+on. Delivery depends only on this number, so no event is lost, duplicated or reordered, whichever node or path
+the events come from. This module does no I/O and has no clock.
 """
 
 from collections import deque
@@ -17,38 +17,38 @@ from raftd.shared.frontend.watch_rules import PLAIN, EventOptions
 from raftd.shared.pb.rpc_pb2 import WatchResponse
 
 KeyRange = tuple[bytes, bytes]
-"""etcd's key and range_end; an empty key has become the least one."""
+"""etcd's key and range_end, with an empty key replaced by the lowest one."""
 
 
 class Sink(Protocol):
-    """A client's stream as its watches see it."""
+    """A client's stream, as seen by its watches."""
 
     @property
     def has_room(self) -> bool:
-        """True if the stream takes events now."""
+        """True if the stream can accept events now."""
 
     def has_room_for(self, size_bytes: int) -> bool:
-        """True if the stream takes events of that size now, and is not full then."""
+        """True if the stream can accept events of this size without becoming full."""
 
     def put_events(self, watch: "ClientWatch", encoded: Sequence[bytes], last: int) -> None:
-        """Take the events of revisions up to `last` that are for this watch."""
+        """Queue this watch's events, which cover the revisions up to `last`."""
 
     def put_to_all(self, watches: Sequence["ClientWatch"], encoded: Sequence[bytes], last: int) -> None:
-        """Take the events of revisions up to `last` for several watches, one message for each."""
+        """Queue the same events, up to revision `last`, for several watches, with one message each."""
 
     def paused(self, watch: "ClientWatch") -> None:
-        """Note that there was no room for the watch's next events. It has left its feed; the sink attaches it
-        again."""
+        """Called when the sink was too full for the watch's next events. The watch has left its feed, and the
+        sink must reattach it later."""
 
     def compacted(self, watch: "ClientWatch", compact_revision: int) -> None:
-        """End a watch, because events that it has not seen are compacted."""
+        """Cancel a watch because events that it has not received are compacted."""
 
     def failed(self, watch: "ClientWatch", error: Exception) -> None:
-        """End a watch, because something went wrong. It has left its feed."""
+        """Cancel a watch because of an error. It has already left its feed."""
 
 
 class ClientWatch:
-    """One watch of one client. `feed` is set while it is on a feed; `scope` ends its catch-up."""
+    """One watch of one client. `feed` is set while it is on a feed; `scope` cancels its catch-up."""
 
     def __init__(
         self,
@@ -74,12 +74,12 @@ class ClientWatch:
 
     @property
     def is_confirmed(self) -> bool:
-        """True if what the feeds' node says of its progress includes this watch."""
+        """True if the upstream node's progress responses cover this watch."""
         return self.feed is not None and self.feed.confirmed
 
     def deliver(self, batch: EventBatch) -> bool:
-        """Show the events that the watch has not seen. Return False if the client has no room; then nothing
-        has changed."""
+        """Send the events that the watch has not received yet. Return False, without any change, if the
+        client's outbox is full."""
         if batch.last < self.next_revision:
             return True
         encoded = batch.encoded(self.next_revision, self.options)
@@ -93,34 +93,35 @@ class ClientWatch:
 
 
 class Kept:
-    """Counts the bytes of the events that all feeds keep."""
+    """The total size of the events that all feeds have cached."""
 
     def __init__(self) -> None:
         self.size_bytes = 0
 
 
 class Feed:
-    """`members` have been shown everything below `next_revision`, or below their own if that is higher.
+    """One shared range. `members` have been sent everything below `next_revision`, or below their own if that
+    is higher.
 
-    `_recent` holds all events with first_kept ≤ revision < next_revision, so that a watch which comes a
-    little late needs nothing else. `expected` counts the catch-ups that will end here.
+    `_recent` caches all events with first_cached ≤ revision < next_revision, so a watch that starts slightly
+    in the past needs no catch-up. `expected` counts the catch-ups that will join this feed.
     """
 
     def __init__(self, key_range: KeyRange, next_revision: int, kept: Kept, *, prev_kv: bool) -> None:
         self.key_range = key_range
         self.next_revision = next_revision
-        self.first_kept = next_revision
+        self.first_cached = next_revision
         self.prev_kv = prev_kv
         self.upstream_id = 0
-        """The feed's number on the stream to the node that serves it now; 0 while there is none."""
+        """The feed's watch id on the upstream stream; 0 while there is none."""
         self.confirmed = False
-        """True if the node has said that it watches the feed; from then on its progress includes this
+        """True once the node has confirmed the feed's watch; from then on, its progress responses cover this
         feed."""
         self.lost_nodes: set[str] = set()
-        """Addresses of nodes that were lost, one after the other, before they had shown that they serve the
-        feed, or the past of one of its watches."""
+        """The addresses of consecutive nodes that were lost before they had served this feed, or a catch-up
+        for it."""
         self.is_served = False
-        """True if the present node has shown that."""
+        """True once the current node has served the feed."""
         self.members: dict[ClientWatch, None] = {}
         self.expected = 0
         self._recent: deque[EventBatch] = deque()
@@ -133,18 +134,17 @@ class Feed:
 
     @property
     def is_blamed(self) -> bool:
-        """True if the next node is not to be asked: it may be lost, too."""
+        """True if the feed is suspected of crashing nodes, and must not be sent to another."""
         return len(self.lost_nodes) >= config.WATCH_LOST_NODES_MAX
 
     def served(self) -> None:
-        """Note that the present node serves the feed."""
+        """Record that the current node has served the feed."""
         self.is_served = True
         self.lost_nodes.clear()
 
     def join(self, watch: ClientWatch) -> None:
-        """Take in a watch that needs nothing older than the events that are kept. It may be paused at
-        once."""
-        assert watch.next_revision >= self.first_kept, (watch.next_revision, self.first_kept)
+        """Add a watch that needs nothing older than the cached events. It may be paused at once."""
+        assert watch.next_revision >= self.first_cached, (watch.next_revision, self.first_cached)
         for batch in self._recent:
             if not watch.deliver(batch):
                 watch.sink.paused(watch)
@@ -158,7 +158,7 @@ class Feed:
         watch.next_revision = max(watch.next_revision, self.next_revision)
 
     def take(self, answer: EventBatch) -> None:
-        """Take events from a node; known ones are ignored."""
+        """Deliver events from a node, skipping duplicates."""
         batch = answer.since(self.next_revision)
         if batch is None:
             return
@@ -179,7 +179,8 @@ class Feed:
         self._keep(batch)
 
     def _deliver_together(self, batch: EventBatch) -> list[ClientWatch]:
-        """Deliver a batch to the plain watches, all of a stream at once if it has room; return the others."""
+        """Deliver a batch to the plain watches, one stream at a time, where it fits. Return the remaining
+        watches."""
         others: list[ClientWatch] = []
         by_sink: dict[Sink, list[ClientWatch]] = {}
         for watch in self.members:
@@ -199,44 +200,43 @@ class Feed:
         return others
 
     def reached(self, revision: int) -> None:
-        """Note that there is no event up to this revision that was not taken."""
+        """Record that all events up to this revision have been received."""
         self.next_revision = max(self.next_revision, revision + 1)
 
     def start_prev_kv(self) -> None:
-        """Have previous values from now on. Kept events have none, and cannot serve watches that want
-        them."""
+        """Include previous values from now on. The cached events lack them, so drop the cache."""
         self.prev_kv = True
-        self.drop_kept()
+        self.drop_cache()
 
     def compacted(self, compact_revision: int) -> None:
-        """Note that the next events are compacted. Members that have seen more, or asked for less, go on."""
+        """Handle a compaction of the feed's next events. Watches that are already past it continue."""
         for watch in list(self.members):
             if max(watch.next_revision, self.next_revision) < compact_revision:
                 self.leave(watch)
                 watch.sink.compacted(watch, compact_revision)
         self.next_revision = max(self.next_revision, compact_revision)
-        self.drop_kept()
+        self.drop_cache()
 
     def failed(self, error: Exception) -> None:
-        """End all members, because something went wrong with the events of this range."""
+        """Cancel all members because of an error with this range."""
         for watch in list(self.members):
             self.leave(watch)
             watch.sink.failed(watch, error)
 
-    def drop_kept(self) -> None:
+    def drop_cache(self) -> None:
         self._recent.clear()
         self._kept.size_bytes -= self._recent_bytes
         self._recent_bytes = 0
-        self.first_kept = self.next_revision
+        self.first_cached = self.next_revision
 
     def _keep(self, batch: EventBatch) -> None:
         self._recent.append(batch)
         self._recent_bytes += batch.size_bytes
         self._kept.size_bytes += batch.size_bytes
-        if self._kept.size_bytes > config.WATCH_ALL_KEPT_BYTES:
-            self.drop_kept()
-        while len(self._recent) > config.WATCH_KEPT_BATCHES or self._recent_bytes > config.WATCH_KEPT_BYTES:
+        if self._kept.size_bytes > config.WATCH_ALL_CACHES_BYTES:
+            self.drop_cache()
+        while len(self._recent) > config.WATCH_CACHE_BATCHES or self._recent_bytes > config.WATCH_CACHE_BYTES:
             dropped = self._recent.popleft()
             self._recent_bytes -= dropped.size_bytes
             self._kept.size_bytes -= dropped.size_bytes
-            self.first_kept = dropped.last + 1
+            self.first_cached = dropped.last + 1

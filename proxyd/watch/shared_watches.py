@@ -1,7 +1,7 @@
-"""All watches of proxyd's clients, their feeds, the store's revision, and progress.
+"""Tracks all watches of proxyd's clients, their feeds, the store's revision, and progress requests.
 
-`proxyd.watch.stream` brings the clients' watches, `proxyd.watch.upstream` the events. A feed exists as long
-as a watch is on it or about to join it.
+`proxyd.watch.stream` supplies the clients' watches, and `proxyd.watch.upstream` the events. A feed exists as
+long as a watch is on it or about to join it.
 """
 
 import random
@@ -28,22 +28,22 @@ from raftd.shared.session_stream.fast_codec import revision_of
 from raftd.shared.transport.server.grpc_server import log_unexpected
 
 _ANY_READ = b""
-"""A transaction that does nothing: every user may make it, and its reply's header has the revision."""
+"""An empty transaction: every user may send it, and its reply's header has the revision."""
 
 
 class ProgressWaiter(Protocol):
     """A client's stream that has asked for progress."""
 
     def progressed(self, revision: int) -> int:
-        """Take the news that all feeds have delivered everything up to `revision`. Return the revision from
-        which on to be told again, or 0."""
+        """Called when all feeds have delivered everything up to `revision`. Return the revision at which to
+        be called again, or 0."""
 
     def notify_due(self) -> bool:
         """Return True if periodic notifications are due and there is a watch to notify."""
 
 
 class WatchLimits:
-    """The bounds that the watches of all users of a proxy share."""
+    """The limits shared by the watches of all users of a proxy."""
 
     def __init__(self) -> None:
         self.catch_ups = trio.CapacityLimiter(config.MAX_CATCH_UPS)
@@ -53,7 +53,8 @@ class WatchLimits:
 
 
 class SharedWatches:
-    """`known_revision` is the highest committed revision that proxyd has heard of; it never goes back."""
+    """The watches of one user, or of all anonymous clients. `known_revision` is the highest committed
+    revision that proxyd has seen; it never decreases."""
 
     def __init__(
         self,
@@ -65,13 +66,13 @@ class SharedWatches:
         refused: Refused = ignore,
     ) -> None:
         self.common = common or WatchLimits()
-        self.is_of_user = common is not None
+        self.is_per_user = common is not None
         self.sources = Sources(table, links, refused)
         self.upstream = Upstream(self.sources, self._compacted, self._failed, self._progressed)
         self.pacing = SendPacing(limits.WATCH_SENDS_PER_TURN, trio.lowlevel.checkpoint)
         self.catch_up_limit = self.common.catch_ups
         self.backlog = self.common.backlog
-        """Bytes that wait for all clients' streams."""
+        """The bytes queued for all clients' streams."""
         self.watches = 0
         self.catch_ups = 0
         self.streams: dict[ProgressWaiter, None] = {}
@@ -80,14 +81,14 @@ class SharedWatches:
         self._reads = reads
         self._feeds: dict[KeyRange, Feed] = {}
         self._kept = self.common.kept
-        self._heard_revision = 0
-        self._heard_compacted_revision = 0
+        self._seen_revision = 0
+        self._seen_compacted_revision = 0
         self._reached_revision = 0
         self._asking: dict[ProgressWaiter, None] = {}
         self._asked_now: dict[ProgressWaiter, int] = {}
-        """Those for whom the node is being asked, each with the number of the question."""
+        """The waiters of progress requests in flight, each with the request's number."""
         self._asking_later: dict[ProgressWaiter, int] = {}
-        """Those to be told when the store has reached a revision that is yet to come."""
+        """The waiters for a revision that the store has not reached yet."""
         self._idle = trio.CancelScope()
         self._answered = trio.Event()
         self._has_feeds = trio.Event()
@@ -104,32 +105,32 @@ class SharedWatches:
 
     @property
     def known_revision(self) -> int:
-        self._heard_revision = max(self._heard_revision, self._table.revision)
-        return self._heard_revision
+        self._seen_revision = max(self._seen_revision, self._table.revision)
+        return self._seen_revision
 
-    def heard(self, revision: int) -> None:
-        self._heard_revision = max(self._heard_revision, revision)
+    def saw_revision(self, revision: int) -> None:
+        self._seen_revision = max(self._seen_revision, revision)
 
     async def current_revision(self) -> int:
-        """Return the store's revision, not older than this call. While no leader is known, return the highest
-        known one.
+        """Return the store's revision, at least as of this call. Without a leader, return the highest known
+        one.
 
-        Either is right for a watch from now on, because later commits have a higher revision.
+        Either is correct for a watch that starts now, because later commits have a higher revision.
         """
         if self._table.leader is not None:
             deadline = trio.current_time() + config.WATCH_NOW_TIMEOUT_S
             result = await self._reads.execute(_ANY_READ, deadline, ConnectionState(), txn=True)
             if result.code == errors.OK:
-                self.heard(revision_of(result.body))
+                self.saw_revision(revision_of(result.body))
         return self.known_revision
 
     async def refusal(self, key_range: KeyRange) -> str:
-        """Return why this user may not watch a range; nothing if they may, or no node tells in time. Without
-        a leader a node may have missed a grant, so none is asked."""
+        """Return why this user may not watch a range; empty if they may, or if no node answers in time.
+        Without a leader no node is asked, since it may have missed a grant."""
         if self._table.leader is None:
             return ""
         key, range_end = key_range
-        # Rights are checked for both branches, and only the other one is executed.
+        # Permissions are checked for both branches, but only the empty one is executed.
         unread = RangeRequest(key=key, range_end=range_end)
         probe = TxnRequest(failure=[RequestOp(request_range=unread)]).SerializeToString()
         deadline = trio.current_time() + config.WATCH_NOW_TIMEOUT_S
@@ -139,26 +140,26 @@ class SharedWatches:
         return refusal_text(Status(result.code, result.text)) if is_refused else ""
 
     async def has_all_since(self, revision: int, key: bytes) -> bool:
-        """True if no compaction has removed events that a watch from `revision` on needs. False also if this
-        user may not read the key: then the node refuses the watch.
+        """True if no compaction has removed events that a watch from `revision` on needs. Also False if this
+        user may not read the key, so that the node refuses the watch.
 
-        The leader table tells of a compaction a little later than its caller is answered, so the store is
-        asked; while no leader is known, the table's word counts.
+        The leader table learns of a compaction slightly after its caller does, so this asks a node. Without a
+        leader it relies on the table.
         """
         if self._table.leader is not None and revision >= self._compacted_revision:
             deadline = trio.current_time() + config.WATCH_NOW_TIMEOUT_S
             read = RangeRequest(key=key, revision=revision).SerializeToString()
             result = await self._reads.execute(read, deadline, ConnectionState())
             if (result.code, result.text) == errors.COMPACTED:
-                self._heard_compacted_revision = max(self._heard_compacted_revision, revision + 1)
+                self._seen_compacted_revision = max(self._seen_compacted_revision, revision + 1)
             elif result.code == errors.PERMISSION_DENIED:
                 return False
         return revision >= self._compacted_revision
 
     @property
     def _compacted_revision(self) -> int:
-        """The lowest revision that may still be there, as far as proxyd has heard."""
-        return max(self._table.compacted_revision, self._heard_compacted_revision)
+        """The lowest revision that may still exist, as far as proxyd knows."""
+        return max(self._table.compacted_revision, self._seen_compacted_revision)
 
     # Watches.
 
@@ -167,16 +168,17 @@ class SharedWatches:
         return len(self._feeds)
 
     def has_room(self, key_range: KeyRange) -> bool:
-        """True if one more watch of this range may be taken."""
+        """True if the limits allow one more watch of this range."""
         if self.watches >= config.MAX_WATCHES:
             return False
         return key_range in self._feeds or len(self._feeds) < config.MAX_FEEDS
 
-    def attach(self, watch: ClientWatch, *, asks_first: bool = False) -> Feed | None:
-        """Join the watch to the feed of its range; it may be paused at once. If it has to catch up first, or
-        to ask a node (`proxyd.watch.catch_up`), return the feed instead; then `not_expected` must follow."""
+    def attach(self, watch: ClientWatch, *, verify_first: bool = False) -> Feed | None:
+        """Join the watch to its range's feed; it may be paused at once. If it must first catch up or ask a
+        node (`proxyd.watch.catch_up`), return the feed instead; the caller must then call `catch_up_ended`
+        when done."""
         feed = self._feed_for(watch)
-        if asks_first or not self.has_reached(watch, feed):
+        if verify_first or not self.has_reached(watch, feed):
             feed.expected += 1
             return feed
         feed.join(watch)
@@ -184,12 +186,12 @@ class SharedWatches:
         return None
 
     def has_reached(self, watch: ClientWatch, feed: Feed) -> bool:
-        """True if the feed has all events that the watch needs. Compacted events are not shown to anybody,
-        even if they are kept here."""
-        return watch.next_revision >= max(feed.first_kept, self._compacted_revision)
+        """True if the feed has all events that the watch needs. Compacted events are never delivered, even if
+        they are cached."""
+        return watch.next_revision >= max(feed.first_cached, self._compacted_revision)
 
-    def not_expected(self, feed: Feed) -> None:
-        """Note that a catch-up towards this feed has ended, in one way or another."""
+    def catch_up_ended(self, feed: Feed) -> None:
+        """Record that a catch-up for this feed has ended, successfully or not."""
         feed.expected -= 1
         self._drop_if_unwanted(feed)
 
@@ -222,7 +224,7 @@ class SharedWatches:
     def _drop(self, feed: Feed) -> None:
         if self._feeds.get(feed.key_range) is feed:
             del self._feeds[feed.key_range]
-            feed.drop_kept()
+            feed.drop_cache()
             self.upstream.remove(feed)
 
     def _compacted(self, feed: Feed, compact_revision: int) -> None:
@@ -230,19 +232,20 @@ class SharedWatches:
         self._drop_if_unwanted(feed)
 
     def _failed(self, feed: Feed, error: Exception) -> None:
-        """End the watches of a feed that cannot be served. Others of its range begin after the present."""
+        """Cancel the watches of a feed that cannot be served. The feed skips ahead to the current
+        revision."""
         if not feed.members and not isinstance(error, Status):  # no stream will log it
             log_unexpected(METHOD, error)
         feed.failed(error)
-        if feed.is_blamed:  # those that would join it later are ended by `catch_up`
+        if feed.is_blamed:  # `catch_up` cancels the watches that were going to join it
             self._drop(feed)
             return
         feed.reached(self.known_revision)
-        feed.drop_kept()
+        feed.drop_cache()
         self._drop_if_unwanted(feed)
 
     def give_up(self, feed: Feed) -> Status:
-        """End all watches of a feed with which nodes were lost, and return the reason."""
+        """Cancel all watches of a feed that is suspected of crashing nodes, and return the error."""
         reason = Status(errors.UNAVAILABLE, LOST_TEXT)
         self._failed(feed, reason)
         return reason
@@ -250,7 +253,8 @@ class SharedWatches:
     # Progress.
 
     def ask_progress(self, waiter: ProgressWaiter) -> None:
-        """Have `waiter.progressed` called with an answer that was asked for after this call."""
+        """Request progress. `waiter.progressed` is called with the answer to a request sent after this
+        call."""
         self._asking[waiter] = None
         self._idle.cancel()
 
@@ -261,10 +265,10 @@ class SharedWatches:
         self._asking_later.pop(waiter, None)
         self.streams.pop(waiter, None)
 
-    def _progressed(self, revision: int, question: int) -> None:
-        self.heard(revision)
+    def _progressed(self, revision: int, request_number: int) -> None:
+        self.saw_revision(revision)
         self._reached_revision = max(self._reached_revision, revision)
-        for waiter in [waiter for waiter, asked in self._asked_now.items() if asked <= question]:
+        for waiter in [waiter for waiter, asked in self._asked_now.items() if asked <= request_number]:
             del self._asked_now[waiter]
             if wanted := waiter.progressed(revision):
                 self._asking_later[waiter] = wanted
@@ -274,7 +278,7 @@ class SharedWatches:
         self._answered.set()
 
     async def _ask_progress(self) -> None:
-        """Ask the node for progress when a client does, and now and then for the feeds themselves."""
+        """Request progress from the node when a client asks, and periodically for the feeds themselves."""
         while True:
             while not self._feeds:
                 self._asked_now, self._asking = {}, {}
@@ -284,23 +288,23 @@ class SharedWatches:
                 with trio.CancelScope() as self._idle:
                     await self._wait_for_turn()
             self._drop_unwanted()
-            if not self._feeds:  # then nobody that asked has a watch to be told of
+            if not self._feeds:  # so no waiter has a watch left
                 self._asked_now, self._asking = {}, {}
             elif self._asked_now or self._asking or self.known_revision > self._reached_revision:
                 await self._ask_once()
 
     async def _wait_for_turn(self) -> None:
-        """Wait until the feeds are due. Users take turns, so thousands of them cost no more than
-        fifty."""
+        """Wait until the feeds' periodic progress request is due. Users take turns, so thousands of them cost
+        no more than fifty."""
         await trio.sleep(config.WATCH_PROGRESS_S)
-        if self.is_of_user:
+        if self.is_per_user:
             async with self.common.progress_turn:
                 await trio.sleep(config.WATCH_PROGRESS_TURN_S)
 
     async def _ask_once(self) -> None:
         self._answered = trio.Event()
-        question = self.upstream.ask_progress()
-        self._asked_now = {**dict.fromkeys(self._asking, question), **self._asked_now}
+        request_number = self.upstream.ask_progress()
+        self._asked_now = {**dict.fromkeys(self._asking, request_number), **self._asked_now}
         self._asking = {}
         with trio.move_on_after(config.WATCH_PROGRESS_TIMEOUT_S):
             await self._answered.wait()

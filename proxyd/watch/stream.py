@@ -1,6 +1,6 @@
-"""The watches of a proxy's clients: joins each stream of the front to the ranges that all of them share.
+"""The proxy's Watch service: connects each frontend stream to the shared feeds.
 
-A watch that has to catch up has a task of its own.
+A watch that must catch up gets its own task.
 """
 
 import math
@@ -33,8 +33,8 @@ STALLED_TEXT = f"proxyd: the client took no events for {config.WATCH_STALLED_S:.
 
 
 class WatchStream(WatchFrontend):
-    """One client's stream and its watches. Each watch is in one of three states: on a feed, on its way there
-    (`scope` is set), or paused because the client reads too slowly (in `_paused`)."""
+    """One client's stream and its watches. Each watch is either on a feed, catching up (`scope` is set), or
+    paused because the client reads too slowly (in `_paused`)."""
 
     def __init__(self, shared_watches: SharedWatches, table: LeaderTable, stream: ServedStream) -> None:
         super().__init__(stream, table, table.election_timeout_s, shared_watches.pacing)
@@ -43,16 +43,16 @@ class WatchStream(WatchFrontend):
         self._watches: dict[int, ClientWatch] = {}
         self._paused: dict[ClientWatch, None] = {}
         self._owed_progress = 0
-        """Answers that the client has asked for; two at most: one for what the node is being asked, and one
-        for all later requests."""
+        """The progress responses owed to the client. At most two: one for the request in flight, and one for
+        all later requests."""
         self._owes_notifications = False
         self._refusal = ""
-        """Why the user may not have the watch that is being created."""
+        """Why the user may not create the current watch; empty if they may."""
         self._outbox = Outbox(self._wake_writer, self._send_at_once, shared_watches.backlog)
-        self._present = _Present(shared_watches)
+        self._lookup = _StoreLookup(shared_watches)
 
     async def serve(self) -> None:
-        """Serve until the client leaves. Raises Status."""
+        """Serve until the client disconnects. Raises Status."""
         check_leader_wanted(self._table, self._stream.metadata)
         self._shared.streams[self] = None
         try:
@@ -66,18 +66,18 @@ class WatchStream(WatchFrontend):
     # Requests.
 
     def _requests_arrived(self) -> None:
-        self._present = _Present(self._shared)
+        self._lookup = _StoreLookup(self._shared)
 
     async def _read_store_state(self, request: WatchCreateRequest) -> None:
-        if self._shared.is_of_user:
+        if self._shared.is_per_user:
             self._refusal = await self._shared.refusal(_key_range(request))
         if request.start_revision > 0:
-            await self._present.look_for_compaction(request.start_revision, request.key or b"\0")
+            await self._lookup.check_compaction(request.start_revision, request.key or b"\0")
         if not request.start_revision or self._is_ahead(request):
-            await self._present.look_for_revision()
+            await self._lookup.load_revision()
 
     def _is_ahead(self, request: WatchCreateRequest) -> bool:
-        """True if the watch is to begin after the next revision, as far as that is known."""
+        """True if the watch starts later than the next known revision."""
         return request.start_revision > self._shared.known_revision + 1
 
     async def _ask_progress(self) -> None:
@@ -93,12 +93,12 @@ class WatchStream(WatchFrontend):
         return self._refusal if self._shared.has_room(_key_range(request)) else TOO_MANY_TEXT
 
     def _create(self, watch_id: int, request: WatchCreateRequest) -> None:
-        header = self._current_header() if request.start_revision else self._header(self._present.revision)
+        header = self._current_header() if request.start_revision else self._header(self._lookup.revision)
         watch = ClientWatch(
             self,
             watch_id,
             _key_range(request),
-            # A watch from now on begins after the revision that the client has last heard of.
+            # A watch without a start revision starts after the last revision sent to this client.
             request.start_revision or self._outbox.shown_revision + 1,
             event_options(request),
             request.progress_notify,
@@ -106,26 +106,27 @@ class WatchStream(WatchFrontend):
         self._watches[watch.id] = watch
         self._shared.watches += 1
         self._outbox.put(control_response(header, watch.id, created=True))
-        self._attach(watch, asks_first=self._is_ahead(request))
+        self._attach(watch, verify_first=self._is_ahead(request))
 
-    def _attach(self, watch: ClientWatch, *, asks_first: bool = False) -> None:
-        """With `asks_first` a node decides whether the watch may wait for its revision."""
-        feed = self._shared.attach(watch, asks_first=asks_first)
+    def _attach(self, watch: ClientWatch, *, verify_first: bool = False) -> None:
+        """Attach a watch to its feed. With `verify_first`, a node decides whether it may wait for a future
+        revision."""
+        feed = self._shared.attach(watch, verify_first=verify_first)
         if feed is not None:
             watch.scope = trio.CancelScope()
-            self._nursery.start_soon(self._catch_up, watch, watch.scope, feed, asks_first)
+            self._nursery.start_soon(self._catch_up, watch, watch.scope, feed, verify_first)
 
     async def _catch_up(
-        self, watch: ClientWatch, scope: trio.CancelScope, feed: Feed, asks_first: bool
+        self, watch: ClientWatch, scope: trio.CancelScope, feed: Feed, verify_first: bool
     ) -> None:
         with scope:
-            await catch_up(self._shared, watch, feed, asks_first=asks_first)
+            await catch_up(self._shared, watch, feed, verify_first=verify_first)
         if watch.scope is scope:
             watch.scope = None
             self._ask_if_synced()
 
     def _cancel(self, watch: ClientWatch, *, compact_revision: int = 0, reason: str = "") -> None:
-        """End a watch and tell the client."""
+        """Cancel a watch and notify the client."""
         self._end(watch)
         self._outbox.put(
             control_response(
@@ -183,7 +184,8 @@ class WatchStream(WatchFrontend):
     def failed(self, watch: ClientWatch, error: Exception) -> None:
         status = self._stream.status_of(error)
         if (status.code, status.text) in errors.SIGN_IN_NEEDED:
-            # Clients never resume a canceled watch. After this they open a new stream, and sign in.
+            # Clients never resume a cancelled watch, so fail the stream: they then reconnect and
+            # authenticate.
             self._stream.fail(Status(errors.UNAVAILABLE, status.text))
         self._cancel(watch, reason=status.text)
 
@@ -216,7 +218,7 @@ class WatchStream(WatchFrontend):
         if not self._owed_progress or not self._is_synced:
             return 0
         if not all(watch.is_confirmed for watch in self._watches.values()):
-            return revision  # asked before the node had been told of a watch
+            return revision  # requested before the node had confirmed one of the watches
         wanted = max(watch.next_revision for watch in self._watches.values()) - 1
         if wanted > revision:
             return wanted  # a watch waits for its first revision
@@ -246,7 +248,8 @@ class WatchStream(WatchFrontend):
             self._resume_paused()
 
     async def _send(self, messages: Sequence[Serialized]) -> None:
-        """A client that takes nothing loses its paused watches, and after as long again its stream."""
+        """Send messages. A client that stalls loses its paused watches and, after the same time again, its
+        stream."""
         if await self._is_sent_within(messages, config.WATCH_STALLED_S):
             return
         for watch in list(self._paused):
@@ -262,23 +265,23 @@ class WatchStream(WatchFrontend):
             self._ask_if_synced()
 
 
-class _Present:
-    """The store as it is for requests that have arrived together: each question is asked once for all."""
+class _StoreLookup:
+    """Caches lookups of the store's state for requests that arrived together."""
 
     def __init__(self, shared_watches: SharedWatches) -> None:
         self._shared = shared_watches
         self.revision = 0
-        self._oldest_there = math.inf
-        """The oldest revision that was found not compacted."""
+        self._oldest_available = math.inf
+        """The oldest revision found not to be compacted."""
 
-    async def look_for_revision(self) -> None:
-        """Set `revision` to the store's, not older than the requests."""
+    async def load_revision(self) -> None:
+        """Set `revision` to the store's, at least as of the requests' arrival."""
         self.revision = self.revision or await self._shared.current_revision()
 
-    async def look_for_compaction(self, revision: int, key: bytes) -> None:
-        """Let the shared watches know whether `revision` has been compacted, be it a moment ago."""
-        if revision < self._oldest_there and await self._shared.has_all_since(revision, key):
-            self._oldest_there = float(revision)
+    async def check_compaction(self, revision: int, key: bytes) -> None:
+        """Check whether `revision` has been compacted, even very recently, and update the shared watches."""
+        if revision < self._oldest_available and await self._shared.has_all_since(revision, key):
+            self._oldest_available = float(revision)
 
 
 def _key_range(request: WatchCreateRequest) -> KeyRange:

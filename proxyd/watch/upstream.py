@@ -1,7 +1,7 @@
-"""The one stream to a node on which all feeds are watched; when it ends, all feeds continue at another node.
+"""The single stream to a node on which all feeds are watched. When it ends, all feeds resume at another node.
 
-A healthy follower is preferred, so that the leader's time is left for writes. On a new stream each feed
-begins at its own `next_revision`, wherever the former one broke off: clients notice nothing but the delay.
+A healthy follower is preferred, to leave the leader's CPU for writes. On a new stream each feed starts at its
+own `next_revision`, so clients notice only a delay.
 """
 
 import random
@@ -27,7 +27,7 @@ from raftd.shared.transport.server.active_calls import STOPPING_TEXT
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 
 LOST_TEXT = (
-    f"proxyd: {config.WATCH_LOST_NODES_MAX} nodes were lost just after they had taken up this watch, "
+    f"proxyd: {config.WATCH_LOST_NODES_MAX} nodes were lost just after they had accepted this watch, "
     "which may be the reason"
 )
 
@@ -42,18 +42,18 @@ class Sources:
         self._choice = NodeSelector(table, links)
 
     def choose(self, besides: str = "") -> NodeView | None:
-        """Return one of the best nodes, but not that at the address `besides` unless there is no other.
-        Raises Status if every endpoint refuses this proxy."""
+        """Return one of the best nodes, excluding the address `besides` unless it is the only one. Raises
+        Status if every endpoint refuses this proxy."""
         if self._table.no_endpoint:
             raise Status(*timeout_error(self._table))
         best = self._choice.best(besides)
-        return random.choice(best) if best else None  # many proxies must not all choose the same
+        return random.choice(best) if best else None  # spread many proxies over the nodes
 
-    def is_outdone(self, address: str) -> bool:
+    def has_better_node(self, address: str) -> bool:
         """True if another node would serve better than the one at this address."""
         ranks = {view.address: rank for view, rank in self._choice.ranks().items()}
         own = ranks.pop(address, None)
-        # To move all watches is not worth a node that may stand still as well.
+        # Moving all watches is not worth it for a node that is cut off too.
         return any(own is None or rank < min(own, Rank.CUT_OFF) for rank in ranks.values())
 
     async def wait_change(self) -> None:
@@ -62,15 +62,15 @@ class Sources:
     async def use(
         self, view: NodeView, drive: Callable[[MessageStream], Awaitable[None]], patience_s: float = 0.0
     ) -> bool:
-        """Drive a watch stream to the node until `drive` returns, the stream ends, or another node has served
-        better for `patience_s`. Return True if the node was lost, and did not just stop. Raises Status for a
-        permanent refusal."""
+        """Drive a watch stream to the node until `drive` returns, the stream ends, or another node has ranked
+        better for `patience_s`. Return True if the node was lost rather than stopped gracefully. Raises
+        Status for a permanent refusal."""
         link = self._links.get(view.address)
         if link is None:  # it was lost since the node was chosen
             return False
         failure: Status | None = None
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._leave_when_outdone, view.address, nursery.cancel_scope, patience_s)
+            nursery.start_soon(self._leave_for_better_node, view.address, nursery.cancel_scope, patience_s)
             try:
                 async with link.stream(WATCH) as stream:
                     await drive(stream)
@@ -83,25 +83,25 @@ class Sources:
             self._refused(failure)
             raise failure
         is_lost = failure is not None and failure.code == errors.UNAVAILABLE and failure.text != STOPPING_TEXT
-        # The table may hear of the loss before this stream does.
+        # The leader table may learn of the loss before this stream does.
         return is_lost or not (view.live or view.leaving)
 
-    async def _leave_when_outdone(self, address: str, scope: trio.CancelScope, patience_s: float) -> None:
+    async def _leave_for_better_node(self, address: str, scope: trio.CancelScope, patience_s: float) -> None:
         is_over = False
         while not is_over:
-            while not self.is_outdone(address):
+            while not self.has_better_node(address):
                 await self._table.wait_change()
             with trio.move_on_after(patience_s) as waiting:
-                while self.is_outdone(address):
+                while self.has_better_node(address):
                     await self._table.wait_change()
             is_over = waiting.cancelled_caught
         scope.cancel()
 
 
 class Upstream:
-    """`compacted` is called for a feed whose next events are compacted, `failed` for one that cannot be
-    served, `progressed` with a revision up to which all feeds on the stream have all events, and the number
-    of the last question that this answers."""
+    """Watches all feeds at one node. `compacted` is called for a feed whose next events are compacted, and
+    `failed` for one that cannot be served. `progressed` is called with a revision that all feeds have
+    reached, and the number of the last progress request that this answers."""
 
     def __init__(
         self,
@@ -117,20 +117,21 @@ class Upstream:
         self._feeds: dict[Feed, None] = {}
         self._to_create: dict[Feed, None] = {}
         self._suspects: dict[Feed, None] = {}
-        """Feeds that are created after all others, one by one: the last node was lost with them."""
+        """Feeds that may have crashed the last node. They are created after all others, one at a time."""
         self._to_cancel: dict[int, None] = {}
-        # Questions for progress have numbers. One at a time is under way, so that it is known which one an
-        # answer is for: nodes answer several together.
+        # Progress requests are numbered. Only one is in flight at a time, because a node may answer several
+        # with one response.
         self._asked = self._sent = self._answered = 0
         self._by_id: dict[int, tuple[Feed, Fragments]] = {}
         self._last_id = 0
         self._work = trio.Event()
         self.resumptions = 0
         self._served = 0
-        """Responses that have brought a feed on."""
+        """The number of responses that have advanced a feed."""
         self._patience_s = 0.0
-        """How long a node is kept though another one seems better. It grows while no node brings the feeds
-        on: one that gathers very many events is slow to answer, and the next one would begin anew."""
+        """How long to stay with a node although another ranks better. It grows while no node advances the
+        feeds: a node that is collecting very many events is slow to respond, and the next one would have to
+        start over."""
 
     def add(self, feed: Feed) -> None:
         self._feeds[feed] = None
@@ -144,13 +145,13 @@ class Upstream:
         self._stop(feed)
 
     def renew(self, feed: Feed) -> None:
-        """Watch a feed anew, from its next revision, because its options have changed."""
+        """Recreate a feed's watch from its next revision, for example because its options have changed."""
         self._stop(feed)
         self._to_create[feed] = None
         self._work.set()
 
     def ask_progress(self) -> int:
-        """Ask how far the feeds are. Return the question's number."""
+        """Request progress for the feeds. Return the request's number."""
         self._asked += 1
         self._work.set()
         return self._asked
@@ -183,14 +184,14 @@ class Upstream:
             if await self._sources.use(view, self._drive, self._patience_s):
                 self._note_loss(view.address)
                 if any(feed.expected and feed.lost_nodes for feed in self._feeds):
-                    # A catch-up of the same range may have been the end of another node at the same moment.
+                    # A catch-up of the same range may have taken down another node at the same moment.
                     await trio.sleep(redial_pause_s())
                     self._end_blamed()
             if self._served > served or trio.current_time() - began_at > config.WATCH_PATIENCE_S:
                 self._patience_s = 0.0
             else:
                 self._patience_s = min(2 * self._patience_s + 1, config.WATCH_PATIENCE_S)
-            failed = "" if self._sources.is_outdone(view.address) else view.address
+            failed = "" if self._sources.has_better_node(view.address) else view.address
             self.resumptions += 1
 
     async def _drive(self, stream: MessageStream) -> None:
@@ -203,7 +204,7 @@ class Upstream:
             except Status as status:
                 failure = status
             except StreamEnded:
-                pass  # no failure of the watches: `run` goes on at the next node
+                pass  # not an error: `run` resumes at the next node
             nursery.cancel_scope.cancel()
         if failure is not None:
             raise failure
@@ -214,7 +215,7 @@ class Upstream:
         self._to_create = {feed: None for feed in self._feeds if not feed.lost_nodes}
         self._suspects = {feed: None for feed in self._feeds if feed.lost_nodes}
         self._sent = self._answered
-        if self._suspects:  # the answer says that the others are served
+        if self._suspects:  # the response shows that the other feeds are served
             self._asked += 1
         for feed in self._feeds:
             feed.confirmed = feed.is_served = False
@@ -226,7 +227,7 @@ class Upstream:
         self._end_blamed()
 
     def _end_blamed(self) -> None:
-        """End the feeds with which too many nodes were lost: the next one must not follow them."""
+        """Fail the feeds that are suspected of crashing nodes, before they reach another."""
         for feed in list(self._feeds):
             if feed.is_blamed:
                 self._failed(feed, Status(errors.UNAVAILABLE, LOST_TEXT))
@@ -234,7 +235,7 @@ class Upstream:
     # Requests.
 
     async def _send(self, stream: MessageStream) -> None:
-        # If the stream fails here, the task that receives meets the same end.
+        # If the stream fails here, the receiving task sees the same error.
         with suppress(StreamEnded, Status):
             while True:
                 self._work = trio.Event()
@@ -263,7 +264,7 @@ class Upstream:
         return None
 
     def _create(self, feed: Feed) -> WatchRequest:
-        # A number is never used twice: responses for the old one may still be on their way.
+        # Never reuse a watch id: responses for the old one may still be in flight.
         self._last_id += 1
         feed.upstream_id = self._last_id
         self._by_id[feed.upstream_id] = feed, Fragments(EventOptions(prev_kv=feed.prev_kv))
@@ -291,15 +292,15 @@ class Upstream:
         """Receive until the stream ends (which raises), or the node breaks the protocol."""
         while True:
             for response in await stream.receive_all():
-                if not self._take(response):
+                if not self._handle(response):
                     return
-                # Clients' writers run in between, and so does all other work.
+                # Yield, so that the clients' senders and all other tasks can run.
                 await trio.lowlevel.checkpoint()
 
-    def _take(self, response: WatchResponse) -> bool:
+    def _handle(self, response: WatchResponse) -> bool:
         if response.watch_id == INVALID_WATCH_ID:
             if response.canceled:
-                return self._take_refusal(response.cancel_reason)
+                return self._handle_refusal(response.cancel_reason)
             for feed, _ in self._by_id.values():
                 if feed.confirmed:
                     feed.served()
@@ -317,12 +318,12 @@ class Upstream:
             return True
         served = self._by_id.get(response.watch_id)
         if served is not None:
-            self._take_for(*served, response)
+            self._handle_for_feed(*served, response)
         return True
 
-    def _take_refusal(self, reason: str) -> bool:
-        """End the watch that a node does not create. Return False if another node may create it. Raises
-        Status if the caller may have no watch at all."""
+    def _handle_refusal(self, reason: str) -> bool:
+        """Fail the feed whose watch a node refused to create. Return False if another node might accept it.
+        Raises Status if the caller must authenticate again."""
         refusal = refusal_of(reason)
         if (refusal.code, refusal.text) in errors.SIGN_IN_NEEDED:
             raise refusal
@@ -340,7 +341,7 @@ class Upstream:
         self._failed(feed, Status(refusal.code, reason))
         return True
 
-    def _take_for(self, feed: Feed, fragments: Fragments, response: WatchResponse) -> None:
+    def _handle_for_feed(self, feed: Feed, fragments: Fragments, response: WatchResponse) -> None:
         if response.canceled:
             self._stop(feed)
             del self._to_cancel[response.watch_id]

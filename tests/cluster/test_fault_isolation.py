@@ -223,7 +223,7 @@ SERVES_ALL = {
     "proxyd.routing.unary_reads.UnaryReads._send_if_few",
     "proxyd.routing.unary_reads.UnaryReads._send",
     # These clean up after a call. What one of them leaves behind stays.
-    "proxyd.watch.shared_watches.SharedWatches.not_expected",
+    "proxyd.watch.shared_watches.SharedWatches.catch_up_ended",
     "proxyd.watch.shared_watches.SharedWatches.detach",
     "proxyd.watch.shared_watches.SharedWatches.leave",
     "proxyd.watch.shared_watches.SharedWatches._drop",

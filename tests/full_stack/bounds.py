@@ -21,7 +21,7 @@ OTHERS = {
     "WATCH_ENTRY_BYTES": (1, 500),
     "WATCH_READ_BYTES": (1, 1000),
     "WATCH_OUTBOX_BYTES": (200,),
-    "WATCH_KEPT_BATCHES": (1, 4),
+    "WATCH_CACHE_BATCHES": (1, 4),
     "WATCH_RECENT_REVISIONS": (2,),
     "SESSION_OPERATIONS": (2,),
     "max_append_bytes": (100,),

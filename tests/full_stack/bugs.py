@@ -69,14 +69,16 @@ BUGS = {
     "proxy-calls-an-unknown-outcome-not-done": Bug(
         "proxyd", "UNKNOWN_OUTCOME if result.outcome == Outcome.UNKNOWN else", "None or"
     ),
-    "proxy-never-returns-to-a-node": Bug("proxyd", "self._kept.remove(address)", "pass"),
+    "proxy-never-returns-to-a-node": Bug("proxyd", "self._maintained.remove(address)", "pass"),
     "proxy-resumes-a-watch-too-late": Bug(
         "proxyd", "start_revision=feed.next_revision,", "start_revision=feed.next_revision + 1,"
     ),
     "proxy-hides-a-compaction-from-a-watch": Bug(
         "proxyd", "max(watch.next_revision, self.next_revision) < compact_revision", "False"
     ),
-    "proxy-counts-on-events-that-it-has-dropped": Bug("proxyd", "self.first_kept = dropped.last + 1", "pass"),
+    "proxy-counts-on-events-that-it-has-dropped": Bug(
+        "proxyd", "self.first_cached = dropped.last + 1", "pass"
+    ),
     "follower-reads-without-asking": Bug(
         "raftd.services", "linearizable=not is_serializable,", "linearizable=False,"
     ),

@@ -47,7 +47,7 @@ async def test_answers_are_not_kept_for_a_client_that_takes_none(
     await client.until(lambda: len(client.reads) == many)
     assert sorted(result.id for result in client.reads) == list(range(many))
     assert sum(map(len, asked)) <= 2 * many
-    await client.until(lambda: not stream._under_way())
+    await client.until(lambda: not stream._in_flight())
     assert not stream._reader.held
 
 

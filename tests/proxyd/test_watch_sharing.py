@@ -397,7 +397,7 @@ async def test_a_node_is_left_when_another_one_has_been_better_for_a_while(
     sources = setting.proxy.shared_watches.upstream._sources
     chosen = sources.choose()
     assert chosen is not None
-    monkeypatch.setattr(sources, "is_outdone", lambda address: True)
+    monkeypatch.setattr(sources, "has_better_node", lambda address: True)
     began_at = trio.current_time()
 
     async def drive(stream: object) -> None:

@@ -371,7 +371,7 @@ EDITS = (
         0,
         "a proxy confirms a forbidden watch",
         "proxyd/watch/stream.py",
-        "if self._shared.is_of_user:",
+        "if self._shared.is_per_user:",
         "if False:",
         "tests/auth/test_authentication.py",
     ),
