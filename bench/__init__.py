@@ -1,1 +1,1 @@
-"""Clusters on this machine, and load for them."""
+"""Local clusters, load generators and benchmarks."""

@@ -1,7 +1,7 @@
-"""`bench cluster`: raftd and proxyd processes on this machine, in the foreground.
+"""`bench cluster`: runs raftd and proxyd processes on this machine, in the foreground.
 
-The processes are the real programs, each with its log in a file. A process that dies is reported and left
-alone; all are stopped when the launcher is, and killed by the kernel should it be killed itself.
+These are the real programs, each logging to a file. A process that dies is reported but not restarted. All
+are stopped when the launcher stops, and the kernel kills them if the launcher is killed.
 """
 
 import fcntl
@@ -34,26 +34,26 @@ from clientctl.connection.link import Dial, dialling
 from raftd.shared.process.ports import PortBusy, PortGuard
 
 START_TIMEOUT_S = 60.0
-"""Time for all processes to serve; a loaded machine with two cores needs about a tenth of it."""
+"""Timeout for all processes to start serving. A loaded two-core machine needs about a tenth of it."""
 
 STOP_TIMEOUT_S = 10.0
 """Time between SIGTERM and SIGKILL; raftd needs at most 5 s."""
 
 REMOVED = "this member was removed from its cluster"
-"""With this a node ends that `clientctl member remove` has removed."""
+"""The exit message of a node that was removed with `clientctl member remove`."""
 
 NODES_MAX = 9
 PROXIES_MAX = 9
 
 
 class LaunchFailed(Exception):
-    """The cluster does not run; the text is one line for the user."""
+    """The cluster failed to start. The text is a one-line message for the user."""
 
 
 class Launcher:
-    """The processes of one cluster, from their start to their end.
+    """Starts, monitors and stops the processes of one cluster.
 
-    Each process has a task that waits for its end. Until the record is written a death ends the launch.
+    One task per process waits for it to exit. An exit before the record is written aborts the launch.
     """
 
     def __init__(self, directory: Path, planned: ClusterRecord) -> None:
@@ -63,10 +63,11 @@ class Launcher:
         self._log_offsets: dict[str, int] = {}
         self._serving = False
         self._waits = {node.name: trio.CancelScope() for node in planned.nodes}
-        """For each node the wait until it serves."""
+        """Per node, the cancel scope of the wait for it to serve."""
 
     async def run(self) -> None:
-        """Start everything, record it, wait; at the end stop everything. Raises LaunchFailed."""
+        """Start all processes, write the record, wait until cancelled, and stop them all. Raises
+        LaunchFailed."""
         try:
             async with trio.open_nursery() as nursery:
                 for planned in self._planned.processes:
@@ -77,7 +78,7 @@ class Launcher:
                 record = self._record()
                 write_record(self._directory, record)
                 click.echo(_summary(record))
-                # All processes may be dead for a while, until somebody restarts them.
+                # Keep running even if all processes die, because another program may restart them.
                 await trio.sleep_forever()
         finally:
             await self._stop()
@@ -85,7 +86,7 @@ class Launcher:
     def _start(self, planned: NodeRecord | ProxyRecord) -> None:
         log = Path(planned.log)
         try:
-            # Earlier lines are of earlier runs.
+            # Skip the lines from earlier runs.
             self._log_offsets[planned.name] = log.stat().st_size if log.exists() else 0
             self._processes[planned.name] = process.start(planned.argv, log)
         except OSError as error:
@@ -124,35 +125,35 @@ class Launcher:
             reason = reason_in(Path(planned.log), self._log_offsets[planned.name])
             if REMOVED not in reason:
                 raise LaunchFailed(f"{text}: {reason}")
-            self._waits[planned.name].cancel()  # the others are the cluster now
+            self._waits[planned.name].cancel()  # the remaining nodes form the cluster
         click.echo(text, err=True)
 
     async def _stop(self) -> None:
-        """End our own processes, and those that others have started in place of dead ones."""
+        """Stop our own processes, and any replacements that other programs have started."""
         with trio.CancelScope(shield=True):
             async with trio.open_nursery() as nursery:
                 for name, child in self._processes.items():
-                    nursery.start_soon(stop_and_tell, name, child, STOP_TIMEOUT_S)
+                    nursery.start_soon(stop_and_report, name, child, STOP_TIMEOUT_S)
                 if self._serving:
                     for record in read_record(self._directory).processes:
                         if record.pid != self._processes[record.name].pid:
-                            nursery.start_soon(self._stop_successor, record)
+                            nursery.start_soon(self._stop_replacement, record)
             record_path(self._directory).unlink(missing_ok=True)
 
     @staticmethod
-    async def _stop_successor(record: NodeRecord | ProxyRecord) -> None:
-        if await process.stop_stranger(record.pid, record.argv, STOP_TIMEOUT_S):
+    async def _stop_replacement(record: NodeRecord | ProxyRecord) -> None:
+        if await process.stop_non_child(record.pid, record.argv, STOP_TIMEOUT_S):
             click.echo(_killed(record.name, record.pid, STOP_TIMEOUT_S), err=True)
 
 
-async def stop_and_tell(name: str, child: "subprocess.Popen[bytes]", timeout_s: float) -> None:
-    """Stop a child that may have ended already; report it if it does not end in order."""
+async def stop_and_report(name: str, child: "subprocess.Popen[bytes]", timeout_s: float) -> None:
+    """Stop a child if it is still running, and report an unclean exit."""
     if child.poll() is not None:
         return
     status = await process.stop(child, timeout_s)
     if status == -signal.SIGKILL:
         click.echo(_killed(name, child.pid, timeout_s), err=True)
-    elif status not in (0, -signal.SIGTERM):  # which ends a program that is not yet up
+    elif status not in (0, -signal.SIGTERM):  # SIGTERM kills a program that is still starting
         click.echo(f"{name} (pid {child.pid}) {process.how_it_ended(status)} when it was stopped", err=True)
 
 
@@ -161,8 +162,8 @@ def _killed(name: str, pid: int, timeout_s: float) -> str:
 
 
 def reason_in(log: Path, offset: int) -> str:
-    """Return why a program ended, from its output behind `offset`: its last line that is meant for people, or
-    else its last line."""
+    """Return why a program exited: the last non-JSON line of its log after `offset`, or else the last
+    line."""
     with log.open("rb") as file:
         file.seek(offset)
         lines = file.read().decode(errors="replace").split("\n")
@@ -174,11 +175,11 @@ def reason_in(log: Path, offset: int) -> str:
 def _summary(record: ClusterRecord) -> str:
     width = max(len(entry.name) for entry in record.processes)
     lines = [f"{entry.name:{width}}  pid {entry.pid:<8} {entry.client_url}" for entry in record.processes]
-    entrance = parse_endpoint((record.proxies or record.nodes)[0].client_url)
+    endpoint = parse_endpoint((record.proxies or record.nodes)[0].client_url)
     tls = record.tls
     flags = f" --cacert {tls.cacert} --cert {tls.cert} --key {tls.key}" if tls else ""
-    hint = f"All serve. Try: clientctl --endpoints {entrance}{flags} put greeting hello"
-    # A browser has no certificate, unless somebody has installed one there.
+    hint = f"All serve. Try: clientctl --endpoints {endpoint}{flags} put greeting hello"
+    # A browser normally has no client certificate, so the page is only suggested without TLS.
     pages = (
         [] if tls else [f"Watch it in a browser: {proxy.client_url}/status" for proxy in record.proxies[:1]]
     )
@@ -187,7 +188,8 @@ def _summary(record: ClusterRecord) -> str:
 
 @contextmanager
 def claim(directory: Path) -> Iterator[None]:
-    """Hold `directory` against a second launcher; the lock ends with the process. Raises LaunchFailed."""
+    """Lock `directory` against a second launcher. The lock is released when the process exits. Raises
+    LaunchFailed."""
     try:
         directory.mkdir(parents=True, exist_ok=True)
         descriptor = os.open(directory / "launcher.lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -252,12 +254,12 @@ def launch(directory: Path, nodes: int | None, proxies: int | None, tls: bool | 
     type=click.Path(file_okay=False, path_type=Path),
     metavar="DIR",
     required=True,
-    help="Holds data, logs and cluster.json; used again, the same cluster goes on.",
+    help="Holds data, logs and cluster.json; reuse it to restart the same cluster.",
 )
 @click.option(
     "--tls/--plaintext",
     default=None,
-    help="With certificates that it makes in DIR/certificates [plaintext, or as DIR has it].",
+    help="Use TLS, with certificates generated in DIR/certificates [plaintext, or as DIR has it].",
 )
 def cluster(directory: Path, nodes: int | None, proxies: int | None, tls: bool | None) -> None:
     """Run a cluster on this machine, in the foreground, until Ctrl-C or SIGTERM."""

@@ -1,4 +1,4 @@
-"""`bench compare`: the same work done by our cluster and by an etcd, on one machine, in one run."""
+"""`bench compare`: runs the same workloads against raftd and etcd, on one machine, in one run."""
 
 import shlex
 import sys
@@ -18,14 +18,14 @@ from bench.clusters.layout import open_layout, plan
 from bench.clusters.records import ClusterRecord
 from bench.disk import DiskRefused, measure
 from bench.failover import failover_run, own_directory
-from bench.flags import BESIDE_ETCD, FiniteRange, first_error
+from bench.flags import ETCD_COMPARISON_OPTIONS, FiniteRange, first_error
 from bench.generator.connections import NoServer
 from bench.generator.peer_load import PeerLoad
 from bench.generator.processes import LoadFailed
 from bench.results.compare_tables import headline, notes, tables
 from bench.results.document import heading
 from bench.results.plots_compare import plot_compare
-from bench.results.progress import Course
+from bench.results.progress import StepProgress
 from bench.results.publish import output_options, publish
 from bench.signals import stop_at_signal
 from bench.trials.comparison import Comparison, Task, order, run_length_s, tasks, titles
@@ -39,9 +39,9 @@ FULL = {"rounds": 5, "seconds": 5.0, "warmup": 1.0, "trials": 30}
 
 FAULTS: dict[str, Fault] = {"kill": Kill(), "term": Term()}
 HEADLINE = ("put, 256 clients", "proxy")
-"""The task and way whose figures stand for the whole comparison."""
+"""The task and access path that provide the comparison's headline figures."""
 
-FAILOVER_WAYS = ("proxy", "stock", "etcd")
+FAILOVER_PATHS = ("proxy", "stock", "etcd")
 
 
 @click.command()
@@ -67,7 +67,7 @@ FAILOVER_WAYS = ("proxy", "stock", "etcd")
 @click.option(
     "--trials",
     type=click.IntRange(0, config.TRIALS_MAX),
-    help=f"Failovers of each kind, for each way [{FULL['trials']}, quick {QUICK['trials']}].",
+    help=f"Failovers of each kind, per access path [{FULL['trials']}, quick {QUICK['trials']}].",
 )
 @click.option(
     "--processes",
@@ -76,7 +76,7 @@ FAILOVER_WAYS = ("proxy", "stock", "etcd")
     show_default=True,
     help="Generator processes for 2 clients and more.",
 )
-@BESIDE_ETCD
+@ETCD_COMPARISON_OPTIONS
 @output_options
 def compare(
     peer: str,
@@ -89,7 +89,7 @@ def compare(
     plot_path: Path | None,
     **given: Any,
 ) -> None:
-    """Compare our cluster with an etcd that this command starts: throughput, latency, cost, failover."""
+    """Compare raftd with an etcd that this command starts: throughput, latency, cost, failover."""
     flags = (QUICK if quick else FULL) | {name: value for name, value in given.items() if value is not None}
     base = directory or Path(tempfile.gettempdir())
     document: dict[str, Any] = {}
@@ -146,36 +146,36 @@ async def _run(
     flags: dict[str, Any],
     document: dict[str, Any],
 ) -> None:
-    """Fill in the document step by step, so that an early end leaves the finished steps."""
+    """Fill in the document step by step, so that an interrupted run keeps the completed steps."""
     stop = trio.Event()
     chosen = tasks(quick, peer_load)
-    course = Course(_length_s(chosen, peer_load, flags))
+    progress = StepProgress(_length_s(chosen, peer_load, flags))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(stop_at_signal, stop)
         try:
             async with booted(ours) as raftd, booted(theirs) as peer:
                 comparison = Comparison(
-                    raftd, peer, peer_load, flags["seconds"], flags["warmup"], flags["processes"], course
+                    raftd, peer, peer_load, flags["seconds"], flags["warmup"], flags["processes"], progress
                 )
                 await comparison.prepare()
                 document["idle_cpu_share"] = await comparison.idle()
                 await comparison.rounds(flags["rounds"], chosen, document["runs"], stop)
                 for name, fault in FAULTS.items():
                     found = document["failover"][name]
-                    await _failovers(raftd, peer, name, fault, flags["trials"], found, course, stop)
+                    await _failovers(raftd, peer, name, fault, flags["trials"], found, progress, stop)
         finally:
-            course.close()
+            progress.close()
         document["interrupted"] = stop.is_set()
         nursery.cancel_scope.cancel()
 
 
 def _length_s(chosen: list[Task], peer_load: PeerLoad | None, flags: dict[str, Any]) -> float:
-    """Return about how long everything takes."""
+    """Estimate the total duration."""
     loads = sum(
         run_length_s(way, flags["seconds"], flags["warmup"], peer_load)
         for _, _, way in order(flags["rounds"], chosen)
     )
-    trials = len(FAULTS) * len(FAILOVER_WAYS) * int(flags["trials"])
+    trials = len(FAULTS) * len(FAILOVER_PATHS) * int(flags["trials"])
     return loads + trials * config.COMPARE_TRIAL_S
 
 
@@ -186,13 +186,13 @@ async def _failovers(
     fault: Fault,
     trials: int,
     found: dict[str, Any],
-    course: Course,
+    progress: StepProgress,
     stop: trio.Event,
 ) -> None:
-    """Run one trial on each cluster in turn."""
+    """Run the failover trials, alternating between the clusters."""
     async with AsyncExitStack() as stack:
         runs: dict[str, tuple[FailoverRun, list[Trial]]] = {}
-        for name in FAILOVER_WAYS:
+        for name in FAILOVER_PATHS:
             run = failover_run(
                 peer if name == "etcd" else raftd,
                 fault,
@@ -207,6 +207,6 @@ async def _failovers(
             for name, (run_of_way, done) in runs.items():
                 if stop.is_set():
                     return
-                course.step(f"{fault_name} {number}/{trials}: {titles()[name]}", config.COMPARE_TRIAL_S)
+                progress.step(f"{fault_name} {number}/{trials}: {titles()[name]}", config.COMPARE_TRIAL_S)
                 done.append(await run_of_way.trial(number))
                 found[name] = {"title": titles()[name], **failover_figures(done)}

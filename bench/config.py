@@ -1,6 +1,6 @@
-"""Every bound of the benchmarks, in one place. Times in seconds, sizes in bytes.
+"""The limits and constants of the benchmarks. Times are in seconds, sizes in bytes.
 
-The bounds of the launcher of local clusters are in its own module.
+The local cluster launcher keeps its own in `bench.cluster`.
 """
 
 from typing import Final
@@ -16,74 +16,74 @@ SECONDS_MAX: Final = 86_400.0
 RATE_MAX: Final = 1_000_000.0
 
 OPERATIONS_MAX: Final = 50_000_000
-"""A run that reaches so many operations in one process ends there and says so: each keeps 25 bytes of exact
-samples."""
+"""A run stops early, and says so, at this many operations per process: each takes 25 bytes of samples."""
 
 OPERATION_TIMEOUT_S: Final = 5.0
-"""Time for one operation, unless `--timeout` says otherwise."""
+"""The default timeout of one operation (`--timeout`)."""
 
 ERROR_PAUSE_S: Final = 0.01
-"""A client in a closed loop waits so long after a failure: a dead server answers too fast."""
+"""How long a closed-loop client waits after a failure, so that it does not spin on a dead server."""
 
 ERROR_TEXTS_MAX: Final = 50
-"""Error texts that are counted separately; others are counted as OTHER_ERRORS."""
+"""The most distinct error texts that are counted separately; the rest count as OTHER_ERRORS."""
 OTHER_ERRORS: Final = "(other errors)"
 
 PROBE_TIMEOUT_S: Final = 5.0
-"""Time to find out if anybody serves, before a run."""
+"""Timeout of the check that a server is reachable, before a run."""
 
 START_DELAY_S: Final = 0.1
-"""Time between the order to start and the first operation, so that all processes begin at the same moment."""
+"""The delay between the start command and the first operation, so that all processes start simultaneously."""
 
 READY_TIMEOUT_S: Final = 60.0
-"""Time for all generator processes to start and connect."""
+"""Timeout for all generator processes to start and connect."""
 
 WORKER_GRACE_S: Final = 60.0
-"""Time for a generator process to hand over its samples, at most OPERATIONS_MAX, after its last operation
-must have ended."""
+"""How long a generator process may take to deliver its samples (up to OPERATIONS_MAX) after its last
+operation's deadline."""
 
 PROGRESS_INTERVAL_S: Final = 0.5
 PLAIN_PROGRESS_INTERVAL_S: Final = 5.0
-"""A line on a terminal is redrawn this often; lines in a file are appended less often."""
+"""The progress line is redrawn at the first interval on a terminal, and appended at the second to a file."""
 
-GUESS_WEIGHT_S: Final = 10.0
-"""So much experience counts as much as the guess of how long a benchmark takes."""
+ESTIMATE_WEIGHT_S: Final = 10.0
+"""In the estimate of the remaining time, the planned pace weighs as much as this many seconds of measured
+pace."""
 
 GENERATOR_BUSY_SHARE: Final = 0.85
-"""A generator process that ran, or waited for a core, for more than this share of the time was as fast as it
-can be: Python cannot use two cores, and above this share it measures its own queue."""
+"""A generator process that was running or runnable for more than this fraction of the time is saturated.
+Python cannot use a second core, so beyond this it measures its own queueing."""
 
 FILL_BATCH_KEYS: Final = 100
 FILL_BATCH_BYTES: Final = 512 << 10
-"""Size of one of the transactions that write the keys which `get` and `mixed` then read."""
+"""The size of each transaction that preloads the keys for `get` and `mixed`."""
 FILL_WRITERS: Final = 8
-"""Such transactions under way at once."""
+"""How many of these transactions are in flight at once."""
 
 DISK_WRITES: Final = 200
 DISK_SECONDS_MAX: Final = 2.0
-"""A measurement of a disk ends with whichever comes first."""
+"""A disk measurement ends at whichever limit it reaches first."""
 DISK_WRITE_BYTES: Final = 2300
-"""Size of a write in etcd's advice on disks: about one small log entry with its record."""
+"""The write size from etcd's disk benchmarking advice: about one small log entry with its record."""
 
 FAILOVER_RATE: Final = 200.0
-"""Writes per second while a leader fails: one every 5 ms shows an outage with that precision."""
+"""Writes per second during a failover. One every 5 ms measures an outage to that precision."""
 FAILOVER_KEYS: Final = 16
-"""The writes of one trial go over so many keys, so that each key has a history worth checking."""
+"""A trial spreads its writes over this many keys, so that each key has a history worth checking."""
 FAILOVER_VALUE_BYTES: Final = 256
 FAILOVER_OUTSTANDING_MAX: Final = 2000
-"""Writes that wait for an answer; writes that fall due beyond them are counted as unsent."""
+"""The most writes in flight. Writes that fall due beyond this are counted as unsent."""
 FAILOVER_LEAD_S: Final = 0.5
-"""Time of undisturbed writes before the fault."""
+"""How long to write undisturbed before the fault."""
 FAILOVER_TRAIL_S: Final = 0.3
-"""Time of writes after the recovery, before the fault is healed."""
+"""How long to keep writing after recovery, before the fault is healed."""
 FAILOVER_SUCCESSES: Final = 20
-"""The cluster serves again once so many writes that were sent after the fault are done."""
+"""The cluster counts as recovered once this many writes sent after the fault have succeeded."""
 FAILOVER_TRIAL_S: Final = 30.0
-"""A trial in which the cluster does not serve again by then has failed."""
+"""A trial fails if the cluster has not recovered within this time."""
 FAILOVER_STEADY_S: Final = 60.0
-"""Time for all nodes to be there again, and up to date, before the next trial."""
+"""Timeout for all nodes to rejoin and catch up before the next trial."""
 FAILOVER_ENTRIES_BEHIND: Final = 50
-"""A node that lags less counts as up to date, while writes go on."""
+"""A node that lags by at most this many entries counts as caught up, since writes may be continuing."""
 FAILOVER_POLL_S: Final = 0.02
 HISTORY_READERS: Final = 8
 TRIALS_MAX: Final = 10_000
@@ -95,46 +95,50 @@ STATUS_TIMEOUT_S: Final = 1.0
 COMPARE_KEY_SPACE: Final = 10_000
 COMPARE_VALUE_BYTES: Final = 256
 COMPARE_CONNECTIONS_MAX: Final = 8
-"""Connections of one generator to an etcd, or to us as a stock client: many for a server, few for Python."""
+"""Connections per generator for unary calls to etcd or raftd: many for a server, but few enough for
+Python."""
 COMPARE_PAUSE_S: Final = 0.2
-"""Pause between two runs, so that neither pays for work that the other has left."""
+"""The pause between runs, so that one does not pay for the other's leftover background work."""
 COMPARE_IDLE_S: Final = 3.0
-"""Time for which both clusters are watched while they do nothing."""
+"""How long the idle CPU use of both clusters is measured."""
 COMPARE_OPEN_CLIENTS: Final = 1000
-"""Clients of an open loop: so many operations may wait before one is late for want of a client."""
+"""Clients in an open loop: this many operations can be in flight before one is delayed for lack of a
+client."""
 COMPARE_RUN_EXTRA_S: Final = 1.5
 COMPARE_TRIAL_S: Final = 4.0
-"""About the time for the processes of a run to start and end, or for one trial of failover; only used to
-estimate the remaining time."""
+"""Rough durations of a run's process startup and teardown, and of one failover trial. Only used to estimate
+the remaining time."""
 GROWTH_VALUE_BYTES: Final = 256
 GROWTH_TIMEOUT_S: Final = 30.0
-"""Time for one operation: those that write a million keys must not be given up."""
+"""Timeout of one operation; generous, so that writing a million keys does not fail midway."""
 GROWTH_FILL_PER_S: Final = 20_000.0
 GROWTH_RESTART_S: Final = 3.0
 """Only used to estimate the remaining time."""
 RANGES_VALUE_BYTES: Final = 100
 RANGES_TIMEOUT_S: Final = 120.0
-"""Time for one operation on all keys, unless `--timeout` says otherwise: a slow one is to be measured."""
+"""The default timeout of one operation on all keys (`--timeout`); long, so that slow ones are still
+measured."""
 RANGES_PUTS_BEFORE: Final = 200
-"""A client puts so often before a node catches up, for comparison."""
+"""The number of baseline puts measured before a node catches up."""
 RANGES_PAGE_KEYS: Final = 1000
 RANGES_LOAD_PUTS: Final = 100
 RANGES_LOAD_BYTES: Final = 1 << 20
-"""Puts, and bytes of values, in one of the transactions that load a database. etcd takes 128 and 1.5 MiB."""
+"""Puts, and bytes of values, per transaction when loading a database. etcd accepts 128 and 1.5 MiB."""
 RANGES_LOAD_ATTEMPTS: Final = 20
 RANGES_LOAD_PAUSE_S: Final = 0.2
-"""So often, and with such pauses, a write is sent that the server cannot take at the moment."""
+"""The attempts for a write that fails temporarily, and the pause between them."""
 RANGES_AFTER_DELETION_S: Final = 5.0
-"""Other clients are watched for so long after a deletion: a server may have left some of the work."""
+"""How long other clients are still measured after a deletion, because a server may defer part of the work."""
 RANGES_CHECKED_BYTES: Final = 256 << 20
-"""A larger reply is not parsed: its messages would take several times as much memory."""
+"""Larger replies are not parsed, because the message objects would take several times as much memory."""
 RANGES_QUOTA: Final = 64 << 30
-"""Bytes that the data may have; 10 million keys need more than the 2 GiB that are etcd's default."""
+"""The database quota in bytes. 10 million keys need more than etcd's default of 2 GiB."""
 RANGES_KEYS_PER_S: Final = 15_000.0
 RANGES_READ_KEYS_PER_S: Final = 500_000.0
-"""Only used to estimate the remaining time: keys that are loaded, and read in one round, by one cluster."""
+"""Rough rates at which one cluster loads keys, and reads them in one round. Only used to estimate the
+remaining time."""
 PEER_LOAD_GRACE_S: Final = 60.0
-"""Beyond the time it was told, for a load generator that is not ours."""
+"""How long an external load generator may overrun its requested duration."""
 PEER_LOAD_HELP_S: Final = 5.0
 PEER_LOAD_TOTAL_MIN: Final = 100
 
@@ -145,8 +149,8 @@ KUBERNETES_LEASE_BYTES: Final = 350
 KUBERNETES_POD_BYTES: Final = 2000
 KUBERNETES_CONNECTIONS: Final = 16
 KUBERNETES_WRITERS: Final = 64
-"""Objects that are written at once before the run."""
+"""Concurrent writers when the objects are preloaded."""
 KUBERNETES_PAGE_PAUSE_S: Final = 0.05
-"""Between two pages of a list."""
+"""The pause between two pages of a list."""
 KUBERNETES_LAST_EVENTS_S: Final = 1.0
-"""The watchers wait so long for the events of the last changes."""
+"""How long the watchers wait for the events of the last changes."""

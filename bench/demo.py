@@ -1,8 +1,8 @@
-"""`bench demo`: what this store does, shown on a real cluster on this machine in about half a minute.
+"""`bench demo`: a half-minute tour of the store, on a real local cluster.
 
-Three nodes and a proxy on loopback; put and get by the command line; writers that go on while the leader
-is killed; the node back and caught up; every acknowledged put looked for; what was measured. All of it is
-real processes, started and ended here.
+It starts three nodes and a proxy on loopback, puts and gets from the command line, kills the leader under
+write load, restarts it, verifies every acknowledged put, and prints some measurements. All are real
+processes, started and stopped here.
 """
 
 import os
@@ -39,10 +39,10 @@ VALUE = b"v" * 256
 
 
 class DemonstrationFailed(Exception):
-    """One line for the person who watches."""
+    """The demo failed. The text is a one-line message for the user."""
 
 
-# What is shown.
+# Output.
 
 
 def step(title: str) -> None:
@@ -54,7 +54,7 @@ def say(line: str) -> None:
 
 
 async def clientctl(endpoint: str, *arguments: str) -> str:
-    """Runs the command as a person would, shows it, and returns what it printed."""
+    """Run clientctl as a user would, echo the command and its output, and return the output."""
     say(click.style("$ clientctl " + " ".join(arguments), fg="cyan"))
     command = [sys.executable, "-m", "clientctl", "--endpoints", endpoint, *arguments]
     with trio.fail_after(STEP_BOUND_S):
@@ -72,7 +72,7 @@ async def clientctl(endpoint: str, *arguments: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class RunningCluster:
-    """Its directory, its processes as they were started, and those that were restarted since."""
+    """The demo cluster: its directory, its original processes, and those restarted since."""
 
     directory: Path
     record: ClusterRecord
@@ -86,7 +86,7 @@ class RunningCluster:
 
 @asynccontextmanager
 async def running_cluster(directory: Path) -> AsyncIterator[RunningCluster]:
-    """`bench cluster` in a process of its own, stopped at the end."""
+    """Run `bench cluster` in a subprocess for the duration of the block."""
     command = [sys.executable, "-m", "bench", "cluster", "--nodes", "3", "--proxies", "1"]
     log = directory / "launcher.log"
     launcher = process.start([*command, "--data-dir", str(directory / "cluster")], log)
@@ -117,7 +117,7 @@ async def statuses(client: Client, record: ClusterRecord) -> dict[str, StatusRes
         try:
             answers[node.name] = await client.status(address_of(node.client_url), timeout=1.0)
         except KeyValueError:
-            return  # it is down; the table shows who answered
+            return  # the node is down, and is left out
 
     async with trio.open_nursery() as nursery:
         for node in record.nodes:
@@ -139,7 +139,7 @@ async def leader_of(client: Client, record: ClusterRecord) -> NodeRecord:
 
 @dataclass(slots=True)
 class Load:
-    """Writers that put numbered values until told to stop. `acknowledged` has each key's last
+    """Writers that put numbered values until `stopping` is set. `acknowledged` holds each key's last
     acknowledged number."""
 
     client: Client
@@ -165,19 +165,19 @@ class Load:
                 more.set()
 
     async def until_more(self, puts: int) -> None:
-        """Waits for so many more acknowledgements."""
+        """Wait until `puts` more puts are acknowledged."""
         wanted = len(self.times) + puts
         with trio.fail_after(STEP_BOUND_S):
             while len(self.times) < wanted:
                 await self.more.wait()
 
     def gap_ms(self, since: float) -> float:
-        """The longest time without an acknowledgement from `since` on."""
+        """Return the longest time without an acknowledgement after `since`."""
         times = [since, *(at for at in self.times if at > since)]
         return max(later - earlier for earlier, later in pairwise(times)) * 1000
 
     async def missing(self) -> list[str]:
-        """Keys whose value is older than what was acknowledged."""
+        """Return the keys whose value is older than the last acknowledged one."""
         lost = []
         for key, number in sorted(self.acknowledged.items()):
             kvs = (await self.client.get(key)).kvs
@@ -186,7 +186,7 @@ class Load:
         return lost
 
 
-# What is measured.
+# Measurements.
 
 
 @dataclass(frozen=True, slots=True)
@@ -199,7 +199,7 @@ class Measured:
 
 
 async def measure(endpoint: str, operation: str, clients: int) -> Measured:
-    """A closed loop of so many tasks through the proxy, 256-byte values."""
+    """Measure a closed loop of `clients` tasks through the proxy, with 256-byte values."""
     latencies: list[float] = []
 
     async with Client([endpoint]) as client:
@@ -228,7 +228,7 @@ async def measure(endpoint: str, operation: str, clients: int) -> Measured:
 
 
 async def start_up_ms(endpoint: str) -> float:
-    """A whole `clientctl get`, from the start of the process to its end: the median of five."""
+    """Return the wall time of a `clientctl get` process, as the median of five runs."""
     took = []
     for _ in range(5):
         begin = time.monotonic()
@@ -238,7 +238,7 @@ async def start_up_ms(endpoint: str) -> float:
     return sorted(took)[2] * 1000
 
 
-# The story.
+# The demo script.
 
 
 async def demonstrate(directory: Path) -> None:
@@ -271,7 +271,7 @@ async def demonstrate(directory: Path) -> None:
 
 
 async def kill_the_leader(cluster: RunningCluster, client: Client, load: Load) -> float:
-    """SIGKILL under load, then the node again; returns the longest gap between acknowledged puts, in ms."""
+    """Kill the leader under load and restart it. Return the longest gap between acknowledged puts, in ms."""
     record = cluster.record
     leader = await leader_of(client, record)
     step(f"{WRITERS} writers, and the leader {leader.name} (pid {leader.pid}) is killed with SIGKILL")
@@ -285,7 +285,7 @@ async def kill_the_leader(cluster: RunningCluster, client: Client, load: Load) -
     say(f"{successor.name} leads now; {len(load.times)} puts acknowledged")
     say(f"longest time without an acknowledged put: {gap_ms:.0f} ms; errors: {len(load.errors)}")
 
-    step(f"{leader.name} comes back and catches up, while the writers go on")
+    step(f"{leader.name} comes back and catches up, while the writers continue")
     cluster.restart(leader)
     with trio.fail_after(STEP_BOUND_S):
         await until_leader_known(leader.client_url)
@@ -310,24 +310,24 @@ async def show_figures(proxy: str, gap_ms: float) -> None:
     say(f"a whole `clientctl get`, process start to end: {await start_up_ms(proxy):.0f} ms")
 
 
-def run_in(directory: Path, story: Callable[[Path], Awaitable[None]]) -> None:
-    last_words: str | int | None = None
+def run_in(directory: Path, script: Callable[[Path], Awaitable[None]]) -> None:
+    exit_status: str | int | None = None
     try:
-        trio.run(story, directory)
+        trio.run(script, directory)
     except* DemonstrationFailed as failed:
-        last_words = f"bench demo: {first_error(failed)}"
+        exit_status = f"bench demo: {first_error(failed)}"
     except* trio.TooSlowError:
-        last_words = f"bench demo: a step took longer than {STEP_BOUND_S:g} s; is this machine very busy?"
+        exit_status = f"bench demo: a step took longer than {STEP_BOUND_S:g} s; is this machine very busy?"
     except* KeyboardInterrupt:
-        last_words = INTERRUPTED
-    if last_words is not None:
-        sys.exit(last_words)
+        exit_status = INTERRUPTED
+    if exit_status is not None:
+        sys.exit(exit_status)
 
 
 @click.command()
 def demo() -> None:
-    """Show a cluster at work: put, get, kill the leader, keep serving, numbers."""
-    # As Ctrl-C, which Trio knows to deliver: everything is stopped and removed first.
+    """Show a cluster at work: put, get, kill the leader, keep serving, and measure."""
+    # Treat SIGTERM as Ctrl-C, which Trio handles, so that everything is stopped and removed first.
     signal.signal(signal.SIGTERM, lambda number, frame: signal.raise_signal(signal.SIGINT))
     directory = Path(tempfile.mkdtemp(prefix="raftd-demo-"))
     try:

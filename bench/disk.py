@@ -1,8 +1,9 @@
-"""`bench disk`: the latency of a directory's disk for the operations that a write has to wait for.
+"""`bench disk`: measures a directory's disk latency for the operations that a write waits for.
 
-There are two figures: an append with fdatasync, as etcd's log does it and about as raftd's, and a commit of
-one small LMDB transaction with full sync, for which raftd's reads and watches may wait (data, fdatasync, and
-one more synchronous write for the meta page). They are printed beside every result, because they explain it.
+There are two figures. One is an append with fdatasync, as in etcd's log and roughly as in raftd's. The other
+is the fully synced commit of a small LMDB transaction (data, fdatasync, and one more synchronous write for
+the meta page), which raftd's reads and watches may wait for. Both are printed with every benchmark result,
+because they help explain it.
 """
 
 import json
@@ -21,12 +22,12 @@ from bench.results.statistics import milliseconds, percentile
 
 
 class DiskRefused(Exception):
-    """The directory cannot be measured; the text is one line for the user."""
+    """The directory cannot be measured. The text is a one-line message for the user."""
 
 
 @dataclass(frozen=True, slots=True)
 class DiskFigures:
-    """Latencies in milliseconds. `writes` is the greatest number of writes of each kind."""
+    """Latencies in milliseconds. `writes` is the number of samples of the kind that has fewer."""
 
     directory: str
     writes: int
@@ -46,7 +47,7 @@ class DiskFigures:
 def measure(
     directory: Path, *, writes: int = DISK_WRITES, seconds_max: float = DISK_SECONDS_MAX
 ) -> DiskFigures:
-    """Measure the disk under `directory`, in a directory of its own that is removed. Raises DiskRefused."""
+    """Measure the disk under `directory`, using a temporary subdirectory. Raises DiskRefused."""
     try:
         with tempfile.TemporaryDirectory(prefix=".bench-disk-", dir=directory) as scratch:
             appends = _appends(Path(scratch) / "appended", writes, seconds_max)
@@ -97,7 +98,7 @@ def _commits(path: Path, writes: int, seconds_max: float) -> list[int]:
 
 
 def _timed(operation: Callable[[], None], times: int, seconds_max: float) -> list[int]:
-    """Return ascending latencies in nanoseconds. The first one, which allocates, is not counted."""
+    """Return sorted latencies in nanoseconds. The first operation, which allocates space, is not counted."""
     operation()
     samples: list[int] = []
     limit = time.monotonic_ns() + int(seconds_max * 1e9)

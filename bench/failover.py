@@ -1,5 +1,5 @@
-"""`bench failover`: how long writes stand still when a leader fails, and if any write is lost or done
-twice."""
+"""`bench failover`: measures how long writes stall when the leader fails, and checks that none is lost or
+duplicated."""
 
 import random
 import secrets
@@ -45,7 +45,7 @@ ALL = "all"
     type=click.Choice((*FAULTS, ALL)),
     default="kill",
     show_default=True,
-    help="all: one after the other, as far as they are possible here.",
+    help="all: each fault that is possible on this machine, in turn.",
 )
 @click.option(
     "--trials",
@@ -70,7 +70,7 @@ ALL = "all"
     type=FiniteRange(0.01, 600),
     default=config.OPERATION_TIMEOUT_S,
     show_default=True,
-    help="Seconds for one write.",
+    help="Timeout of one write, in seconds.",
 )
 @directory_option(
     "--cluster",
@@ -80,8 +80,8 @@ ALL = "all"
 @directory_option(
     "--data-dir", "directory", "Directory for the data of its own cluster [the temporary directory]."
 )
-@click.option("--seed", type=int, default=1, show_default=True, help="Seed for the moments of the faults.")
-@click.option("--tls", is_flag=True, help="Its own cluster has certificates; with a partition it always has.")
+@click.option("--seed", type=int, default=1, show_default=True, help="Seed for the timing of the faults.")
+@click.option("--tls", is_flag=True, help="Use TLS in its own cluster; always on for a partition.")
 @output_options
 def failover(
     wanted: str,
@@ -95,10 +95,10 @@ def failover(
     plot_path: Path | None,
     **flags: Any,
 ) -> None:
-    """Fail the leader repeatedly under writes, and measure each phase of the outage.
+    """Fail the leader repeatedly under write load, and measure each phase of the outage.
 
-    kill is SIGKILL, term SIGTERM, pause SIGSTOP. partition cuts the leader's machine off: that needs root,
-    and takes place in network namespaces that this command makes for its own cluster.
+    kill is SIGKILL, term is SIGTERM, pause is SIGSTOP. partition cuts off the leader's network: it needs
+    root, and uses network namespaces that this command creates for its own cluster.
     """
     if cluster_directory is not None and wanted == "partition":
         raise click.UsageError("--fault partition only works on a cluster of its own, without --cluster")
@@ -135,8 +135,8 @@ def failover(
 
 
 def _possible(*, own_cluster: bool) -> list[FaultName]:
-    """Return all faults that this machine allows. The partition comes first: it moves this process to another
-    network, and existing threads would stay behind."""
+    """Return all faults that are possible on this machine. The partition comes first, because it moves this
+    process to another network namespace, and existing threads would stay behind."""
     simple: list[FaultName] = ["kill", "term", "pause"]
     try:
         if not own_cluster:
@@ -150,7 +150,7 @@ def _possible(*, own_cluster: bool) -> list[FaultName]:
 
 @dataclass(slots=True)
 class FaultPlan:
-    """The fault, and the cluster that it is done to: a running one, or one to be started."""
+    """A fault and its target cluster, which is either running or still to be started."""
 
     name: FaultName
     fault: Fault
@@ -164,7 +164,7 @@ def _prepared(
     fault: FaultName, cluster_directory: Path | None, base: Path, nodes: int, proxies: int, *, tls: bool
 ) -> Iterator[FaultPlan]:
     """Prepare addresses, directories and, for a partition, the network, before any thread is started. They
-    are removed afterwards, unless the benchmark failed: then the logs are kept. Raises ClusterFailed."""
+    are removed afterwards, but the logs are kept if the benchmark fails. Raises ClusterFailed."""
     simple: dict[str, Callable[[], Fault]] = {"kill": Kill, "term": Term, "pause": Pause}
     if cluster_directory is not None:
         yield FaultPlan(fault, simple[fault](), running=adopted(cluster_directory.absolute()))
@@ -185,8 +185,8 @@ def _prepared(
 
 @contextmanager
 def own_directory(base: Path, what: str) -> Iterator[Path]:
-    """A directory for a cluster. It is removed unless the benchmark failed, because then its logs are of
-    use."""
+    """Create a temporary directory for a cluster. It is removed afterwards, unless the benchmark fails and
+    its logs are needed."""
     try:
         made = Path(tempfile.mkdtemp(prefix=f"bench-{what}-", dir=base))
     except OSError as error:
@@ -194,14 +194,13 @@ def own_directory(base: Path, what: str) -> Iterator[Path]:
     try:
         yield made
     except BaseException:
-        click.echo(f"What the processes logged is in {made}", err=True)
+        click.echo(f"The processes' logs are in {made}", err=True)
         raise
     shutil.rmtree(made)
 
 
 async def _run(fault_plan: FaultPlan, trials: list[Trial], flags: dict[str, Any]) -> bool:
-    """Run all trials of one fault; the first Ctrl-C ends them after the present one. Return True if there was
-    one."""
+    """Run all trials of one fault. Ctrl-C stops after the current trial; return True in that case."""
     stop = trio.Event()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(stop_at_signal, stop)
@@ -209,21 +208,21 @@ async def _run(fault_plan: FaultPlan, trials: list[Trial], flags: dict[str, Any]
             await _trials(fault_plan.running, fault_plan, trials, flags, stop)
         else:
             assert fault_plan.planned is not None
-            async with booted(fault_plan.planned, fault_plan.prefixes) as subject:
-                await _trials(subject, fault_plan, trials, flags, stop)
+            async with booted(fault_plan.planned, fault_plan.prefixes) as cluster:
+                await _trials(cluster, fault_plan, trials, flags, stop)
         nursery.cancel_scope.cancel()
     return stop.is_set()
 
 
 async def _trials(
-    subject: ClusterUnderTest,
+    cluster: ClusterUnderTest,
     fault_plan: FaultPlan,
     trials: list[Trial],
     flags: dict[str, Any],
     stop: trio.Event,
 ) -> None:
     async with failover_run(
-        subject,
+        cluster,
         fault_plan.fault,
         protocol=flags["protocol"],
         rate=flags["rate"],
@@ -249,7 +248,7 @@ def _progress(fault: FaultName, trial: Trial, of: int) -> str:
 
 @asynccontextmanager
 async def failover_run(
-    subject: ClusterUnderTest,
+    cluster: ClusterUnderTest,
     fault: Fault,
     *,
     protocol: Protocol,
@@ -258,17 +257,17 @@ async def failover_run(
     seed: int,
     with_logs: bool,
 ) -> AsyncIterator[FailoverRun]:
-    """Prepare trials on `subject`, over one connection."""
+    """Set up a series of trials on `cluster`, sharing one connection."""
     workload = Workload(
         "put",
-        subject.endpoints,
+        cluster.endpoints,
         protocol=protocol,
         total=1,
         timeout_s=timeout_s,
         rate=rate,
         seed=seed,
-        tls=subject.record.tls,
+        tls=cluster.record.tls,
     )
     keys = b"bench/failover/%b" % secrets.token_hex(4).encode()
     async with open_connections(workload) as (connection,):
-        yield FailoverRun(subject, fault, connection, rate, with_logs, random.Random(seed), keys)
+        yield FailoverRun(cluster, fault, connection, rate, with_logs, random.Random(seed), keys)

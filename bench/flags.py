@@ -1,4 +1,4 @@
-"""Types of command line values that click lacks, and options that several verbs have."""
+"""Parameter types that click lacks, and options shared by several commands."""
 
 import math
 from collections.abc import Callable
@@ -11,7 +11,7 @@ from clientctl.cli.options import combined
 
 
 class FiniteRange(click.FloatRange):
-    """A number within a range; unlike in click's, `nan` is refused."""
+    """Like click's FloatRange, but rejects `nan`."""
 
     def convert(self, value: Any, parameter: click.Parameter | None, context: click.Context | None) -> float:
         number: float = super().convert(value, parameter, context)
@@ -21,11 +21,11 @@ class FiniteRange(click.FloatRange):
 
 
 def directory_option(flag: str, name: str, about: str) -> Callable[[Any], Any]:
-    """Return an option for a directory that exists."""
+    """Return an option for an existing directory."""
     return click.option(flag, name, type=click.Path(exists=True, file_okay=False, path_type=Path), help=about)
 
 
-BESIDE_ETCD = combined(
+ETCD_COMPARISON_OPTIONS = combined(
     click.option(
         "--peer-flags", default="", metavar="FLAGS", help="For etcd, such as '--election-timeout=300'."
     ),

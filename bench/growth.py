@@ -1,5 +1,8 @@
-"""`bench growth`: the cost of many keys. Rates with few and with many, the time until a killed node serves
-again, and operations on all keys, beside an etcd if that is wanted."""
+"""`bench growth`: measures how performance changes with the number of keys.
+
+It compares throughput with few and with many keys, the time until a killed node serves again, and operations
+on all keys, optionally against etcd.
+"""
 
 import shlex
 import signal
@@ -22,7 +25,7 @@ from bench.clusters.readiness import until_reads_served
 from bench.clusters.records import ClusterRecord
 from bench.disk import DiskRefused, measure
 from bench.failover import own_directory
-from bench.flags import BESIDE_ETCD, FiniteRange, first_error
+from bench.flags import ETCD_COMPARISON_OPTIONS, FiniteRange, first_error
 from bench.generator.connections import NoServer, fill
 from bench.generator.processes import LoadFailed, generate
 from bench.generator.recorder import Interval
@@ -33,7 +36,7 @@ from bench.results.compare_tables import headline
 from bench.results.document import heading, load_figures
 from bench.results.growth_tables import FEW, MANY, OPERATIONS
 from bench.results.plots_growth import plot_growth
-from bench.results.progress import Course
+from bench.results.progress import StepProgress
 from bench.results.publish import output_options, publish
 from bench.results.tables import Draw
 from bench.signals import stop_at_signal
@@ -42,7 +45,7 @@ from raftd.shared.process.ports import PortGuard
 RESTART = "restart"
 ALL = "all"
 SIDE_BY_SIDE = (*OPERATIONS, RESTART)
-"""What is done side by side on a cluster with few keys and one with many."""
+"""The measurements that alternate between a cluster with few keys and one with many."""
 
 
 @click.command()
@@ -99,7 +102,7 @@ SIDE_BY_SIDE = (*OPERATIONS, RESTART)
 @click.option(
     "--peer",
     type=click.Choice(["etcd"]),
-    help="Do the operations on all keys in turns on a three-node etcd, which this command starts.",
+    help="Also run the operations on all keys on a three-node etcd, which this command starts.",
 )
 @click.option(
     "--timeout",
@@ -107,9 +110,9 @@ SIDE_BY_SIDE = (*OPERATIONS, RESTART)
     type=FiniteRange(0, 3600, min_open=True),
     default=config.RANGES_TIMEOUT_S,
     show_default=True,
-    help="Seconds for one operation on all keys.",
+    help="Timeout of one operation on all keys, in seconds.",
 )
-@BESIDE_ETCD
+@ETCD_COMPARISON_OPTIONS
 @output_options
 def growth(
     wanted: Sequence[str],
@@ -119,11 +122,11 @@ def growth(
     plot_path: Path | None,
     **flags: Any,
 ) -> None:
-    """Compare a cluster with many keys with one that has few: rates, restarts of killed nodes, and operations
-    on all keys, such as lists, pages, a watch from the past, a load and a deletion.
+    """Compare a cluster with many keys to one with few: throughput, restarts of killed nodes, and operations
+    on all keys, such as lists, pages, a watch from a past revision, a bulk load and a deletion.
 
-    For rates and restarts both run side by side, three nodes and a proxy each, and do the same in turn. A
-    million keys of 256 bytes take some 2.5 GB of disk, and a minute or more to write.
+    For throughput and restarts, both clusters run side by side, with three nodes and a proxy each, and take
+    turns. A million keys of 256 bytes need about 2.5 GB of disk, and a minute or more to write.
     """
     if flags["few_keys"] >= flags["keys"]:
         raise click.UsageError(f"--few-keys {flags['few_keys']} is not less than --keys {flags['keys']}")
@@ -155,7 +158,7 @@ def _tables(document: Mapping[str, Any], draw: Draw) -> list[tuple[str, str]]:
 
 
 def _measure(base: Path, chosen: Sequence[str], flags: dict[str, Any], document: dict[str, Any]) -> None:
-    """Fill in the document step by step, so that an early end leaves the finished steps. Raises
+    """Fill in the document step by step, so that an interrupted run keeps the completed steps. Raises
     ClusterFailed, DiskRefused, LoadFailed, NoServer."""
     peer = ranges.Peer(etcd.find(), shlex.split(flags["peer_flags"])) if flags["peer"] else None
     range_value_size = config.RANGES_VALUE_BYTES if flags["value_size"] is None else flags["value_size"]
@@ -203,12 +206,12 @@ async def _run(
     flags: dict[str, Any],
     document: dict[str, Any],
 ) -> bool:
-    """Measure rates and restarts. Return True if a signal ended it early."""
+    """Measure throughput and restarts. Return True if a signal interrupted it."""
     stop = trio.Event()
     operations = [name for name in OPERATIONS if name in chosen]
     restarts = flags["restarts"] if RESTART in chosen else 0
     measurement = _Measurement(
-        flags, operations, restarts, stop, Course(_length_s(flags, len(operations), restarts))
+        flags, operations, restarts, stop, StepProgress(_length_s(flags, len(operations), restarts))
     )
     async with trio.open_nursery() as nursery:
         nursery.start_soon(stop_at_signal, stop)
@@ -217,21 +220,21 @@ async def _run(
                 clusters = {
                     name: await stack.enter_async_context(booted(record)) for name, record in planned.items()
                 }
-                for name, subject in clusters.items():
-                    await measurement.fill(name, subject)
+                for name, cluster in clusters.items():
+                    await measurement.fill(name, cluster)
                 await measurement.rounds(clusters, document["runs"])
                 await measurement.restarts(clusters, document["restarts"])
-                for name, subject in clusters.items():
-                    sizes = [status.dbSize for status in (await subject.statuses()).values()]
+                for name, cluster in clusters.items():
+                    sizes = [status.dbSize for status in (await cluster.statuses()).values()]
                     document["database_bytes"][name] = max(sizes, default=None)
         finally:
-            measurement.course.close()
+            measurement.progress.close()
         nursery.cancel_scope.cancel()
     return stop.is_set()
 
 
 def _length_s(flags: Mapping[str, Any], operations: int, restarts: int) -> float:
-    """Return about how long everything takes."""
+    """Estimate the total duration."""
     fill_s = (flags["keys"] + flags["few_keys"]) / config.GROWTH_FILL_PER_S
     run_s = flags["seconds"] + flags["warmup"] + config.COMPARE_RUN_EXTRA_S
     loads_s = 2 * operations * flags["rounds"] * run_s
@@ -240,20 +243,20 @@ def _length_s(flags: Mapping[str, Any], operations: int, restarts: int) -> float
 
 @dataclass(frozen=True, slots=True)
 class _Measurement:
-    """The work that is done on each cluster. `stop` ends it after the present run."""
+    """The measurements to run on each cluster. `stop` ends them after the current run."""
 
     flags: Mapping[str, Any]
     operations: Sequence[Operation]
     restart_count: int
     stop: trio.Event
-    course: Course
+    progress: StepProgress
 
-    def _workload(self, name: str, subject: ClusterUnderTest, operation: Operation) -> Workload:
+    def _workload(self, name: str, cluster: ClusterUnderTest, operation: Operation) -> Workload:
         flags = self.flags
         processes = min(flags["processes"], flags["clients"])
         return Workload(
             operation,
-            subject.endpoints,
+            cluster.endpoints,
             clients=flags["clients"],
             connections=processes,
             seconds=flags["seconds"],
@@ -263,35 +266,35 @@ class _Measurement:
             timeout_s=config.GROWTH_TIMEOUT_S,
         )
 
-    async def fill(self, name: str, subject: ClusterUnderTest) -> None:
-        """Write all keys; a wish to stop is heard between two batches. Raises NoServer."""
-        workload = self._workload(name, subject, "get")
-        self.course.step(
+    async def fill(self, name: str, cluster: ClusterUnderTest) -> None:
+        """Write all keys, unless `stop` is set first. Raises NoServer."""
+        workload = self._workload(name, cluster, "get")
+        self.progress.step(
             f"writing {workload.key_space:,} keys", workload.key_space / config.GROWTH_FILL_PER_S
         )
         with trio.CancelScope() as scope:
             async with trio.open_nursery() as nursery:
 
-                async def give_up() -> None:
+                async def cancel_on_stop() -> None:
                     await self.stop.wait()
                     scope.cancel()
 
-                nursery.start_soon(give_up)
-                await fill(workload, lambda keys: self.course.take(Interval(keys, 0, None)))
+                nursery.start_soon(cancel_on_stop)
+                await fill(workload, lambda keys: self.progress.take(Interval(keys, 0, None)))
                 nursery.cancel_scope.cancel()
 
     async def rounds(self, clusters: Mapping[str, ClusterUnderTest], runs: list[dict[str, Any]]) -> None:
-        """Raises LoadFailed."""
+        """Run the throughput rounds, and append their results to `runs`. Raises LoadFailed."""
         for round_number, operation, name in self._order():
             if self.stop.is_set():
                 return
             workload = self._workload(name, clusters[name], operation)
-            self.course.step(
+            self.progress.step(
                 f"round {round_number}/{self.flags['rounds']}: {operation}, {workload.key_space:,} keys",
                 self.flags["seconds"] + self.flags["warmup"] + config.COMPARE_RUN_EXTRA_S,
             )
             result = await generate(
-                workload, workload.connections, look=lambda: None, on_interval=self.course.take
+                workload, workload.connections, sample=lambda: None, on_interval=self.progress.take
             )
             figures = load_figures(result)
             generator = figures.pop("generator")
@@ -305,34 +308,34 @@ class _Measurement:
     def _order(self) -> Iterator[tuple[int, Operation, str]]:
         for round_number in range(1, self.flags["rounds"] + 1):
             for operation in self.operations:
-                # The clusters take turns at being first.
+                # Alternate which cluster goes first.
                 for name in (FEW, MANY) if round_number % 2 else (MANY, FEW):
                     yield round_number, operation, name
 
     async def restarts(self, clusters: Mapping[str, ClusterUnderTest], done: list[dict[str, Any]]) -> None:
-        """One node after the other, whether it leads or not. Raises ClusterFailed."""
+        """Restart the nodes in rotation, leaders and followers alike. Raises ClusterFailed."""
         for index in range(self.restart_count):
-            for name, subject in clusters.items():
+            for name, cluster in clusters.items():
                 if self.stop.is_set():
                     return
-                node = subject.record.nodes[index % len(subject.record.nodes)].name
-                self.course.step(
+                node = cluster.record.nodes[index % len(cluster.record.nodes)].name
+                self.progress.step(
                     f"restart {index + 1}/{self.restart_count}: {node}, {name} keys",
                     config.GROWTH_RESTART_S,
                 )
-                done.append({"way": name, **await restart(subject, node)})
+                done.append({"way": name, **await restart(cluster, node)})
 
 
-async def restart(subject: ClusterUnderTest, name: str) -> dict[str, Any]:
-    """Kill a node, start it again at once, and wait until it answers a linearizable read by itself: it has
-    recovered, found its leader and applied everything up to then. Times in ms. Raises ClusterFailed."""
-    leader = await subject.until_steady(config.FAILOVER_STEADY_S, config.FAILOVER_ENTRIES_BEHIND)
+async def restart(cluster: ClusterUnderTest, name: str) -> dict[str, Any]:
+    """Kill a node, restart it immediately, and wait until it answers a linearizable read, which shows that it
+    has recovered, found the leader and caught up. Times are in ms. Raises ClusterFailed."""
+    leader = await cluster.until_steady(config.FAILOVER_STEADY_S, config.FAILOVER_ENTRIES_BEHIND)
     killed_at = trio.current_time()
-    subject.signal(name, signal.SIGKILL)
-    await subject.until_gone(name)
-    subject.restart(name)
+    cluster.signal(name, signal.SIGKILL)
+    await cluster.until_gone(name)
+    cluster.restart(name)
     with trio.move_on_after(config.CLUSTER_START_S):
-        listening_at = await until_reads_served(address(subject.record.node(name)), subject.dial)
+        listening_at = await until_reads_served(address(cluster.record.node(name)), cluster.dial)
         serving_at = trio.current_time()
         return {
             "node": name,

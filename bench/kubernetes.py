@@ -1,4 +1,4 @@
-"""`bench kubernetes`: the load of a large Kubernetes cluster on its etcd, simulated and measured."""
+"""`bench kubernetes`: simulates and measures the load that a large Kubernetes cluster puts on its etcd."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -31,19 +31,19 @@ _COUNT = click.IntRange(0, config.KEY_SPACE_MAX)
 @combined(
     *SERVERS,
     _option("nodes", _COUNT, 10_000, "Each renews its lease every ten seconds."),
-    _option("pods", _COUNT, 100_000, "Of 2 KB each."),
+    _option("pods", _COUNT, 100_000, "Pods, of 2 KB each."),
     _option("changes", FiniteRange(0, config.RATE_MAX), 200.0, "Pods changed per second."),
     _option("watchers", _COUNT, 3, "API servers, each of which watches everything."),
     _option("page", click.IntRange(1), 500, "Pods in one page of a list."),
-    _option("seconds", FiniteRange(1, config.SECONDS_MAX), 30.0, "How long."),
-    _option("timeout", FiniteRange(0, 3600, min_open=True), 10.0, "Seconds for one operation."),
+    _option("seconds", FiniteRange(1, config.SECONDS_MAX), 30.0, "Duration of the run."),
+    _option("timeout", FiniteRange(0, 3600, min_open=True), 10.0, "Timeout of one operation, in seconds."),
 )
 @JSON_OPTION
 def kubernetes(json_path: Path | None, timeout: float, endpoints: tuple[str, ...], **flags: Any) -> None:
-    """Do at raftd or etcd what the API servers of a large Kubernetes cluster do there.
+    """Put the load of a large Kubernetes cluster's API servers on raftd or etcd.
 
-    Leases are renewed and pods change by transactions, everything is watched, and all pods are listed in
-    pages. Latencies count from the time at which an operation was due.
+    Leases are renewed and pods are changed by transactions, everything is watched, and all pods are listed in
+    pages. Latencies are measured from the time at which an operation was due.
     """
     tls = take_tls({**flags, "endpoints": endpoints})
     size = Size(**{name: flags[name] for name in Size.__dataclass_fields__})
@@ -65,7 +65,7 @@ def kubernetes(json_path: Path | None, timeout: float, endpoints: tuple[str, ...
 
 
 async def _run(simulation: Simulation) -> float:
-    """Return how long it took to write all objects before."""
+    """Preload the objects and run the simulation. Return how long the preloading took."""
     async with simulation.connected():
         click.echo("writing all objects first", err=True)
         began = trio.current_time()

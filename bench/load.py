@@ -1,4 +1,4 @@
-"""`bench put`, `bench get`, `bench mixed`, `bench watch`: load on running servers, measured."""
+"""`bench put`, `get`, `mixed` and `watch`: generate load on running servers, and measure it."""
 
 import secrets
 import tempfile
@@ -66,7 +66,9 @@ OPTIONS = (
         show_default=True,
         help="Generator processes; one uses one core at most.",
     ),
-    click.option("--seconds", type=FiniteRange(0, config.SECONDS_MAX, min_open=True), help="How long [10]."),
+    click.option(
+        "--seconds", type=FiniteRange(0, config.SECONDS_MAX, min_open=True), help="Duration of the run [10]."
+    ),
     TOTAL,
     click.option(
         "--warmup",
@@ -92,7 +94,7 @@ OPTIONS = (
         type=FiniteRange(0, 3600, min_open=True),
         default=config.OPERATION_TIMEOUT_S,
         show_default=True,
-        help="Seconds for one operation.",
+        help="Timeout of one operation, in seconds.",
     ),
     click.option("--seed", type=int, default=1, show_default=True, help="Seed for keys and values."),
     directory_option(
@@ -154,10 +156,10 @@ def mixed(fill: bool, **flags: Any) -> None:
 @click.command()
 @combined(*(option for option in OPTIONS if option not in (TOTAL, DISTRIBUTION)))
 def watch(rate: float | None, **flags: Any) -> None:
-    """Watch keys that one writer puts, and measure how long an event takes to each watcher.
+    """Watch keys that one writer puts, and measure how long each event takes to reach each watcher.
 
-    --clients are watchers, --rate is that of the writer [50]; an operation is an event delivered to one
-    watcher. An event that is lost, doubled or out of order is an error.
+    --clients is the number of watchers, and --rate is the writer's rate [50]. An operation is one event
+    delivered to one watcher. A lost, duplicated or reordered event is an error.
     """
     if flags["value_size"] < HEADER.size:
         raise click.UsageError(f"--value-size must be at least {HEADER.size} for a watch")
@@ -232,7 +234,7 @@ def _disk_figures(directory: Path | None, endpoints: tuple[str, ...]) -> DiskFig
 
 
 async def _measure(workload: Workload, processes: int, fill_keys: bool) -> LoadResult[None]:
-    """Run everything from the first look at the servers to the merged samples; the first Ctrl-C ends it
+    """Check the endpoints, run the load, and return the merged samples. The first Ctrl-C ends the run
     early."""
     for trouble in await check_endpoints(workload):
         click.echo(f"Warning: {trouble}", err=True)
@@ -247,7 +249,9 @@ async def _measure(workload: Workload, processes: int, fill_keys: bool) -> LoadR
     async with trio.open_nursery() as nursery:
         nursery.start_soon(stop_at_signal, stop)
         try:
-            result = await generate(workload, processes, look=_nothing, on_interval=progress.take, stop=stop)
+            result = await generate(
+                workload, processes, sample=_nothing, on_interval=progress.take, stop=stop
+            )
         finally:
             progress.close()
         nursery.cancel_scope.cancel()
@@ -265,11 +269,11 @@ async def _fill(workload: Workload) -> None:
 
 
 def _nothing() -> None:
-    """The servers may be anywhere, so there is nothing to look at."""
+    """Take no resource samples: the servers may be on other machines."""
 
 
 def summary(document: dict[str, Any]) -> str:
-    """The figures of a run of load as lines for a terminal."""
+    """Format a load run's results for the terminal."""
     flags, latency = document["flags"], document["latency_ms"]
     loop = f"open loop at {flags['rate']:g}/s" if flags["rate"] else "closed loop"
     who = "watcher" if flags["operation"] == "watch" else "client"
@@ -319,5 +323,5 @@ def _generator_lines(generator: dict[str, Any]) -> list[str]:
             "give it more --processes (and cores)"
         )
     if generator["operations_limit_reached"]:
-        lines.append("  ended early: no room for more samples")
+        lines.append("  ended early: the sample limit was reached")
     return lines

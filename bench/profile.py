@@ -1,8 +1,8 @@
-"""`bench profile`: the cost of an operation for each program and thread, in microseconds of CPU.
+"""`bench profile`: the CPU cost of an operation in microseconds, by program and thread.
 
-Every thread of a node has one part of a write: the main thread speaks to clients and members and runs Raft,
-one writes the log, one applies entries, one commits the tables. The kernel counts their time anyway, so
-measuring slows nothing down.
+Each thread of a node handles one stage of a write: the main thread does the networking and runs Raft, one
+thread writes the log, one applies entries, and one flushes the tables. The kernel accounts their CPU time
+anyway, so measuring adds no overhead.
 """
 
 import tempfile
@@ -32,7 +32,7 @@ _STAGES = {
     "store-flush": "flush the tables",
     "": "receive, propose, replicate, answer",
 }
-"""Names of the threads in raftd."""
+"""The stage that each raftd thread handles, by thread name."""
 _Times = Mapping[str, Mapping[str, float]]
 """CPU seconds by process and thread name."""
 
@@ -50,9 +50,9 @@ _Times = Mapping[str, Mapping[str, float]]
 @click.option(
     "--seconds", type=FiniteRange(0.1, 3600), default=5.0, show_default=True, help="Length of a run."
 )
-@click.option("--markdown", "as_markdown", is_flag=True, help="Print the table for a page.")
+@click.option("--markdown", "as_markdown", is_flag=True, help="Print the table as Markdown.")
 def profile(operation: Operation, clients: Sequence[int], seconds: float, as_markdown: bool) -> None:
-    """Measure CPU microseconds per operation of each part, on a cluster of its own."""
+    """Measure the CPU microseconds per operation of each component, on a temporary cluster."""
     columns: dict[int, dict[str, float]] = {}
     failure: str | None = None
     try:
@@ -79,15 +79,15 @@ async def _run(
     seconds: float,
     columns: dict[int, dict[str, float]],
 ) -> None:
-    async with booted(record) as subject:
+    async with booted(record) as cluster:
         for count in clients:
             workload = Workload(
-                operation, subject.endpoints, clients=count, seconds=seconds, warmup_s=min(1.0, seconds)
+                operation, cluster.endpoints, clients=count, seconds=seconds, warmup_s=min(1.0, seconds)
             )
             if operation == "get":
                 await fill(workload)
-            leader = await subject.until_steady(config.FAILOVER_STEADY_S, config.FAILOVER_ENTRIES_BEHIND)
-            result = await generate(workload, 1, look=partial(_look, subject))
+            leader = await cluster.until_steady(config.FAILOVER_STEADY_S, config.FAILOVER_ENTRIES_BEHIND)
+            result = await generate(workload, 1, sample=partial(_sample_cpu, cluster))
             done = result.recording.completed_in_window
             if not done:
                 raise LoadFailed(f"nothing was done by {count} clients in {seconds:g} s")
@@ -98,12 +98,12 @@ async def _run(
             columns[count][f"{operation}s per second"] = done / seconds
 
 
-def _look(subject: ClusterUnderTest) -> _Times:
-    return {entry.name: thread_cpu_s(entry.pid) for entry in subject.record.processes}
+def _sample_cpu(cluster: ClusterUnderTest) -> _Times:
+    return {entry.name: thread_cpu_s(entry.pid) for entry in cluster.record.processes}
 
 
 def _spent(before: _Times, after: _Times, leader: str) -> dict[str, float]:
-    """Return the CPU seconds of each part; those of the followers are added up."""
+    """Return the CPU seconds of each component, with the followers summed."""
     spent: dict[str, float] = {}
     for name, threads in after.items():
         who = "leader" if name == leader else "proxyd" if name.startswith("p") else "followers"

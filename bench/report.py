@@ -1,4 +1,4 @@
-"""`bench report A.json B.json`: two runs side by side, and what else was different about them."""
+"""`bench report A.json B.json`: compares two runs, and lists how their setups differed."""
 
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -71,13 +71,13 @@ def _failover_rows(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[
 def _cell_rows(
     before: Mapping[str, Any], after: Mapping[str, Any], task: str, way: str, title: str
 ) -> list[tuple[str, str, str, str]]:
-    """Return the rows of one task, done in one way; none if one of the two runs has not done it."""
+    """Return the rows for one task and access path, or none if either run lacks them."""
     one, other = cell(before["runs"], task, way), cell(after["runs"], task, way)
     if one is None or other is None:
         return []
     figures = {"ops/s": rate_of, "p99 ms": p99_of}
     return [
-        _row(f"{task}: {title}, {name}", one.middle(figure), other.middle(figure))
+        _row(f"{task}: {title}, {name}", one.median(figure), other.median(figure))
         for name, figure in figures.items()
     ]
 
@@ -112,7 +112,7 @@ def _growth_rows(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[tu
 def _range_rows(
     before: Sequence[Mapping[str, Any]], after: Sequence[Mapping[str, Any]]
 ) -> list[tuple[str, str, str, str]]:
-    """Return the rows of operations on all keys that both runs have done."""
+    """Return the rows for the operations on all keys that both runs measured."""
     rows = []
     for operation, title in TITLES.items():
         for server in (OURS, PEER):
@@ -132,7 +132,7 @@ _ROWS = {
 
 
 def differing(before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str, tuple[Any, Any]]:
-    """Return flags, versions and properties of the machine that differ; its load is left out."""
+    """Return the flags, versions and machine properties that differ, ignoring the load average."""
     different: dict[str, tuple[Any, Any]] = {}
     for section in ("flags", "versions", "host"):
         one, other = before[section], after[section]
@@ -145,7 +145,7 @@ def differing(before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str, 
 
 
 def warnings(document: Mapping[str, Any]) -> list[str]:
-    """Return the circumstances that make a run's figures worth less."""
+    """Return the circumstances that make a run's figures less reliable."""
     found = []
     if document.get("interrupted"):
         found.append("ended early")

@@ -1,4 +1,4 @@
-"""The options that name the servers of a run, and the way to them."""
+"""The options for the servers' endpoints and TLS."""
 
 from typing import Any, Final
 
@@ -23,13 +23,13 @@ SERVERS: Final = (
         default="127.0.0.1:2379",
         show_default=True,
         metavar="HOST:PORT,…",
-        help="Servers; connections begin with different ones.",
+        help="Servers; connections are spread across them.",
     ),
     *(
         click.option(f"--{name}", type=click.Path(exists=True, dir_okay=False), help=about)
         for name, about in (
-            ("cacert", "Authorities of the servers' certificates; TLS."),
-            ("cert", "The certificate of these clients."),
+            ("cacert", "CA certificates for verifying servers; enables TLS."),
+            ("cert", "The clients' certificate."),
             ("key", "Its key."),
         )
     ),
@@ -37,7 +37,7 @@ SERVERS: Final = (
 
 
 def take_tls(flags: dict[str, Any]) -> Tls | None:
-    """Take the TLS options out of `flags`. Raises UsageError."""
+    """Remove the TLS options from `flags`, and return them validated. Raises UsageError."""
     tls = Tls(*(flags.pop(name) or "" for name in ("cacert", "cert", "key"))) or None
     try:
         check_transport(flags["endpoints"], tls)

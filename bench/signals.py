@@ -6,7 +6,7 @@ import trio
 
 
 async def stop_at_signal(stop: trio.Event) -> None:
-    """The first SIGINT or SIGTERM sets `stop`; a second one takes its usual effect."""
+    """Set `stop` on the first SIGINT or SIGTERM. A second signal has its usual effect."""
     with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
         async for _ in signals:
             stop.set()
@@ -14,8 +14,8 @@ async def stop_at_signal(stop: trio.Event) -> None:
 
 
 async def cancel_at_signal(scope: trio.CancelScope) -> None:
-    """A SIGINT or SIGTERM cancels `scope`. Further ones change nothing while it ends: `timeout` sends two,
-    and the figures so far would be lost."""
+    """Cancel `scope` on SIGINT or SIGTERM, and absorb further signals: `timeout` sends two, and the second
+    would lose the results so far."""
     with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
         async for _ in signals:
             scope.cancel()

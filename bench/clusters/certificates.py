@@ -1,4 +1,4 @@
-"""Makes certificates for a cluster on this machine, in its directory, and names the flags for them."""
+"""Creates the certificates of a local cluster in its directory, and the flags that use them."""
 
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -15,19 +15,19 @@ CLIENT = "client"
 def make_certificates(
     directory: Path, cluster: str, nodes: Mapping[str, Sequence[str]], proxies: Mapping[str, Sequence[str]]
 ) -> None:
-    """Make certificates for nodes and proxies by name and hosts, and for `ADMIN` and `CLIENT`. Existing ones
-    are renewed if that is due."""
+    """Create certificates for the nodes and proxies, given as hosts by name, and for `ADMIN` and `CLIENT`.
+    Existing ones are renewed if they are due."""
     holders = [
         *(Holder(name, Role.NODE, tuple(hosts)) for name, hosts in nodes.items()),
         *(Holder(name, Role.PROXY, tuple(hosts)) for name, hosts in proxies.items()),
         Holder(ADMIN, Role.ADMIN),
         Holder(CLIENT, Role.CLIENT),
     ]
-    kept = CertificateDirectory(certificates_of(directory))
+    certificates = CertificateDirectory(certificates_of(directory))
     try:
-        kept.init(cluster, holders, CERTIFICATE_DAYS)
+        certificates.init(cluster, holders, CERTIFICATE_DAYS)
     except CertificatesRefused:
-        kept.renew([], CERTIFICATE_DAYS)
+        certificates.renew([], CERTIFICATE_DAYS)
 
 
 def certificates_of(directory: Path) -> Path:

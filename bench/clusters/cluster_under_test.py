@@ -1,7 +1,7 @@
-"""The cluster under test: its processes, its leader, and the restart of a node.
+"""The cluster under test: its processes, its leader, and node restarts.
 
-`booted` starts a cluster and ends it; `adopted` takes one that `bench cluster` runs, whose processes go on
-when the benchmark has ended. Only etcd's Status is asked of the nodes, so a cluster of etcd works as well.
+`booted` starts a cluster and stops it afterwards. `adopted` attaches to one run by `bench cluster`, which
+outlives the benchmark. Only etcd's Status call is used, so this works for etcd clusters too.
 """
 
 import os
@@ -25,13 +25,13 @@ from raftd.shared.pb.rpc_pb2 import StatusRequest, StatusResponse
 
 
 class ClusterFailed(Exception):
-    """The cluster does not do what a trial needs; the text is one line for the user."""
+    """The cluster did not behave as a trial requires. The text is a one-line message for the user."""
 
 
 @dataclass(slots=True)
 class ClusterUnderTest:
-    """A running cluster. `directory` is None for one that was booted here; `prefixes` are programs by which a
-    process is started (`ip netns exec`), by its name."""
+    """A running cluster. `directory` is None unless it was adopted. `prefixes` maps process names to wrapper
+    commands, such as `ip netns exec`."""
 
     record: ClusterRecord
     directory: Path | None
@@ -40,7 +40,7 @@ class ClusterUnderTest:
 
     @property
     def dial(self) -> Dial:
-        """Connect, by TLS if the cluster has it."""
+        """The dial function for this cluster, with TLS if it uses that."""
         return dialling(self.record.tls)
 
     @property
@@ -53,7 +53,7 @@ class ClusterUnderTest:
         return [entry.pid for entry in self.record.processes]
 
     def signal(self, name: str, number: signal.Signals) -> None:
-        """Raises ClusterFailed if the process is gone."""
+        """Send a signal to a node. Raises ClusterFailed if the process is gone."""
         try:
             os.kill(self.record.node(name).pid, number)
         except ProcessLookupError:
@@ -66,14 +66,14 @@ class ClusterUnderTest:
             await process.until_ended(self.record.node(name).pid)
 
     def restart(self, name: str) -> None:
-        """Start a node again that has ended. Raises ClusterFailed."""
+        """Restart a node that has exited. Raises ClusterFailed."""
         node = self.record.node(name)
         try:
             if self.directory is None:
                 child = process.start(node.argv, Path(node.log), prefix=self.prefixes.get(name, ()))
                 self.children[name] = child
             else:
-                child = _start_for_good(node)
+                child = _start_detached(node)
                 self.children[name] = child
                 replace_pid(self.directory, name, child.pid)
         except OSError as error:
@@ -91,7 +91,7 @@ class ClusterUnderTest:
                         MAINTENANCE["Status"], StatusRequest(), timeout=STATUS_TIMEOUT_S
                     )
             except Status:
-                return  # Left out, as documented.
+                return  # a node that does not answer is omitted
 
         async with trio.open_nursery() as nursery:
             for node in self.record.nodes:
@@ -99,7 +99,8 @@ class ClusterUnderTest:
         return answers
 
     async def until_steady(self, timeout_s: float, entries_behind: int) -> str:
-        """Wait until all nodes name the same leader and none lags; return its name. Raises ClusterFailed."""
+        """Wait until all nodes agree on a leader and none lags, and return the leader's name. Raises
+        ClusterFailed."""
         silent: list[str] = []
         with trio.move_on_after(timeout_s):
             while True:
@@ -129,8 +130,9 @@ def with_pids(record: ClusterRecord, pids: Mapping[str, int]) -> ClusterRecord:
     )
 
 
-def _start_for_good(node: NodeRecord) -> "subprocess.Popen[bytes]":
-    """Start a process that outlives the benchmark: its launcher ends it, finding its pid in the record."""
+def _start_detached(node: NodeRecord) -> "subprocess.Popen[bytes]":
+    """Start a process that outlives the benchmark. The cluster's launcher finds its pid in the record, and
+    stops it."""
     with Path(node.log).open("ab") as output:
         return subprocess.Popen(
             node.argv, stdin=subprocess.DEVNULL, stdout=output, stderr=output, process_group=0
@@ -138,7 +140,7 @@ def _start_for_good(node: NodeRecord) -> "subprocess.Popen[bytes]":
 
 
 def adopted(directory: Path) -> ClusterUnderTest:
-    """The cluster that `bench cluster --data-dir DIRECTORY` runs. Raises ClusterFailed."""
+    """Attach to the cluster run by `bench cluster --data-dir DIRECTORY`. Raises ClusterFailed."""
     try:
         return ClusterUnderTest(read_record(directory), directory, {}, {})
     except FileNotFoundError:
@@ -151,45 +153,45 @@ def adopted(directory: Path) -> ClusterUnderTest:
 async def booted(
     planned: ClusterRecord, prefixes: Mapping[str, Sequence[str]] | None = None
 ) -> AsyncIterator[ClusterUnderTest]:
-    """Start all processes, wait until they serve, and end them at last. Raises ClusterFailed."""
-    subject = ClusterUnderTest(planned, None, prefixes or {}, {})
+    """Start all processes, wait until they serve, and stop them after the block. Raises ClusterFailed."""
+    cluster = ClusterUnderTest(planned, None, prefixes or {}, {})
     try:
         for entry in planned.processes:
             try:
-                subject.children[entry.name] = process.start(
-                    entry.argv, Path(entry.log), prefix=subject.prefixes.get(entry.name, ())
+                cluster.children[entry.name] = process.start(
+                    entry.argv, Path(entry.log), prefix=cluster.prefixes.get(entry.name, ())
                 )
             except OSError as error:
                 raise ClusterFailed(f"cannot start {entry.name}: {error}") from None
-        pids = {name: child.pid for name, child in subject.children.items()}
-        subject.record = with_pids(planned, pids)
-        await _until_all_serve(subject)
-        yield subject
+        pids = {name: child.pid for name, child in cluster.children.items()}
+        cluster.record = with_pids(planned, pids)
+        await _until_all_serve(cluster)
+        yield cluster
     finally:
         with trio.CancelScope(shield=True):
             async with trio.open_nursery() as nursery:
-                for child in subject.children.values():
+                for child in cluster.children.values():
                     if child.poll() is None:
                         child.send_signal(signal.SIGCONT)
                     nursery.start_soon(process.stop, child, CLUSTER_STOP_S)
 
 
-async def _until_all_serve(subject: ClusterUnderTest) -> None:
+async def _until_all_serve(cluster: ClusterUnderTest) -> None:
     with trio.move_on_after(CLUSTER_START_S):
         async with trio.open_nursery() as watching:
-            for entry in subject.record.processes:
-                watching.start_soon(_complain_of_end, entry, subject.children[entry.name])
+            for entry in cluster.record.processes:
+                watching.start_soon(_fail_on_exit, entry, cluster.children[entry.name])
             async with trio.open_nursery() as nursery:
-                for node in subject.record.nodes:
-                    nursery.start_soon(until_leader_known, node.client_url, subject.dial)
-                for proxy in subject.record.proxies:
-                    nursery.start_soon(until_healthy, proxy.client_url, subject.dial)
+                for node in cluster.record.nodes:
+                    nursery.start_soon(until_leader_known, node.client_url, cluster.dial)
+                for proxy in cluster.record.proxies:
+                    nursery.start_soon(until_healthy, proxy.client_url, cluster.dial)
             watching.cancel_scope.cancel()
         return
     raise ClusterFailed(f"not all processes serve after {CLUSTER_START_S:g} s")
 
 
-async def _complain_of_end(entry: NodeRecord | ProxyRecord, child: "subprocess.Popen[bytes]") -> None:
+async def _fail_on_exit(entry: NodeRecord | ProxyRecord, child: "subprocess.Popen[bytes]") -> None:
     status = await process.wait(child)
     raise ClusterFailed(f"{entry.name} {process.how_it_ended(status)}: {last_line(Path(entry.log))}")
 

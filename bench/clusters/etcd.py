@@ -1,5 +1,4 @@
-"""A three-node etcd on this machine, to compare our cluster with. `bench.clusters.cluster_under_test` starts
-it."""
+"""Plans a local three-node etcd to compare raftd with. `bench.clusters.cluster_under_test` starts it."""
 
 import os
 import re
@@ -18,8 +17,8 @@ _NAME: Final = re.compile(r"etcd(?:-?v?(\d(?:\.?\d+)*))?")
 
 
 def find() -> str:
-    """Return the path of the newest etcd on the PATH; a program may be called etcd, etcd-3.6.8 or etcd36.
-    Raises ClusterFailed, which says how to get one."""
+    """Return the path of the newest etcd on the PATH, which may be named etcd, etcd-3.6.8 or etcd36. Raises
+    ClusterFailed with installation advice if there is none."""
     found = [
         str(path)
         for folder in os.get_exec_path()
@@ -30,7 +29,7 @@ def find() -> str:
         raise ClusterFailed(
             "no etcd on the PATH; Debian and Ubuntu have it: sudo apt-get install etcd-server"
         )
-    # One alone need not say what it is. Of equal ones the first counts, as in a shell.
+    # A single candidate need not report its version. On a tie the first wins, as in a shell.
     return found[0] if len(found) == 1 else max(found, key=_release)
 
 
@@ -58,7 +57,7 @@ def _release(binary: str) -> tuple[int, ...]:
 
 
 def plan(binary: str, directory: Path, flags: Sequence[str], guard: PortGuard) -> ClusterRecord:
-    """Return its processes, with etcd's defaults except for `flags`; pids are 0 until it is started."""
+    """Return the cluster's processes, with etcd's defaults plus `flags`. Pids are 0 until it is started."""
     ports = [(guard.take_free(), guard.take_free()) for _ in range(NODES)]
     peers = ",".join(f"e{i}=http://127.0.0.1:{peer}" for i, (_, peer) in enumerate(ports, 1))
     return ClusterRecord(

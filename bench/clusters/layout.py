@@ -1,7 +1,7 @@
-"""The processes of a local cluster, and the command lines that start them.
+"""Plans the processes of a local cluster and their command lines, without starting anything.
 
-Names and ports are chosen once per directory and kept in `layout.json`, because a node's addresses are part
-of its identity. The launcher calls this module, which starts nothing.
+Names and ports are chosen once per directory and stored in `layout.json`, because a node's addresses are part
+of its identity.
 """
 
 import json
@@ -17,7 +17,7 @@ from raftd.shared.process.ports import PortGuard
 
 
 class LayoutRefused(Exception):
-    """The directory holds something else than was asked for."""
+    """The directory holds a different cluster than the one requested."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,10 +44,10 @@ class Layout:
 def open_layout(
     directory: Path, nodes: int | None, proxies: int | None, guard: PortGuard, *, tls: bool | None = None
 ) -> Layout:
-    """Return the layout of `directory`, and make one if there is none; its ports are guarded from now on.
+    """Return the layout of `directory`, creating one if necessary, and reserve its ports.
 
-    `nodes`, `proxies` and `tls` are None if the caller has no wish: then an existing layout counts, or 3, 1
-    and plaintext. Raises LayoutRefused, PortBusy.
+    If `nodes`, `proxies` or `tls` is None, an existing layout's value applies, or else 3, 1 and plaintext.
+    Raises LayoutRefused, PortBusy.
     """
     path = directory / "layout.json"
     if not path.exists():
@@ -55,9 +55,9 @@ def open_layout(
         write_json(path, asdict(layout))
         return layout
     layout = _read(path)
-    for wish, there, what in ((nodes, layout.nodes, "nodes"), (proxies, layout.proxies, "proxies")):
-        if wish is not None and wish != len(there):
-            raise LayoutRefused(f"{directory} holds a cluster with {len(there)} {what}, not {wish}")
+    for requested, existing, what in ((nodes, layout.nodes, "nodes"), (proxies, layout.proxies, "proxies")):
+        if requested is not None and requested != len(existing):
+            raise LayoutRefused(f"{directory} holds a cluster with {len(existing)} {what}, not {requested}")
     if tls is not None and tls != layout.tls:
         raise LayoutRefused(f"{directory} holds a cluster {'with' if layout.tls else 'without'} TLS")
     for node in layout.nodes:
@@ -92,7 +92,7 @@ def _read(path: Path) -> Layout:
 
 def plan(directory: Path, layout: Layout, flags: Sequence[str] = ()) -> ClusterRecord:
     """Return every process of the cluster with its command line; pids are 0 until it is started. `flags` are
-    for the nodes. With TLS this makes the certificates."""
+    passed to the nodes. With TLS, this also creates the certificates."""
     if layout.tls:
         hosts = ("127.0.0.1", "localhost")
         nodes, proxies = ({it.name: hosts for it in group} for group in (layout.nodes, layout.proxies))

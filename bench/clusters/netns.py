@@ -1,8 +1,8 @@
-"""A cluster whose nodes live in network namespaces of their own, so that one can really be cut off.
+"""A cluster with each node in its own network namespace, for real network partitions.
 
-Each node has a cable (a veth pair) to a bridge in a hub namespace, where this process and the proxies are. To
-cut a node off, its port of the bridge is disabled: packets vanish in both directions, and no connection is
-reset. Only namespaces that this process has made are touched, and nothing in the one that it came from.
+A veth pair connects each node to a bridge in a hub namespace, where this process and the proxies run. To
+partition a node, its bridge port is disabled: packets are dropped in both directions, and no connection is
+reset. Only namespaces created by this process are modified, never the original one.
 """
 
 import ctypes
@@ -47,7 +47,7 @@ class Network:
 
     @property
     def prefixes(self) -> dict[str, Sequence[str]]:
-        """Return the program by which each node is started; `ip netns exec` keeps the pid."""
+        """The wrapper command that starts each node in its namespace. `ip netns exec` keeps the pid."""
         ip = shutil.which("ip")
         assert ip is not None
         return {f"n{number}": (ip, "netns", "exec", self.namespace(number)) for number in self._numbers}
@@ -57,7 +57,7 @@ class Network:
         return range(1, self.nodes + 1)
 
     def make(self) -> None:
-        """Raises ClusterFailed."""
+        """Create the namespaces and links. Raises ClusterFailed."""
         run_tool("ip", "netns", "add", self.hub)
         _in(self.hub, "link", "set", "lo", "up")
         _in(self.hub, "link", "add", "br0", "type", "bridge")
@@ -86,7 +86,7 @@ class Network:
             _in(self.hub, "link", "set", f"port{number}", "up")
 
     def remove(self) -> None:
-        """Remove the namespaces, as far as they were made."""
+        """Remove whichever namespaces were created."""
         for name in (self.hub, *map(self.namespace, self._numbers)):
             subprocess.run(["ip", "netns", "delete", name], capture_output=True, check=False)
 
@@ -96,8 +96,8 @@ class Network:
         )
 
     def plan(self, directory: Path, proxies: int) -> ClusterRecord:
-        """Return a cluster on these addresses, which are not loopback, so this makes certificates. Pids are 0
-        until it is started."""
+        """Plan a cluster on these addresses, and create its certificates, which non-loopback addresses
+        require. Pids are 0 until it is started."""
         hosts = {f"n{i}": [self.address(i)] for i in self._numbers}
         make_certificates(
             directory, f"bench-{self.run}", hosts, {f"p{i + 1}": ["127.0.0.1"] for i in range(proxies)}
@@ -150,15 +150,15 @@ class Partition:
     def __init__(self, network: Network) -> None:
         self._network = network
 
-    def inject(self, subject: ClusterUnderTest, leader: str) -> None:
+    def inject(self, cluster: ClusterUnderTest, leader: str) -> None:
         self._network.set_port(leader, PORT_DISABLED)
 
-    async def heal(self, subject: ClusterUnderTest, leader: str) -> None:
+    async def heal(self, cluster: ClusterUnderTest, leader: str) -> None:
         self._network.set_port(leader, PORT_FORWARDING)
 
 
 def check_possible() -> None:
-    """Raise ClusterFailed, which says what is missing."""
+    """Raise ClusterFailed if root privileges or a required tool are missing."""
     if os.geteuid() != 0:
         raise ClusterFailed("--fault partition makes network namespaces, and that needs root")
     for tool in ("ip", "bridge"):
@@ -168,9 +168,9 @@ def check_possible() -> None:
 
 @contextmanager
 def network(nodes: int) -> Iterator[Network]:
-    """Make the namespaces and move this process into the hub. Raises ClusterFailed.
+    """Create the namespaces and move this process into the hub. Raises ClusterFailed.
 
-    To be entered before any thread is started: the others would stay behind.
+    Enter this before starting any thread, because existing threads would stay in the old namespace.
     """
     check_possible()
     made = Network(secrets.token_hex(3), nodes)
@@ -197,7 +197,7 @@ def _in(namespace: str, *arguments: str) -> None:
 
 
 def run_tool(*argv: str) -> None:
-    """Run a program to its end. Raises ClusterFailed."""
+    """Run a program to completion. Raises ClusterFailed."""
     done = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=COMMAND_TIMEOUT_S)
     if done.returncode != 0:
         raise ClusterFailed(f"`{' '.join(argv)}` failed: {done.stderr.strip()}")

@@ -1,6 +1,6 @@
-"""Starts processes on this machine that die with this one, waits for them and ends them by pid.
+"""Starts local processes that die with this one, waits for them, and stops them by pid.
 
-The launcher, the demonstration and the tests call this module.
+Used by the launcher, the demo and the tests.
 """
 
 import ctypes
@@ -15,7 +15,7 @@ from pathlib import Path
 import trio
 
 _PARENT_DEATH = str(Path(__file__).with_name("parent_death.py"))
-# By their numbers, because a Python that is built for old kernels too, as conda's, has no functions for them.
+# Raw system call numbers, because Python builds that support old kernels, such as conda's, lack the wrappers.
 _PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434
 
 
@@ -26,14 +26,13 @@ def start(
     environ: Mapping[str, str] | None = None,
     prefix: Sequence[str] = (),
 ) -> "subprocess.Popen[bytes]":
-    """Start `argv` with both outputs appended to `log`; it dies with the calling thread, which must be a
-    lasting one.
+    """Start `argv` with its stdout and stderr appended to `log`. It dies with the calling thread, so that
+    thread must be long-lived.
 
-    That rules out `trio.run_process`, which forks on a pool thread that ends when idle; the fork itself takes
-    about a millisecond. The process gets a group of its own, so that a Ctrl-C reaches only its parent, who
-    stops it in order. `prefix` is a program that becomes `argv` while keeping the pid (`strace -D`).
-
-    Raises OSError when the log cannot be written.
+    This rules out `trio.run_process`, which forks on a pool thread that exits when idle; the fork itself
+    takes about a millisecond. The process gets its own process group, so Ctrl-C reaches only the parent,
+    which stops it cleanly. `prefix` is a wrapper that executes `argv` under the same pid (`strace -D`).
+    Raises OSError if the log cannot be written.
     """
     with log.open("ab") as output:
         return subprocess.Popen(
@@ -67,9 +66,9 @@ async def stop(process: "subprocess.Popen[bytes]", timeout_s: float) -> int:
     return process.wait()
 
 
-async def stop_stranger(pid: int, argv: Sequence[str], timeout_s: float) -> bool:
-    """Stop a process that is not our child, if `pid` still is the process that `argv` started. Return True if
-    that took a SIGKILL."""
+async def stop_non_child(pid: int, argv: Sequence[str], timeout_s: float) -> bool:
+    """Stop a process that is not our child, provided that `pid` still runs `argv`. Return True if it took a
+    SIGKILL."""
     with trio.CancelScope(shield=True), suppress(ProcessLookupError), _pidfd(pid) as descriptor:
         if not _runs(pid, argv):
             return False
@@ -84,14 +83,14 @@ async def stop_stranger(pid: int, argv: Sequence[str], timeout_s: float) -> bool
 
 
 async def until_ended(pid: int) -> None:
-    """Wait until a process has ended, whoever its parent is."""
+    """Wait until a process has exited, even if it is not our child."""
     with suppress(ProcessLookupError), _pidfd(pid) as descriptor:
         await trio.lowlevel.wait_readable(descriptor)
 
 
 @contextmanager
 def _pidfd(pid: int) -> Iterator[int]:
-    """Hold a descriptor that names the process for good, and becomes readable when it ends."""
+    """Open a pidfd, which is safe against pid reuse and becomes readable when the process exits."""
     descriptor = _system_call(_PIDFD_OPEN, pid, 0)
     try:
         yield descriptor
@@ -115,7 +114,7 @@ def _runs(pid: int, argv: Sequence[str]) -> bool:
 
 
 def how_it_ended(status: int) -> str:
-    """Return an exit status in words: `ended with status 3`, `was killed by SIGKILL`."""
+    """Describe an exit status: `ended with status 3`, `was killed by SIGKILL`."""
     if status < 0:
         return f"was killed by {signal.Signals(-status).name}"
     return f"ended with status {status}"

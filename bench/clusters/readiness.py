@@ -1,7 +1,6 @@
-"""Waits until a process of a local cluster serves. The launcher, the demonstration and the tests call this
-module.
+"""Waits until a process of a local cluster is serving. Used by the launcher, the demo and the tests.
 
-The waits have no bound of their own: the caller sets one.
+The waits have no timeout; the caller sets one.
 """
 
 from collections.abc import Callable
@@ -47,15 +46,15 @@ async def _until(
                 if good(await channel.unary(method, request, timeout=CALL_TIMEOUT_S)):
                     return
             except Status:
-                pass  # Not up yet, or restarting: asked again below.
+                pass  # not up yet, or restarting; retry
             await trio.sleep(RETRY_DELAY_S)
 
 
 async def until_reads_served(address: str, dial: Dial = dial) -> float:
-    """Wait until the node at `address` answers a linearizable read; return when it began to listen, on Trio's
-    clock.
+    """Wait until the node at `address` answers a linearizable read. Return when it started listening, on
+    Trio's clock.
 
-    A plain connection is tried first, at shorter intervals than those between a channel's own attempts.
+    The port is first polled with plain TCP connections, which retry faster than a channel's backoff.
     """
     host, _, port = address.rpartition(":")
     while True:
@@ -73,4 +72,4 @@ async def until_reads_served(address: str, dial: Dial = dial) -> float:
                 await channel.unary(_RANGE, rpc_pb2.RangeRequest(key=b"health"), timeout=CALL_TIMEOUT_S)
                 return listening_at
         except Status:
-            await trio.sleep(LISTEN_RETRY_S)  # It listens, but has no leader yet.
+            await trio.sleep(LISTEN_RETRY_S)  # listening, but without a leader yet

@@ -1,7 +1,7 @@
-"""`cluster.json`: the processes of a local cluster, for programs that use it.
+"""`cluster.json`: the record of a local cluster's processes, for programs that use the cluster.
 
-The launcher writes it once everything serves; a program that restarts a process rewrites its pid; launcher,
-demonstration and tests read it.
+The launcher writes it once all processes serve, and a program that restarts a process updates its pid. The
+launcher, the demo and the tests read it.
 """
 
 import fcntl
@@ -38,7 +38,7 @@ class ProxyRecord:
 
 @dataclass(frozen=True, slots=True)
 class ClusterRecord:
-    """`tls` is what a client with all rights needs; None in plaintext."""
+    """A cluster's processes. `tls` holds an admin client's certificates, or None for plaintext."""
 
     nodes: tuple[NodeRecord, ...]
     proxies: tuple[ProxyRecord, ...]
@@ -49,7 +49,7 @@ class ClusterRecord:
         return (*self.nodes, *self.proxies)
 
     def node(self, name: str) -> NodeRecord:
-        """Raises KeyError."""
+        """Return a node by name. Raises KeyError."""
         for node in self.nodes:
             if node.name == name:
                 return node
@@ -61,7 +61,7 @@ def record_path(directory: Path) -> Path:
 
 
 def read_record(directory: Path) -> ClusterRecord:
-    """Raises FileNotFoundError while the cluster does not serve."""
+    """Read the record. Raises FileNotFoundError unless the cluster is serving."""
     document = json.loads(record_path(directory).read_text())
     for process in (*document["nodes"], *document["proxies"]):
         process["argv"] = tuple(process["argv"])
@@ -77,7 +77,7 @@ def write_record(directory: Path, record: ClusterRecord) -> None:
 
 
 def replace_pid(directory: Path, name: str, pid: int) -> None:
-    """Note that the process called `name` now is `pid`. Raises FileNotFoundError, KeyError."""
+    """Record a new pid for the process `name`. Raises FileNotFoundError, KeyError."""
     with _exclusive(directory):
         record = read_record(directory)
         if name not in {process.name for process in record.processes}:
@@ -95,7 +95,7 @@ def replace_pid(directory: Path, name: str, pid: int) -> None:
 
 
 def write_json(path: Path, document: object) -> None:
-    """Write a file so that a reader sees the old or the new content, never a part."""
+    """Write a JSON file atomically."""
     write_output(path, (json.dumps(document, indent=2) + "\n").encode())
 
 

@@ -1,7 +1,6 @@
-"""The ways of a generator to a server: our session stream, or etcd's unary calls, by our transport or by
-grpcio.
+"""A load generator's connections: the session stream, or etcd's unary calls over our transport or grpcio.
 
-All offer `put` and `get` of one key. etcd's calls work against etcd as well as against raftd and proxyd.
+All offer single-key `put` and `get`. etcd's calls work against etcd, raftd and proxyd.
 """
 
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
@@ -30,8 +29,7 @@ from raftd.shared.transport.stream import StreamEnded
 
 
 class OperationFailed(Exception):
-    """`text` names the error as errors are counted. `not_done` is True if the server surely changed
-    nothing."""
+    """An operation failed. Errors are counted by `text`. `not_done` is True if it certainly had no effect."""
 
     def __init__(self, text: str, *, not_done: bool = False) -> None:
         super().__init__(text)
@@ -40,36 +38,35 @@ class OperationFailed(Exception):
 
 
 class NoServer(Exception):
-    """No server is there for the run; the text is one line for the user."""
+    """No usable server is available for the run. The text is a one-line message for the user."""
 
 
-Ended = Callable[[bytes | Exception], None]
-"""Called at the end of an operation, with the serialized reply, or with the error in the words by which
-errors are counted."""
+Callback = Callable[[bytes | Exception], None]
+"""A callback that receives an operation's serialized reply, or its error, which is counted by its text."""
 
 
 class Writer(Protocol):
     """A connection that only writes."""
 
     async def put(self, key: bytes, value: bytes) -> int:
-        """Returns the revision. Raises OperationFailed."""
+        """Put a key and return the revision. Raises OperationFailed."""
 
 
 class Connection(Writer, Protocol):
     """One connection to a server, used by any number of clients at once."""
 
     can_begin: bool
-    """True if operations can do without a task."""
+    """True if the connection supports callback-based operations, which need no task."""
 
     async def get(self, key: bytes) -> None:
-        """Raises OperationFailed."""
+        """Read a key. Raises OperationFailed."""
 
-    def begin_puts(self, value: bytes, puts: Sequence[tuple[bytes, Ended]]) -> int:
-        """Put `value` under each key without a task. `ended` may begin further operations. Return how many
-        were begun, from the first on; the others have to be awaited."""
+    def begin_puts(self, value: bytes, puts: Sequence[tuple[bytes, Callback]]) -> int:
+        """Start a callback-based put of `value` for each key. Callbacks may start more operations. Return how
+        many were started, in order; the rest must be awaited with `put`."""
 
-    def begin_gets(self, gets: Sequence[tuple[bytes, Ended]]) -> int:
-        """Do the same for reading each key."""
+    def begin_gets(self, gets: Sequence[tuple[bytes, Callback]]) -> int:
+        """Like `begin_puts`, for reads."""
 
 
 class SessionConnection:
@@ -84,16 +81,17 @@ class SessionConnection:
         self._value = b""
         self._put = b""
 
-    # The key is field 1 of both requests. Message objects would cost more than everything else here.
+    # Requests are encoded by hand (the key is field 1 of both), because message objects would dominate the
+    # cost.
 
-    def begin_puts(self, value: bytes, puts: Sequence[tuple[bytes, Ended]]) -> int:
+    def begin_puts(self, value: bytes, puts: Sequence[tuple[bytes, Callback]]) -> int:
         if value is not self._value:
             self._value, self._put = value, put_request(b"", value).SerializeToString()
         rest = self._put
         writes = [(b"\n%c%b%b" % (len(key), key, rest), ended) for key, ended in puts]
         return self._client.begin_writes(Kind.PUT, writes)
 
-    def begin_gets(self, gets: Sequence[tuple[bytes, Ended]]) -> int:
+    def begin_gets(self, gets: Sequence[tuple[bytes, Callback]]) -> int:
         rest = self._range
         return self._client.begin_reads([(b"\n%c%b%b" % (len(key), key, rest), ended) for key, ended in gets])
 
@@ -114,12 +112,12 @@ class Channel(Protocol):
     """Makes unary calls to one server."""
 
     async def unary(self, method: MethodDescriptor, request: Any, *, timeout: float | None = None) -> Any:
-        """Raises Status."""
+        """Call a method. Raises Status."""
 
 
 class EtcdConnection:
-    """etcd's plain calls. A call is sent once; after one that found no serving server, the next goes to the
-    next endpoint, as with a stock client."""
+    """Uses etcd's unary calls. A call is never retried; if its server is unavailable, the next call goes to
+    the next endpoint, as with a stock client."""
 
     can_begin = False
 
@@ -150,10 +148,10 @@ class EtcdConnection:
         except Status as status:
             raise self._refused(status, turn) from None
 
-    def begin_puts(self, value: bytes, puts: Sequence[tuple[bytes, Ended]]) -> int:
+    def begin_puts(self, value: bytes, puts: Sequence[tuple[bytes, Callback]]) -> int:
         return 0
 
-    def begin_gets(self, gets: Sequence[tuple[bytes, Ended]]) -> int:
+    def begin_gets(self, gets: Sequence[tuple[bytes, Callback]]) -> int:
         return 0
 
     def _refused(self, status: Status, turn: int) -> OperationFailed:
@@ -168,8 +166,9 @@ def _failed(error: KeyValueError) -> OperationFailed:
     return OperationFailed(str(error), not_done=isinstance(error, NotDone))
 
 
-def turned_endpoints(workload: Workload) -> Iterator[tuple[str, ...]]:
-    """Return the endpoints for each connection of this process: each begins with another one."""
+def rotated_endpoints(workload: Workload) -> Iterator[tuple[str, ...]]:
+    """Yield the endpoint list for each connection of this process, rotated so that each starts with a
+    different one."""
     for number in range(workload.connections):
         first = (workload.worker + number * workload.workers) % len(workload.endpoints)
         yield workload.endpoints[first:] + workload.endpoints[:first]
@@ -185,12 +184,11 @@ def _dial_of(workload: Workload) -> Callable[[str], AbstractAsyncContextManager[
 
 @asynccontextmanager
 async def open_connections(workload: Workload) -> AsyncIterator[list[Connection]]:
-    """Open as many connections as the workload says; they begin with different endpoints, if there are
-    several."""
+    """Open the workload's connections, spread across its endpoints."""
     async with AsyncExitStack() as stack:
         opened: list[Connection] = []
         dial = _dial_of(workload)
-        for endpoints in turned_endpoints(workload):
+        for endpoints in rotated_endpoints(workload):
             if workload.protocol == "session":
                 client = await stack.enter_async_context(
                     Client(endpoints, timeout=workload.timeout_s, tls=workload.tls)
@@ -206,25 +204,25 @@ async def open_connections(workload: Workload) -> AsyncIterator[list[Connection]
 
 @dataclass(frozen=True, slots=True)
 class _Probe:
-    """The answer of one endpoint; `trouble` is empty if it can be used."""
+    """The result of probing one endpoint. `trouble` is empty if it is usable."""
 
     trouble: str
-    is_foreign: bool = False
+    is_wrong_protocol: bool = False
 
 
 async def check_endpoints(workload: Workload) -> list[str]:
-    """Return problems with endpoints that the run can do without. Raises NoServer if no endpoint serves, or
-    one does not know the protocol."""
+    """Probe the endpoints, and return warnings for those that are down. Raises NoServer if none serves, or if
+    one does not speak the protocol."""
     probes: dict[str, _Probe] = {}
 
     async def ask(endpoint: str) -> None:
-        probes[endpoint] = await _ask(endpoint, workload)
+        probes[endpoint] = await _probe(endpoint, workload)
 
     async with trio.open_nursery() as nursery:
         for endpoint in workload.endpoints:
             nursery.start_soon(ask, endpoint)
     for probe in probes.values():
-        if probe.is_foreign:
+        if probe.is_wrong_protocol:
             raise NoServer(probe.trouble)
     troubles = [probe.trouble for probe in probes.values() if probe.trouble]
     if len(troubles) == len(probes):
@@ -232,8 +230,8 @@ async def check_endpoints(workload: Workload) -> list[str]:
     return troubles
 
 
-async def _ask(endpoint: str, workload: Workload) -> _Probe:
-    ask = _ask_for_session if workload.protocol == "session" else _ask_for_range
+async def _probe(endpoint: str, workload: Workload) -> _Probe:
+    ask = _probe_session if workload.protocol == "session" else _probe_range
     with trio.move_on_after(PROBE_TIMEOUT_S):
         try:
             async with dialling(workload.tls)(parse_endpoint(endpoint)) as channel:
@@ -245,43 +243,43 @@ async def _ask(endpoint: str, workload: Workload) -> _Probe:
     return _Probe(f"{endpoint} did not answer within {PROBE_TIMEOUT_S:g} s")
 
 
-_PROBED = RangeRequest(key=b"health")
+_PROBE_REQUEST = RangeRequest(key=b"health")
 
 
-async def _ask_for_session(endpoint: str, channel: Link) -> _Probe:
-    """Raises Status, StreamEnded."""
+async def _probe_session(endpoint: str, channel: Link) -> _Probe:
+    """Probe with a read on a session stream. Raises Status, StreamEnded."""
     try:
         async with channel.stream(SESSION["Stream"]) as stream:
-            await stream.send(encode_request(reads=[Read(1, _PROBED.SerializeToString())]))
+            await stream.send(encode_request(reads=[Read(1, _PROBE_REQUEST.SerializeToString())]))
             answers = await stream.receive_all()
     except Status as status:
         if status.code != errors.UNIMPLEMENTED:
             raise
-        other = await _ask_for_range(endpoint, channel)
-        if other.is_foreign:
+        other = await _probe_range(endpoint, channel)
+        if other.is_wrong_protocol:
             return other
         text = f"{endpoint} does not speak the session protocol (an etcd?); use --protocol etcd"
-        return _Probe(text, is_foreign=True)
+        return _Probe(text, is_wrong_protocol=True)
     for _, code, text, _ in read_results_of(answers[0]):
         if code != errors.OK:
             return _Probe(f"{endpoint} cannot serve: {text}")
     return _Probe("")
 
 
-async def _ask_for_range(endpoint: str, channel: Link) -> _Probe:
-    """Raises Status."""
+async def _probe_range(endpoint: str, channel: Link) -> _Probe:
+    """Probe with a unary read. Raises Status."""
     try:
-        await channel.unary(KV["Range"], _PROBED)
+        await channel.unary(KV["Range"], _PROBE_REQUEST)
     except Status as status:
         if status.code != errors.UNIMPLEMENTED:
             raise
-        return _Probe(f"{endpoint} does not serve clients (a peer address?)", is_foreign=True)
+        return _Probe(f"{endpoint} does not serve clients (a peer address?)", is_wrong_protocol=True)
     return _Probe("")
 
 
 async def fill(workload: Workload, on_written: Callable[[int], None] | None = None) -> int:
-    """Write the keys of the key space unless all are there; return how many were written. `on_written` is
-    told of each batch. Raises NoServer."""
+    """Write all keys of the key space unless they already exist, and return how many were written.
+    `on_written` is called after each batch. Raises NoServer."""
     request = range_request(KEY_PREFIX, prefix_end(KEY_PREFIX), count_only=True)
     batch = max(1, min(FILL_BATCH_KEYS, FILL_BATCH_BYTES // max(1, workload.value_size)))
     batches = iter(
@@ -298,7 +296,7 @@ async def fill(workload: Workload, on_written: Callable[[int], None] | None = No
 
     failure: str | None = None
     try:
-        # The client library falls back to etcd's calls by itself.
+        # The client library falls back to etcd's calls automatically.
         async with Client(workload.endpoints, timeout=workload.timeout_s, tls=workload.tls) as client:
             if (await client.execute_range(request)).count >= workload.key_space:
                 return 0

@@ -1,4 +1,4 @@
-"""A channel of grpcio, called as stock Python clients call it: by blocking stubs, a thread for each
+"""A grpcio channel, used as stock Python clients use it: through blocking stubs, with one thread per
 caller."""
 
 from collections.abc import AsyncIterator
@@ -18,7 +18,7 @@ from raftd.shared.errors import NOT_DONE_OUTCOME, Status
 from raftd.shared.transport.call import NOT_SENT_TEXTS, OUTCOME_TRAILER
 
 _OPTIONS: Final = (
-    ("grpc.use_local_subchannel_pool", 1),  # or all channels to one server would share a connection
+    ("grpc.use_local_subchannel_pool", 1),  # or channels to one server would share a connection
     ("grpc.enable_http_proxy", 0),
 )
 
@@ -31,7 +31,7 @@ class GrpcioChannel:
         self._threads = trio.CapacityLimiter(GRPCIO_THREADS_MAX)
 
     async def unary(self, method: MethodDescriptor, request: Any, *, timeout: float | None = None) -> Any:
-        """Raises Status."""
+        """Call a method on a worker thread. Raises Status."""
         call = partial(getattr(self._stub, method.name), request, timeout=timeout)
         try:
             return await trio.to_thread.run_sync(call, abandon_on_cancel=True, limiter=self._threads)

@@ -1,4 +1,4 @@
-"""JSON line by line over a pipe, between a generator process and its parent."""
+"""Newline-delimited JSON over the pipe between a generator process and its parent."""
 
 import json
 from collections import deque
@@ -9,7 +9,7 @@ _CHUNK_BYTES = 1 << 20
 
 class ByteStream(Protocol):
     async def receive_some(self, max_bytes: int | None = None) -> bytes | bytearray:
-        """Return an empty text at the end."""
+        """Return the next bytes, or b"" at the end of the stream."""
 
 
 class LineEnd(Exception):
@@ -17,7 +17,7 @@ class LineEnd(Exception):
 
 
 class LineReader:
-    """One document per line. A line is bounded by what its sender may send."""
+    """Reads one JSON document per line. Lines are not limited here; the sender bounds their size."""
 
     def __init__(self, stream: ByteStream) -> None:
         self._stream = stream

@@ -1,6 +1,6 @@
-"""Chooses the next key: uniform, zipfian or in sequence over a key space.
+"""Key distributions: chooses the next key uniformly, zipfian or sequentially from a key space.
 
-The generators draw from it; `fill` writes the same keys before a run that reads.
+The generators draw keys from here, and `fill` writes the same keys before a run that reads.
 """
 
 import math
@@ -12,7 +12,7 @@ from bench.generator.workload import Distribution
 KEY_PREFIX = b"bench/key"
 
 ZIPFIAN_EXPONENT = 0.99
-"""YCSB's: with 10,000 keys the hottest one takes a tenth of all operations."""
+"""YCSB's value. With 10,000 keys, the hottest one gets a tenth of all operations."""
 
 _EXACT_TERMS = 10_000
 _SCATTER = 0x9E3779B97F4A7C15  # odd, so that multiplying by it permutes the numbers below 2**64
@@ -44,8 +44,8 @@ def chooser(
 
 
 def _zipfian(key_space: int, source: random.Random) -> Callable[[], int]:
-    """Gray et al., "Quickly Generating Billion-Record Synthetic Databases" (1994), section 3.2, as in YCSB;
-    the ranks are scattered, so that hot keys do not lie side by side."""
+    """Return a zipfian generator after Gray et al., "Quickly Generating Billion-Record Synthetic Databases"
+    (1994), section 3.2, as in YCSB. The ranks are scrambled, so that hot keys are not adjacent."""
     theta = ZIPFIAN_EXPONENT
     zeta = _zeta(key_space, theta)
     alpha = 1 / (1 - theta)
@@ -67,12 +67,13 @@ def _zipfian(key_space: int, source: random.Random) -> Callable[[], int]:
 
 
 def scattered(rank: int, key_space: int) -> int:
-    """Return the place of a rank's key. Several ranks may share a key, as in YCSB's scrambled zipfian."""
+    """Map a rank to a key index. Several ranks may share a key, as in YCSB's scrambled zipfian."""
     return ((rank * _SCATTER) & 0xFFFFFFFFFFFFFFFF) * key_space >> 64
 
 
 def _zeta(terms: int, theta: float) -> float:
-    """Return the sum of i**-theta for i up to `terms`; beyond some thousands of terms by the integral."""
+    """Return the sum of i**-theta for i up to `terms`, approximating the tail beyond `_EXACT_TERMS` by an
+    integral."""
     exact = min(terms, _EXACT_TERMS)
     total = math.fsum(i**-theta for i in range(1, exact + 1))
     if terms > exact:

@@ -1,7 +1,7 @@
-"""The load of a large Kubernetes cluster on its etcd: what its API servers do there, without them.
+"""Simulates the load that a large Kubernetes cluster's API servers put on etcd.
 
-Nodes renew their leases and pods change, each by a transaction that replaces the object only if nobody else
-has changed it. Each API server watches everything, and one lists all pods in pages at one revision.
+Nodes renew their leases and pods change, each through a compare-and-swap transaction. Every API server
+watches all keys, and one lists all pods in pages at a single revision.
 """
 
 from collections.abc import AsyncIterator, Iterator, Sequence
@@ -36,7 +36,7 @@ _TIME_DIGITS = 20
 
 @dataclass(frozen=True, slots=True)
 class Size:
-    """What is simulated. `changes` pods change per second."""
+    """The size of the simulated cluster. `changes` is the number of pod changes per second."""
 
     nodes: int
     pods: int
@@ -47,26 +47,26 @@ class Size:
 
 
 class Objects:
-    """Objects of one kind, and the revision of each as it is known here."""
+    """The objects of one kind, with the last known revision of each."""
 
     def __init__(self, prefix: str, count: int, size_bytes: int) -> None:
         self._prefix = prefix
         self._revisions = [0] * count
         self._filler = b"x" * (size_bytes - _TIME_DIGITS)
-        self._under_way: dict[int, trio.Lock] = {}
+        self._locks: dict[int, trio.Lock] = {}
 
     def __len__(self) -> int:
         return len(self._revisions)
 
     async def update(self, link: Link, number: int, due: float, timeout_s: float) -> None:
-        """Replace an object; its value begins with the time at which that was due. Raises Status."""
-        lock = self._under_way.setdefault(number, trio.Lock())
+        """Replace an object with a value that starts with the update's due time. Raises Status."""
+        lock = self._locks.setdefault(number, trio.Lock())
         try:
             async with lock:
                 await self._replace(link, number, b"%020d" % int(due * 1e9), timeout_s)
         finally:
             if not lock.locked():
-                self._under_way.pop(number, None)
+                self._locks.pop(number, None)
 
     async def _replace(self, link: Link, number: int, when: bytes, timeout_s: float) -> None:
         key = f"{self._prefix}{number:07}"
@@ -80,7 +80,7 @@ class Objects:
 
 
 class Simulation:
-    """One run. Latencies count from the time at which an operation was due."""
+    """One run of the simulation. Latencies are measured from the time at which an operation was due."""
 
     def __init__(self, endpoints: Sequence[str], tls: Tls | None, size: Size, timeout_s: float) -> None:
         self._endpoints = endpoints
@@ -99,7 +99,7 @@ class Simulation:
 
     @asynccontextmanager
     async def connected(self) -> AsyncIterator[None]:
-        """Keep the connections open that are used."""
+        """Keep the simulation's connections open for the block."""
         dial = dialling(self._tls)
         async with AsyncExitStack() as stack:
             for number in range(KUBERNETES_CONNECTIONS):
@@ -122,7 +122,7 @@ class Simulation:
                 nursery.start_soon(write, self._links[writer % len(self._links)])
 
     async def run(self) -> None:
-        """Do everything at once, for as long as the size says."""
+        """Run all activities concurrently, for the configured duration."""
         begin = trio.current_time()
         size = self._size
         self._recorders = {
@@ -142,7 +142,7 @@ class Simulation:
             recording.window_s = size.seconds
 
     async def _update(self, name: str, objects: Objects, per_s: float) -> None:
-        """Begin so many updates per second, however long they take."""
+        """Start `per_s` updates per second in an open loop, however long they take."""
         if not per_s or not len(objects):
             return
         begin = trio.current_time()
@@ -173,7 +173,7 @@ class Simulation:
 
     @contextmanager
     def _counted(self, name: str, due: float) -> Iterator[None]:
-        """Count an operation that fails."""
+        """Record a failure if the block raises Status."""
         try:
             yield
         except Status as status:
@@ -182,7 +182,7 @@ class Simulation:
             )
 
     async def _list(self, until: float) -> None:
-        """List all pods again and again."""
+        """List all pods repeatedly, page by page."""
         key, revision, turn = PODS.encode(), 0, 0
         while len(self._pods) and (sent := trio.current_time()) < until:
             request = range_request(key, prefix_end(PODS.encode()), limit=self._size.page, revision=revision)

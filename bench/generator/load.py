@@ -1,6 +1,6 @@
-"""Generates one process's part of the load: clients in a closed loop, or a fixed rate in an open one.
+"""Generates one process's share of the load: clients in a closed loop, or a fixed rate in an open loop.
 
-All times are Trio's, so that tests can use a clock of their own.
+All times are on Trio's clock, so that tests can substitute their own.
 """
 
 import random
@@ -17,11 +17,11 @@ from bench.generator.workload import Workload
 
 
 class Generator:
-    """`start` is the time at which the first operation is due; the measured window opens after the warm-up.
+    """The load generator. The first operation is due at `start`; the measured window opens after the warm-up.
 
-    Closed loop: each client sends its next operation when the last one has ended. Open loop: operation n of
-    the run is due at `start + n / rate` whatever happened to those before it; the next free client takes it,
-    and its response time counts from when it was due.
+    Closed loop: each client sends its next operation when the previous one has finished. Open loop: operation
+    n is due at `start + n / rate`, regardless of earlier ones. The next free client takes it, and its
+    response time is measured from when it was due.
     """
 
     def __init__(self, workload: Workload, connections: Sequence[Connection], start: float) -> None:
@@ -45,17 +45,17 @@ class Generator:
         self._reads_share = workload.reads_share
         self._sent = 0
         self._slot = 0
-        self._under_way = 0
-        self._gathered: dict[tuple[Connection, int], list[_Client]] = {}
-        """Clients whose next operation is to be begun together with the others of the same kind."""
+        self._in_flight = 0
+        self._batches: dict[tuple[Connection, int], list[_Client]] = {}
+        """Clients whose next operations are waiting to be started as a batch, by connection and kind."""
         self._batch_window = trio.lowlevel.ParkingLot()
         self._free: list[_Client] = []
         self._freed = trio.lowlevel.ParkingLot()
         self._nursery: trio.Nursery | None = None
 
     async def run(self, stop: trio.Event) -> None:
-        """Run until the window is over and everything sent has ended, or until `stop` is set. Fills in the
-        rest of the recording."""
+        """Run until the window is over and all operations have finished, or until `stop` is set. Then
+        complete the recording."""
         connections = self._connections
         self._free = [
             _Client(connections[number % len(connections)], self._ended)
@@ -64,11 +64,11 @@ class Generator:
         await trio.sleep_until(self._start)
         async with trio.open_nursery() as self._nursery:
             self._nursery.start_soon(self._stop_when, stop, self._nursery.cancel_scope)
-            self._nursery.start_soon(self._keep_beginning)
+            self._nursery.start_soon(self._run_batcher)
             if self._workload.rate is None:
                 clients, self._free = self._free, []
                 for client in clients:
-                    self._go_on(client, trio.current_time())
+                    self._start_next(client, trio.current_time())
             else:
                 await self._keep_rate()
             while len(self._free) < self._workload.clients:
@@ -82,8 +82,8 @@ class Generator:
         await stop.wait()
         scope.cancel()
 
-    def _go_on(self, client: "_Client", now: float) -> None:
-        """Begin the client's next operation, if one is due."""
+    def _start_next(self, client: "_Client", now: float) -> None:
+        """Start the client's next operation if one is due; otherwise mark the client as free."""
         due = now if self._workload.rate is None else self._due(self._slot)
         if due <= now < self.end and self._may_send(due):
             self._slot += 1
@@ -93,17 +93,18 @@ class Generator:
             self._free.append(client)
             self._freed.unpark()
 
-    async def _go_on_later(self, client: "_Client") -> None:
+    async def _start_next_later(self, client: "_Client") -> None:
         await trio.sleep(ERROR_PAUSE_S)
-        self._go_on(client, trio.current_time())
+        self._start_next(client, trio.current_time())
 
     async def _keep_rate(self) -> None:
-        """Let free clients continue when an operation falls due. Late clients continue by themselves."""
+        """Dispatch a free client whenever an operation falls due. Clients that are running late continue on
+        their own."""
         while self._may_send(due := self._due(self._slot)) and (now := trio.current_time()) < self.end:
             if due > now:
                 await trio.sleep_until(due)
             elif self._free:
-                self._go_on(self._free.pop(), now)
+                self._start_next(self._free.pop(), now)
             else:
                 await self._freed.park()
 
@@ -126,47 +127,48 @@ class Generator:
         reads = self._reads_share and (self._reads_share == 1.0 or self._source.random() < self._reads_share)
         client.key, client.kind = key_at(self._next_key()), READ if reads else WRITE
         client.due = due
-        self._under_way += 1
+        self._in_flight += 1
         if client.has_task and not client.connection.can_begin:
             client.is_awaited = True
             return
-        together = self._gathered.setdefault((client.connection, client.kind), [])
-        together.append(client)
-        if len(together) == self._under_way:
-            self._begin_gathered()  # nobody else is there to wait for
-        elif len(together) == 1:
+        batch = self._batches.setdefault((client.connection, client.kind), [])
+        batch.append(client)
+        if len(batch) == self._in_flight:
+            self._start_batches()  # no other operation could join the batch
+        elif len(batch) == 1:
             self._batch_window.unpark()
 
-    async def _keep_beginning(self) -> None:
-        """Operations that follow the answers of one message are begun together: one by one they would cost
-        twice as much."""
+    async def _run_batcher(self) -> None:
+        """Start the operations triggered by one reply message as a batch. Starting them individually would
+        cost twice as much."""
         while True:
-            self._begin_gathered()
-            # An operation that was past its time has ended at once, and its client has continued.
-            if self._gathered:
+            self._start_batches()
+            # An operation past its deadline fails immediately, and its client has already queued the next
+            # one.
+            if self._batches:
                 await trio.lowlevel.checkpoint()
             else:
                 await self._batch_window.park()
 
-    def _begin_gathered(self) -> None:
-        gathered, self._gathered = self._gathered, {}
+    def _start_batches(self) -> None:
+        batches, self._batches = self._batches, {}
         now = trio.current_time()
-        for (connection, kind), clients in gathered.items():
+        for (connection, kind), clients in batches.items():
             for client in clients:
                 client.sent = now
             operations = [(client.key, client.ended) for client in clients]
             if kind == READ:
-                begun = connection.begin_gets(operations)
+                started = connection.begin_gets(operations)
             else:
-                begun = connection.begin_puts(self._value, operations)
-            for client in clients[begun:]:
+                started = connection.begin_puts(self._value, operations)
+            for client in clients[started:]:
                 client.is_awaited = True
                 if not client.has_task:
                     assert self._nursery is not None, "the run is over"
                     self._nursery.start_soon(self._await, client)
 
     async def _await(self, client: "_Client") -> None:
-        """Await the client's operation, and those after it that begin the moment the last one has ended."""
+        """Run the client's operation on a task, and any that follow it immediately."""
         client.has_task = True
         while client.is_awaited:
             client.is_awaited = False
@@ -183,24 +185,24 @@ class Generator:
         client.has_task = False
 
     def _ended(self, client: "_Client", answer: bytes | Exception) -> None:
-        """Record an answer and begin the next operation at once."""
+        """Record a result, and start the client's next operation."""
         if self._nursery is None:
             return
         now = trio.current_time()
-        self._under_way -= 1
+        self._in_flight -= 1
         if isinstance(answer, bytes):
             self.recorder.done(client.kind, client.due, client.sent, now)
         else:
             self.recorder.failed(client.due, now, str(answer))
         if isinstance(answer, bytes) or self._workload.rate is not None:
-            self._go_on(client, now)
+            self._start_next(client, now)
         else:
-            self._nursery.start_soon(self._go_on_later, client)
+            self._nursery.start_soon(self._start_next_later, client)
 
     def _close(self) -> None:
-        """Record how long the window really was, and the operations that were due in it and not done."""
+        """Record the window's actual length, and the operations that were due in it but not completed."""
         recording = self.recorder.recording
-        recording.in_flight = self._under_way
+        recording.in_flight = self._in_flight
         over = min(trio.current_time(), self.end)
         recording.window_s = max(0.0, over - self.begin)
         if self._workload.rate is not None and self._workload.seconds is not None:
@@ -210,8 +212,8 @@ class Generator:
 
 
 class _Client:
-    """A caller with at most one operation under way, whose `due`, `sent`, `kind` and `key` are in the
-    fields."""
+    """A simulated caller with at most one operation in flight, described by `due`, `sent`, `kind` and
+    `key`."""
 
     __slots__ = ("connection", "due", "ended", "has_task", "is_awaited", "key", "kind", "sent")
 
@@ -221,5 +223,5 @@ class _Client:
         self.due = self.sent = 0.0
         self.kind = WRITE
         self.key = b""
-        # True if the operation needs a task, and if there is one.
+        # Whether the operation needs a task, and whether the client has one.
         self.is_awaited = self.has_task = False

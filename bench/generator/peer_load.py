@@ -1,8 +1,8 @@
-"""Runs load generators that are not ours: a command that speaks etcd's protocol, whose figures are read.
+"""Runs an external load generator that speaks etcd's protocol, and parses its results.
 
-Two kinds are known, told apart by the command's name: etcd's own `benchmark`, which prints text, and any
-other, which takes the flags of etcdload (-endpoints -op -clients -seconds -size -keys -timeout) and prints a
-line of JSON. An open loop is asked of `benchmark` (for puts), and of another if its -help names -rate.
+Two kinds are supported, distinguished by the command's name: etcd's own `benchmark`, which prints text, and
+any other program that takes etcdload's flags (-endpoints -op -clients -seconds -size -keys -timeout) and
+prints a line of JSON. Open loops use `benchmark` (puts only), or another program if its -help lists -rate.
 """
 
 import json
@@ -25,7 +25,7 @@ from bench.generator.workload import Consistency, Operation, Workload
 
 @dataclass(frozen=True, slots=True)
 class PeerFigures:
-    """Latencies in milliseconds; None where the generator does not say."""
+    """An external generator's results. Latencies are in milliseconds, or None if it does not report them."""
 
     operations: int
     ops_per_s: float
@@ -34,7 +34,8 @@ class PeerFigures:
 
 
 class PeerLoad:
-    """`command` may have arguments of its own. Raises LoadFailed if there is no such program."""
+    """An external load generator. `command` may include arguments. Raises LoadFailed if the program does not
+    exist."""
 
     def __init__(self, command: str) -> None:
         self._argv = shlex.split(command)
@@ -59,22 +60,22 @@ class PeerLoad:
         return re.search(r"^\s*-rate\b", done.stdout + done.stderr, re.M) is not None
 
     def can(self, workload: Workload) -> bool:
-        """True if it can carry out this workload: not every one knows an open loop."""
+        """True if the generator supports this workload; not all support an open loop."""
         if workload.rate is None:
             return True
         return self._has_rate and (workload.operation == "put" or not self._is_benchmark)
 
     @property
     def knows_operations(self) -> bool:
-        """True if it can do more than puts and gets."""
+        """True if it supports operations other than puts and gets."""
         return not self._is_benchmark
 
     async def run(
         self, workload: Workload, expected_ops_per_s: float, *, peer: bool, operation: str = ""
     ) -> PeerFigures:
-        """Carry out `workload`, with another operation if one is named. `expected_ops_per_s` is for
-        generators that take a number of operations and not a time; what the same one reached before, on the
-        `peer` or on ours, is a better guess. Raises LoadFailed."""
+        """Run `workload`, with `operation` instead of its own if given. For generators that take an operation
+        count instead of a duration, the count is based on their last rate against the same cluster (`peer` or
+        ours), or else on `expected_ops_per_s`. Raises LoadFailed."""
         assert workload.seconds is not None
         if not self._is_benchmark:
             arguments = _etcdload_arguments(workload, operation)

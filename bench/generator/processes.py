@@ -1,7 +1,6 @@
-"""The parent of the generator processes: starts them, lets them begin together, and merges their results.
+"""Coordinates the generator processes: spawns them, starts them simultaneously, and merges their results.
 
-They are new processes and not forks, because Trio does not survive a fork. Each is Python, so it uses one
-core.
+They are spawned and not forked, because Trio does not survive a fork. Each uses at most one core.
 """
 
 import json
@@ -25,14 +24,14 @@ _T = TypeVar("_T")
 
 
 class LoadFailed(Exception):
-    """The load could not be generated; the text is one line for the user."""
+    """The load could not be generated. The text is a one-line message for the user."""
 
 
 @dataclass(slots=True)
 class LoadResult(Generic[_T]):
-    """The merged results of all processes. `before` and `after` are what `look` returned at the begin and the
-    end of the measured window. For each process: its share of a core, and the share of the time for which it
-    waited for one."""
+    """The merged results of all processes. `before` and `after` are the values of `sample` at the start and
+    end of the measured window. `cpu_shares` and `wait_shares` give, per process, the fraction of time spent
+    running and waiting for a core."""
 
     recording: Recording
     cpu_shares: list[float]
@@ -44,7 +43,8 @@ class LoadResult(Generic[_T]):
 
     @property
     def limited_by_generator(self) -> bool:
-        """True if a generator measured its own queue: it always ran, or would have if it had a core."""
+        """True if a generator was saturated (always running or runnable), and so measured its own
+        queueing."""
         busy = (cpu + wait for cpu, wait in zip(self.cpu_shares, self.wait_shares, strict=True))
         return max(busy, default=0.0) > GENERATOR_BUSY_SHARE
 
@@ -61,34 +61,34 @@ class _Worker:
         self._lines = LineReader(self.process.stdout)
 
     async def next(self) -> Any:
-        """Return its next message. Raises LoadFailed when it ends."""
+        """Return the worker's next message. Raises LoadFailed if it has exited."""
         try:
             return await self._lines.next()
         except LineEnd:
             status = await self.process.wait()
             raise LoadFailed(f"a generator process {how_it_ended(status)}") from None
 
-    async def order(self, message: Any) -> None:
+    async def send(self, message: Any) -> None:
         assert self.process.stdin is not None
         try:
             await self.process.stdin.send_all(json.dumps(message).encode() + b"\n")
         except trio.BrokenResourceError:
-            return  # It is gone; whoever reads from it says so.
+            return  # it has exited, which its reader reports
 
 
 async def generate(
     workload: Workload,
     processes: int,
     *,
-    look: Callable[[], _T],
+    sample: Callable[[], _T],
     on_interval: Callable[[Interval], None] | None = None,
     on_start: Callable[[float], None] | None = None,
     stop: trio.Event | None = None,
 ) -> LoadResult[_T]:
-    """Carry out `workload` with that many processes and merge the result.
+    """Run `workload` on `processes` processes, and merge their results.
 
-    `on_interval` sees what each process did in the last half second. `on_start` gets the time on Trio's clock
-    at which the measured window opens. `stop` ends the run early; what was measured by then is the result.
+    `on_interval` receives each process's statistics for the last half second. `on_start` receives the time on
+    Trio's clock at which the measured window opens. `stop` ends the run early, keeping what was measured.
     Raises LoadFailed.
     """
     stop = trio.Event() if stop is None else stop
@@ -98,24 +98,24 @@ async def generate(
         end = begin + workload.seconds if workload.seconds is not None else float("inf")
         if on_start is not None:
             on_start(begin)
-        watch = _Watch(look, begin, end)
+        sampler = _Sampler(sample, begin, end)
         for worker in workers:
-            await worker.order({"start_at": start})
+            await worker.send({"start_at": start})
         with trio.CancelScope(deadline=end + workload.timeout_s + WORKER_GRACE_S) as scope:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(watch.run)
-                nursery.start_soon(_pass_on, stop, workers, scope, workload.timeout_s)
+                nursery.start_soon(sampler.run)
+                nursery.start_soon(_forward_stop, stop, workers, scope, workload.timeout_s)
                 async with trio.open_nursery() as readers:
                     for worker in workers:
                         readers.start_soon(_read, worker, on_interval)
-                watch.finish()
+                sampler.finish()
                 nursery.cancel_scope.cancel()
         if any(worker.done is None for worker in workers):
             raise LoadFailed("a generator process did not hand over its samples in time")
-    return _merged(workers, watch, stop.is_set())
+    return _merged(workers, sampler, stop.is_set())
 
 
-def _merged(workers: list[_Worker], watch: "_Watch[_T]", interrupted: bool) -> LoadResult[_T]:
+def _merged(workers: list[_Worker], sampler: "_Sampler[_T]", interrupted: bool) -> LoadResult[_T]:
     whole = Recording()
     shares, wait_shares = [], []
     limit_reached = False
@@ -126,34 +126,34 @@ def _merged(workers: list[_Worker], watch: "_Watch[_T]", interrupted: bool) -> L
         wait_shares.append(worker.done["wait_share"])
         limit_reached |= worker.done["operations_limit_reached"]
         worker.done = {}
-    return LoadResult(whole, shares, wait_shares, watch.before, watch.after, interrupted, limit_reached)
+    return LoadResult(whole, shares, wait_shares, sampler.before, sampler.after, interrupted, limit_reached)
 
 
-class _Watch(Generic[_T]):
-    """Calls `look` when the measured window opens and when it is over."""
+class _Sampler(Generic[_T]):
+    """Calls `sample` at the start and at the end of the measured window."""
 
-    def __init__(self, look: Callable[[], _T], begin: float, end: float) -> None:
-        self._look, self._begin, self._end = look, begin, end
-        self.before = self.after = look()
+    def __init__(self, sample: Callable[[], _T], begin: float, end: float) -> None:
+        self._sample, self._begin, self._end = sample, begin, end
+        self.before = self.after = sample()
         self._over = False
 
     async def run(self) -> None:
         await trio.sleep_until(self._begin)
-        self.before = self.after = self._look()
+        self.before = self.after = self._sample()
         await trio.sleep_until(self._end)
         self._over = True
-        self.after = self._look()
+        self.after = self._sample()
 
     def finish(self) -> None:
-        """All processes have ended, perhaps before their time."""
+        """Take the final sample now if the processes finished before the window ended."""
         if not self._over:
-            self.after = self._look()
+            self.after = self._sample()
 
 
 @asynccontextmanager
 async def _started(shares: list[Workload]) -> AsyncIterator[list[_Worker]]:
-    """The processes, connected and waiting for the order to start; killed at the end if they are still
-    there. Raises LoadFailed."""
+    """Spawn the processes, and yield them once they are connected and ready to start. Any still running
+    afterwards are killed. Raises LoadFailed."""
     workers: list[_Worker] = []
     try:
         for _ in shares:
@@ -161,13 +161,13 @@ async def _started(shares: list[Workload]) -> AsyncIterator[list[_Worker]]:
                 [sys.executable, "-m", "bench", "worker"],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
-                # A Ctrl-C is for the parent, who stops them in order.
+                # Ctrl-C should reach only the parent, which stops them cleanly.
                 process_group=0,
             )
             workers.append(_Worker(process))
         with trio.move_on_after(READY_TIMEOUT_S):
             for worker, share in zip(workers, shares, strict=True):
-                await worker.order(share.to_json())
+                await worker.send(share.to_json())
             for worker in workers:
                 worker.ready = bool((await worker.next())["ready"])
         if not all(worker.ready for worker in workers):
@@ -192,10 +192,10 @@ async def _read(worker: _Worker, on_interval: Callable[[Interval], None] | None)
             on_interval(Interval(message["operations"], message["errors"], message["p99_ms"]))
 
 
-async def _pass_on(
+async def _forward_stop(
     stop: trio.Event, workers: list[_Worker], scope: trio.CancelScope, timeout_s: float
 ) -> None:
     await stop.wait()
     scope.deadline = min(scope.deadline, trio.current_time() + timeout_s + WORKER_GRACE_S)
     for worker in workers:
-        await worker.order("stop")
+        await worker.send("stop")

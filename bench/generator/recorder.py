@@ -1,9 +1,9 @@
-"""The measurements of a run: one exact sample per operation, and failures by their text.
+"""Records a run's measurements: one exact sample per operation, and failures by their text.
 
-Each generator process fills a `Recorder`; the parent merges their `Recording`s. Two times are kept for an
-operation, because they answer different questions. *Service time*: from the moment it was really sent to its
-answer. *Response time*: from the moment it should have been sent, so that a stall of the server counts for
-everything that it held up (no coordinated omission). In a closed loop both are the same.
+Each generator process fills a `Recorder`, and the parent merges their `Recording`s. Two latencies are kept
+per operation. *Service time* runs from when it was actually sent. *Response time* runs from when it should
+have been sent, so a server stall counts against every operation that it delayed (no coordinated omission). In
+a closed loop they are equal.
 """
 
 import base64
@@ -27,10 +27,10 @@ _NS = 1_000_000_000
 class Recording:
     """The samples of a run, in nanoseconds; operation i is at index i of each array.
 
-    `ended` counts from the begin of the measured window. `queued` is empty in a closed loop, else how long
-    an operation was sent after its time. `failed` holds when each failure was met. `unsent`: operations whose
-    time came within the window, but which were still waiting for a free client at its end. `in_flight`: those
-    cut off by an early end. `window_s`: how long the measured window was.
+    `ended` is relative to the start of the measured window. `queued` is how late each operation was sent, and
+    is empty in a closed loop. `failed` holds the time of each failure. `unsent` counts operations that were
+    due in the window but still waiting for a free client at its end, and `in_flight` those cut off by an
+    early stop. `window_s` is the window's length.
     """
 
     kinds: bytearray = field(default_factory=bytearray)
@@ -53,7 +53,7 @@ class Recording:
         return array("q", map(int.__add__, self.service, self.queued))
 
     def response_of(self, kind: int) -> "array[int]":
-        """Return the response times of reads or of writes alone."""
+        """Return the response times of one kind of operation."""
         return array("q", (ns for ns, its in zip(self.response, self.kinds, strict=True) if its == kind))
 
     @property
@@ -62,13 +62,14 @@ class Recording:
         return sum(1 for ns in self.ended if ns < end)
 
     def longest_gap_s(self) -> float:
-        """The longest time within the window in which nothing was completed, its begin and end included."""
+        """Return the longest time in the window without a completed operation, including at its start and
+        end."""
         end = int(self.window_s * _NS)
         moments = [0, *sorted(ns for ns in self.ended if ns < end), end]
         return max(later - earlier for earlier, later in pairwise(moments)) / _NS
 
     def series(self) -> list[dict[str, Any]]:
-        """Return for each second the operations that were completed, their response times, and the
+        """Return a time series: for each second, the completed operations, their response times, and the
         failures."""
         seconds: list[list[int]] = [[] for _ in range(max(1, int(-(-self.window_s // 1))))]
         for ended, response in zip(self.ended, self.response, strict=True):
@@ -85,7 +86,7 @@ class Recording:
         return points
 
     def add(self, other: "Recording") -> None:
-        """Add the samples of another process. Windows begin together; the longest counts."""
+        """Merge another process's samples. The windows start together, and the longest one applies."""
         assert bool(self.queued) == bool(other.queued) or not self.service or not other.service
         self.kinds += other.kinds
         for mine, its in (
@@ -134,7 +135,7 @@ class Recording:
 
 @dataclass(frozen=True, slots=True)
 class Interval:
-    """The events since the last look, for a progress line."""
+    """Statistics since the last progress report."""
 
     operations: int
     errors: int
@@ -142,8 +143,8 @@ class Interval:
 
 
 class Recorder:
-    """Takes the times of operations as they end. Times are seconds on one clock; `begin` is when the measured
-    window opens, and what was due before (the warm-up) is dropped."""
+    """Records operations as they finish. Times are seconds on one clock. The measured window opens at
+    `begin`; operations due before that are warm-up, and are discarded."""
 
     def __init__(self, begin: float, *, open_loop: bool) -> None:
         self.begin = begin
@@ -153,7 +154,7 @@ class Recorder:
         self._recent_errors = 0
 
     def done(self, kind: int, due: float, sent: float, ended: float) -> None:
-        """An operation that should have been sent at `due` (in a closed loop: `sent`) succeeded."""
+        """Record a successful operation that was due at `due` (equal to `sent` in a closed loop)."""
         service = int((ended - sent) * 1e9)
         self._recent.append(service)
         if due < self.begin:
@@ -178,7 +179,7 @@ class Recorder:
 
 
 def count_error(errors: Counter[str], text: str, count: int) -> None:
-    """Count a failure under its text, and under a common one when there are too many texts."""
+    """Count a failure under its text, or under OTHER_ERRORS if there are too many distinct texts."""
     known = text in errors or len(errors) < ERROR_TEXTS_MAX
     errors[text if known else OTHER_ERRORS] += count
 

@@ -1,8 +1,8 @@
-"""`bench watch`, one process's part: watchers of one prefix, and in the first process the writer.
+"""One process's share of `bench watch`: watchers of one prefix and, in the first process, the writer.
 
-An operation is one event in the hands of one watcher, and its latency counts from when the write was due or
-sent: both moments travel in the value, by the clock that all processes of a machine share. Events are
-numbered, so that a watcher knows what it did not get.
+An operation is one event delivered to one watcher. Its latency is measured from when the write was due or
+sent. Both times are carried in the value, on the monotonic clock that all processes of a machine share.
+Events are numbered, so that a watcher can detect gaps.
 """
 
 import struct
@@ -15,7 +15,7 @@ from typing import Self
 import trio
 
 from bench.config import READY_TIMEOUT_S
-from bench.generator.connections import NoServer, OperationFailed, Writer, open_connections, turned_endpoints
+from bench.generator.connections import NoServer, OperationFailed, Writer, open_connections, rotated_endpoints
 from bench.generator.recorder import EVENT, Recorder
 from bench.generator.workload import Workload
 from clientctl.client import Client
@@ -23,7 +23,8 @@ from clientctl.errors import KeyValueError
 from clientctl.watch import Watch
 
 HEADER = struct.Struct("<qqq")
-"""Number, due and sent, in nanoseconds of the monotonic clock. The last one has the number END."""
+"""The event's number, due time and send time, in nanoseconds of the monotonic clock. The last event has the
+number END."""
 
 END = -1
 MISSED = "an event was not delivered"
@@ -36,7 +37,7 @@ def prefix(workload: Workload) -> bytes:
 
 
 class Watchers:
-    """Watchers that are there already, and what they measure once `run` says when to begin."""
+    """Established watches and the optional writer. `run` measures their events."""
 
     def __init__(self, workload: Workload, watches: Sequence[Watch], writer: Writer | None) -> None:
         self._workload = workload
@@ -48,7 +49,7 @@ class Watchers:
         self.operations_limit_reached = False
 
     def starting_at(self, start: float) -> Self:
-        """Itself, told when the first write is due, on Trio's clock."""
+        """Set when the first write is due, on Trio's clock, and return self."""
         workload = self._workload
         self.begin = start + workload.warmup_s
         assert workload.seconds is not None
@@ -57,7 +58,7 @@ class Watchers:
         return self
 
     async def run(self, stop: trio.Event) -> None:
-        """Until every watcher has seen the last event, or its time is up, or `stop` is set."""
+        """Run until every watcher has seen the last event, time runs out, or `stop` is set."""
         unfinished = len(self._watches)
 
         async def listen(watch: Watch) -> None:
@@ -92,7 +93,7 @@ class Watchers:
                 now = trio.current_time()
                 number, due_ns, sent_ns = HEADER.unpack_from(event.kv.value)
                 if number == END:
-                    # Its `due` says how many there were.
+                    # In the END event, the `due` field holds the number of events.
                     for _ in range(due_ns - expected):
                         self.recorder.failed(now, now, MISSED)
                     return
@@ -108,15 +109,16 @@ class Watchers:
             self.recorder.failed(now, now, f"a watch ended: {error}")
 
     def _trio_time(self, monotonic_ns: int) -> float:
-        # A microsecond more than the way there and back may cost: what is due at the begin belongs to it.
+        # Add a microsecond to absorb rounding, so that an event due exactly at the window's start falls
+        # inside it.
         return monotonic_ns / 1e9 - self._monotonic_ahead + 1e-6
 
     def _monotonic_ns(self, moment: float) -> int:
         return int((moment + self._monotonic_ahead) * 1e9)
 
     async def _write_all(self, writer: Writer) -> None:
-        """One write after the other, each when it is due or as soon after as the last one was done: events
-        of one writer are in order, and numbers without holes."""
+        """Write sequentially, each put when it is due or as soon as the previous one is done, so that events
+        are ordered and numbered without gaps."""
         workload = self._workload
         assert workload.rate is not None
         start = self.begin - workload.warmup_s
@@ -128,10 +130,10 @@ class Watchers:
             if sent >= self.end:
                 break
             failure = await self._put(writer, number, self._monotonic_ns(due), self._monotonic_ns(sent))
-            # One that may have happened has used its number.
+            # A put that may have happened consumes its number.
             number += failure is None or not failure.not_done
         await trio.sleep_until(self.end)
-        # Until it is acknowledged: a watcher stops at the first, so that another one does no harm.
+        # Retry END until it is acknowledged. Watchers stop at the first one, so duplicates are harmless.
         while True:
             if await self._put(writer, END, number, 0) is None:
                 return
@@ -151,11 +153,11 @@ class Watchers:
 
 @asynccontextmanager
 async def open_watchers(workload: Workload) -> AsyncIterator[Watchers]:
-    """Connect, and begin all watches. Raises NoServer if they cannot all be had in time."""
+    """Connect and create all watches. Raises NoServer if they are not all created in time."""
     async with AsyncExitStack() as stack:
         clients = [
             await stack.enter_async_context(Client(endpoints, timeout=workload.timeout_s, tls=workload.tls))
-            for endpoints in turned_endpoints(workload)
+            for endpoints in rotated_endpoints(workload)
         ]
         watches = [
             clients[number % len(clients)].watch(prefix(workload), prefix=True)
@@ -171,7 +173,7 @@ async def open_watchers(workload: Workload) -> AsyncIterator[Watchers]:
 
 
 async def _begin_all(watches: Sequence[Watch]) -> None:
-    """Entering a watch waits until a server has begun it; all at once."""
+    """Create all watches concurrently, and wait until the servers have confirmed them."""
     failure: str | None = None
     try:
         with trio.move_on_after(READY_TIMEOUT_S) as scope:

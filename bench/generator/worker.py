@@ -1,8 +1,7 @@
-"""One generator process: `python -m bench worker`, which `bench.generator.processes` starts and talks to in
-lines of JSON.
+"""One generator process, `python -m bench worker`. `bench.generator.processes` controls it with JSON lines.
 
-In: the workload, then when to start, then perhaps `stop`; the end of its input ends it at once, so that it
-does not outlive its parent. Out: ready or failed, then an interval now and then, then all samples.
+Input: the workload, the start time, and optionally `stop`. It exits when its input ends, so it cannot outlive
+its parent. Output: a ready message, periodic progress, and finally all samples.
 """
 
 import gc
@@ -29,24 +28,24 @@ from bench.generator.workload import Workload
 
 @click.command(hidden=True)
 def worker() -> None:
-    """Generate load as the process that started this one says."""
+    """Generate load as instructed by the parent process."""
     trio.run(_work)
 
 
 async def _work() -> None:
-    orders = LineReader(trio.lowlevel.FdStream(os.dup(sys.stdin.fileno())))
-    workload = Workload.from_json(await orders.next())
+    commands = LineReader(trio.lowlevel.FdStream(os.dup(sys.stdin.fileno())))
+    workload = Workload.from_json(await commands.next())
     async with _prepared(workload) as make:
-        _say({"ready": True})
-        start_monotonic = (await orders.next())["start_at"]
-        # What exists now lives as long as the process: no collection has to look at it again.
+        _send({"ready": True})
+        start_monotonic = (await commands.next())["start_at"]
+        # Everything allocated so far lives as long as the process, so exempt it from garbage collection.
         gc.collect()
         gc.freeze()
         start = trio.current_time() + start_monotonic - time.monotonic()
         generator = make(start)
         stop = trio.Event()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(_obey, orders, stop)
+            nursery.start_soon(_handle_commands, commands, stop)
             nursery.start_soon(_report, generator)
             cpu = _CpuMeter()
             nursery.start_soon(cpu.start_at, generator.begin)
@@ -58,11 +57,11 @@ async def _work() -> None:
                 "operations_limit_reached": generator.operations_limit_reached,
             }
             nursery.cancel_scope.cancel()
-        _say({"done": done})
+        _send({"done": done})
 
 
 class _Source(Protocol):
-    """Makes load, and measures it."""
+    """Generates load and measures it."""
 
     begin: float
     recorder: Recorder
@@ -73,7 +72,7 @@ class _Source(Protocol):
 
 @asynccontextmanager
 async def _prepared(workload: Workload) -> AsyncIterator[Callable[[float], _Source]]:
-    """Connect, and yield a function that makes the source of load for a start time."""
+    """Connect, and yield a function that creates the load source for a given start time."""
     if workload.operation == "watch":
         async with open_watchers(workload) as watchers:
             yield watchers.starting_at
@@ -82,13 +81,13 @@ async def _prepared(workload: Workload) -> AsyncIterator[Callable[[float], _Sour
             yield lambda start: Generator(workload, connections, start)
 
 
-async def _obey(orders: LineReader, stop: trio.Event) -> None:
+async def _handle_commands(commands: LineReader, stop: trio.Event) -> None:
     try:
         while True:
-            if await orders.next() == "stop":
+            if await commands.next() == "stop":
                 stop.set()
     except LineEnd:
-        # The parent is gone, and with it whoever wants to know.
+        # The parent has exited, so the results have no reader.
         os._exit(1)
 
 
@@ -96,7 +95,7 @@ async def _report(generator: _Source) -> None:
     while True:
         await trio.sleep(PROGRESS_INTERVAL_S)
         interval = generator.recorder.take_interval()
-        _say(
+        _send(
             {
                 "operations": interval.operations,
                 "errors": interval.errors,
@@ -106,8 +105,8 @@ async def _report(generator: _Source) -> None:
 
 
 class _CpuMeter:
-    """Measures how much of one core all threads of this process used since the measured window opened, and
-    for how much of that time one of them waited for a core that others had."""
+    """Measures this process's CPU utilization since the measured window opened, and how much of that time its
+    threads waited for a core."""
 
     def __init__(self) -> None:
         self._take()
@@ -124,7 +123,7 @@ class _CpuMeter:
         return (time.process_time() - self._cpu_s) / self._passed_s()
 
     def wait_share(self) -> float:
-        """Return the share of the thread that waited longest."""
+        """Return the fraction of time spent waiting for a core, for the thread that waited longest."""
         waited = waited_s_by_thread()
         longest = max(
             (waited_s - self._waited_s.get(thread, 0.0) for thread, waited_s in waited.items()), default=0.0
@@ -136,8 +135,8 @@ class _CpuMeter:
 
 
 def waited_s_by_thread() -> dict[str, float]:
-    """Return for how long each thread of this process was ready to run and had no core; empty if the kernel
-    does not say."""
+    """Return how long each thread of this process has been runnable without a core. Empty if the kernel does
+    not report it."""
     waited = {}
     for path in Path("/proc/self/task").glob("*/schedstat"):
         try:
@@ -147,6 +146,6 @@ def waited_s_by_thread() -> dict[str, float]:
     return waited
 
 
-def _say(message: Any) -> None:
+def _send(message: Any) -> None:
     sys.stdout.write(json.dumps(message, separators=(",", ":")) + "\n")
     sys.stdout.flush()

@@ -1,4 +1,4 @@
-"""The parameters of a run of load: the command line makes this value, and generator processes receive it."""
+"""The parameters of a load run, built by the command line and sent to the generator processes."""
 
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, replace
@@ -18,10 +18,10 @@ CONSISTENCIES: tuple[str, ...] = get_args(Consistency)
 
 @dataclass(frozen=True, slots=True)
 class Workload:
-    """Times in seconds. Exactly one of `seconds` and `total` is set. `rate`: operations per second over all
-    processes, or None for a closed loop. `clients` and `connections` are those of this process, which is
-    number `worker` of `workers`; for the whole run that is 0 of 1. For `watch` the clients are watchers,
-    `rate` is that of the one writer, and `token` sets its keys apart from those of other runs."""
+    """The parameters of a run. Times are in seconds, and exactly one of `seconds` and `total` is set. `rate`
+    is operations per second across all processes, or None for a closed loop. `clients` and `connections` are
+    those of this process, which is number `worker` of `workers` (0 of 1 for the whole run). For `watch`, the
+    clients are watchers, `rate` is the single writer's, and `token` separates its keys from other runs'."""
 
     operation: Operation
     endpoints: tuple[str, ...]
@@ -50,11 +50,12 @@ class Workload:
 
     @property
     def reads_share(self) -> float:
-        """Return the share of reads among the operations."""
+        """The fraction of operations that are reads."""
         return {"put": 0.0, "get": 1.0, "mixed": self.read_ratio, "watch": 0.0}[self.operation]
 
     def share(self, worker: int, workers: int) -> "Workload":
-        """Return the part of process number `worker` of `workers`. There are at least as many clients."""
+        """Return the share of process number `worker` of `workers`. There must be at least `workers`
+        clients."""
         assert self.workers == 1, "shared out already"
         clients = _part(self.clients, worker, workers)
         return replace(
@@ -77,5 +78,5 @@ class Workload:
 
 
 def _part(whole: int, index: int, parts: int) -> int:
-    """The sizes of the parts differ by one at most and add up to the whole."""
+    """Split `whole` evenly: the parts differ by at most one, and add up to it."""
     return whole // parts + (index < whole % parts)

@@ -1,4 +1,4 @@
-"""A node that was away while all keys were written gets them, while another client writes."""
+"""Measures how a node that missed the bulk load catches up, while another client writes."""
 
 import signal
 from dataclasses import dataclass
@@ -18,25 +18,25 @@ _OTHER_KEY = b"bench/other"
 
 @dataclass(frozen=True, slots=True)
 class CaughtUp:
-    """The time until the node answered a linearizable read, and the 99th percentile of another client's puts,
-    before and meanwhile."""
+    """The time until the node answered a linearizable read, and the p99 latency of another client's puts
+    before and during the catch-up."""
 
     seconds: float
     put_before_s: float
     put_meanwhile_s: float
 
 
-async def leave_one_behind(subject: ClusterUnderTest) -> str:
+async def leave_one_behind(cluster: ClusterUnderTest) -> str:
     """Kill a follower, and return its name. Raises ClusterFailed."""
-    leader = await subject.until_steady(config.FAILOVER_STEADY_S, config.FAILOVER_ENTRIES_BEHIND)
-    name = next(node.name for node in subject.record.nodes if node.name != leader)
-    subject.signal(name, signal.SIGKILL)
-    await subject.until_gone(name)
+    leader = await cluster.until_steady(config.FAILOVER_STEADY_S, config.FAILOVER_ENTRIES_BEHIND)
+    name = next(node.name for node in cluster.record.nodes if node.name != leader)
+    cluster.signal(name, signal.SIGKILL)
+    await cluster.until_gone(name)
     return name
 
 
-async def catch_up(subject: ClusterUnderTest, name: str, other: Channel, timeout_s: float) -> CaughtUp:
-    """Start the node again. Raises ClusterFailed if it takes longer than that."""
+async def catch_up(cluster: ClusterUnderTest, name: str, other: Channel, timeout_s: float) -> CaughtUp:
+    """Restart the node and measure its catch-up. Raises ClusterFailed if it takes longer than `timeout_s`."""
     before = _Puts(other)
     for _ in range(config.RANGES_PUTS_BEFORE):
         await before.put()
@@ -44,9 +44,9 @@ async def catch_up(subject: ClusterUnderTest, name: str, other: Channel, timeout
     begin = trio.current_time()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(meanwhile.run)
-        subject.restart(name)
+        cluster.restart(name)
         with trio.move_on_after(timeout_s) as waiting:
-            await until_reads_served(address(subject.record.node(name)), subject.dial)
+            await until_reads_served(address(cluster.record.node(name)), cluster.dial)
         nursery.cancel_scope.cancel()
     if waiting.cancelled_caught:
         raise ClusterFailed(f"{name} has not caught up after {timeout_s:g} s")
@@ -54,7 +54,7 @@ async def catch_up(subject: ClusterUnderTest, name: str, other: Channel, timeout
 
 
 class _Puts:
-    """One client that puts a key again and again."""
+    """A client that puts one key in a loop, and records the latencies."""
 
     def __init__(self, channel: Channel) -> None:
         self._channel = channel

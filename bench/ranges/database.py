@@ -1,5 +1,4 @@
-"""A database full of keys, as a stock client sees it: plain calls of etcd v3 to one address, and their
-times."""
+"""A populated database as a stock client sees it: timed unary etcd v3 calls to one address."""
 
 import random
 from dataclasses import dataclass
@@ -16,17 +15,18 @@ from raftd.shared.pb.rpc_pb2 import TxnRequest
 from raftd.shared.transport.client.channel import Channel
 
 END: Final = prefix_end(KEY_PREFIX)
-"""The first key behind those of the database."""
+"""The end of the database's key range."""
 
 _VALUES_BYTES: Final = 100_003
 
 
 class WrongAnswer(Exception):
-    """A server answered a request with something else than the database holds; the text is one line."""
+    """A server's response does not match the database's contents. The text is a one-line message."""
 
 
 class Database:
-    """`keys` keys with values of `value_size` bytes, behind `channel`. Each call may take `timeout_s`."""
+    """A database of `keys` keys with values of `value_size` bytes, reached through `channel`. Each call times
+    out after `timeout_s`."""
 
     def __init__(
         self, channel: Channel, keys: int, value_size: int, timeout_s: float = RANGES_TIMEOUT_S
@@ -40,7 +40,7 @@ class Database:
         self._values = random.Random(1).randbytes(_VALUES_BYTES + value_size)
 
     def puts(self, indexes: range) -> TxnRequest:
-        """Return the transaction that writes these keys. Their values differ, and cannot be compressed."""
+        """Return a transaction that writes these keys, with distinct, incompressible values."""
         size, values = self._value_size, self._values
         starts = ((index, index * 101 % _VALUES_BYTES) for index in indexes)
         return txn_request(
@@ -48,11 +48,11 @@ class Database:
         )
 
     async def call(self, method: MethodDescriptor, request: Any) -> Any:
-        """Raises Status."""
+        """Call a method. Raises Status."""
         return await self.channel.unary(method, request, timeout=self.timeout_s)
 
     async def timed(self, method: MethodDescriptor, request: Any) -> "Answer":
-        """Call, and measure the time until the whole reply is here; parsing it is not part of that. Raises
+        """Call a method, and measure the time until the whole reply has arrived, excluding parsing. Raises
         Status."""
         encoded = request.SerializeToString()
         begin = trio.current_time()
@@ -62,13 +62,13 @@ class Database:
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """A serialized reply, and the time that it took."""
+    """A serialized reply and its latency."""
 
     seconds: float
     reply: bytes
 
 
 def refusal(status: Status) -> str:
-    """Return an error of a server as one line for the user."""
+    """Format a server's error as one line for the user."""
     name = CODE_NAMES[status.code] if 0 <= status.code < len(CODE_NAMES) else f"code {status.code}"
     return " ".join(f"{name}: {status.text}".split())

@@ -1,4 +1,4 @@
-"""Deletes all keys by one request, while others write and read."""
+"""Measures deleting all keys in one request, while other clients write and read."""
 
 from dataclasses import dataclass
 
@@ -18,7 +18,8 @@ _OTHER_KEY = b"bench/other"
 
 @dataclass(slots=True)
 class Deletion:
-    """`seconds` is None if the server refused; `error` then says why."""
+    """The results of a deletion. If the server rejected it, `seconds` is None and `error` gives the
+    reason."""
 
     seconds: float | None = None
     error: str | None = None
@@ -27,25 +28,25 @@ class Deletion:
 
 
 async def delete_all(database: Database, other: Channel) -> Deletion:
-    """Delete the prefix. Meanwhile, and for some seconds more, two clients on the connection `other` put and
-    get a key outside it, again and again."""
+    """Delete the prefix. During the deletion and for a few seconds after, two clients on the connection
+    `other` keep putting and getting a key outside it."""
     done = Deletion()
     is_over = False
 
     longest = {"Put": 0.0, "Range": 0.0}
 
-    async def repeat(method: str, request: Message, begun: trio.Event) -> None:
+    async def call_in_loop(method: str, request: Message, started: trio.Event) -> None:
         while not is_over:
             begin = trio.current_time()
             await _call(other, method, request, database.timeout_s)
-            if begun.is_set():
+            if started.is_set():
                 longest[method] = max(longest[method], trio.current_time() - begin)
-            begun.set()
+            started.set()
 
     writes, reads = trio.Event(), trio.Event()
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(repeat, "Put", PutRequest(key=_OTHER_KEY), writes)
-        nursery.start_soon(repeat, "Range", RangeRequest(key=_OTHER_KEY), reads)
+        nursery.start_soon(call_in_loop, "Put", PutRequest(key=_OTHER_KEY), writes)
+        nursery.start_soon(call_in_loop, "Range", RangeRequest(key=_OTHER_KEY), reads)
         await writes.wait()
         await reads.wait()
         try:
@@ -62,7 +63,7 @@ async def delete_all(database: Database, other: Channel) -> Deletion:
 
 
 async def _call(channel: Channel, method: str, request: Message, timeout_s: float) -> None:
-    """Repeat the call until it is answered: what is refused meanwhile, a client has to repeat."""
+    """Retry the call until it succeeds, as a real client would have to."""
     with trio.move_on_after(timeout_s):
         while True:
             try:

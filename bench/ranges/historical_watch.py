@@ -1,4 +1,4 @@
-"""A watch that begins in the past."""
+"""Measures a watch that starts at a past revision."""
 
 import trio
 
@@ -11,8 +11,8 @@ from raftd.shared.transport.stream import StreamEnded
 
 
 async def watch_past(database: Database) -> float:
-    """Watch the prefix from the first revision on, and return the seconds until the event of the last put was
-    there. Raises Status, WrongAnswer."""
+    """Watch the prefix from the first revision, and return the seconds until the last put's event arrives.
+    Raises Status, WrongAnswer."""
     last = (await database.call(KV["Txn"], database.puts(range(1)))).header.revision
     request = WatchCreateRequest(key=KEY_PREFIX, range_end=END, start_revision=database.first_revision)
     events = reached = 0

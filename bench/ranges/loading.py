@@ -1,4 +1,4 @@
-"""Writes all keys of a database by transactions of many puts, as a restored dump is written."""
+"""Bulk-loads a database with transactions of many puts, as when restoring a dump."""
 
 from collections.abc import Callable
 
@@ -16,12 +16,12 @@ from clientctl.connection.link import KV
 from raftd.shared.errors import DEADLINE_EXCEEDED, UNAVAILABLE, Status
 from raftd.shared.pb.rpc_pb2 import TxnRequest, TxnResponse
 
-_PASSING = (UNAVAILABLE, DEADLINE_EXCEEDED)
-"""Codes of refusals that may be over soon, such as an election. The puts may safely be done twice."""
+_TRANSIENT = (UNAVAILABLE, DEADLINE_EXCEEDED)
+"""Codes of transient errors, such as during an election. The puts are safe to retry."""
 
 
 async def load(database: Database, value_size: int, on_written: Callable[[int], None]) -> float:
-    """Write all keys, and return the seconds that it took; `on_written` is told of each transaction. Raises
+    """Write all keys, and return the elapsed seconds. `on_written` is called after each transaction. Raises
     Status."""
     size = max(1, min(RANGES_LOAD_PUTS, RANGES_LOAD_BYTES // max(1, value_size)))
     batches = iter(range(first, min(first + size, database.keys)) for first in range(0, database.keys, size))
@@ -50,13 +50,13 @@ async def load(database: Database, value_size: int, on_written: Callable[[int], 
 
 
 async def _put(database: Database, request: TxnRequest) -> TxnResponse:
-    """Raises Status."""
+    """Execute a transaction, retrying transient errors. Raises Status."""
     for attempt in range(1, RANGES_LOAD_ATTEMPTS + 1):
         try:
             reply: TxnResponse = await database.call(KV["Txn"], request)
             return reply
         except Status as status:
-            if status.code not in _PASSING or attempt == RANGES_LOAD_ATTEMPTS:
+            if status.code not in _TRANSIENT or attempt == RANGES_LOAD_ATTEMPTS:
                 raise
             await trio.sleep(RANGES_LOAD_PAUSE_S)
     raise AssertionError("the last attempt returns or raises")

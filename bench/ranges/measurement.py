@@ -1,6 +1,6 @@
-"""What operations on all keys cost with few keys and with many: on our cluster, and in turns on an etcd.
+"""Measures operations on all keys, with few and with many keys, on raftd and optionally on etcd.
 
-Each size has clusters of its own: the keys are loaded, read, and deleted at last.
+Each size gets its own clusters, in which the keys are loaded, read, and finally deleted.
 """
 
 from collections.abc import AsyncIterator, Mapping, Sequence
@@ -23,7 +23,7 @@ from bench.ranges.deletion import delete_all
 from bench.ranges.historical_watch import watch_past
 from bench.ranges.loading import load
 from bench.ranges.reads import READS, Read
-from bench.results.progress import Course
+from bench.results.progress import StepProgress
 from bench.results.usage import memory
 from bench.signals import cancel_at_signal
 from raftd.shared.errors import Status
@@ -50,12 +50,12 @@ TITLES: Final[Mapping[str, str]] = {
     GET_MEANWHILE: "longest linearizable get of another client",
 }
 OPERATIONS: Final = (LOAD, CATCH_UP, *_REPEATED, DELETE)
-"""What can be chosen. Whatever it is, the keys have to be loaded."""
+"""The selectable operations. The keys are loaded in any case."""
 
 
 @dataclass(frozen=True, slots=True)
 class Size:
-    """A number of keys, called `few` or `many`."""
+    """A key count and its label, `few` or `many`."""
 
     name: str
     keys: int
@@ -66,21 +66,21 @@ class _Server:
     """A running cluster, and two connections to it."""
 
     name: str
-    subject: ClusterUnderTest
+    cluster: ClusterUnderTest
     database: Database
     other: Channel
     term: int = 0
 
     async def elections(self) -> int:
-        """Return how many terms of Raft have begun since the last call: each is an election."""
+        """Return how many Raft terms, and so elections, have started since the last call."""
         before = self.term
-        self.term = max([before, *(its.raftTerm for its in (await self.subject.statuses()).values())])
+        self.term = max([before, *(its.raftTerm for its in (await self.cluster.statuses()).values())])
         return self.term - before
 
 
 @dataclass(frozen=True, slots=True)
 class Peer:
-    """An etcd to compare with: its binary, and flags beside its defaults."""
+    """An etcd to compare with: its binary and extra flags."""
 
     binary: str
     flags: Sequence[str]
@@ -88,8 +88,8 @@ class Peer:
 
 @dataclass(frozen=True, slots=True)
 class Measurement:
-    """Measures the `chosen` operations; those that change nothing in each of the `rounds`. What is finished
-    is added to `runs`, and the memory of each node to `memory`."""
+    """Measures the `chosen` operations, repeating the read-only ones for `rounds` rounds. Results are
+    appended to `runs`, and each node's memory use to `memory`."""
 
     chosen: Sequence[str]
     rounds: int
@@ -100,27 +100,27 @@ class Measurement:
     memory: list[dict[str, Any]]
 
     async def run(self, sizes: Sequence[Size], directory: Path) -> bool:
-        """Measure with each number of keys. A signal ends the present operation, as one on all keys may take
-        minutes; return True if there was one. Raises ClusterFailed."""
-        course = Course(sum(self._length_s(size) for size in sizes))
+        """Measure with each size. A signal cancels the current operation, which could take minutes; return
+        True in that case. Raises ClusterFailed."""
+        progress = StepProgress(sum(self._length_s(size) for size in sizes))
         async with trio.open_nursery() as nursery:
             with trio.CancelScope() as work:
                 nursery.start_soon(cancel_at_signal, work)
                 try:
                     for size in sizes:
-                        await self._run(size, directory / size.name, course)
+                        await self._run(size, directory / size.name, progress)
                 finally:
-                    course.close()
+                    progress.close()
             nursery.cancel_scope.cancel()
         return work.cancel_called
 
     def _length_s(self, size: Size) -> float:
-        """Return about how long it takes."""
+        """Estimate the duration for one size."""
         reads = self.rounds * sum(name in _REPEATED for name in self.chosen)
         each_s = size.keys / config.RANGES_KEYS_PER_S + reads * size.keys / config.RANGES_READ_KEYS_PER_S
         return each_s * (1 if self.peer is None else 2)
 
-    async def _run(self, size: Size, directory: Path, course: Course) -> None:
+    async def _run(self, size: Size, directory: Path, progress: StepProgress) -> None:
         guard = PortGuard()
         try:
             async with AsyncExitStack() as stack:
@@ -129,21 +129,21 @@ class Measurement:
                     for name, planned in self._planned(directory, guard).items()
                 ]
                 behind = {
-                    server.name: await leave_one_behind(server.subject)
+                    server.name: await leave_one_behind(server.cluster)
                     for server in servers
                     if CATCH_UP in self.chosen
                 }
-                loaded = [server for server in servers if await self._load(server, size, course)]
+                loaded = [server for server in servers if await self._load(server, size, progress)]
                 for server in loaded:
                     if behind:
-                        await self._catch_up(server, behind[server.name], size, course)
-                    self._note_memory(server, size)
+                        await self._catch_up(server, behind[server.name], size, progress)
+                    self._record_memory(server, size)
                 for operation in _REPEATED:
                     if operation in self.chosen:
-                        await self._read(operation, loaded, size, course)
+                        await self._read(operation, loaded, size, progress)
                 if DELETE in self.chosen:
                     for server in loaded:
-                        await self._delete(server, size, course)
+                        await self._delete(server, size, progress)
         finally:
             guard.close()
 
@@ -158,54 +158,57 @@ class Measurement:
 
     @asynccontextmanager
     async def _running(self, name: str, planned: ClusterRecord, size: Size) -> AsyncIterator[_Server]:
-        async with booted(planned) as subject:
-            endpoint = subject.endpoints[0]
+        async with booted(planned) as cluster:
+            endpoint = cluster.endpoints[0]
             if name == PEER:
-                # A follower would have to ask the leader, or pass the write on: etcd gets its better way.
-                leader = await subject.until_steady(config.FAILOVER_STEADY_S, config.FAILOVER_ENTRIES_BEHIND)
-                endpoint = address(subject.record.node(leader))
+                # Give etcd its best case by connecting to the leader, since a follower would add a hop.
+                leader = await cluster.until_steady(config.FAILOVER_STEADY_S, config.FAILOVER_ENTRIES_BEHIND)
+                endpoint = address(cluster.record.node(leader))
             async with connect(endpoint, isolated=True) as channel, connect(endpoint, isolated=True) as other:
                 database = Database(channel, size.keys, self.value_size, self.timeout_s)
-                server = _Server(name, subject, database, other)
+                server = _Server(name, cluster, database, other)
                 await server.elections()
                 yield server
 
-    async def _load(self, server: _Server, size: Size, course: Course) -> bool:
-        """Load the keys. Return True if the server took all."""
-        course.step(
+    async def _load(self, server: _Server, size: Size, progress: StepProgress) -> bool:
+        """Load the keys. Return True if the server accepted all of them."""
+        progress.step(
             f"{TITLES[LOAD]}: {server.name}, {size.keys:,} keys", size.keys / config.RANGES_KEYS_PER_S
         )
         try:
             seconds = await load(
-                server.database, self.value_size, lambda keys: course.take(Interval(keys, 0, None))
+                server.database, self.value_size, lambda keys: progress.take(Interval(keys, 0, None))
             )
         except Status as status:
-            await self._note(server, size, LOAD, 1, None, refusal(status))
+            await self._record(server, size, LOAD, 1, None, refusal(status))
             return False
-        await self._note(server, size, LOAD, 1, seconds)
+        await self._record(server, size, LOAD, 1, seconds)
         return True
 
-    def _note_memory(self, server: _Server, size: Size) -> None:
-        for node in server.subject.record.nodes:
+    def _record_memory(self, server: _Server, size: Size) -> None:
+        for node in server.cluster.record.nodes:
             its = {"server": server.name, "way": size.name, "keys": size.keys, "node": node.name}
             self.memory.append(its | memory(node.pid))
 
-    async def _catch_up(self, server: _Server, node: str, size: Size, course: Course) -> None:
-        """Raises ClusterFailed."""
-        course.step(f"{TITLES[CATCH_UP]}: {server.name}, {size.keys:,} keys", config.GROWTH_RESTART_S)
-        done = await catch_up(server.subject, node, server.other, self.timeout_s)
-        await self._note(server, size, CATCH_UP, 1, done.seconds)
-        await self._note(server, size, PUT_BEFORE, 1, done.put_before_s)
-        await self._note(server, size, PUT_BESIDE, 1, done.put_meanwhile_s)
+    async def _catch_up(self, server: _Server, node: str, size: Size, progress: StepProgress) -> None:
+        """Measure a node's catch-up. Raises ClusterFailed."""
+        progress.step(f"{TITLES[CATCH_UP]}: {server.name}, {size.keys:,} keys", config.GROWTH_RESTART_S)
+        done = await catch_up(server.cluster, node, server.other, self.timeout_s)
+        await self._record(server, size, CATCH_UP, 1, done.seconds)
+        await self._record(server, size, PUT_BEFORE, 1, done.put_before_s)
+        await self._record(server, size, PUT_BESIDE, 1, done.put_meanwhile_s)
 
-    async def _read(self, operation: str, servers: Sequence[_Server], size: Size, course: Course) -> None:
-        """Read in turns. What a server has refused is not asked of it again. Raises ClusterFailed."""
+    async def _read(
+        self, operation: str, servers: Sequence[_Server], size: Size, progress: StepProgress
+    ) -> None:
+        """Run a read on each server in turn. A server that rejects it is skipped in later rounds. Raises
+        ClusterFailed."""
         title, read = _REPEATED[operation]
         each_s = size.keys / config.RANGES_READ_KEYS_PER_S
-        course.step(f"{title}: {size.keys:,} keys", self.rounds * len(servers) * each_s)
+        progress.step(f"{title}: {size.keys:,} keys", self.rounds * len(servers) * each_s)
         refused: set[str] = set()
         for round_number in range(1, self.rounds + 1):
-            # The servers take turns at being first.
+            # Alternate which server goes first.
             for server in servers if round_number % 2 else reversed(servers):
                 if server.name in refused:
                     continue
@@ -213,22 +216,22 @@ class Measurement:
                     seconds = await read(server.database)
                 except Status as status:
                     refused.add(server.name)
-                    await self._note(server, size, operation, round_number, None, refusal(status))
+                    await self._record(server, size, operation, round_number, None, refusal(status))
                 except WrongAnswer as wrong:
                     raise ClusterFailed(f"{title}: wrong answer of {server.name}: {wrong}") from None
                 else:
-                    await self._note(server, size, operation, round_number, seconds)
+                    await self._record(server, size, operation, round_number, seconds)
 
-    async def _delete(self, server: _Server, size: Size, course: Course) -> None:
-        course.step(
+    async def _delete(self, server: _Server, size: Size, progress: StepProgress) -> None:
+        progress.step(
             f"{TITLES[DELETE]}: {server.name}, {size.keys:,} keys", size.keys / config.RANGES_READ_KEYS_PER_S
         )
         done = await delete_all(server.database, server.other)
-        await self._note(server, size, DELETE, 1, done.seconds, done.error)
-        await self._note(server, size, PUT_MEANWHILE, 1, done.longest_put_s)
-        await self._note(server, size, GET_MEANWHILE, 1, done.longest_get_s)
+        await self._record(server, size, DELETE, 1, done.seconds, done.error)
+        await self._record(server, size, PUT_MEANWHILE, 1, done.longest_put_s)
+        await self._record(server, size, GET_MEANWHILE, 1, done.longest_get_s)
 
-    async def _note(
+    async def _record(
         self,
         server: _Server,
         size: Size,

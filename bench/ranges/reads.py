@@ -1,6 +1,6 @@
-"""Reads of many keys at once: counts, pages, lists, the newest key, a hash.
+"""Reads of many keys: counts, pages, lists, the newest key, and a hash.
 
-Each returns the seconds until the reply was there, and checks it.
+Each function checks the reply, and returns its latency in seconds.
 """
 
 from collections.abc import Awaitable, Callable, Mapping
@@ -13,7 +13,7 @@ from clientctl.connection.link import KV, MAINTENANCE
 from raftd.shared.pb.rpc_pb2 import HashKVRequest, RangeRequest, RangeResponse
 
 Read = Callable[[Database], Awaitable[float]]
-"""Raises Status, WrongAnswer."""
+"""A read benchmark. May raise Status or WrongAnswer."""
 
 
 async def count(database: Database) -> float:
@@ -36,7 +36,7 @@ async def middle_page(database: Database) -> float:
 
 
 async def next_page(database: Database) -> float:
-    """The second page at the revision of the first, some of whose keys have been written since."""
+    """Read the second page at the revision of the first, after some of its keys have been overwritten."""
     first = RangeResponse.FromString((await _range(database, limit=RANGES_PAGE_KEYS)).reply)
     following = len(first.kvs)
     changed = range(following, min(following + RANGES_LOAD_PUTS, database.keys))
@@ -76,7 +76,7 @@ READS: Final[Mapping[str, tuple[str, Read]]] = {
     "newest": ("newest key, by MOD descending", newest),
     "hash": ("HashKV of one node", hash_kv),
 }
-"""What each is called on the command line, and in tables."""
+"""Each read's title in tables and its function, by command line name."""
 
 
 async def _range(database: Database, key: bytes = KEY_PREFIX, **fields: Any) -> Answer:
@@ -88,7 +88,8 @@ def _pairs(answer: Answer) -> Any:
 
 
 def _checked(answer: Answer, expected: int) -> float:
-    """Return the seconds of a reply that has so many keys; one that is too large to be parsed is believed."""
+    """Check that a reply has `expected` keys, and return its latency. Replies too large to parse are not
+    checked."""
     if len(answer.reply) <= RANGES_CHECKED_BYTES and (found := len(_pairs(answer))) != expected:
         raise WrongAnswer(f"a reply has {found:,} keys instead of {expected:,}")
     return answer.seconds

@@ -1,11 +1,11 @@
-"""Turns the runs of a comparison into tables: medians, ratios, and their limits."""
+"""Turns the runs of a comparison into tables of medians and ratios, with their caveats."""
 
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from statistics import median
 from typing import Any
 
-from bench.results.statistics import median
 from bench.results.tables import Draw, number
 from bench.trials.outages import PROBLEMS_SHOWN
 
@@ -19,7 +19,7 @@ OURS_LIMITED_MARK = "†"
 OURS_LIMITED_NOTE = f"{OURS_LIMITED_MARK} our side was limited by the Python generator: raftd can do more."
 
 KEPT_SHARE = 0.95
-"""An open loop that got less than this share of its rate answered did not keep it."""
+"""An open loop counts as keeping its rate if at least this fraction of it was answered."""
 
 PEER = "etcd"
 PYTHON, COMPILED = "python", "compiled"
@@ -50,22 +50,22 @@ def cpu_of(run: Run) -> float | None:
 
 @dataclass(frozen=True, slots=True)
 class Cell:
-    """The runs of one way in one row, by one generator, round by round."""
+    """The runs of one task on one access path with one generator, by round."""
 
     generator: str
     limited: bool
     by_round: dict[int, Run]
 
-    def middle(self, figure: Figure) -> float | None:
+    def median(self, figure: Figure) -> float | None:
         """Return the median over the rounds."""
         return median_of(self.by_round.values(), figure)
 
 
 @dataclass(frozen=True, slots=True)
 class Ratio:
-    """The ratio of one way's figure to another's, round by round: median, least and greatest."""
+    """The per-round ratio of a figure between two access paths: median, minimum and maximum."""
 
-    middle: float
+    median: float
     least: float
     greatest: float
 
@@ -76,7 +76,8 @@ def median_of(runs: Any, figure: Figure) -> float | None:
 
 
 def cell(runs: Sequence[Run], task: str, way: str, generator: str | None = None) -> Cell | None:
-    """Return the cell of the better generator, unless one is named; None if that was never run."""
+    """Return the cell for `generator`, by default the one with the better results. None if there are no such
+    runs."""
     mine = [run for run in runs if run["task"] == task and run["way"] == way]
     by_generator: dict[str, list[Run]] = {}
     for run in mine:
@@ -94,8 +95,8 @@ def cell(runs: Sequence[Run], task: str, way: str, generator: str | None = None)
 
 
 def _merit(runs: Sequence[Run]) -> tuple[float, float]:
-    """Return the key by which generators are compared: the rate; at a given rate, if it was kept, and then
-    its p99."""
+    """Return the sort key for generators: throughput in a closed loop; in an open loop, whether the rate was
+    kept, and then p99."""
     reached = median_of(runs, rate_of) or 0.0
     asked = median_of(runs, lambda run: run.get("rate"))
     if asked is None:
@@ -104,7 +105,7 @@ def _merit(runs: Sequence[Run]) -> tuple[float, float]:
 
 
 def ratio(ours: Cell | None, other: Cell | None, figure: Figure = rate_of) -> Ratio | None:
-    """Compute the ratio within each round, so that a machine that was slow for a while was slow for both."""
+    """Compute the ratio within each round, so that a temporary slowdown of the machine affects both sides."""
     if ours is None or other is None:
         return None
     ratios = []
@@ -119,11 +120,11 @@ def ratio_text(ours: Cell | None, other: Cell | None, figure: Figure = rate_of, 
     found = ratio(ours, other, figure)
     if found is None:
         return "–"
-    return f"{found.middle:.2f}{mark} ({found.least:.2f}–{found.greatest:.2f})"
+    return f"{found.median:.2f}{mark} ({found.least:.2f}–{found.greatest:.2f})"
 
 
 def limits(ours: Cell | None, peer: Cell | None) -> str:
-    """Return the marks of a ratio to the peer: whose side was as fast as Python lets a generator be."""
+    """Return the footnote marks for a ratio, which show the sides that the Python generator limited."""
     if ours is None or peer is None:
         return ""
     return LIMITED_MARK * peer.limited + OURS_LIMITED_MARK * ours.limited
@@ -134,7 +135,8 @@ def task_names(runs: Sequence[Run]) -> list[str]:
 
 
 def headline(runs: Sequence[Run], task: str, way: str) -> dict[str, Any]:
-    """Return the head of a document: medians of one task and way, and the errors of all."""
+    """Return a document's headline figures: the medians of one task and access path, and the errors of all
+    runs."""
     its = cell(runs, task, way)
     names = ("p50", "p90", "p99", "p999", "max")
     errors: Counter[str] = Counter()
@@ -142,14 +144,14 @@ def headline(runs: Sequence[Run], task: str, way: str) -> dict[str, Any]:
         errors.update(run["errors"])
     return {
         "headline": f"{task}: {way}",
-        "ops_per_s": its.middle(rate_of) if its else None,
-        "latency_ms": {name: its.middle(latency_of(name)) if its else None for name in names},
+        "ops_per_s": its.median(rate_of) if its else None,
+        "latency_ms": {name: its.median(latency_of(name)) if its else None for name in names},
         "errors": dict(errors.most_common()),
     }
 
 
 def tables(document: Mapping[str, Any], draw: Draw) -> list[tuple[str, str]]:
-    """Heading and table, one pair after the other."""
+    """Return (heading, table) pairs."""
     runs, titles = document["runs"], document["ways"]
     found = [
         (
@@ -159,7 +161,7 @@ def tables(document: Mapping[str, Any], draw: Draw) -> list[tuple[str, str]]:
         ("Latency in ms, p50 / p99", draw(["", *titles.values()], _rows(runs, titles, _latency_text))),
         (
             "CPU seconds per 1,000 operations, all server processes together",
-            draw(["", *titles.values()], _rows(runs, titles, lambda its: number(its.middle(cpu_of)))),
+            draw(["", *titles.values()], _rows(runs, titles, lambda its: number(its.median(cpu_of)))),
         ),
     ]
     found += [
@@ -219,11 +221,11 @@ def _rows(runs: Sequence[Run], ways: Mapping[str, str], show: Callable[[Cell], s
 
 
 def _rate_text(its: Cell) -> str:
-    return number(its.middle(rate_of)) + (" c" if its.generator == COMPILED else "")
+    return number(its.median(rate_of)) + (" c" if its.generator == COMPILED else "")
 
 
 def _latency_text(its: Cell) -> str:
-    return f"{number(its.middle(p50_of))} / {number(its.middle(p99_of))}"
+    return f"{number(its.median(p50_of))} / {number(its.median(p99_of))}"
 
 
 def _ratio_rows(runs: Sequence[Run], way: str) -> list[list[str]]:
@@ -260,10 +262,10 @@ def _generator_rows(runs: Sequence[Run]) -> list[list[str]]:
         rows.append(
             [
                 task,
-                ", ".join(number(its.middle(rate_of)) for its in (python, compiled)),
+                ", ".join(number(its.median(rate_of)) for its in (python, compiled)),
                 ratio_text(python, compiled),
-                ", ".join(number(its.middle(p50_of)) for its in (python, compiled)),
-                ", ".join(number(its.middle(p99_of)) for its in (python, compiled)),
+                ", ".join(number(its.median(p50_of)) for its in (python, compiled)),
+                ", ".join(number(its.median(p99_of)) for its in (python, compiled)),
                 f"{used:.0%}, {waited:.0%}",
             ]
         )
@@ -297,7 +299,7 @@ def _failover_table(ways: Mapping[str, Any]) -> tuple[list[str], list[list[str]]
 
 
 def notes(document: Mapping[str, Any]) -> list[str]:
-    """Return remarks that a reader of the tables needs."""
+    """Return the notes to print below the tables."""
     runs, titles = document["runs"], document["ways"]
     marks = "".join(
         limits(cell(runs, task, way), cell(runs, task, PEER))
@@ -325,7 +327,7 @@ def notes(document: Mapping[str, Any]) -> list[str]:
 
 
 def _open_loop_lines(runs: Sequence[Run], titles: Mapping[str, str]) -> list[str]:
-    """Return the rates of the open loops, and the ways that did not keep them."""
+    """Return notes on the open loops' rates, and on the access paths that did not keep them."""
     lines = []
     for task in task_names(runs):
         rates = [run["rate"] for run in runs if run["task"] == task and run.get("rate")]
@@ -341,7 +343,7 @@ def _open_loop_lines(runs: Sequence[Run], titles: Mapping[str, str]) -> list[str
 
 
 def error_lines(runs: Sequence[Run], titles: Mapping[str, str]) -> list[str]:
-    """Operations that failed, way by way."""
+    """Return notes on failed operations, by task and access path."""
     counts: dict[tuple[str, str, str], int] = {}
     for run in runs:
         for text, count in run["errors"].items():

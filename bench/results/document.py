@@ -1,6 +1,6 @@
-"""The JSON document of a run, and its way into a file.
+"""Builds, writes and reads the JSON document of a run.
 
-`docs/benchmarks.md` describes it field by field; a change that readers notice raises SCHEMA_VERSION.
+`docs/benchmarks.md` describes every field. A change that affects readers must increment SCHEMA_VERSION.
 """
 
 import json
@@ -26,7 +26,7 @@ SCHEMA_VERSION = 2
 
 
 def heading(kind: str, flags: Mapping[str, Any], disk: DiskFigures | None) -> dict[str, Any]:
-    """Return the fields with which every document begins."""
+    """Return the fields common to all documents."""
     return {
         "schema": SCHEMA,
         "schema_version": SCHEMA_VERSION,
@@ -42,14 +42,14 @@ def heading(kind: str, flags: Mapping[str, Any], disk: DiskFigures | None) -> di
 
 
 def now() -> str:
-    """Return the time as documents have it."""
+    """Return the current time in the documents' format."""
     return datetime.now(UTC).isoformat(timespec="seconds")
 
 
 def load_document(
     workload: Workload, processes: int, result: LoadResult[Any], disk: DiskFigures | None
 ) -> dict[str, Any]:
-    """Return the document of a run of load."""
+    """Return the document of a load run."""
     flags = {**workload.to_json(), "processes": processes}
     for internal in ("worker", "workers"):
         del flags[internal]
@@ -57,7 +57,7 @@ def load_document(
 
 
 def load_figures(result: LoadResult[Any]) -> dict[str, Any]:
-    """Return the measurements of a run of load."""
+    """Return the measurements of a load run."""
     recording = result.recording
     response = recording.response
     figures: dict[str, Any] = {
@@ -93,8 +93,7 @@ def load_figures(result: LoadResult[Any]) -> dict[str, Any]:
 
 
 def check_writable(context: click.Context, parameter: click.Parameter, path: Path | None) -> Path | None:
-    """Check that the file can be written, as far as that can be known before the run; a callback of
-    options."""
+    """An option callback that checks before the run, as far as possible, that the file can be written."""
     try:
         if path is not None:
             output_file.check_writable(path)
@@ -104,7 +103,7 @@ def check_writable(context: click.Context, parameter: click.Parameter, path: Pat
 
 
 def write_result(path: Path, content: bytes) -> None:
-    """Write a file that the user has named, standard output for `-`. Raises ClickException."""
+    """Write a user-specified file, or standard output for `-`. Raises ClickException."""
     try:
         if output_file.names_standard_output(path):
             click.echo(content, nl=False)
@@ -120,7 +119,7 @@ def write_document(path: Path, document: Mapping[str, Any]) -> None:
 
 
 def read_document(path: Path) -> dict[str, Any]:
-    """A document that this program wrote. Raises ClickException."""
+    """Read a document that this program wrote. Raises ClickException."""
     try:
         document = json.loads(path.read_text())
     except OSError as error:

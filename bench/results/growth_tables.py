@@ -14,14 +14,14 @@ _FIGURES: dict[str, Figure] = {"operations/s": rate_of, "p50 in ms": p50_of, "p9
 
 
 def tables(document: Mapping[str, Any], draw: Draw) -> list[tuple[str, str]]:
-    """Heading and table, one pair after the other."""
+    """Return (heading, table) pairs."""
     flags, runs = document["flags"], document["runs"]
     few, many = f"{flags['few_keys']:,} keys", f"{flags['keys']:,} keys"
     rows = []
     for operation in task_names(runs):
         its_few, its_many = cell(runs, operation, FEW), cell(runs, operation, MANY)
         for what, figure in _FIGURES.items():
-            shown = [number(its.middle(figure)) if its else "–" for its in (its_few, its_many)]
+            shown = [number(its.median(figure)) if its else "–" for its in (its_few, its_many)]
             rows.append([f"{operation}, {what}", *shown, ratio_text(its_many, its_few, figure)])
     title = (
         f"{flags['clients']:,} clients through proxyd, session: medians of the rounds, "
@@ -44,13 +44,13 @@ def _restarts(document: Mapping[str, Any], name: str) -> list[dict[str, Any]]:
 
 
 def restart_spread(document: Mapping[str, Any], name: str, figure: str) -> dict[str, float | None]:
-    """Return the spread over all restarts in the cluster with so many keys; `figure` is `listening_ms` or
-    `serving_ms`."""
+    """Return the distribution of `figure` (`listening_ms` or `serving_ms`) over all restarts in the cluster
+    `name`."""
     return spread([each[figure] for each in _restarts(document, name)])
 
 
 def notes(document: Mapping[str, Any]) -> list[str]:
-    """Return remarks that a reader of the tables needs."""
+    """Return the notes to print below the tables."""
     lines = [
         f"the database of a node with {name} keys: {size / (1 << 20):,.0f} MiB"
         for name, size in document["database_bytes"].items()

@@ -1,5 +1,5 @@
-"""The circumstances of a run: machine, versions, commit. Part of every document, because figures mean nothing
-without them."""
+"""Describes a run's environment: machine, versions and commit. Every document includes it, so that its
+figures can be interpreted."""
 
 import os
 import platform
@@ -34,7 +34,7 @@ def versions() -> dict[str, str]:
 
 
 def commit() -> str | None:
-    """Return the commit of the checkout that this program runs from, with `+` if something is changed; None
+    """Return the commit of the checkout that this program runs from, with `+` if it has local changes. None
     for an installed package."""
     root = Path(__file__).parents[2]
     try:

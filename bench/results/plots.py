@@ -1,6 +1,6 @@
-"""Draws results, if matplotlib is installed (`pip install raftd[plot]`).
+"""Plots results, if matplotlib is installed (`pip install raftd[plot]`).
 
-matplotlib is imported only when something is to be drawn.
+matplotlib is imported only when a plot is requested.
 """
 
 import io
@@ -16,7 +16,7 @@ _WIDTH_IN, _HEIGHT_IN, _DPI = 11.0, 4.5, 120
 
 
 def check_plotting(context: click.Context, parameter: click.Parameter, path: Path | None) -> Path | None:
-    """Check that matplotlib is there and the file can be written; a callback of options."""
+    """An option callback that checks that matplotlib is installed and that the file can be written."""
     if path is None:
         return None
     if path.suffix not in FORMATS:
@@ -52,7 +52,7 @@ def save_figure(figure: Any, path: Path) -> None:
 def draw_percentiles(
     axes: Any, curves: dict[str, list[tuple[float, float]]], colours: list[str] | None = None
 ) -> None:
-    """Latency over percentile, with the rare ones drawn apart: 90, 99, 99.9, … at equal distances."""
+    """Plot latency by percentile, with 90, 99, 99.9, … evenly spaced to expand the tail."""
     for position, (name, curve) in enumerate(curves.items()):
         colour = colours[position] if colours else None
         points = [(1 / (1 - share), latency_ms) for share, latency_ms in curve if share < 1]
@@ -79,7 +79,7 @@ def logarithmic_ms(axes: Any) -> None:
 
 
 def plot_load(document: dict[str, Any], path: Path) -> None:
-    """One run of load: second by second, and its latency percentiles."""
+    """Plot one load run: a time series and the latency percentiles."""
     figure, ((over_time, percentiles),) = new_figure(2)
     seconds = [point["second"] for point in document["series"]]
     over_time.bar(
@@ -101,7 +101,8 @@ def plot_load(document: dict[str, Any], path: Path) -> None:
 
 
 def plot_failover(document: dict[str, Any], path: Path) -> None:
-    """A row of pictures for each fault: acknowledged writes around it, and the milestones' distribution."""
+    """Plot a row for each fault: the acknowledged writes around it, and the distribution of the
+    milestones."""
     faults = document["faults"]
     figure, rows = new_figure(2, rows=len(faults))
     for (timeline, distribution), (fault, its) in zip(rows, faults.items(), strict=True):
@@ -118,7 +119,7 @@ def _milestone_colours() -> dict[str, str]:
 
 
 def _draw_timeline(axes: Any, trials: list[dict[str, Any]]) -> None:
-    """One row for each trial."""
+    """Draw the acknowledged writes and milestones, one row per trial."""
     slowest = max((trial["first_success_ms"] or 0.0 for trial in trials), default=0.0)
     for row, trial in enumerate(trials, 1):
         acknowledged = trial["acknowledged_at_ms"]
@@ -134,7 +135,7 @@ def _draw_timeline(axes: Any, trials: list[dict[str, Any]]) -> None:
 
 
 def _draw_milestones(axes: Any, trials: list[dict[str, Any]]) -> None:
-    """Draw how many trials had reached each milestone by which time."""
+    """Draw the cumulative distribution of each milestone's time over the trials."""
     for name, colour in _milestone_colours().items():
         moments = sorted(trial[f"{name}_ms"] for trial in trials if trial[f"{name}_ms"] is not None)
         shares = [rank / len(trials) for rank in range(len(moments) + 1)]

@@ -1,4 +1,4 @@
-"""The pictures of a comparison: throughput against latency, latency percentiles, cost, and failovers."""
+"""The plots of `bench compare`: throughput against latency, latency percentiles, reads, and failovers."""
 
 from pathlib import Path
 from typing import Any
@@ -23,14 +23,14 @@ def plot_compare(document: dict[str, Any], path: Path) -> None:
 
 
 def _draw_rates(axes: Any, document: dict[str, Any]) -> None:
-    """Each point is a number of clients; a better store is further to the right and lower."""
+    """Plot put latency against throughput, one point per client count. Lower and further right is better."""
     runs = document["runs"]
     puts = [task for task in task_names(runs) if task.startswith("put,")]
     clients = {run["task"]: run["clients"] for run in runs}
     for way, title in document["ways"].items():
         found = [(clients[task], its) for task in puts if (its := cell(runs, task, way)) is not None]
         for style, figure in (("-", p50_of), (":", p99_of)):
-            points = [(its.middle(rate_of), its.middle(figure)) for _, its in found if its.middle(figure)]
+            points = [(its.median(rate_of), its.median(figure)) for _, its in found if its.median(figure)]
             if not points:
                 continue
             label = title if style == "-" else None
@@ -40,7 +40,7 @@ def _draw_rates(axes: Any, document: dict[str, Any]) -> None:
         for count, its in found:
             axes.annotate(
                 f"{count}",
-                (its.middle(rate_of), its.middle(p50_of)),
+                (its.median(rate_of), its.median(p50_of)),
                 fontsize=7,
                 xytext=(3, -9),
                 textcoords="offset points",
@@ -54,7 +54,8 @@ def _draw_rates(axes: Any, document: dict[str, Any]) -> None:
 
 
 def _draw_percentiles(axes: Any, document: dict[str, Any], task: str) -> None:
-    """The round in the middle, by throughput, of our own generator, which keeps every sample."""
+    """Plot the percentiles of the median round by throughput. Uses our own generator's runs, which keep every
+    sample."""
     curves, colours = {}, []
     for way, title in document["ways"].items():
         mine = [
@@ -71,7 +72,7 @@ def _draw_percentiles(axes: Any, document: dict[str, Any], task: str) -> None:
 
 
 def _draw_reads(axes: Any, document: dict[str, Any]) -> None:
-    """Reads per second, the rounds as points."""
+    """Plot the median reads per second as bars, and each round as a point."""
     runs = document["runs"]
     reads = [task for task in task_names(runs) if "get" in task]
     ways = list(document["ways"])
@@ -84,7 +85,7 @@ def _draw_reads(axes: Any, document: dict[str, Any]) -> None:
             x = row + (position - (len(ways) - 1) / 2) * width
             axes.bar(
                 x,
-                its.middle(rate_of),
+                its.median(rate_of),
                 width,
                 color=COLOURS[way],
                 label=document["ways"][way] if row == 0 else None,
@@ -100,7 +101,7 @@ def _draw_reads(axes: Any, document: dict[str, Any]) -> None:
 
 
 def _draw_failovers(axes: Any, title: str, ways: dict[str, Any]) -> None:
-    """Rows are trials; each ends soon after writes go on."""
+    """Draw one row per trial, each ending shortly after writes resume."""
     row = 0
     last_ms = 0.0
     ticks = []

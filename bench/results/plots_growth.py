@@ -1,4 +1,4 @@
-"""The pictures of `bench growth`: rates and latencies with few and many keys, and restarts."""
+"""The plots of `bench growth`: throughput and latency with few and many keys, and restart times."""
 
 from pathlib import Path
 from typing import Any
@@ -19,12 +19,12 @@ def plot_growth(document: dict[str, Any], path: Path) -> None:
 
 
 def _draw_rates(axes: Any, runs: list[dict[str, Any]], labels: dict[str, str]) -> None:
-    """Every round is a point."""
+    """Plot the throughput, one point per round."""
     operations = list(dict.fromkeys(run["task"] for run in runs))
     for offset, (name, label) in zip((-0.1, 0.1), labels.items(), strict=True):
         mine = [run for run in runs if run["way"] == name]
-        places = [operations.index(run["task"]) + offset for run in mine]
-        axes.plot(places, [run["ops_per_s"] for run in mine], "o", color=COLOURS[name], label=label)
+        positions = [operations.index(run["task"]) + offset for run in mine]
+        axes.plot(positions, [run["ops_per_s"] for run in mine], "o", color=COLOURS[name], label=label)
     axes.set_xticks(range(len(operations)), operations)
     axes.set_xlim(-0.5, len(operations) - 0.5)
     axes.set_ylim(bottom=0)
@@ -34,7 +34,7 @@ def _draw_rates(axes: Any, runs: list[dict[str, Any]], labels: dict[str, str]) -
 
 
 def _draw_percentiles(axes: Any, runs: list[dict[str, Any]], labels: dict[str, str]) -> None:
-    """Puts, of the round in the middle."""
+    """Plot the put percentiles of the median round."""
     curves, colours = {}, []
     for name, label in labels.items():
         mine = sorted(
@@ -49,9 +49,9 @@ def _draw_percentiles(axes: Any, runs: list[dict[str, Any]], labels: dict[str, s
 
 
 def _draw_restarts(axes: Any, restarts: list[dict[str, Any]], labels: dict[str, str]) -> None:
-    for place, (name, label) in enumerate(labels.items()):
+    for position, (name, label) in enumerate(labels.items()):
         times = [each["serving_ms"] for each in restarts if each["way"] == name]
-        axes.plot([place] * len(times), times, "o", color=COLOURS[name], label=label, alpha=0.7)
+        axes.plot([position] * len(times), times, "o", color=COLOURS[name], label=label, alpha=0.7)
     axes.set_xticks(range(len(labels)), list(labels.values()))
     axes.set_xlim(-0.5, len(labels) - 0.5)
     axes.set_ylim(bottom=0)

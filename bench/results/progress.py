@@ -1,19 +1,19 @@
-"""Shows the progress of a run on stderr: one line that is redrawn on a terminal, and otherwise a line now and
-then.
+"""Shows progress on stderr: as one redrawn line on a terminal, and otherwise as an occasional new line.
 
-`Progress` is for one run of load, `Course` for a benchmark of many steps.
+`Progress` is for one load run, `StepProgress` for a benchmark with many steps.
 """
 
 import sys
 import time
 from typing import TextIO
 
-from bench.config import GUESS_WEIGHT_S, PLAIN_PROGRESS_INTERVAL_S, PROGRESS_INTERVAL_S
+from bench.config import ESTIMATE_WEIGHT_S, PLAIN_PROGRESS_INTERVAL_S, PROGRESS_INTERVAL_S
 from bench.generator.recorder import Interval
 
 
 class Progress:
-    """Fed with what each generator process did; `seconds` or `total` says how far there is to go."""
+    """A progress line fed by the generator processes' intervals. `seconds` or `total` gives the length of the
+    run."""
 
     def __init__(
         self,
@@ -64,15 +64,15 @@ class Progress:
         return ""
 
     def close(self) -> None:
-        """Leave an empty line behind for what is printed next."""
+        """Clear the progress line."""
         if self._redraws:
             self._stream.write("\r\x1b[K")
             self._stream.flush()
 
 
-class Course:
-    """A benchmark of steps whose lengths are guessed beforehand, in seconds; how long they really took
-    corrects the guess of what is left. Each step is a line; the load within it is shown live below that."""
+class StepProgress:
+    """The progress of a benchmark whose steps have estimated durations, in seconds. Actual durations correct
+    the estimate of the remaining time. Each step prints a line, with its live load below it."""
 
     def __init__(self, planned_s: float, stream: TextIO | None = None) -> None:
         self._left_s = planned_s
@@ -83,15 +83,15 @@ class Course:
         self._live: Progress | None = None
 
     def step(self, what: str, planned_s: float) -> None:
-        """The last step is over, and this one begins."""
+        """Finish the previous step, and start this one."""
         self.close()
         now = time.monotonic()
         self._begin = now if self._begin is None else self._begin
         self._done_s += self._step_s
         self._left_s -= self._step_s
         self._step_s = planned_s
-        # The guess weighs as much as some seconds of experience: the first steps may be very short.
-        pace = (now - self._begin + GUESS_WEIGHT_S) / (self._done_s + GUESS_WEIGHT_S)
+        # Blend in the planned pace, because the first steps may be too short to extrapolate from.
+        pace = (now - self._begin + ESTIMATE_WEIGHT_S) / (self._done_s + ESTIMATE_WEIGHT_S)
         self._stream.write(f"{what}  [{_duration(max(planned_s, self._left_s) * pace)} left]\n")
         self._stream.flush()
         if self._stream.isatty():

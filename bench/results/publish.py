@@ -1,5 +1,4 @@
-"""Publishes the result of a benchmark that has tables: on the terminal, as JSON, and as Markdown for a
-page."""
+"""Outputs a benchmark's tables: on the terminal, as JSON, and as Markdown."""
 
 import shlex
 from collections.abc import Callable, Sequence
@@ -17,20 +16,20 @@ from clientctl.cli.output.paths import OutputPath
 from raftd.shared.settings.output_file import names_standard_output
 
 Tables = Callable[[Draw], list[tuple[str, str]]]
-"""Draws every table, with its heading in front."""
+"""Renders all tables, and returns (heading, table) pairs."""
 
 _ENDED_EARLY = "ended early: what was done by then is shown"
 
 
 def _file_option(name: str, check: Callable[..., Any], about: str) -> Callable[[Any], Any]:
-    """Return an option for a file. If that cannot be written, it is noticed before the run."""
+    """Return an option for an output file, which is checked for writability before the run."""
     return click.option(f"--{name}", f"{name}_path", type=OutputPath(), callback=check, help=about)
 
 
 JSON_OPTION = _file_option("json", check_writable, "Write all figures as JSON; - is standard output.")
 PLOT_OPTION = _file_option("plot", check_plotting, "Draw the figures (.png, .svg, .pdf); needs matplotlib.")
 output_options = combined(
-    JSON_OPTION, _file_option("markdown", check_writable, "Write the tables there."), PLOT_OPTION
+    JSON_OPTION, _file_option("markdown", check_writable, "Write the tables as Markdown."), PLOT_OPTION
 )
 
 
@@ -41,8 +40,8 @@ def publish(
     json_path: Path | None,
     markdown_path: Path | None,
 ) -> None:
-    """Raises ClickException when a file cannot be written after all."""
-    # The heading of a long benchmark was made before it began.
+    """Print the results, and write the requested files. Raises ClickException if one cannot be written."""
+    # The heading was created before the benchmark ran, so update its time.
     document["finished_at"] = now()
     disk = DiskFigures(**document["disk"]).line()
     to_stderr = any(path and names_standard_output(path) for path in (json_path, markdown_path))
@@ -57,7 +56,7 @@ def publish(
 
 
 def page(document: dict[str, Any], tables: Tables, notes: Sequence[str], disk: str) -> str:
-    """Return a page in Markdown: the command, the machine, and the results."""
+    """Return a Markdown page with the command, the machine, and the results."""
     host, versions = document["host"], document["versions"]
     etcd = f", etcd {versions['etcd']}" if "etcd" in versions else ""
     parts = [

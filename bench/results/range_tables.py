@@ -1,12 +1,12 @@
-"""Turns what operations on all keys cost into tables: times, ratios to etcd, growth, and memory."""
+"""Turns the measurements of operations on all keys into tables: times, ratios to etcd, growth, and memory."""
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from statistics import median
 from typing import Any
 
 from bench.ranges.measurement import OURS, PEER, TITLES
 from bench.results.growth_tables import FEW, MANY
-from bench.results.statistics import median
 from bench.results.tables import Draw, number
 
 _MEMORY = {
@@ -18,7 +18,7 @@ Runs = Sequence[Mapping[str, Any]]
 
 
 def tables(document: Mapping[str, Any], draw: Draw) -> list[tuple[str, str]]:
-    """Heading and table, one pair after the other; none if nothing was measured."""
+    """Return (heading, table) pairs, or none if nothing was measured."""
     runs, memory, flags = document["ranges"], document["memory"], document["flags"]
     servers = [name for name in (OURS, PEER) if any(run["server"] == name for run in runs)]
     operations = [name for name in TITLES if any(run["operation"] == name for run in runs)]
@@ -44,7 +44,7 @@ def tables(document: Mapping[str, Any], draw: Draw) -> list[tuple[str, str]]:
 
 
 def notes(document: Mapping[str, Any]) -> list[str]:
-    """Return what the servers refused, in their words, and the operations that cost them their leader."""
+    """Return notes on the operations that servers rejected, and on those that caused an election."""
     refusals = []
     elections: Counter[str] = Counter()
     for run in document["ranges"]:
@@ -88,8 +88,8 @@ def _row(runs: Runs, operation: str, servers: Sequence[str]) -> list[str]:
 
 
 def _ratio(runs: Runs, operation: str, way: str) -> str:
-    """Return the median of the ratios within each round, so that a machine that was slow for a while was slow
-    for both."""
+    """Return the median of the per-round ratios, so that a temporary slowdown of the machine affects both
+    sides."""
     ours, peer = (_times(runs, operation, server, way) for server in (OURS, PEER))
     ratios = [ours[each] / peer[each] for each in ours.keys() & peer.keys() if peer[each]]
     return number(median(ratios) if ratios else None)
@@ -109,6 +109,6 @@ def _memory_row(memory: Runs, name: str, servers: Sequence[str]) -> list[str]:
 
 
 def _mebibytes(memory: Runs, name: str, server: str, way: str) -> float | None:
-    """Return the memory of the node in the middle; None if there is none."""
+    """Return the median memory use of the nodes, or None if there is no measurement."""
     mine = [each[name] for each in memory if (each["server"], each["way"]) == (server, way) and each[name]]
     return median(mine) / (1 << 20) if mine else None

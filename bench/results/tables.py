@@ -1,15 +1,15 @@
-"""Figures as text: aligned columns for a terminal, Markdown for a page. Pure."""
+"""Formats figures as text: aligned columns for a terminal, or Markdown. No I/O."""
 
 from collections.abc import Callable, Sequence
 
 Row = Sequence[str]
 
 Draw = Callable[[Row, Sequence[Row]], str]
-"""Makes a table of a header and rows: `aligned` or `markdown`."""
+"""Renders a header and rows as a table: `aligned` or `markdown`."""
 
 
 def aligned(header: Row, rows: Sequence[Row]) -> str:
-    """Columns that line up; the first to the left, the others to the right."""
+    """Render aligned columns: the first left-aligned, the others right-aligned."""
     widths = [max(len(row[column]) for row in (header, *rows)) for column in range(len(header))]
     lines = [_line(row, widths) for row in (header, *rows)]
     return "\n".join([lines[0], "  ".join("-" * width for width in widths), *lines[1:]])
@@ -27,7 +27,8 @@ def markdown(header: Row, rows: Sequence[Row]) -> str:
 
 
 def number(value: float | None) -> str:
-    """Three significant digits, thousands parted: 12,300 or 0.456; a dash for nothing."""
+    """Format with at least three significant digits and thousands separators (12,300 or 0.456), or a dash for
+    None."""
     if value is None:
         return "–"
     if abs(value) >= 100:

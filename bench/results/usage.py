@@ -10,9 +10,9 @@ _TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 
 @dataclass(frozen=True, slots=True)
 class Usage:
-    """Sums over processes, all their threads, and the time since their start. `anonymous_bytes` is memory
-    that is theirs alone; `resident_bytes` adds mapped files, where LMDB and bbolt have their databases. The
-    machine's times are over all cores."""
+    """Resource use summed over processes and their threads, since they started. `anonymous_bytes` is their
+    private memory; `resident_bytes` also includes mapped files, such as the LMDB and bbolt databases. The
+    machine's times are summed over all cores."""
 
     cpu_s: float
     resident_bytes: int
@@ -22,7 +22,7 @@ class Usage:
 
 
 def usage(pids: Iterable[int]) -> Usage:
-    """A process that is gone counts as nothing."""
+    """Return the total usage of these processes, skipping those that have exited."""
     cpu_s, resident, anonymous = 0.0, 0, 0
     for pid in pids:
         try:
@@ -39,8 +39,8 @@ def usage(pids: Iterable[int]) -> Usage:
 
 
 def memory(pid: int) -> dict[str, int | None]:
-    """Return the memory of a process in bytes: resident, its proportional part of it (pages that several
-    processes have mapped are shared out among them), and what of that is no file. None if it is gone."""
+    """Return a process's memory in bytes: resident (RSS), proportional (PSS), and the anonymous part of the
+    PSS. The values are None if it has exited."""
     names = {"resident_bytes": "Rss", "proportional_bytes": "Pss", "anonymous_bytes": "Pss_Anon"}
     try:
         text = Path(f"/proc/{pid}/smaps_rollup").read_text()
@@ -50,7 +50,7 @@ def memory(pid: int) -> dict[str, int | None]:
 
 
 def thread_cpu_s(pid: int) -> dict[str, float]:
-    """Return the CPU seconds of a process by the names of its threads; those of one name are added up."""
+    """Return a process's CPU seconds, summed by thread name."""
     spent: dict[str, float] = {}
     for task in Path(f"/proc/{pid}/task").glob("*/stat"):
         try:
@@ -70,7 +70,7 @@ def _kilobytes(status: str, name: str) -> int:
 
 
 def _machine() -> tuple[float, float]:
-    """Return the seconds of all cores: at work, and in total."""
+    """Return the busy and total seconds of all cores."""
     times = [int(field) for field in Path("/proc/stat").read_text().splitlines()[0].split()[1:9]]
     idle = times[3] + times[4]
     return (sum(times) - idle) / _TICKS_PER_S, sum(times) / _TICKS_PER_S

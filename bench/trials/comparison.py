@@ -1,7 +1,7 @@
-"""The comparison itself: runs each workload on each way to each cluster, round by round.
+"""Runs the comparison: each workload on each access path, round by round.
 
-Every round runs each workload once on every way, one after the other, so that a disturbance of the machine
-disturbs all of them.
+Within a round, a workload runs on all access paths back to back, so that noise on the machine affects them
+all alike.
 """
 
 from collections.abc import Iterator, Mapping
@@ -17,18 +17,18 @@ from bench.generator.peer_load import PeerLoad
 from bench.generator.processes import generate
 from bench.generator.workload import Consistency, Operation, Protocol, Workload
 from bench.results.document import load_figures
-from bench.results.progress import Course
+from bench.results.progress import StepProgress
 from bench.results.usage import Usage, usage
 
-WayName = Literal["proxy", "leader", "stock", "etcd"]
+PathName = Literal["proxy", "leader", "stock", "etcd"]
 
 
 @dataclass(frozen=True, slots=True)
 class AccessPath:
-    """A way for operations to reach a cluster. `stock` means etcd's plain calls, which a compiled client can
-    use too."""
+    """How operations reach a cluster. `stock` means etcd's unary calls, which a compiled client can also
+    use."""
 
-    name: WayName
+    name: PathName
     title: str
     stock: bool
 
@@ -37,7 +37,7 @@ class AccessPath:
         return "etcd" if self.stock else "session"
 
 
-WAYS = (
+ACCESS_PATHS = (
     AccessPath("proxy", "raftd via proxyd", stock=False),
     AccessPath("leader", "raftd, straight to the leader", stock=False),
     AccessPath("stock", "raftd via proxyd, stock client", stock=True),
@@ -47,15 +47,15 @@ WAYS = (
 
 @dataclass(frozen=True, slots=True)
 class Task:
-    """One row of the comparison. With `share_of_peer` it is an open loop, at this share of the greatest rate
-    of puts that the peer reached in the same round: all get the same work, and latency compares."""
+    """One row of the comparison. With `share_of_peer`, it is an open loop at that fraction of etcd's best put
+    rate in the same round, so that latencies are compared at equal load."""
 
     operation: Operation
     consistency: Consistency
     clients: int
     share_of_peer: float | None = None
     stock_operation: str = ""
-    """An operation that only a compiled client knows, by the name that etcdload has for it."""
+    """The etcdload name of an operation that only a compiled client supports."""
 
     @property
     def name(self) -> str:
@@ -69,8 +69,9 @@ class Task:
             return STOCK_OPERATIONS[self.stock_operation]
         return "put" if self.operation == "put" else f"{self.consistency} get"
 
-    def goes(self, way: AccessPath) -> bool:
-        """Our unary calls are no match for half of etcd's rate: in an open loop all would be late."""
+    def runs_on(self, way: AccessPath) -> bool:
+        """True if this task runs on `way`. The open loop skips our unary path, which cannot sustain half of
+        etcd's rate."""
         if self.stock_operation:
             return way.stock
         return self.share_of_peer is None or way.name != "stock"
@@ -84,7 +85,7 @@ STOCK_OPERATIONS: Final = {
     "range": "range of 100 keys",
     "delete": "delete",
 }
-"""What programs send beside puts and gets, by etcdload's names."""
+"""Common operations other than puts and gets, by their etcdload names."""
 PUTS = tuple(Task("put", "linearizable", clients) for clients in (1, 64, 256, 1000))
 EQUAL_RATE = Task("put", "linearizable", config.COMPARE_OPEN_CLIENTS, share_of_peer=0.5)
 
@@ -104,7 +105,7 @@ def tasks(quick: bool, peer_load: PeerLoad | None = None) -> list[Task]:
 
 @dataclass(slots=True)
 class Comparison:
-    """Both clusters, running. `course` shows what is going on."""
+    """A comparison of two running clusters. `progress` shows the progress."""
 
     ours: ClusterUnderTest
     peer: ClusterUnderTest
@@ -112,35 +113,35 @@ class Comparison:
     seconds: float
     warmup_s: float
     processes: int
-    course: Course
+    progress: StepProgress
 
     async def prepare(self) -> None:
         """Write the keys that are read later. Raises NoServer."""
-        for way in (WAYS[0], WAYS[-1]):
+        for way in (ACCESS_PATHS[0], ACCESS_PATHS[-1]):
             workload = await self._workload(way, Task("get", "linearizable", 1))
             await check_endpoints(workload)
             await fill(workload)
 
     async def idle(self) -> dict[str, float]:
-        """Measure how much of one core each cluster uses when nobody asks it anything."""
+        """Measure the fraction of a core that each cluster uses while idle."""
         subjects = {"proxy": self.ours, "etcd": self.peer}
-        before = {name: usage(subject.pids).cpu_s for name, subject in subjects.items()}
+        before = {name: usage(cluster.pids).cpu_s for name, cluster in subjects.items()}
         await trio.sleep(config.COMPARE_IDLE_S)
         return {
-            name: round((usage(subject.pids).cpu_s - before[name]) / config.COMPARE_IDLE_S, 4)
-            for name, subject in subjects.items()
+            name: round((usage(cluster.pids).cpu_s - before[name]) / config.COMPARE_IDLE_S, 4)
+            for name, cluster in subjects.items()
         }
 
     async def rounds(
         self, rounds: int, chosen: list[Task], runs: list[dict[str, Any]], stop: trio.Event
     ) -> None:
-        """Add all runs to `runs`, in the order in which they take place; `stop` ends it after the present
-        one. Raises LoadFailed, ClusterFailed."""
+        """Run all rounds, and append the results to `runs` in order. `stop` ends them after the current run.
+        Raises LoadFailed, ClusterFailed."""
         for number, task, way in order(rounds, chosen):
             if stop.is_set():
                 break
             length_s = run_length_s(way, self.seconds, self.warmup_s, self.peer_load)
-            self.course.step(f"round {number}/{rounds}: {task.name}: {way.title}", length_s)
+            self.progress.step(f"round {number}/{rounds}: {task.name}: {way.title}", length_s)
             for figures in await self._run(way, task, rate_for(task, number, runs)):
                 runs.append(
                     {"round": number, "task": task.name, "what": task.what, "clients": task.clients}
@@ -150,17 +151,17 @@ class Comparison:
     async def _run(self, way: AccessPath, task: Task, rate: float | None) -> list[dict[str, Any]]:
         """Run with our generator, and for stock clients with the compiled one too."""
         workload = await self._workload(way, task, rate)
-        subject = self._subject(way)
+        cluster = self._cluster(way)
 
-        def look() -> Usage:
-            return usage(subject.pids)
+        def sample() -> Usage:
+            return usage(cluster.pids)
 
         outcomes: list[dict[str, Any]] = []
         expected_ops_per_s = 0.0
         if not task.stock_operation:
             await trio.sleep(config.COMPARE_PAUSE_S)
             processes = min(self.processes, task.clients)
-            result = await generate(workload, processes, look=look, on_interval=self.course.take)
+            result = await generate(workload, processes, sample=sample, on_interval=self.progress.take)
             figures = load_figures(result)
             generator = figures.pop("generator")
             figures |= {name: generator[name] for name in ("cpu_shares", "wait_shares")}
@@ -171,9 +172,9 @@ class Comparison:
             expected_ops_per_s = figures["ops_per_s"]
         if way.stock and self.peer_load is not None and self.peer_load.can(workload):
             await trio.sleep(config.COMPARE_PAUSE_S)
-            before = look()
+            before = sample()
             compiled = await self.peer_load.run(
-                workload, expected_ops_per_s, peer=subject is self.peer, operation=task.stock_operation
+                workload, expected_ops_per_s, peer=cluster is self.peer, operation=task.stock_operation
             )
             outcomes.append(
                 {
@@ -184,21 +185,21 @@ class Comparison:
                     "ops_per_s": round(compiled.ops_per_s, 3),
                     "latency_ms": compiled.latency_ms,
                     "errors": compiled.errors,
-                    **_used(before, look(), compiled.operations),
+                    **_used(before, sample(), compiled.operations),
                 }
             )
         return outcomes
 
-    def _subject(self, way: AccessPath) -> ClusterUnderTest:
+    def _cluster(self, way: AccessPath) -> ClusterUnderTest:
         return self.peer if way.name == "etcd" else self.ours
 
     async def _workload(self, way: AccessPath, task: Task, rate: float | None = None) -> Workload:
-        subject = self._subject(way)
-        endpoints = subject.endpoints
+        cluster = self._cluster(way)
+        endpoints = cluster.endpoints
         if way.name == "leader" or (way.name == "etcd" and task.operation == "put"):
-            # A follower would have to pass each write on: etcd gets its better way.
-            leader = await subject.until_steady(config.FAILOVER_STEADY_S, config.FAILOVER_ENTRIES_BEHIND)
-            endpoints = (address(subject.record.node(leader)),)
+            # Give etcd its best case by writing to the leader, since a follower would forward each write.
+            leader = await cluster.until_steady(config.FAILOVER_STEADY_S, config.FAILOVER_ENTRIES_BEHIND)
+            endpoints = (address(cluster.record.node(leader)),)
         processes = min(self.processes, task.clients)
         connections = processes
         if way.stock:
@@ -220,24 +221,24 @@ class Comparison:
 
 
 def order(rounds: int, chosen: list[Task]) -> Iterator[tuple[int, Task, AccessPath]]:
-    """Every run, with the number of its round."""
+    """Yield the round number, task and access path of every run."""
     for number in range(1, rounds + 1):
         for task in chosen:
-            # Nobody always comes first, or always after the same one.
-            shift = number % len(WAYS)
-            for way in WAYS[shift:] + WAYS[:shift]:
-                if task.goes(way):
+            # Rotate the order, so that no access path always runs first.
+            shift = number % len(ACCESS_PATHS)
+            for way in ACCESS_PATHS[shift:] + ACCESS_PATHS[:shift]:
+                if task.runs_on(way):
                     yield number, task, way
 
 
 def run_length_s(way: AccessPath, seconds: float, warmup_s: float, peer_load: PeerLoad | None) -> float:
-    """Return about how long one run takes, to estimate the remaining time."""
+    """Estimate the duration of one run, for the progress display."""
     length = warmup_s + seconds + config.COMPARE_RUN_EXTRA_S
     return length + (seconds + config.COMPARE_PAUSE_S if way.stock and peer_load is not None else 0.0)
 
 
 def rate_for(task: Task, round_number: int, runs: list[dict[str, Any]]) -> float | None:
-    """Return operations per second; None for a closed loop."""
+    """Return the task's target operations per second, or None for a closed loop."""
     if task.share_of_peer is None:
         return None
     greatest = max(
@@ -266,4 +267,4 @@ def _used(before: Usage, after: Usage, operations: int) -> dict[str, Any]:
 
 
 def titles() -> Mapping[str, str]:
-    return {way.name: way.title for way in WAYS}
+    return {way.name: way.title for way in ACCESS_PATHS}

@@ -1,4 +1,4 @@
-"""The faults that are done to a leader, and their repair."""
+"""The faults that are injected into a leader, and how they are healed."""
 
 import signal
 from typing import Literal, Protocol, get_args
@@ -10,13 +10,13 @@ FAULTS: tuple[str, ...] = get_args(FaultName)
 
 
 class Fault(Protocol):
-    """`inject` returns at once; `heal` brings the node back, and waits for as much as it has to."""
+    """A fault. `inject` returns immediately; `heal` brings the node back, waiting as necessary."""
 
-    def inject(self, subject: ClusterUnderTest, leader: str) -> None:
-        """Raises ClusterFailed if there is nobody to do it to."""
+    def inject(self, cluster: ClusterUnderTest, leader: str) -> None:
+        """Inject the fault. Raises ClusterFailed if the leader's process is gone."""
 
-    async def heal(self, subject: ClusterUnderTest, leader: str) -> None:
-        """Raises ClusterFailed."""
+    async def heal(self, cluster: ClusterUnderTest, leader: str) -> None:
+        """Undo the fault. Raises ClusterFailed."""
 
 
 class Kill:
@@ -24,25 +24,26 @@ class Kill:
 
     sent = signal.SIGKILL
 
-    def inject(self, subject: ClusterUnderTest, leader: str) -> None:
-        subject.signal(leader, self.sent)
+    def inject(self, cluster: ClusterUnderTest, leader: str) -> None:
+        cluster.signal(leader, self.sent)
 
-    async def heal(self, subject: ClusterUnderTest, leader: str) -> None:
-        await subject.until_gone(leader)
-        subject.restart(leader)
+    async def heal(self, cluster: ClusterUnderTest, leader: str) -> None:
+        await cluster.until_gone(leader)
+        cluster.restart(leader)
 
 
 class Term(Kill):
-    """SIGTERM: an orderly stop, as in an upgrade; a good leader hands over first."""
+    """SIGTERM: a graceful stop, as in an upgrade. The leader should transfer leadership first."""
 
     sent = signal.SIGTERM
 
 
 class Pause:
-    """SIGSTOP: the process is silent, but its connections stand; it wakes up believing that it leads."""
+    """SIGSTOP: the process goes silent but its connections stay open, and it wakes up believing that it still
+    leads."""
 
-    def inject(self, subject: ClusterUnderTest, leader: str) -> None:
-        subject.signal(leader, signal.SIGSTOP)
+    def inject(self, cluster: ClusterUnderTest, leader: str) -> None:
+        cluster.signal(leader, signal.SIGSTOP)
 
-    async def heal(self, subject: ClusterUnderTest, leader: str) -> None:
-        subject.signal(leader, signal.SIGCONT)
+    async def heal(self, cluster: ClusterUnderTest, leader: str) -> None:
+        cluster.signal(leader, signal.SIGCONT)

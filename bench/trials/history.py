@@ -1,6 +1,6 @@
-"""Checks that a store did to its keys what it told its clients, by every version that each key ever had.
+"""Checks the full version history of each key against the outcomes that clients were given.
 
-The histories are read with the client library, backwards from revision to revision.
+The histories are read with the client library, going backwards from revision to revision.
 """
 
 from collections import Counter, defaultdict
@@ -26,7 +26,7 @@ class Version:
 
 @dataclass(slots=True)
 class Findings:
-    """`problems` is empty when the store kept its word."""
+    """Write counts by outcome, and any violations. `problems` is empty if the store behaved correctly."""
 
     acknowledged: int = 0
     refused: int = 0
@@ -43,10 +43,11 @@ class Findings:
 
 
 def check(writes: Iterable[Write], histories: Mapping[bytes, Sequence[Version]]) -> Findings:
-    """Every acknowledged write is there once, at the revision that its client was told; a write that was
-    surely not done is not there; one whose outcome is unknown is there at most once; nothing else is.
+    """Check that each acknowledged write appears exactly once, at the acknowledged revision; that writes
+    reported as not done are absent; that writes with an unknown outcome appear at most once; and that nothing
+    else does.
 
-    `histories`: the versions of each key, oldest first.
+    `histories` holds the versions of each key, oldest first.
     """
     findings = Findings()
     by_key: defaultdict[bytes, list[Write]] = defaultdict(list)
@@ -92,7 +93,7 @@ def _check_key(key: str, writes: Sequence[Write], history: Sequence[Version], fi
 
 
 async def read_histories(client: Client, keys: Iterable[bytes]) -> dict[bytes, list[Version]]:
-    """All versions of each key, oldest first. Raises clientctl.errors.KeyValueError."""
+    """Return all versions of each key, oldest first. Raises clientctl.errors.KeyValueError."""
     histories: dict[bytes, list[Version]] = {}
     limiter = trio.CapacityLimiter(HISTORY_READERS)
 

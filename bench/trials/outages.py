@@ -1,10 +1,11 @@
-"""Turns trials of failover into figures, and figures into tables."""
+"""Summarizes failover trials as figures and tables."""
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from statistics import median
 from typing import Any
 
-from bench.results.statistics import median, percentile, summarize_ns
+from bench.results.statistics import percentile, summarize_ns
 from bench.results.tables import Draw, number
 from bench.trials.history import Findings
 from bench.trials.timeline import MILESTONES
@@ -27,7 +28,7 @@ _NO_LOSS = "no acknowledged write lost, none applied twice: every version of eve
 
 
 def totals(trials: Sequence[Trial]) -> dict[str, Any]:
-    """Return the errors that the writer met, and the fate of its writes."""
+    """Return the writer's errors, latencies and write outcomes over all trials."""
     errors: Counter[str] = Counter()
     findings = Findings()
     response: list[int] = []
@@ -60,7 +61,7 @@ def failover_figures(trials: Sequence[Trial]) -> dict[str, Any]:
 
 
 def spread(values: Sequence[float | None]) -> dict[str, float | None]:
-    """`seen` is the number of values that are not None."""
+    """Return p50, p95 and max of the values that are not None, and their number as `seen`."""
     known = sorted(value for value in values if value is not None)
     if not known:
         return {"p50": None, "p95": None, "max": None, "seen": 0}
@@ -77,7 +78,7 @@ def spread_text(its: Mapping[str, float | None]) -> str:
 
 
 def tables(document: Mapping[str, Any], draw: Draw) -> list[tuple[str, str]]:
-    """Heading and table: a column for each fault."""
+    """Return the heading and the table, which has a column for each fault."""
     flags, faults = document["flags"], document["faults"]
     rows = [
         [title, *(_cell(its["summary_ms"][name], len(its["trials"])) for its in faults.values())]
@@ -98,7 +99,7 @@ def _cell(its: Mapping[str, float | None], trials: int) -> str:
 
 
 def notes(document: Mapping[str, Any]) -> list[str]:
-    """Return remarks that a reader of the table needs, and if the cluster kept its word."""
+    """Return the notes to print below the table, including the result of the history check."""
     lines = [
         f"{fault}: {count:,} × {text}"
         for fault, its in document["faults"].items()

@@ -1,7 +1,6 @@
-"""A writer at a fixed rate, which remembers the fate of every single write.
+"""A fixed-rate writer that records the outcome of every write, for the failover benchmark.
 
-It goes on sending on time whatever happens, so that it sees an outage as clients do that come at their own
-pace. The failover benchmark runs it.
+It keeps sending on schedule whatever happens, so it sees an outage as independent clients would.
 """
 
 import time
@@ -21,8 +20,8 @@ from bench.generator.connections import OperationFailed, Writer
 
 @dataclass(slots=True)
 class Write:
-    """One write. Times are seconds since the epoch, comparable with the daemons' logs. `revision` is set when
-    it was acknowledged, `error` when it failed; neither while it is under way."""
+    """One write. Times are seconds since the epoch, comparable with the daemons' logs. `revision` is set once
+    it is acknowledged, and `error` if it fails; neither is set while it is in flight."""
 
     key: bytes
     value: bytes
@@ -39,7 +38,7 @@ class Write:
 
 @dataclass(slots=True)
 class Probe:
-    """`prefix` is that of its keys, which nobody else may write."""
+    """Writes `rate` times per second to keys under `prefix`, which no other client may write."""
 
     connection: Writer
     rate: float
@@ -51,9 +50,9 @@ class Probe:
     _acknowledged: trio.Event = field(default_factory=trio.Event)
 
     async def run(self) -> None:
-        """Run until `stop`, and then until everything that was sent has ended."""
+        """Write until `stop` is called, then wait for the writes in flight."""
         clock = trio.current_time()
-        # The wall clock is read once: if it is set during the run, the writes keep their distances.
+        # Read the wall clock only once, so that a clock jump cannot distort the intervals between writes.
         epoch = time.time() - clock
         number = 0
         async with trio.open_nursery() as nursery:
@@ -93,12 +92,12 @@ class Probe:
             await self._acknowledged.wait()
 
     def errors_since(self, moment: float) -> Counter[str]:
-        """Return the failures that clients saw."""
+        """Count the failures since `moment`, by text."""
         return Counter(
             write.error for write in self.writes if write.error is not None and write.ended >= moment
         )
 
 
 def _value(number: int) -> bytes:
-    """No two writes of a probe have the same value: a history tells which of them it holds."""
+    """Return a value that is unique to this write, so that it can be identified in a key's history."""
     return (b"%d " % number).ljust(FAILOVER_VALUE_BYTES, b".")

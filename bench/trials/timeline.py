@@ -1,6 +1,6 @@
-"""Dates the steps of a change of leader, from the daemons' JSON logs and a probe's writes.
+"""Reconstructs the timeline of a leader change from the daemons' JSON logs and a probe's writes.
 
-All moments are seconds since the epoch, by the clock of the one machine on which everything runs.
+All times are seconds since the epoch, on the clock of the one machine that runs everything.
 """
 
 import json
@@ -14,12 +14,12 @@ from typing import Any
 from bench.trials.probe import Write
 
 MILESTONES = ("detected", "elected", "first_commit", "table_updated", "first_success")
-"""Milestones in the order in which they usually come."""
+"""The milestones, in their usual order."""
 
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """One log line: its time, its process, and its text."""
+    """One log line: its time, its process, and its fields."""
 
     at: float
     process: str
@@ -31,7 +31,7 @@ class Event:
 
 
 class LogFollower:
-    """Follows a process's log from the moment when this object was made."""
+    """Tails a process's log, starting at its current end."""
 
     def __init__(self, process: str, path: Path) -> None:
         self._process, self._path = process, path
@@ -39,7 +39,7 @@ class LogFollower:
         self.events: list[Event] = []
 
     def read(self) -> None:
-        """Take in what is new; an unfinished line waits for the next time."""
+        """Read the new events, leaving an incomplete last line for the next call."""
         with self._path.open("rb") as file:
             file.seek(self._position)
             whole, newline, _ = file.read().rpartition(b"\n")
@@ -50,7 +50,8 @@ class LogFollower:
 
 
 def parse(process: str, line: bytes) -> Event | None:
-    """An event, or None for a line that is none of ours (a traceback, another program's)."""
+    """Parse a log line. Returns None if it is not a JSON event, such as a traceback or another program's
+    output."""
     try:
         fields = json.loads(line)
         moment = datetime.fromisoformat(fields["timestamp"]).timestamp()
@@ -61,8 +62,8 @@ def parse(process: str, line: bytes) -> Event | None:
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """A change of leader. `tables` are the moments when each proxy's table named the new one. None stands for
-    a step that was not seen."""
+    """A leader change. `tables` holds the time at which each proxy's table named the new leader. None marks a
+    step that was not observed."""
 
     leader: str
     term: int
@@ -72,14 +73,14 @@ class Change:
 
     @property
     def table_lag_s(self) -> float | None:
-        """Until the last proxy knew."""
+        """The time from the election until the last proxy knew the new leader."""
         return max(self.tables.values()) - self.elected if self.tables else None
 
 
 def change_after(events: Iterable[Event], fault: float, old_leader: str, old_term: int) -> Change | None:
-    """The last leader that was elected after the fault, and how it came to that; None while there is none.
+    """Return the leader change that followed the fault, or None if there is none yet.
 
-    Several elections may be needed; the last one is the one that lasted.
+    If it took several elections, the last one counts.
     """
     ordered = sorted((event for event in events if event.at >= fault), key=lambda event: event.at)
     elected: Event | None = None
@@ -90,7 +91,7 @@ def change_after(events: Iterable[Event], fault: float, old_leader: str, old_ter
     if elected is None:
         return None
     term = int(elected.fields["term"])
-    detected = next((event.at for event in ordered if _notices(event, old_leader)), None)
+    detected = next((event.at for event in ordered if _detects_failure(event, old_leader)), None)
     tables: dict[str, float] = {}
     for event in ordered:
         names_it = event.name == "leader changed" and "address" in event.fields
@@ -99,8 +100,8 @@ def change_after(events: Iterable[Event], fault: float, old_leader: str, old_ter
     return Change(elected.process, term, detected, elected.at, tables)
 
 
-def _notices(event: Event, old_leader: str) -> bool:
-    """True if a node other than the old leader has begun to replace it."""
+def _detects_failure(event: Event, old_leader: str) -> bool:
+    """True if the event shows a node other than the old leader starting to replace it."""
     return (
         event.process != old_leader
         and event.name == "role changed"
@@ -116,7 +117,7 @@ def first_success_after(writes: Iterable[Write], moment: float) -> float | None:
 
 
 def longest_gap(writes: Sequence[Write], since: float) -> tuple[float, float] | None:
-    """The longest time without an acknowledgement that reached beyond `since`: its begin and end."""
+    """Return the start and end of the longest gap between acknowledgements that ends at or after `since`."""
     moments = sorted(write.ended for write in writes if write.acknowledged)
     gaps = [(begin, end) for begin, end in pairwise(moments) if end >= since]
     return max(gaps, key=lambda gap: gap[1] - gap[0], default=None)

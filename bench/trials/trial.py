@@ -1,4 +1,4 @@
-"""One trial of the failover benchmark: write, fail the leader, watch, repair, and check every write."""
+"""One trial of the failover benchmark: write, fail the leader, observe, heal, and check every write."""
 
 import random
 import time
@@ -33,12 +33,14 @@ from raftd.shared.pb.table_pb2 import WatchTableRequest
 from raftd.shared.transport.stream import StreamEnded
 
 CRASH_SPREAD_S = 0.1
-"""A fault falls anywhere into so long a time, lest it always meets the heartbeats in the same phase."""
+"""The fault is injected at a random offset within this time, so that it does not always hit the same
+heartbeat phase."""
 
 
 @dataclass(slots=True)
 class Trial:
-    """The course of one trial. Times are milliseconds since the fault, None for a step that was not seen."""
+    """The results of one trial. Times are milliseconds since the fault, or None for a step that was not
+    observed."""
 
     number: int
     leader: str
@@ -71,10 +73,10 @@ class Trial:
 
 @dataclass(slots=True)
 class FailoverRun:
-    """The parts that all trials share. `with_logs` is True if the nodes are ours, so that their logs and
+    """The state shared by a series of trials. `with_logs` is True for raftd nodes, whose logs and leader
     tables can be read."""
 
-    subject: ClusterUnderTest
+    cluster: ClusterUnderTest
     fault: Fault
     connection: Writer
     rate: float
@@ -83,9 +85,9 @@ class FailoverRun:
     keys: bytes
 
     async def trial(self, number: int) -> Trial:
-        """Raises ClusterFailed when the cluster does not come back."""
-        leader = await self.subject.until_steady(config.FAILOVER_STEADY_S, config.FAILOVER_ENTRIES_BEHIND)
-        old_term = (await self.subject.statuses())[leader].raftTerm
+        """Run one trial. Raises ClusterFailed if the cluster does not recover."""
+        leader = await self.cluster.until_steady(config.FAILOVER_STEADY_S, config.FAILOVER_ENTRIES_BEHIND)
+        old_term = (await self.cluster.statuses())[leader].raftTerm
         logs = self._logs()
         probe = Probe(self.connection, self.rate, b"%b/%d/" % (self.keys, number))
         trial = Trial(number, leader)
@@ -94,16 +96,16 @@ class FailoverRun:
             async with self._first_commit_watch(old_term) as watch:
                 await trio.sleep(config.FAILOVER_LEAD_S + self.source.random() * CRASH_SPREAD_S)
                 fault_at = time.time()
-                self.fault.inject(self.subject, leader)
+                self.fault.inject(self.cluster, leader)
                 try:
                     await self._until_recovered(trial, probe, logs, fault_at, old_term)
                     change = _read_change(logs, fault_at, leader, old_term)
                 finally:
                     probe.stop()
-                    # No end may leave the fault in the cluster.
+                    # Always heal the fault, even on cancellation.
                     with trio.move_on_after(config.CLUSTER_STOP_S, shield=True):
-                        await self.fault.heal(self.subject, leader)
-        first_proxy = self.subject.record.proxies[0].name if self.subject.record.proxies else ""
+                        await self.fault.heal(self.cluster, leader)
+        first_proxy = self.cluster.record.proxies[0].name if self.cluster.record.proxies else ""
         _measure(trial, probe, fault_at, change, watch.at, first_proxy)
         trial.findings = await self._verify(probe)
         return trial
@@ -115,7 +117,7 @@ class FailoverRun:
             if self.with_logs:
                 await _until_changed(logs, fault_at, trial.leader, old_term)
             await probe.until_served_since(fault_at)
-            # Until late proxies know as well, and for writes to be at peace again.
+            # Let slower proxies learn the new leader, and let writes settle.
             await trio.sleep(config.FAILOVER_TRAIL_S)
             return
         raise ClusterFailed(
@@ -125,13 +127,13 @@ class FailoverRun:
     def _logs(self) -> list[LogFollower]:
         if not self.with_logs:
             return []
-        return [LogFollower(entry.name, Path(entry.log)) for entry in self.subject.record.processes]
+        return [LogFollower(entry.name, Path(entry.log)) for entry in self.cluster.record.processes]
 
     async def _verify(self, probe: Probe) -> Findings:
         keys = {write.key for write in probe.writes}
         failure: str | None = None
         try:
-            async with Client(self.subject.endpoints, tls=self.subject.record.tls) as client:
+            async with Client(self.cluster.endpoints, tls=self.cluster.record.tls) as client:
                 histories = await read_histories(client, keys)
         except* KeyValueError as group:
             failure = str(group.exceptions[0])
@@ -144,15 +146,15 @@ class FailoverRun:
         watch = _FirstCommit(old_term)
         async with trio.open_nursery() as nursery:
             if self.with_logs:
-                for node in self.subject.record.nodes:
-                    nursery.start_soon(watch.follow, address(node), self.subject.dial)
+                for node in self.cluster.record.nodes:
+                    nursery.start_soon(watch.follow, address(node), self.cluster.dial)
             yield watch
             nursery.cancel_scope.cancel()
 
 
 class _FirstCommit:
-    """The time when the new leader had committed. It is sent a linearizable read the moment it says that it
-    leads, and no leader answers one before it has committed an entry of its own term (thesis, 6.4)."""
+    """Finds the time of the new leader's first commit. It sends a linearizable read as soon as a node claims
+    leadership, and no leader answers one before committing an entry of its own term (thesis §6.4)."""
 
     def __init__(self, old_term: int) -> None:
         self._old_term = old_term
@@ -167,13 +169,13 @@ class _FirstCommit:
                             if update.term > self._old_term and update.leader == update.member_id:
                                 await self._read(channel)
         except (Status, StreamEnded):
-            return  # The failed node; others are still watched.
+            return  # this is the failed node; the others are still watched
 
     async def _read(self, channel: Link) -> None:
         try:
             await channel.unary(KV["Range"], RangeRequest(key=b"health"), timeout=config.STATUS_TIMEOUT_S)
         except Status:
-            return  # Not the leader any more; the next update says more.
+            return  # no longer the leader; wait for the next update
         if self.at is None:
             self.at = time.time()
 
@@ -199,7 +201,7 @@ def _measure(
     first_commit: float | None,
     proxy: str,
 ) -> None:
-    """`proxy`: the one that the writes went through."""
+    """Fill in the trial's figures. `proxy` is the proxy that the writes went through."""
 
     def since(moment: float | None) -> float | None:
         return None if moment is None else round((moment - fault_at) * 1000, 3)

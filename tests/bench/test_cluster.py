@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from bench.cluster import reason_in, stop_and_tell
+from bench.cluster import reason_in, stop_and_report
 from bench.clusters import process
 from tests.bench.test_process import BOUND_S, SLEEP, STUBBORN, until_text
 
@@ -33,10 +33,10 @@ async def test_a_process_that_had_to_be_killed_is_named(
 ) -> None:
     child = process.start([sys.executable, "-c", STUBBORN], tmp_path / "log")
     await until_text(tmp_path / "log", "up")
-    await stop_and_tell("n1", child, 0.1)
+    await stop_and_report("n1", child, 0.1)
     said = f"n1 (pid {child.pid}) did not stop within 0.1 s of SIGTERM: killed by SIGKILL\n"
     assert capsys.readouterr().err == said
-    await stop_and_tell("n1", child, 0.1)
+    await stop_and_report("n1", child, 0.1)
     assert capsys.readouterr().err == ""
 
 
@@ -56,6 +56,6 @@ async def test_only_an_end_out_of_order_is_told(
 ) -> None:
     child = process.start([sys.executable, "-c", program], tmp_path / "log")
     await until_text(tmp_path / "log", "up")
-    await stop_and_tell("n1", child, BOUND_S)
+    await stop_and_report("n1", child, BOUND_S)
     error = capsys.readouterr().err
     assert said in error if said else not error

@@ -12,8 +12,8 @@ from raftd.shared.process.ports import PortGuard
 async def test_nodes_that_do_not_answer_are_named(tmp_path: Path) -> None:
     guard = PortGuard()
     try:
-        subject = ClusterUnderTest(plan(tmp_path, open_layout(tmp_path, 2, 0, guard)), None, {}, {})
+        cluster = ClusterUnderTest(plan(tmp_path, open_layout(tmp_path, 2, 0, guard)), None, {}, {})
         with pytest.raises(ClusterFailed, match=r"in agreement after .*: n1, n2 did not answer"):
-            await subject.until_steady(0.5, 0)
+            await cluster.until_steady(0.5, 0)
     finally:
         guard.close()

@@ -17,7 +17,7 @@ from bench.results.compare_tables import (
 from bench.results.tables import aligned, markdown
 
 TASK = "put, 64 clients"
-WAYS = {"proxy": "raftd via proxyd", "leader": "raftd", "stock": "stock", "etcd": "etcd"}
+ACCESS_PATHS = {"proxy": "raftd via proxyd", "leader": "raftd", "stock": "stock", "etcd": "etcd"}
 
 
 def run(
@@ -34,7 +34,7 @@ def run(
 
 def document(runs: list[dict[str, Any]]) -> dict[str, Any]:
     return {
-        "ways": WAYS,
+        "ways": ACCESS_PATHS,
         "runs": runs,
         "failover": {"kill": {}, "term": {}},
         "idle_cpu_share": {"proxy": 0.05, "etcd": 0.01},
@@ -58,7 +58,7 @@ def test_the_peer_gets_the_better_of_two_generators() -> None:
     ]
     etcd = cell(runs, TASK, "etcd")
     assert etcd is not None
-    assert (etcd.generator, etcd.limited, etcd.middle(rate_of)) == ("compiled", False, 8000)
+    assert (etcd.generator, etcd.limited, etcd.median(rate_of)) == ("compiled", False, 8000)
     assert ratio_text(cell(runs, TASK, "proxy"), etcd) == "0.50 (0.50–0.50)"
     shown = dict(tables(document(runs), aligned))
     assert "8,000 c" in shown["Operations per second (median of the rounds; c: by the compiled client)"]

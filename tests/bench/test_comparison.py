@@ -5,14 +5,14 @@ from pathlib import Path
 from typing import Any
 
 from bench.generator.peer_load import PeerLoad
-from bench.trials.comparison import EQUAL_RATE, WAYS, order, rate_for, tasks
+from bench.trials.comparison import ACCESS_PATHS, EQUAL_RATE, order, rate_for, tasks
 
 
 def test_every_way_does_every_task_in_each_round_but_stock_clients_the_equal_rate() -> None:
     runs = Counter((number, task.name, way.name) for number, task, way in order(3, tasks(quick=False)))
     assert set(runs.values()) == {1}
     closed = [task for task in tasks(quick=False) if task is not EQUAL_RATE]
-    assert len(runs) == 3 * (len(closed) * len(WAYS) + len(WAYS) - 1)
+    assert len(runs) == 3 * (len(closed) * len(ACCESS_PATHS) + len(ACCESS_PATHS) - 1)
     assert (1, EQUAL_RATE.name, "stock") not in runs
 
 

@@ -5,7 +5,7 @@ import io
 import pytest
 
 from bench.generator.recorder import Interval
-from bench.results.progress import Course, Progress
+from bench.results.progress import Progress, StepProgress
 
 
 class Terminal(io.StringIO):
@@ -51,15 +51,15 @@ def test_a_file_gets_plain_lines_and_fewer(clock: Clock) -> None:
 
 def test_the_time_left_of_many_steps_follows_how_long_the_first_ones_took(clock: Clock) -> None:
     file = io.StringIO()
-    course = Course(10_000.0, file)
+    progress = StepProgress(10_000.0, file)
     clock.now += 500.0  # what comes before the first step is not experience
-    course.step("one", 1000.0)
+    progress.step("one", 1000.0)
     clock.now += 2010.0  # twice as long as was guessed
-    course.step("two", 1000.0)
+    progress.step("two", 1000.0)
     clock.now += 10.0
-    course.take(Interval(1, 0, 1.0))
-    course.step("three", 8000.0)
-    course.close()
+    progress.take(Interval(1, 0, 1.0))
+    progress.step("three", 8000.0)
+    progress.close()
     assert file.getvalue().splitlines() == [
         "one  [167 min left]",
         "two  [300 min left]",
@@ -69,20 +69,20 @@ def test_the_time_left_of_many_steps_follows_how_long_the_first_ones_took(clock:
 
 def test_a_first_step_that_was_next_to_nothing_says_next_to_nothing(clock: Clock) -> None:
     file = io.StringIO()
-    course = Course(60.005, file)
-    course.step("one", 0.005)
+    progress = StepProgress(60.005, file)
+    progress.step("one", 0.005)
     clock.now += 1.0
-    course.step("two", 60.0)
+    progress.step("two", 60.0)
     assert file.getvalue().splitlines()[-1] == "two  [66 s left]"
 
 
 def test_a_step_shows_its_load_live_on_a_terminal(clock: Clock) -> None:
     terminal = Terminal()
-    course = Course(60.0, terminal)
-    course.step("one", 30.0)
+    progress = StepProgress(60.0, terminal)
+    progress.step("one", 30.0)
     clock.now += 1.0
-    course.take(Interval(90, 1, 4.0))
-    course.step("two", 30.0)
+    progress.take(Interval(90, 1, 4.0))
+    progress.step("two", 30.0)
     shown = terminal.getvalue()
     assert shown.startswith(
         "one  [60 s left]\n\r  now: 90 ops/s, p99 4.0 ms, 1 errors, 29 s left\x1b[K\r\x1b[K"

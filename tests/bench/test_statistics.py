@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from bench.results.statistics import median, percentile, percentile_curve_ns, summarize_ns
+from bench.results.statistics import percentile, percentile_curve_ns, summarize_ns
 
 
 def test_a_percentile_is_a_sample_and_never_between_two() -> None:
@@ -52,8 +52,3 @@ def test_a_curve_rises_and_ends_at_the_maximum() -> None:
     # No point claims more than the samples can tell.
     assert 1 / (1 - curve[-2][0]) <= 5000
     assert percentile_curve_ns([]) == []
-
-
-def test_the_median_of_an_even_number_lies_in_the_middle() -> None:
-    assert median([9, 1, 5]) == 5
-    assert median([1, 2, 4, 9]) == 3
