@@ -7,7 +7,7 @@ import pytest
 import trio
 import trio.testing
 
-from bench.generator.connections import Ended, OperationFailed
+from bench.generator.connections import Callback, OperationFailed
 from bench.generator.load import Generator
 from bench.generator.recorder import READ, Recording
 from bench.generator.workload import Workload
@@ -39,10 +39,10 @@ class SlowServer:
     async def get(self, key: bytes) -> None:
         await self.put(key, b"")
 
-    def begin_puts(self, value: bytes, puts: Sequence[tuple[bytes, Ended]]) -> int:
+    def begin_puts(self, value: bytes, puts: Sequence[tuple[bytes, Callback]]) -> int:
         return 0
 
-    def begin_gets(self, gets: Sequence[tuple[bytes, Ended]]) -> int:
+    def begin_gets(self, gets: Sequence[tuple[bytes, Callback]]) -> int:
         return 0
 
 
@@ -53,10 +53,10 @@ class QuickServer(SlowServer):
 
     def __init__(self, latency_s: float, *, error: str | None = None) -> None:
         super().__init__(latency_s, error=error)
-        self.waiting: list[Ended] = []
+        self.waiting: list[Callback] = []
         self.most = 0
 
-    def begin_puts(self, value: bytes, puts: Sequence[tuple[bytes, Ended]]) -> int:
+    def begin_puts(self, value: bytes, puts: Sequence[tuple[bytes, Callback]]) -> int:
         if len(self.keys) < 3:
             return 0
         self.waiting += [ended for _, ended in puts]
@@ -79,13 +79,13 @@ class HastyServer(QuickServer):
         self.keys = [b""] * 3
         self.hasty = 20
 
-    def begin_puts(self, value: bytes, puts: Sequence[tuple[bytes, Ended]]) -> int:
+    def begin_puts(self, value: bytes, puts: Sequence[tuple[bytes, Callback]]) -> int:
         if self.waiting and self.hasty:
             self.hasty -= 1
             self.waiting.pop(0)(b"")
         return super().begin_puts(value, puts)
 
-    def begin_gets(self, gets: Sequence[tuple[bytes, Ended]]) -> int:
+    def begin_gets(self, gets: Sequence[tuple[bytes, Callback]]) -> int:
         return self.begin_puts(b"", gets)
 
 

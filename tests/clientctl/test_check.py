@@ -78,7 +78,7 @@ async def test_as_many_keys_as_wanted(autojump_clock: MockClock) -> None:
 def test_the_verdict_in_the_words_of_etcdctl(
     times_s: list[float], seconds: float, words: list[str], capfd: pytest.CaptureFixture[str]
 ) -> None:
-    assert check._judge(Measured(times_s, seconds=seconds), SMALL) == (words[-1] == "PASS")
+    assert check._report_verdict(Measured(times_s, seconds=seconds), SMALL) == (words[-1] == "PASS")
     lines = capfd.readouterr().out.splitlines()
     assert len(lines) == len(words)
     assert all(line.startswith(start) for line, start in zip(lines, words, strict=True)), lines

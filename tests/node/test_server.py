@@ -217,7 +217,7 @@ def test_each_end_has_its_line_and_exit_status(
     monkeypatch.setattr("sys.argv", ["raftd"])
     monkeypatch.setattr(shell, "set_up_logging", lambda level: None)
     # Later tests in this process need its own handlers.
-    monkeypatch.setattr(shell, "_ignore_signals_that_come_late", lambda shell: None)
+    monkeypatch.setattr(shell, "_install_fallback_handlers", lambda shell: None)
     monkeypatch.setattr("sys.setswitchinterval", lambda interval: None)
     for name in [name for name in os.environ if name.startswith("RAFTD_")]:
         monkeypatch.delenv(name)
