@@ -33,7 +33,7 @@ def read(replica, request, meanwhile=lambda: None):
 @pytest.mark.parametrize("seed", range(4))
 def test_parts_together_are_the_whole(seed, keys, monkeypatch):
     """Whatever is written meanwhile: its revision is that of what it has."""
-    monkeypatch.setattr(split_points, "BLOCKS_OF_A_PART", 2)
+    monkeypatch.setattr(split_points, "MIN_BLOCKS_PER_PART", 2)
     random = Random(seed)
     replica, then = a_history(random, 150, keys)
     seen = set()
@@ -71,7 +71,7 @@ def test_parts_together_are_the_whole(seed, keys, monkeypatch):
     ],
 )
 def test_a_range_in_another_order_is_read_by_one_node(fields, monkeypatch):
-    monkeypatch.setattr(split_points, "BLOCKS_OF_A_PART", 1)
+    monkeypatch.setattr(split_points, "MIN_BLOCKS_PER_PART", 1)
     replica, _ = a_history(Random(1), 60, SHORT)
     assert read(replica, RangeRequest(key=b"k", range_end=b"\0"))[0] > 1
     assert read(replica, RangeRequest(**{"key": b"k", "range_end": b"\0", **fields}))[0] == 1

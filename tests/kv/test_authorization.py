@@ -205,8 +205,8 @@ def test_a_leader_decides_nothing_for_those_who_may_not():
 
 def test_a_password_is_looked_at_once_for_many_keys(monkeypatch):
     marked = []
-    mark = policies._mark
-    monkeypatch.setattr(policies, "_mark", lambda user: marked.append(user) or mark(user))
+    mark = policies._fingerprint
+    monkeypatch.setattr(policies, "_fingerprint", lambda user: marked.append(user) or mark(user))
     its = policy(Permission(READ, b"a", b"b"))
     ann = its.signed_in("ann")
     marked.clear()

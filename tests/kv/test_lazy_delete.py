@@ -11,7 +11,7 @@ from raftd.core.messages import Entry, EntryKind
 from raftd.kv import TABLES, apply
 from raftd.kv.limits import LIMITS, Limits
 from raftd.kv.mvcc import lazy_delete
-from raftd.kv.mvcc import masked_view as whole_reader
+from raftd.kv.mvcc import masked_view
 from raftd.kv.mvcc.masked_view import whole
 from raftd.kv.schema import tables as transaction
 from raftd.kv.schema.key_encoding import HISTORY, KEYS
@@ -36,7 +36,7 @@ MANY = [b"a/b/%02d" % number for number in range(24)]
 def small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (lazy_delete, transaction):
         monkeypatch.setattr(module, "ROWS_IN_COLUMNS", 2)
-    monkeypatch.setattr(whole_reader, "ROWS_PASSED_MAX", 3)
+    monkeypatch.setattr(masked_view, "SKIPPED_ROWS_MAX", 3)
 
 
 def random_puts(random: Random, leases: Sequence[int]) -> rpc_pb2.TxnRequest:

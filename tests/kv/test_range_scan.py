@@ -67,7 +67,7 @@ def test_any_range_at_any_revision(seed, changes_max, links_max, monkeypatch):
     keys = SHORT if seed % 2 else SHORT[::3] + LONG
     monkeypatch.setattr(key_encoding, "LINKS_COUNTED_MAX", links_max)
     monkeypatch.setattr(range_scan, "CHANGES_MAX", changes_max)
-    monkeypatch.setattr(range_scan, "LOOKED_AT_BY_REVISION", 5 + changes_max)
+    monkeypatch.setattr(range_scan, "SEARCHED_CHANGES_MAX", 5 + changes_max)
     monkeypatch.setattr(tables, "ROWS_IN_COLUMNS", 3)
     random = Random(seed)
     replica, then = a_history(random, 120, keys)

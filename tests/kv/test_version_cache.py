@@ -36,7 +36,7 @@ def test_what_is_read_often_stays_and_the_rest_goes():
 
 
 def test_a_large_reply_displaces_nothing(monkeypatch):
-    monkeypatch.setattr("raftd.kv.mvcc.version_cache.KEPT_TOGETHER_BYTES", 500)
+    monkeypatch.setattr("raftd.kv.mvcc.version_cache.CACHED_READ_BYTES_MAX", 500)
     asked, get_all = recent(kept_bytes=2500)
     get_all(b"1")
     get_all(*TABLE)
