@@ -31,7 +31,9 @@ class Account:
     def explains(self, error: KeyValueError, needs: list[Need], since: float) -> bool:
         """True if the user's permissions can be why a stream that began at `since` has ended."""
         is_early = self.user and error.text == errors.USER_EMPTY.text  # a node has yet to apply AuthEnable
-        return is_early or not self.surely_may(needs, since)
+        # A sign-in with the old password may have been in flight since before the stream began.
+        is_outdated = error.text == errors.AUTH_FAILED.text and self.password("first") != self.password()
+        return is_early or is_outdated or not self.surely_may(needs, since)
 
     def surely_may(self, needs: list[Need], since: float) -> bool:
         """True if the user has had these permissions and one password since a time."""
