@@ -99,7 +99,7 @@ class Proxy:
             self.table, self.reads, self.writes, connections, self.large_ranges, self.nodes, self.keep_alives
         )
         if user is not None:
-            self.large_ranges.unsent = user.proxy.large_ranges.unsent
+            self.large_ranges.send_buffers = user.proxy.large_ranges.send_buffers
             self.backend.read_durations = user.proxy.backend.read_durations
             self.backend.write_durations = user.proxy.backend.write_durations
         self.read_durations, self.write_durations = self.backend.read_durations, self.backend.write_durations

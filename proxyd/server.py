@@ -66,7 +66,7 @@ async def _serve(
                 serve,
                 application=ClientPort(gateway, monitoring),
                 guard=security.clients,
-                unsent=proxy.large_ranges.unsent,
+                unsent=proxy.large_ranges.send_buffers,
                 grace_s=config.SHUTDOWN_DRAIN_S,
                 receive_bytes=LARGE_MESSAGE_BYTES_MAX,
                 traffic=watched.traffic,

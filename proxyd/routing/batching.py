@@ -1,4 +1,4 @@
-"""Decides how long the calls of clients wait for each other, to go to a node in one message."""
+"""Decides how long clients' calls wait in order to share a message to a node."""
 
 import math
 from collections.abc import Callable
@@ -10,31 +10,32 @@ from raftd.shared.transport.polling import Poller
 
 
 class BatchWindow:
-    """A message costs the nodes ten times as much as one more call in it, or far more. So calls gather until
-    as many as are `expected` have come, the longer the slower the nodes answer. Then `send` is called."""
+    """A message costs the nodes at least ten times as much as one more call in it. So the window stays open
+    until the `expected` number of calls has arrived or a timer fires, and then calls `send`. The slower the
+    nodes answer, the longer the timer."""
 
     def __init__(self, send: Callable[[], None]) -> None:
         self.expected = 0
-        """So many clients seem to call."""
+        """The estimated number of active clients."""
         self._send = send
         self._poller = Poller.get()
         self._timer = trio.CancelScope()
-        """No task is woken while calls keep coming: they put its deadline off."""
+        """Arriving calls postpone its deadline, without waking a task."""
         self._due_at = self._latest_at = math.inf
         self._is_complete = False
         self._answer_s = 0.0
-        """How long the answer to a message takes, averaged over the last ones."""
+        """The moving average of the time until a message is answered."""
 
     def arrived(self, count: int) -> None:
-        """Note a call, with which so many wait."""
+        """Record a call; `count` calls are now waiting."""
         if self._is_complete:
             return
         if count >= self.expected:
             self._is_complete = True
             self._poller.call_soon(self._end)
         elif count % config.CALLS_OF_A_CROWD == 1:
-            # Clients that have just been answered come back in a crowd. Calls that come by themselves, as
-            # those of Kubernetes' nodes, would trickle in for ever.
+            # Clients that were just answered return in a burst, so wait for the rest of it. The upper limit
+            # is for independent calls, like those of Kubernetes' nodes, which would trickle in forever.
             now = trio.current_time()
             if count == 1:
                 self._latest_at = now + max(
@@ -46,7 +47,7 @@ class BatchWindow:
             )
 
     def answered(self, sent_at: float) -> None:
-        """Note the first answer to a message that was sent at this time of Trio's clock."""
+        """Record the first answer to a message that was sent at this time of Trio's clock."""
         self._answer_s += (trio.current_time() - sent_at - self._answer_s) * config.LATEST_ANSWER_PART
 
     async def run(self) -> None:
@@ -54,7 +55,8 @@ class BatchWindow:
         while True:
             with trio.CancelScope(deadline=self._due_at) as self._timer:
                 await trio.sleep_forever()
-            # The time may have passed while this process had no core: what has come meanwhile is read first.
+            # The timer may have fired while this process was descheduled: first read what has arrived
+            # meanwhile.
             await trio.lowlevel.checkpoint()
             if trio.current_time() >= self._due_at:
                 self._end()

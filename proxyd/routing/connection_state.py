@@ -12,23 +12,23 @@ from raftd.shared.session_stream.fast_codec import revision_of
 
 @dataclass(slots=True, eq=False)
 class ConnectionState:
-    """The node of one client connection, and the highest revision that it has seen. At the nodes connections
-    take turns, by `number`."""
+    """The node that serves a client connection's serializable reads, and the highest revision that the
+    connection has seen. Nodes serve connections round-robin, by `number`."""
 
     node: int = 0
     revision: int = 0
     reads: int = 0
-    """Linearizable ones that are under way."""
+    """Linearizable reads in flight."""
     number: int = field(default_factory=partial(next, itertools.count(1)))
 
     def saw(self, replies: Iterable[bytes]) -> None:
-        """Note serialized etcd replies that go to the client."""
+        """Record the revisions of serialized replies that go to the client."""
         for reply in replies:
             self.revision = max(self.revision, revision_of(reply))
 
 
 class ConnectionStates:
-    """The connections of unary callers by peer address, up to a bound."""
+    """The states of unary callers' connections by peer address, in a bounded LRU cache."""
 
     def __init__(self) -> None:
         self._by_peer: OrderedDict[str, ConnectionState] = OrderedDict()

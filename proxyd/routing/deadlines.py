@@ -1,4 +1,4 @@
-"""Bounds how long a request may wait, and chooses the error for a wait that was in vain."""
+"""Bounds how long a request may wait, and chooses the error for a timeout."""
 
 import math
 from collections.abc import Mapping
@@ -11,11 +11,11 @@ from raftd.shared.frontend import backend
 
 
 def waiting_deadline(table: LeaderTable, deadline: float, now: float | None = None) -> float:
-    """Return when waiting must end for a caller with this deadline (Trio's clock, inf for none).
+    """Return when to stop waiting, for a caller with this deadline (on Trio's clock; inf for none).
 
-    The result lies a little before the deadline, so that the answer still reaches the caller (hazard 92); at
-    the very end it is half of the remaining time. If no endpoint can be a node it is now, because nobody
-    corrects --endpoints within a request's time.
+    The result is slightly before the deadline, so that the error still reaches the caller; close to the
+    deadline it is half the remaining time. If no endpoint is a node it is now, because nobody will correct
+    --endpoints within one request.
     """
     if now is None:
         now = trio.current_time()
@@ -27,7 +27,7 @@ def waiting_deadline(table: LeaderTable, deadline: float, now: float | None = No
 
 
 def timeout_error(table: LeaderTable) -> errors.Error:
-    """Return the error for a request whose time is up: etcd's, or that no endpoint is a node."""
+    """Return the error for a request that has timed out: etcd's, or that no endpoint is a node."""
     if table.no_endpoint:
         text = f"proxyd: no endpoint is a node of a cluster ({table.no_endpoint})"
         return errors.Error(errors.FAILED_PRECONDITION, text)
@@ -35,7 +35,7 @@ def timeout_error(table: LeaderTable) -> errors.Error:
 
 
 def check_leader_wanted(table: LeaderTable, metadata: Mapping[str, str]) -> None:
-    """Raise an error instead of waiting for a leader, if the client asks for that by metadata `hasleader:
+    """Raise instead of waiting for a leader, if the client asked for that with the metadata `hasleader:
     true`."""
-    if not table.no_endpoint:  # or else the client is told that
+    if not table.no_endpoint:  # otherwise the client gets that more specific error
         backend.check_leader_wanted(table, metadata)

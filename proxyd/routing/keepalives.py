@@ -1,7 +1,7 @@
-"""Sends the keepalives of all clients on one stream to the leader, and on a new one when the leader changes.
+"""Multiplexes all clients' keepalives onto one stream to the leader, and reopens it when the leader changes.
 
-Repeating a keepalive does no harm, and several for one lease are as good as one: those that wait to be sent
-become one request. `raftd.shared.frontend.lease` serves the clients' streams.
+Keepalives are idempotent, so unsent ones for the same lease are coalesced into one request.
+`raftd.shared.frontend.lease` serves the clients' streams.
 """
 
 from collections.abc import Sequence
@@ -29,16 +29,16 @@ KEEP_ALIVE = rpc_pb2.DESCRIPTOR.services_by_name["Lease"].methods_by_name["Lease
 
 class _Waiter(Protocol):
     def answered(self, reply: LeaseKeepAliveResponse | Status) -> None:
-        """Take the answer to one of its questions."""
+        """Receive the answer to one of this waiter's renewals."""
 
 
 class _Task:
-    """Waits until all its questions are answered."""
+    """A task that waits until all its renewals are answered."""
 
     __slots__ = ("_answered", "_left")
 
-    def __init__(self, questions: int) -> None:
-        self._left = questions
+    def __init__(self, renewals: int) -> None:
+        self._left = renewals
         self._answered = trio.Event()
 
     async def wait(self) -> None:
@@ -51,17 +51,17 @@ class _Task:
 
 
 class _Started:
-    """A call that has no task, and asks one question."""
+    """A call without a task that waits for one renewal."""
 
-    __slots__ = ("_call", "_question", "_started", "since")
+    __slots__ = ("_call", "_renewal", "_started", "since")
 
-    def __init__(self, call: Call, question: "_Question", started: "dict[_Started, None]") -> None:
+    def __init__(self, call: Call, renewal: "_Renewal", started: "dict[_Started, None]") -> None:
         self.since = trio.current_time()
         self._call = call
-        self._question = question
+        self._renewal = renewal
         self._started = started
         started[self] = None
-        question.add(self)
+        renewal.add(self)
         call.withdraw = self.withdraw
 
     def answered(self, reply: LeaseKeepAliveResponse | Status) -> None:
@@ -76,19 +76,19 @@ class _Started:
                 self._call.fail(error)
 
     def withdraw(self) -> None:
-        """Idempotent."""
+        """Stop waiting. Idempotent."""
         if self in self._started:
             del self._started[self]
-            self._question.waiting -= 1
+            self._renewal.waiting -= 1
 
     def run_handler(self) -> None:
         self.withdraw()
         self._call.run_handler()
 
 
-class _Question:
-    """A question about one lease. The answer is for all who asked before the question was sent. `waiting` is
-    the number of those who have not given up."""
+class _Renewal:
+    """One keepalive request for a lease, shared by everyone who asked before it was sent. `waiting` counts
+    those who have not given up."""
 
     __slots__ = ("_earlier", "_waiters", "reply", "waiting")
 
@@ -96,7 +96,7 @@ class _Question:
         self.waiting = 0
         self.reply: LeaseKeepAliveResponse | Status | None = None
         self._waiters: list[_Waiter] = []
-        self._earlier: _Question | None = None
+        self._earlier: _Renewal | None = None
 
     def add(self, waiter: _Waiter) -> None:
         self.waiting += 1
@@ -109,53 +109,52 @@ class _Question:
         if self._earlier is not None:
             self._earlier.settle(reply)
 
-    def take_over(self, earlier: "_Question") -> None:
-        """Answer an earlier question about the same lease too, which was sent in vain."""
+    def absorb(self, earlier: "_Renewal") -> None:
+        """Also answer an earlier renewal of the same lease, whose stream ended before the reply."""
         self.waiting += earlier.waiting
         self._earlier = earlier
 
 
 class KeepAlives:
-    """Invariant: an unanswered question is in `_unsent` or in `_sent`, by the id of its lease."""
+    """Invariant: an unanswered renewal is in `_unsent` or `_sent`, keyed by its lease id."""
 
     def __init__(self, table: LeaderTable, nodes: Nodes, refused: Refused = ignore) -> None:
         self._refused = refused
         self._table = table
         self._nodes = nodes
-        self._unsent: dict[int, _Question] = {}
-        self._sent: dict[int, _Question] = {}
+        self._unsent: dict[int, _Renewal] = {}
+        self._sent: dict[int, _Renewal] = {}
         self._work = trio.Event()
         self._started: dict[_Started, None] = {}
-        """The oldest first."""
+        """Oldest first."""
         self._some_started = trio.Event()
 
     def start(self, request: LeaseKeepAliveRequest, call: Call) -> bool:
         """Answer one keepalive of a client's stream without a task. Return False if no leader is known."""
         if self._table.leader is None:
             return False
-        _Started(call, self._question(request.ID), self._started)
+        _Started(call, self._renewal(request.ID), self._started)
         self._some_started.set()
         return True
 
     async def renew(self, leases: Sequence[int], deadline: float) -> list[LeaseKeepAliveResponse]:
-        """Return the leader's answer for each lease, up to the first refused one. Raises Status if that is
-        the first of all, if an answer has not come in time, or if too much is pending. `deadline` is on
-        Trio's clock, and finite."""
+        """Return the leader's reply for each lease, up to the first refused one. Raises Status if the very
+        first is refused, on timeout, or if too much is pending. `deadline` is finite, on Trio's clock."""
         waiter = _Task(len(leases))
-        questions: list[_Question] = []
+        renewals: list[_Renewal] = []
         try:
             for lease in leases:
-                question = self._question(lease)
-                question.add(waiter)
-                questions.append(question)
+                renewal = self._renewal(lease)
+                renewal.add(waiter)
+                renewals.append(renewal)
             with trio.move_on_at(deadline):
                 await waiter.wait()
         finally:
-            for question in questions:
-                question.waiting -= 1
+            for renewal in renewals:
+                renewal.waiting -= 1
         replies: list[LeaseKeepAliveResponse] = []
-        for question in questions:
-            reply = question.reply
+        for renewal in renewals:
+            reply = renewal.reply
             if reply is None:
                 raise Status(*timeout_error(self._table))
             if isinstance(reply, Status):
@@ -165,24 +164,25 @@ class KeepAlives:
             replies.append(reply)
         return replies
 
-    def _question(self, lease: int) -> _Question:
-        """Return the question about a lease that is sent next. Raises Status if too much is pending."""
-        question = self._unsent.get(lease)
-        if question is None:
+    def _renewal(self, lease: int) -> _Renewal:
+        """Return the unsent renewal of a lease, creating it if necessary. Raises Status if too much is
+        pending."""
+        renewal = self._unsent.get(lease)
+        if renewal is None:
             if len(self._unsent) + len(self._sent) >= config.MAX_KEEP_ALIVES:
                 raise Status(*errors.TOO_MANY_REQUESTS)
-            question = self._unsent[lease] = _Question()
+            renewal = self._unsent[lease] = _Renewal()
             self._work.set()
-        return question
+        return renewal
 
     async def run(self) -> None:
         """Run until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._ask_leaders)
-            nursery.start_soon(self._hand_over_late)
+            nursery.start_soon(self._promote_slow_calls)
 
-    async def _hand_over_late(self) -> None:
-        """Let calls without a task that wait for long go on with one."""
+    async def _promote_slow_calls(self) -> None:
+        """Give a task to each call that has waited long without one, so that its deadline is enforced."""
         while True:
             await self._some_started.wait()
             await trio.sleep(config.KEEP_ALIVE_LATE_S)
@@ -204,8 +204,8 @@ class KeepAlives:
                 await pause(self._table)
 
     async def _follow(self, link: NodeLink) -> bool:
-        """Use the stream until it ends, or another node leads. Return True if it has ended with a refusal
-        that answered a question, so that the others can be sent again at once."""
+        """Use a stream until it ends or the leader changes. Return True if it ended with a refusal that
+        answered a renewal, so that the others can be resent at once."""
         is_answered = False
         with self._table.as_long_as(lambda: self._table.leader_address() in (None, link.address)):
             async with trio.open_nursery() as nursery:
@@ -216,44 +216,44 @@ class KeepAlives:
                 except Status as status:
                     is_answered = is_permanent(status) and self._take_refusal(status)
                 except (StreamEnded, OSError):
-                    pass  # the questions go to the next leader
+                    pass  # the renewals go to the next leader
                 nursery.cancel_scope.cancel()
         sent, self._sent = self._sent, {}
-        for lease, question in sent.items():
+        for lease, renewal in sent.items():
             if lease in self._unsent:
-                self._unsent[lease].take_over(question)
+                self._unsent[lease].absorb(renewal)
             else:
-                self._unsent[lease] = question
+                self._unsent[lease] = renewal
         return is_answered
 
     def _take_refusal(self, status: Status) -> bool:
-        """Answer the questions that a refusal is about. Return False if there are none."""
+        """Answer the renewals that a refusal applies to. Return False if there are none."""
         if (status.code, status.text) == errors.PERMISSION_DENIED_ERROR and self._sent:
-            # Nodes answer in order, up to the lease that the user may not renew.
-            questions = [self._sent.pop(next(iter(self._sent)))]
+            # Nodes answer in order, so the oldest unanswered lease is the one that the user may not renew.
+            renewals = [self._sent.pop(next(iter(self._sent)))]
         else:
             self._refused(status)
-            questions = [*self._sent.values(), *self._unsent.values()]
+            renewals = [*self._sent.values(), *self._unsent.values()]
             self._sent, self._unsent = {}, {}
-        for question in questions:
-            question.settle(status)
-        return bool(questions)
+        for renewal in renewals:
+            renewal.settle(status)
+        return bool(renewals)
 
     async def _send(self, stream: MessageStream) -> None:
-        # If the stream fails here, the task that receives meets the same end.
+        # If the stream fails here, the receiving task gets the same error.
         with suppress(StreamEnded, Status):
             while True:
                 self._work = trio.Event()
-                # The answer to a question that is under way may be older than a new one.
+                # A renewal in flight may predate a new request, so that one waits and is sent separately.
                 leases = [lease for lease in self._unsent if lease not in self._sent]
                 if not leases:
                     await self._work.wait()
                     continue
                 requests: list[LeaseKeepAliveRequest] = []
                 for lease in leases[: limits.KEEP_ALIVE_BATCH_MAX]:
-                    question = self._unsent.pop(lease)
-                    if question.waiting > 0:  # else all have given up
-                        self._sent[lease] = question
+                    renewal = self._unsent.pop(lease)
+                    if renewal.waiting > 0:  # otherwise everyone has given up
+                        self._sent[lease] = renewal
                         requests.append(LeaseKeepAliveRequest(ID=lease))
                 if requests:
                     await stream.send_all(requests)
@@ -262,7 +262,7 @@ class KeepAlives:
         while True:
             replies: list[LeaseKeepAliveResponse] = await stream.receive_all()
             for reply in replies:
-                question = self._sent.pop(reply.ID, None)
-                if question is not None:
-                    question.settle(reply)
+                renewal = self._sent.pop(reply.ID, None)
+                if renewal is not None:
+                    renewal.settle(reply)
             self._work.set()

@@ -1,9 +1,8 @@
-"""Reads ranges that may take long or have large replies, by a call of their own to a node.
+"""Fetches ranges that may be slow or large, each by a separate call to a node.
 
-On the stream that reads share, a node has to answer in time; a large reply would hold up the others, and each
-program on its way would copy it several times. Here it passes in the parts in which it arrives. Like all
-linearizable reads these go to followers if possible, and to another node if one fails. Several followers read
-a very large range together.
+On the shared session stream a node must answer in time, a large reply would delay the others, and each hop
+would copy it several times. Here the reply passes through in the chunks in which it arrives. Followers are
+preferred, as for all reads, and a very large range is split among several of them.
 """
 
 import math
@@ -35,7 +34,7 @@ _RANGE, _TXN = _KV.methods_by_name["Range"], _KV.methods_by_name["Txn"]
 
 
 def may_have_many(request: _Read) -> bool:
-    """True if the reply may have many keys."""
+    """Return True if the reply may contain many keys."""
     if isinstance(request, rpc_pb2.TxnRequest):
         return any(map(may_have_many, _reads_in(request)))
     is_bounded = 0 < request.limit <= config.KEYS_OF_A_SMALL_RANGE
@@ -43,7 +42,7 @@ def may_have_many(request: _Read) -> bool:
 
 
 def may_take_long(request: _Read) -> bool:
-    """True if the reply may have many keys, or many may have to be looked at for a few."""
+    """Return True if the reply may contain many keys, or many may have to be scanned to find a few."""
     if isinstance(request, rpc_pb2.TxnRequest):
         return any(map(may_take_long, _reads_in(request)))
     looks_at_all = (
@@ -63,14 +62,15 @@ def _reads_in(request: rpc_pb2.TxnRequest) -> list[_Read]:
 
 
 class LargeRanges:
-    """`unsent` counts what clients have to take: while it is too much, the next range waits."""
+    """Backpressure: while `send_buffers` holds too much that clients have not received, the next range
+    waits."""
 
     def __init__(self, table: LeaderTable, endpoints: HasLinks, counters: ReadCounters) -> None:
         self._table = table
         self._endpoints = endpoints
         self._counters = counters
-        self._choice = NodeSelector(table, endpoints.links)
-        self.unsent = SendBuffers()
+        self._selector = NodeSelector(table, endpoints.links)
+        self.send_buffers = SendBuffers()
 
     async def fetch(
         self,
@@ -82,18 +82,21 @@ class LargeRanges:
         *,
         has_many: bool = True,
     ) -> Serialized:
-        """Return the reply to a RangeRequest, or with `txn` to a TxnRequest. One that cannot have many keys
-        waits for no client. Once a node has begun, it may take as long as the caller likes. Raises Status."""
+        """Return the reply to a RangeRequest or, with `txn`, a TxnRequest. Raises Status.
+
+        Without `has_many` it is exempt from backpressure. Once a node has started, only the caller's deadline
+        limits the time.
+        """
         fetch = partial(self._fetch, connection, txn, serializable, caller_deadline, has_many)
-        followers = len(self._choice.best())
+        followers = len(self._selector.best())
         parts = 1 if txn or serializable else min(followers, PARTS_MAX)
         reply = await fetch(request, parts)
-        borders = split_points_of(reply) if parts > 1 else None
-        if borders is None:
+        split_points = split_points_of(reply) if parts > 1 else None
+        if split_points is None:
             return reply
         try:
-            replies = await _all_of([partial(fetch, part) for part in parts_of(request, borders)])
-            return joined_replies(request, borders, replies)
+            replies = await _all_of([partial(fetch, part) for part in parts_of(request, split_points)])
+            return joined_replies(request, split_points, replies)
         except Status as status:
             if (status.code, status.text) != errors.COMPACTED:
                 raise
@@ -109,11 +112,10 @@ class LargeRanges:
         request: bytes,
         parts: int = 1,
     ) -> Serialized:
-        """Ask one node after the other. With several `parts` the reply may name their borders. Raises
-        Status."""
+        """Call nodes until one answers. With several `parts` the reply may be split points. Raises Status."""
         deadline = waiting_deadline(self._table, caller_deadline)
         if has_many:
-            await self.unsent.wait_below(config.LARGE_REPLIES_BYTES, deadline)
+            await self.send_buffers.wait_below(config.LARGE_REPLIES_BYTES, deadline)
         metadata = {MIN_REVISION: str(connection.revision)} if serializable else None
         if parts > 1:
             metadata = {RANGE_PARTS: str(parts)}
@@ -133,12 +135,12 @@ class LargeRanges:
             connection.saw((beginning(reply),))
             return reply
 
-        candidates = partial(self._choice.in_turn, connection.node if serializable else 0)
+        candidates = partial(self._selector.in_turn, connection.node if serializable else 0)
         return await with_failover(self._table, candidates, attempt, deadline)
 
 
 async def _all_of(reads: Sequence[Callable[[], Awaitable[Serialized]]]) -> list[Serialized]:
-    """Make reads at the same time. If one fails, end the others and raise its Status."""
+    """Run reads concurrently. If one fails, cancel the others and raise its Status."""
     replies: list[Serialized] = [b""] * len(reads)
     failures: list[Status] = []
 

@@ -1,12 +1,12 @@
-"""Chooses a node for each read, and another one when it fails.
+"""Routes reads over the nodes' session streams, and fails over when a node does not answer.
 
-Linearizable reads are spread over the healthy followers, so that the leader's time is left for writes; any
-node makes them safe by ReadIndex (thesis §6.4). Serializable reads of one client connection stay on one node,
-and every serializable read carries the highest revision that its connection has seen, so that none goes back
-in time (hazard 40). If a node fails, falls silent or answers UNAVAILABLE, another one is asked, until the
-deadline.
+Linearizable reads are spread over the healthy followers, to leave the leader's time for writes; ReadIndex
+makes them safe on any node (thesis §6.4). The serializable reads of a client connection stick to one node,
+and carry the highest revision that the connection has seen, so that they never go back in time. If a node
+fails, falls silent or answers UNAVAILABLE, the read is retried elsewhere until its deadline.
 
-There is no task per read: `Reads.start` takes a callback, and `Reads.run` looks after the reads that wait.
+There is no task per read: `Reads.start` takes callbacks, and `Reads.run` retries the reads that wait for a
+node.
 """
 
 import itertools
@@ -36,52 +36,54 @@ from raftd.shared.session_stream.messages import ReadResult
 from raftd.shared.tasks.future import Future
 
 SERIALIZABLE_TAG: Final = b"\x38"
-"""The tag of `RangeRequest.serializable`: without it in the bytes, a request need not be parsed."""
+"""The tag of `RangeRequest.serializable`. A request without this byte is linearizable, and need not be
+parsed."""
 
 
 @dataclass(slots=True, eq=False)
 class Reader:
-    """The caller of reads. `finish` gets the results, in one list or several, each once, until the reader has
-    `left`; it must not wait. `fail` gets what nobody expected, and ends this caller's calls: others' reads go
-    on.
+    """The callbacks and state of one caller of reads.
 
-    `has_room` is asked when results arrive. Without room they are dropped, so that a client that takes no
-    answers does not fill the memory. The reads are `held` then, and `Reads.go_on` sends them again.
-    `expected_bytes` are those of answers that were dropped once and are expected again.
+    `finish` receives each result once, in one or more lists, until the reader has `left`; it must not block.
+    `fail` receives an unexpected error, and ends this caller's calls only.
+
+    Backpressure: results that arrive while `has_capacity` is False are dropped, so that a client that does
+    not read cannot fill the memory. Their reads are `held`, and `Reads.resume` sends them again.
+    `expected_bytes` is the size of the dropped results whose reads are in flight again.
     """
 
     connection: ConnectionState
     finish: FinishReads
     fail: Callable[[Exception], None]
-    has_room: Callable[[], bool] = lambda: True
+    has_capacity: Callable[[], bool] = lambda: True
     held: deque["_Batch"] = field(default_factory=deque)
     expected_bytes: int = 0
     left: bool = False
 
     def finish_large(self, read_id: int, reply: Serialized) -> None:
-        """Take a reply that has come by a call of its own."""
+        """Receive a reply that was fetched by a separate call."""
         self.finish([ReadResult(read_id, body=bytes(reply))])
 
     def saw(self, results: Iterable[ReadResult]) -> None:
-        """Note what goes to the client."""
+        """Record the revisions of results that go to the client."""
         self.connection.saw([result.body for result in results])
 
 
 @dataclass(slots=True, eq=False)
 class _Batch:
-    """Reads of one reader that go to a node together; all of them are serializable, or none is."""
+    """Reads of one reader that go to a node together. Either all are serializable or none is."""
 
     reader: Reader
     reads: Sequence[WaitingRead]
     serializable: bool
-    refused_by: frozenset[int] = frozenset()
+    failed_at: frozenset[int] = frozenset()
     answer_bytes: int = 0
-    """The length of an answer to one of them, if they were dropped once."""
+    """The average size of their results, if those were dropped once."""
 
 
 class Reads:
-    """Invariant: a read that was started is in `_waiting`, held by its reader or on exactly one link until it
-    has its result."""
+    """Invariant: until it has a result, a read is in `_waiting`, held by its reader, or in flight on exactly
+    one link."""
 
     def __init__(
         self,
@@ -95,7 +97,7 @@ class Reads:
         self._waiting: dict[Reader, list[_Batch]] = {}
         self._waiting_reads = 0
         self._arrived = trio.Event()
-        self._choice = NodeSelector(table, links)
+        self._selector = NodeSelector(table, links)
         self._large_ranges = large_ranges
         self._counters = counters
         self._tasks: trio.Nursery | None = None
@@ -105,9 +107,8 @@ class Reads:
         return self._waiting_reads
 
     def start(self, reader: Reader, reads: Sequence[WaitingRead], *, serializable: bool) -> None:
-        """Send reads to nodes, or keep them until there is one. Too many reads are refused (hazard 95), and
-        those that are too large to share a stream with others. All are serializable or none is; deadlines are
-        finite."""
+        """Send reads to nodes, or queue them until a node is available. Reads are refused if too many are
+        pending, or if a request is too large to share a stream. Deadlines must be finite."""
         large = [read for read in reads if len(read.request) > REQUEST_BYTES_MAX]
         if large:
             _end(reader, large, errors.REQUEST_TOO_LARGE)
@@ -124,7 +125,7 @@ class Reads:
         txn: bool = False,
         serializable: bool = False,
     ) -> ReadResult:
-        """Return one result, for a caller that waits for it. Raises only what nobody expected."""
+        """Run one read and wait for its result. Raises only unexpected errors."""
         answer = Future[ReadResult | Exception]()
         reader = Reader(connection, lambda results: answer.set(results[0]), answer.set)
         read = WaitingRead(0, request, txn, 0, deadline, connection.number)
@@ -138,19 +139,19 @@ class Reads:
         assert result is not None, "a wait without a deadline ends with an answer"
         return result
 
-    def go_on(self, reader: Reader, room_bytes: int) -> None:
-        """Send held reads again, because the reader has room for so many bytes."""
-        while reader.held and reader.expected_bytes < room_bytes:
+    def resume(self, reader: Reader, capacity_bytes: int) -> None:
+        """Resend held reads, because the reader has this much capacity again."""
+        while reader.held and reader.expected_bytes < capacity_bytes:
             self._start(reader.held.popleft())
 
     def withdraw(self, reader: Reader) -> None:
-        """Forget a reader that has left, or has all results."""
+        """Forget a reader that has left or has all its results."""
         reader.left = True
         reader.held.clear()
         self._waiting_reads -= sum(len(batch.reads) for batch in self._waiting.pop(reader, ()))
 
     async def run(self) -> None:
-        """Send waiting reads again when the table changes or some time has passed, until cancelled."""
+        """Retry the waiting reads after each pause or change of the leader table, until cancelled."""
         async with trio.open_nursery() as self._tasks:
             while True:
                 await self._arrived.wait()
@@ -164,7 +165,7 @@ class Reads:
     def _retry(self) -> None:
         waiting, self._waiting, self._waiting_reads = self._waiting, {}, 0
         for batch in itertools.chain.from_iterable(waiting.values()):
-            self._start(replace(batch, refused_by=frozenset()))
+            self._start(replace(batch, failed_at=frozenset()))
 
     def _start(self, batch: _Batch) -> None:
         if batch.reader.left:
@@ -183,11 +184,11 @@ class Reads:
         if not batch.reads:
             return
         if (view := self._choose(batch)) is None:
-            self._keep(batch)
+            self._enqueue(batch)
         elif not self._send(batch, view):
             _end(batch.reader, batch.reads, errors.TOO_MANY_REQUESTS)
 
-    def _keep(self, batch: _Batch) -> None:
+    def _enqueue(self, batch: _Batch) -> None:
         if self._waiting_reads + len(batch.reads) > config.MAX_WAITING_READS:
             _end(batch.reader, batch.reads, errors.TOO_MANY_REQUESTS)
             return
@@ -222,7 +223,7 @@ class Reads:
         if any(result.code != errors.OK for result in results):
             results = self._final_results(batch, member_id, results)
         bodies = [result.body for result in results if result.code == errors.OK]
-        if bodies and not reader.has_room():
+        if bodies and not reader.has_capacity():
             self._hold(batch, results)
             return
         self._counters.answered(member_id, len(bodies))
@@ -233,23 +234,23 @@ class Reads:
     def _final_results(
         self, batch: _Batch, member_id: int, results: Sequence[ReadResult]
     ) -> list[ReadResult]:
-        """Ask again for what another node, or a call of its own, may answer. Return the other results."""
+        """Retry the reads that another node, or a separate call, may answer. Return the other results."""
         large: set[int] = set()
         if self._tasks is not None:
             large = {it.id for it in results if (it.code, it.text) == errors.REPLY_TOO_LARGE}
             for read in batch.reads:
                 if read.id in large:
-                    self._tasks.start_soon(self._read_alone, batch.reader, read, batch.serializable)
+                    self._tasks.start_soon(self._fetch_large, batch.reader, read, batch.serializable)
         refused = {it.id for it in results if it.code == errors.UNAVAILABLE}
         now = trio.current_time()
-        moved = [read for read in batch.reads if read.id in refused and read.deadline > now]
-        self._counters.retried += len(moved)
-        self._start(replace(batch, reads=moved, refused_by=batch.refused_by | {member_id}))
-        asked_again = large | {read.id for read in moved}
-        return [result for result in results if result.id not in asked_again]
+        retried = [read for read in batch.reads if read.id in refused and read.deadline > now]
+        self._counters.retried += len(retried)
+        self._start(replace(batch, reads=retried, failed_at=batch.failed_at | {member_id}))
+        unfinished = large | {read.id for read in retried}
+        return [result for result in results if result.id not in unfinished]
 
-    async def _read_alone(self, reader: Reader, read: WaitingRead, serializable: bool) -> None:
-        """Make a read whose reply is too large for the stream."""
+    async def _fetch_large(self, reader: Reader, read: WaitingRead, serializable: bool) -> None:
+        """Fetch a reply that is too large for the stream."""
         try:
             reply = await self._large_ranges.fetch(read.request, reader.connection, read.txn, serializable)
             reader.saw([ReadResult(read.id, body=beginning(reply))])
@@ -266,15 +267,15 @@ class Reads:
         reads = [read for read in batch.reads if read.id in answered]
         answer_bytes = sum(len(result.body) for result in results) // len(results) + 1
         batch.reader.held.append(
-            replace(batch, reads=reads, refused_by=frozenset(), answer_bytes=answer_bytes)
+            replace(batch, reads=reads, failed_at=frozenset(), answer_bytes=answer_bytes)
         )
 
     def _choose(self, batch: _Batch) -> NodeView | None:
         """Return the node for these reads, or None if they have to wait."""
         if self._table.leader is None and not batch.serializable:
             return None
-        nodes = self._choice.in_turn(batch.reader.connection.node if batch.serializable else 0)
-        return next_node(nodes, batch.refused_by)
+        nodes = self._selector.in_turn(batch.reader.connection.node if batch.serializable else 0)
+        return next_node(nodes, batch.failed_at)
 
 
 def _end(reader: Reader, reads: Iterable[WaitingRead], error: errors.Error) -> None:

@@ -1,8 +1,5 @@
-"""Unary calls that a node answers for the cluster: this module chooses the node, bounds the time, and repeats
-the call at another node if it fails.
-
-`NodeLink` makes one call to one node.
-"""
+"""Forwards unary calls that a node answers for the whole cluster: chooses the node, bounds the wait, and
+fails over."""
 
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
@@ -28,24 +25,24 @@ _RETRYABLE = (errors.UNAVAILABLE, errors.DEADLINE_EXCEEDED)
 
 
 class Nodes:
-    """Makes calls for the handlers of services. Requests and replies are serialized bytes. All methods raise
-    Status. With `forwards` nodes are told for whom a call is."""
+    """Calls nodes on behalf of service handlers. Requests and replies are serialized, and all methods raise
+    Status. With `forwards`, nodes are sent the caller's identity."""
 
     def __init__(self, table: LeaderTable, endpoints: HasLinks, *, forwards: bool = False) -> None:
         self._table = table
         self._endpoints = endpoints
-        self._choice = NodeSelector(table, endpoints.links)
+        self._selector = NodeSelector(table, endpoints.links)
         self._forwards = forwards
 
     async def ask_leader(self, method: MethodDescriptor, request: bytes, call: Call) -> bytes:
-        """Make a call to the leader that may be repeated. Without a leader any node answers, with etcd's
-        error for it."""
+        """Make an idempotent call to the leader. Without a leader any node answers, with etcd's error for
+        that."""
         return await self.ask_any(method, request, call, order=self._leader_first)
 
     async def ask_any(
         self, method: MethodDescriptor, request: bytes, call: Call, order: _Order | None = None
     ) -> bytes:
-        """Make a call that every node can answer, at a healthy one if there is any."""
+        """Make a call that any node can answer, preferring healthy ones."""
         check_leader_wanted(self._table, call.metadata)
         return await self.ask_as(method, request, self.on_behalf_of(call), call.deadline, order)
 
@@ -57,8 +54,8 @@ class Nodes:
         deadline: float,
         order: _Order | None = None,
     ) -> bytes:
-        """Return the first answer of the nodes in `order`, by default the best first. Nodes that do not
-        answer are passed over until the deadline."""
+        """Return the first answer from the nodes in `order`, by default the best first, failing over until
+        the deadline."""
         deadline = waiting_deadline(self._table, deadline)
 
         async def attempt(view: NodeView) -> bytes:
@@ -69,16 +66,15 @@ class Nodes:
 
         with trio.move_on_at(deadline):
             return await with_failover(
-                self._table, order or self._choice.in_turn, attempt, deadline, _RETRYABLE
+                self._table, order or self._selector.in_turn, attempt, deadline, _RETRYABLE
             )
         raise Status(*timeout_error(self._table), outcome=errors.NOT_DONE_OUTCOME)
 
     async def call_leader(
         self, method: MethodDescriptor, request: bytes, call: Call, *, again: bool
     ) -> bytes:
-        """Make a call to the leader that may take as long as its caller likes. With `again` it may be
-        repeated, and continues at the next leader; otherwise the caller is told when the connection is
-        lost."""
+        """Make a call to the leader that only the caller's deadline limits. With `again` it is retried at the
+        next leader; otherwise a lost connection is reported to the caller."""
         check_leader_wanted(self._table, call.metadata)
         while True:
             link = await self.leader_link(call)
@@ -95,9 +91,9 @@ class Nodes:
     async def stream_of_any(
         self, method: MethodDescriptor, request: Message, call: Call
     ) -> AsyncIterator[MessageStream]:
-        """Open a stream to a healthy node, waiting for one."""
+        """Open a stream to a healthy node, waiting for one if necessary."""
         deadline = waiting_deadline(self._table, call.deadline)
-        while not (links := self._links(self._choice.in_turn())):
+        while not (links := self._links(self._selector.in_turn())):
             if trio.current_time() >= deadline:
                 raise Status(*timeout_error(self._table))
             await pause(self._table)
@@ -105,7 +101,7 @@ class Nodes:
             yield stream
 
     async def leader_link(self, call: Call) -> NodeLink:
-        """Return the link to the leader, waiting for one. Raises Status if that takes too long."""
+        """Return the link to the leader, waiting for one if necessary. Raises Status on timeout."""
         with trio.move_on_at(waiting_deadline(self._table, call.deadline)):
             while True:
                 for link in self.links_to_leader():
@@ -115,7 +111,7 @@ class Nodes:
         raise Status(*timeout_error(self._table), outcome=errors.NOT_DONE_OUTCOME)
 
     def on_behalf_of(self, call: Call) -> Mapping[str, str] | None:
-        """Return the metadata by which the node knows for whom the call is."""
+        """Return the metadata that identifies the caller to the node."""
         return forwarded(call.identity) if self._forwards else None
 
     def links_to_leader(self) -> list[NodeLink]:
@@ -131,6 +127,6 @@ class Nodes:
         nodes = [view for view in self._table.live_nodes() if view.address in self._endpoints.links]
         if leader is None:
             return nodes
-        # While a leader is known only that node is asked: another node's answer would be taken for the
+        # While a leader is known, ask only that node: another node's answer would be mistaken for the
         # leader's.
         return [view for view in nodes if view.member_id == leader.member_id]

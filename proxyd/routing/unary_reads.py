@@ -1,8 +1,8 @@
-"""Sends the reads of unary calls to nodes, many linearizable ones in one message.
+"""Batches the linearizable reads of unary calls into messages to nodes.
 
 A message costs a node ten times as much as one more read in it. So reads that arrive together share a
-message, those of very many clients wait for each other, and while enough messages are unanswered, reads
-gather for the next one.
+message, a busy proxy waits briefly to fill one, and while enough messages are in flight, new reads accumulate
+for the next.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -27,7 +27,7 @@ from raftd.shared.transport.polling import Poller
 
 
 class _Caller(Reader):
-    """The caller of a read that travels alone."""
+    """The caller of a read that is sent on its own."""
 
     __slots__ = ("_call",)
 
@@ -36,7 +36,7 @@ class _Caller(Reader):
         self._call = call
 
     def finish_large(self, read_id: int, reply: Serialized) -> None:
-        """The reply stays in its parts."""
+        """Pass the reply on in its chunks, without a copy."""
         self._call.finish(reply)
 
 
@@ -57,7 +57,7 @@ class _Callers(Reader):
         self._calls = calls
         self._connections = connections
         self._answered = answered
-        """Called when the first results come."""
+        """Called when the first results arrive."""
         self._is_answered = False
         self._missing = len(calls)
 
@@ -66,26 +66,26 @@ class _Callers(Reader):
             self._connections[result.id].saw((result.body,))
 
     def finish_large(self, read_id: int, reply: Serialized) -> None:
-        """The reply stays in its parts."""
+        """Pass the reply on in its chunks, without a copy."""
         self._connections[read_id].reads -= 1
         self._calls[read_id].finish(reply)
         self._finished(1)
 
     def _finish(self, results: Sequence[ReadResult]) -> None:
-        for place, code, text, body in results:
-            self._connections[place].reads -= 1
-            self._calls[place].finish(body if code == errors.OK else Status(code, text))
+        for index, code, text, body in results:
+            self._connections[index].reads -= 1
+            self._calls[index].finish(body if code == errors.OK else Status(code, text))
         self._finished(len(results))
 
     def _finished(self, calls: int) -> None:
         self._missing -= calls
         if not self._missing:
-            # They name this object, which would stay with all calls until a garbage collection.
-            self.finish, self.fail = _nobody, _log_failure
+            # Break the reference cycle, which would keep all calls alive until a garbage collection.
+            self.finish, self.fail = _already_finished, _log_failure
         self._note_answer()
 
     def _fail(self, error: Exception) -> None:
-        """End the calls that have no result yet."""
+        """Fail the calls that have no result yet."""
         _end_all(self._calls, error)
         self._note_answer()
 
@@ -96,7 +96,7 @@ class _Callers(Reader):
 
 
 def _end_all(calls: Sequence[Call], error: Exception) -> None:
-    """End the calls that have no answer, because something went wrong with the message that they share."""
+    """Fail the unanswered calls of a message after an unexpected error."""
     status = calls[0].status_of(error)
     for call in calls:
         if call.has_no_task:
@@ -107,50 +107,50 @@ def _log_failure(error: Exception) -> None:
     get_logger().error("unexpected error", task="reads of unary calls", exc_info=error)
 
 
-def _nobody(results: Sequence[ReadResult]) -> None:
+def _already_finished(results: Sequence[ReadResult]) -> None:
     raise AssertionError("a read has two results")
 
 
 class UnaryReads:
-    """Gathers reads and sends them. The result of a call that has been cancelled is dropped."""
+    """Collects reads and sends them in batches. The result of a cancelled call is dropped."""
 
     def __init__(self, table: LeaderTable, reads: Reads, connections: ConnectionStates) -> None:
         self._table = table
         self._reads = reads
         self._connections = connections
         self._poller = Poller.get()
-        self._gathered: list[tuple[Call, bytes, bool]] = []
+        self._batch: list[tuple[Call, bytes, bool]] = []
         self._unanswered = 0
-        """Messages without any result yet."""
+        """Messages in flight that have no result yet."""
         self._unanswered_reads = 0
-        self._batch_window = BatchWindow(self._end_gathering)
-        self._is_gathering = False
+        self._batch_window = BatchWindow(self._window_closed)
+        self._is_window_open = False
 
     def start(self, request: bytes, call: Call, *, txn: bool, serializable: bool) -> bool:
-        """Begin a read without a task. Return False if no leader is known."""
+        """Start a read without a task. Return False if no leader is known."""
         if self._table.leader is None:
             return False
-        if serializable:  # it goes to the node of its own connection
-            self._send_alone(request, call, txn)
+        if serializable:  # it must go to its connection's node
+            self._send_serializable(request, call, txn)
             return True
-        self._gathered.append((call, request, txn))
-        if len(self._gathered) == 1:
-            self._is_gathering = self._batch_window.expected >= config.READS_GATHERED_MIN
-            if not self._is_gathering:
+        self._batch.append((call, request, txn))
+        if len(self._batch) == 1:
+            self._is_window_open = self._batch_window.expected >= config.READS_GATHERED_MIN
+            if not self._is_window_open:
                 self._poller.call_soon(self._send_if_few)
-        if self._is_gathering:
-            self._batch_window.arrived(len(self._gathered))
+        if self._is_window_open:
+            self._batch_window.arrived(len(self._batch))
         return True
 
     async def run(self) -> None:
-        """Send the reads that have waited for each other, until cancelled."""
+        """Run the batch window's timer until cancelled."""
         await self._batch_window.run()
 
-    def _end_gathering(self) -> None:
-        self._is_gathering = False
+    def _window_closed(self) -> None:
+        self._is_window_open = False
         self._send_if_few()
 
-    def _send_alone(self, request: bytes, call: Call, txn: bool) -> None:
+    def _send_serializable(self, request: bytes, call: Call, txn: bool) -> None:
         reader = _Caller(call, self._connections.of(call.peer))
         call.withdraw = partial(self._reads.withdraw, reader)
         deadline = waiting_deadline(self._table, call.deadline)
@@ -158,7 +158,7 @@ class UnaryReads:
         self._reads.start(reader, [read], serializable=True)
 
     def _send_if_few(self) -> None:
-        """Send what has gathered. If many messages are unanswered, the next answer or a timer sends it."""
+        """Send the batch. If many messages are in flight, leave that to the next answer or a timer."""
         if self._unanswered < config.READ_MESSAGES_UNANSWERED:
             self._send()
         else:
@@ -168,29 +168,29 @@ class UnaryReads:
         self._unanswered -= 1
         self._unanswered_reads -= reads
         self._batch_window.answered(sent_at)
-        if not self._is_gathering:
+        if not self._is_window_open:
             self._send()
 
     def _send(self) -> None:
-        if not self._gathered:
+        if not self._batch:
             return
-        gathered, self._gathered = self._gathered, []
+        batch, self._batch = self._batch, []
         try:
-            self._send_together(gathered)
+            self._send_together(batch)
         except Exception as error:
-            _end_all([call for call, _, _ in gathered], error)
+            _end_all([call for call, _, _ in batch], error)
 
-    def _send_together(self, gathered: Sequence[tuple[Call, bytes, bool]]) -> None:
-        calls = [call for call, _, _ in gathered]
+    def _send_together(self, batch: Sequence[tuple[Call, bytes, bool]]) -> None:
+        calls = [call for call, _, _ in batch]
         connections = [self._connections.of(call.peer) for call in calls]
         for connection in connections:
             connection.reads += 1
         now, reads = trio.current_time(), []
-        for place, (call, request, txn) in enumerate(gathered):
-            connection, deadline = connections[place], waiting_deadline(self._table, call.deadline, now)
-            # Those with few reads count as one client, whose keys a node reads together.
+        for index, (call, request, txn) in enumerate(batch):
+            connection, deadline = connections[index], waiting_deadline(self._table, call.deadline, now)
+            # Connections with few reads count as one client, so that a node reads their keys together.
             client = connection.number if connection.reads > config.READS_OF_A_BUSY_CLIENT else 0
-            reads.append(WaitingRead(place, request, txn, 0, deadline, client))
+            reads.append(WaitingRead(index, request, txn, 0, deadline, client))
         callers = _Callers(calls, connections, partial(self._answered, len(calls), now))
         self._unanswered += 1
         self._unanswered_reads += len(calls)

@@ -105,7 +105,7 @@ class RelayedStream(SessionFrontend):
         self._relay = relay
         self._number = number
         self._table, self._pipeline, self._router = relay.table, relay.pipeline, relay.reads
-        self._reader = Reader(ConnectionState(), self._finish_reads, stream.fail, self._has_room)
+        self._reader = Reader(ConnectionState(), self._finish_reads, stream.fail, self._has_capacity)
         self._sessions: dict[int, int] = {}
         self._commands = 0
         self._registrations: set[int] = set()
@@ -147,12 +147,12 @@ class RelayedStream(SessionFrontend):
         return config.MAX_STREAM_READS - self._reads
 
     @ends_its_call
-    def _has_room(self) -> bool:
+    def _has_capacity(self) -> bool:
         return self._replies.free_bytes >= 0
 
     def _on_reply_sent(self) -> None:
         if self._reader.held:
-            self._router.go_on(self._reader, self._replies.free_bytes)
+            self._router.resume(self._reader, self._replies.free_bytes)
         super()._on_reply_sent()
 
     def _in_flight(self) -> int:

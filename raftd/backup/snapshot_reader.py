@@ -21,13 +21,13 @@ from raftd.kv.schema.metadata import POLICY_KEY, STATE, STATE_KEY, State
 from raftd.kv.schema.tables import Transaction
 from raftd.kv.schema.version_rows import (
     CREATED,
-    NO_PLACE,
+    NO_REVISION_KEY,
     REVISIONS,
     UPDATED,
     Live,
     delete_rows,
+    live_revision_key,
     main_and_sub,
-    place_in,
 )
 from raftd.shared.bolt.layout import PAGE_BYTES
 from raftd.shared.bolt.reader import BoltFile, NotBolt
@@ -127,21 +127,21 @@ class _Restoration:
         for revision, key_value in self._versions_of_file():
             if len(revision) not in (_REVISION_BYTES, _REVISION_BYTES + 1):
                 raise NotBolt(f"{revision!r} is not a revision")
-            place = revision[:8] + revision[9:_REVISION_BYTES]
+            revision_key = revision[:8] + revision[9:_REVISION_BYTES]
             kv = kv_pb2.KeyValue.FromString(key_value)
-            physical = key_encoding.place(cast(Transaction, self._links), kv.key, self._state)
-            main, sub = main_and_sub(place)
+            physical = key_encoding.physical_key(cast(Transaction, self._links), kv.key, self._state)
+            main, sub = main_and_sub(revision_key)
             before = self._live.pop(physical, None)
-            previous = NO_PLACE if before is None else place_in(before)
+            previous = NO_REVISION_KEY if before is None else live_revision_key(before)
             if len(revision) > _REVISION_BYTES:
-                (versions[place],) = delete_rows([previous], [kv.key], [main])
-                anchors[physical + place] = ()
+                (versions[revision_key],) = delete_rows([previous], [kv.key], [main])
+                anchors[physical + revision_key] = ()
             else:
                 change = CREATED if kv.version == 1 else UPDATED
-                versions[place] = b"%b%c%b" % (previous, change, key_value)
+                versions[revision_key] = b"%b%c%b" % (previous, change, key_value)
                 self._live[physical] = (kv.create_revision, main, sub, kv.version, kv.lease)
                 if kv.version % ANCHOR_INTERVAL == 0:
-                    anchors[physical + place] = ()
+                    anchors[physical + revision_key] = ()
             self._state.revision = max(self._state.revision, main)
             size_bytes += len(key_value)
             if len(versions) == BATCH_ROWS or size_bytes > BATCH_BYTES:

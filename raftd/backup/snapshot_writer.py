@@ -11,7 +11,7 @@ from typing import BinaryIO, Final
 from raftd.backup.auth_buckets import buckets_of
 from raftd.kv.auth.policy import Policies
 from raftd.kv.mvcc.hashes import replaced_up_to
-from raftd.kv.mvcc.masked_view import whole
+from raftd.kv.mvcc.masked_view import masked
 from raftd.kv.schema.lease_rows import all_leases
 from raftd.kv.schema.metadata import State
 from raftd.kv.schema.tables import Reader
@@ -21,7 +21,7 @@ from raftd.kv.schema.version_rows import (
     change_of,
     deleted_key_value,
     key_value_of,
-    place_of,
+    revision_key_of,
     varint,
 )
 from raftd.shared.bolt.writer import write_bolt
@@ -40,10 +40,10 @@ def write_snapshot(reader: Reader, file: BinaryIO, checkpoint: Callable[[], None
     """Write the snapshot to an empty file, and return its size. `checkpoint` is called regularly and may
     raise to abort."""
     state = State.load(reader)
-    reader = whole(reader, state)
+    reader = masked(reader, state)
     meta = {}
     if state.compacted_revision > 0:
-        compacted = _revision(place_of(state.compacted_revision, 0))
+        compacted = _revision(revision_key_of(state.compacted_revision, 0))
         meta = {b"finishedCompactRev": compacted, b"scheduledCompactRev": compacted}
     filled = {
         b"key": _keys(reader, state, checkpoint),
@@ -63,22 +63,22 @@ def write_snapshot(reader: Reader, file: BinaryIO, checkpoint: Callable[[], None
 def _keys(reader: Reader, state: State, checkpoint: Callable[[], None]) -> Iterator[tuple[bytes, bytes]]:
     """Yield the versions that etcd would have. Up to the compacted revision, only those live at that revision
     are included."""
-    compacted = place_of(max(state.compacted_revision, 0) + 1, 0)
+    compacted = revision_key_of(max(state.compacted_revision, 0) + 1, 0)
     replaced = replaced_up_to(reader, state, state.compacted_revision)
-    for places, rows in reader.scan_columns(REVISIONS, b"", None):
+    for revision_keys, rows in reader.scan_columns(REVISIONS, b"", None):
         checkpoint()
-        for place, row in zip(places, rows, strict=True):
+        for revision_key, row in zip(revision_keys, rows, strict=True):
             is_delete = change_of(row) == DELETED
-            if place < compacted and (is_delete or place in replaced):
+            if revision_key < compacted and (is_delete or revision_key in replaced):
                 continue
             if is_delete:
-                yield _revision(place) + b"t", deleted_key_value(row)
+                yield _revision(revision_key) + b"t", deleted_key_value(row)
             else:
-                yield _revision(place), key_value_of(row)
+                yield _revision(revision_key), key_value_of(row)
 
 
-def _revision(place: bytes) -> bytes:
-    return place[:8] + b"_" + place[8:]
+def _revision(revision_key: bytes) -> bytes:
+    return revision_key[:8] + b"_" + revision_key[8:]
 
 
 def _leases(reader: Reader) -> Iterator[tuple[bytes, bytes]]:

@@ -1,7 +1,6 @@
 """The replicated state machine: etcd's key-value model with sessions, over an ordered-map transaction.
 
-`machine` is the way in; `command` defines the log's entries, `check` the validity of requests. The package
-knows neither LMDB nor Raft nor gRPC, and no clock.
+`raftd.kv.state_machine` is the entry point. The package knows nothing of LMDB, gRPC or clocks.
 """
 
 from raftd.kv.state_machine import TABLES, StateMachine

@@ -1,12 +1,10 @@
-"""One entry's commands, in order: what the leader has decided is written, the others are executed here. Each
-changes the tables or is refused, and has a result.
+"""Applies one log entry: writes the leader's write sets, then executes the remaining commands in order.
 
-`raftd.kv.state_machine` makes an `EntryApplier` per entry. A client's mistake is a `Result` with etcd's code
-and text, and has changed nothing.
+Every command gets a `Result`. An invalid request gets etcd's code and text, and changes nothing.
 
-A mistake in this program is a `Result` as well. If it ended the node, it would end all nodes, and again at
-each restart, because every node executes the same command. So the changes of that one command are taken back;
-the others of the entry are executed. All nodes come to the same result, as long as they run the same version.
+A bug that a command triggers becomes a `Result` too. Every node executes the same command, so crashing would
+bring down all of them, again at each restart. Instead that one command is rolled back and the rest of the
+entry is applied. All nodes reach the same result as long as they run the same release.
 """
 
 import traceback
@@ -62,7 +60,7 @@ from raftd.shared.errors import (
 from raftd.shared.pb import rpc_pb2, session_pb2
 from raftd.shared.session_stream.fast_codec import header_only
 
-MISPLACED_COMMAND_TEXT: Final = "raftd: the command is not one for this place"
+WRONG_SESSION_TEXT: Final = "raftd: REGISTER needs session 0, and CLOSE a session"
 MALFORMED_REQUEST_TEXT: Final = "raftd: the request is not a protobuf message of its kind"
 INTERNAL_ERROR_TEXT: Final = "raftd: nothing was changed, because of an unexpected error; see the nodes' logs"
 
@@ -76,12 +74,12 @@ BUGS: Final = (
     TypeError,
     ValueError,
 )
-"""Errors that follow from the command and the tables alone, and so happen on every node. Errors of memory or
-disk are one node's own: they are raised, and end it."""
+"""Errors that depend only on the command and the tables, and so occur on every node. Memory and disk errors
+are local to one node: they propagate, and stop it."""
 
 
 class EntryApplier:
-    """Executes the commands of one entry: `run` once, then `state` is to be saved."""
+    """Applies the commands of one entry. Call `run` once, then save `state`."""
 
     def __init__(
         self, transaction: Transaction, state: State, policy: Policy, limits: Limits, entry: Entry
@@ -94,18 +92,18 @@ class EntryApplier:
         self._sessions = SessionTable(transaction, state, limits)
         self._lessor = Lessor(self._transaction, state, self._store, limits)
         self.bugs: list[str] = []
-        """Tracebacks of commands that failed for a mistake in this program."""
+        """Tracebacks of commands that hit a bug."""
         self.highest_numbers: list[int] = []
-        """As in `Applied`."""
+        """See `Applied.highest_numbers`."""
         self._executed = 0
         """Number of commands executed so far."""
         self.divergence: Divergence | None = None
         self.policy = policy
         self._user = ""
-        """The name of whoever has sent the present group."""
-        self._changes = WriteBatch()
-        """What is decided but not written yet: writing many changes together costs a third of writing them
-        one by one."""
+        """The user who sent the current group."""
+        self._batch = WriteBatch()
+        """Write sets that are not written yet. Writing them in a batch costs a third of writing them one by
+        one."""
 
     @property
     def lease_changes(self) -> Sequence[LeaseChange]:
@@ -117,28 +115,28 @@ class EntryApplier:
 
     @property
     def deleted(self) -> tuple[bytes, bytes | None] | None:
-        """The bounds of the keys that were deleted in steps, if there are any."""
+        """The key range of the entry's lazy deletion, if it has one."""
         return self._store.deleted
 
     def run(self, payload: Payload) -> list[GroupResults]:
-        """Execute the groups and return the results of each, first of those that are decided."""
+        """Apply the payload and return the results of each group, those of the write sets first."""
         self._sessions.expire()
         revision = self._state.revision
-        results = [self._take(group) for group in payload.decided]
+        results = [self._apply_write_set(group) for group in payload.write_sets]
         for group, self._user in zip(payload.groups, payload.users or repeat(""), strict=False):
             results.append(self._in_session(group) if group.session else self._without_session(group))
-        self._write_changes()
-        self._sessions.flush()
-        if payload.decided and payload.revision != revision:
+        self._write_batch()
+        self._sessions.save()
+        if payload.write_sets and payload.revision != revision:
             reason = f"the leader was at revision {payload.revision}, this member at {revision}"
             self.divergence = Divergence(reason, is_ahead=revision > payload.revision)
         elif self._store.missed_deletes:
             self.divergence = Divergence("the leader deleted keys that this member lacks", is_ahead=False)
         return results
 
-    def _take(self, group: WriteSet) -> GroupResults:
-        """Take over what the leader has decided."""
-        results = group.results(self._changes.add(group, self._state.revision))
+    def _apply_write_set(self, group: WriteSet) -> GroupResults:
+        """Queue a write set for writing, and store its results in its session."""
+        results = group.results(self._batch.add(group, self._state.revision))
         session = self._sessions.use(group.session) if group.session else None
         if session is not None:
             self._sessions.acknowledge(session, group.first_outstanding)
@@ -147,8 +145,8 @@ class EntryApplier:
         return results
 
     @property
-    def _place(self) -> int:
-        """The place of the present command in the log: unique, and growing."""
+    def _position(self) -> int:
+        """The current command's position in the log: unique and increasing."""
         return self._entry.index << 16 | self._executed
 
     def _without_session(self, group: Group) -> list[ResultFields]:
@@ -165,7 +163,7 @@ class EntryApplier:
     def _register(self, sequence: int) -> ResultFields:
         if self.policy.enabled and self.policy.name_of(self._user) not in self.policy.users:
             return Result(0, sequence, *(PERMISSION_DENIED_ERROR if self._user else USER_EMPTY))
-        session_id = self._place
+        session_id = self._position
         self._sessions.register(session_id, self.policy.owner_of(self._user))
         body = session_pb2.Registered(session=session_id).SerializeToString()
         return Result(0, sequence, OK, "", body, Outcome.DECIDED)
@@ -174,14 +172,15 @@ class EntryApplier:
         sessions, session_id = self._sessions, group.session
         session = sessions.use(session_id)
         if session is not None and self.policy.enabled and session.user != self.policy.owner_of(self._user):
-            session = None  # or one user could ask for another's results
+            session = None  # otherwise one user could retrieve another's results
         if session is not None:
             sessions.acknowledge(session, group.first_outstanding)
             has_keys = bool(group.keys) and all(group.keys) and not self.policy.enabled
             if has_keys and sessions.are_new(session, group.sequences):
-                # Members of earlier releases keep one result for such a group, and all tables must be equal.
+                # Earlier releases store such a group as one result, and the tables of all members must be
+                # equal.
                 puts = WriteSet(session_id, 0, group.sequences, group.keys, group.requests)
-                written = self._take(puts)
+                written = self._apply_write_set(puts)
                 self.highest_numbers.append(session.highest)
                 return written
         results: list[ResultFields] = []
@@ -193,7 +192,7 @@ class EntryApplier:
                 session = None
                 result = Result(session_id, sequence)
             else:
-                found = sessions.answer_without_executing(session, sequence)
+                found = sessions.stored_result(session, sequence)
                 if found is None:
                     result = self._execute(session_id, sequence, kind, key, request)
                     sessions.record(session, result)
@@ -204,15 +203,15 @@ class EntryApplier:
         self.highest_numbers.append(-1 if session is None else session.highest)
         return results
 
-    def _write_changes(self) -> None:
-        """Write the gathered changes, before anything else looks at the store."""
-        if self._changes.keys:
-            self._store.write_batch(self._changes)
-            self._changes = WriteBatch()
+    def _write_batch(self) -> None:
+        """Write the pending batch. Must precede any other access to the store."""
+        if self._batch.keys:
+            self._store.write_batch(self._batch)
+            self._batch = WriteBatch()
 
     def _execute(self, session: int, sequence: int, kind: int, key: bytes, request: bytes) -> ResultFields:
         if not key:
-            self._write_changes()
+            self._write_batch()
         state, policy = self._state.fields(), self.policy
         lease_changes = len(self._lessor.changes)
         self._transaction.begin()
@@ -222,30 +221,29 @@ class EntryApplier:
                     Authorizer(self.policy, self._user, self._store).check_command(kind, key, request)
                 if key:  # a plain put is its own write set
                     put = WriteSet(session, 0, (sequence,), (key,), (request,))
-                    body = header_only(self._changes.add(put, self._state.revision))
+                    body = header_only(self._batch.add(put, self._state.revision))
                 else:
                     body = _EXECUTORS[kind](self, request)
             except Status as status:
                 return self._refused(Result(session, sequence, status.code, status.text))
             except DecodeError:
                 return self._refused(Result(session, sequence, INVALID_ARGUMENT, MALFORMED_REQUEST_TEXT))
-        except BUGS as mistake:
+        except BUGS as bug:
             self._transaction.undo()
             self._state.restore(state)
             self.policy = policy
             del self._lessor.changes[lease_changes:]
             self._store.forget_changes()
             self.bugs.append(traceback.format_exc())
-            # The text has nothing but the error's type, because it is stored and must be the same on each
-            # node.
-            return Result(session, sequence, UNKNOWN, f"{INTERNAL_ERROR_TEXT} ({type(mistake).__name__})")
-        self._transaction.commit()
+            # The text holds only the error's type, because it is stored and must be the same on every node.
+            return Result(session, sequence, UNKNOWN, f"{INTERNAL_ERROR_TEXT} ({type(bug).__name__})")
+        self._transaction.keep()
         self._store.end()
         return session, sequence, OK, "", body, _DECIDED
 
     def _refused(self, result: Result) -> ResultFields:
         assert not self._store.has_changes, f"{result.text}, after a write"
-        self._transaction.commit()
+        self._transaction.keep()
         return result
 
     def _put(self, data: bytes) -> bytes:
@@ -266,7 +264,7 @@ class EntryApplier:
     def _lease_grant(self, data: bytes) -> bytes:
         request = rpc_pb2.LeaseGrantRequest.FromString(data)
         check_lease_grant(request, self._limits)
-        return self._lessor.grant(request, self._place).SerializeToString()
+        return self._lessor.grant(request, self._position).SerializeToString()
 
     def _lease_revoke(self, data: bytes) -> bytes:
         self._lessor.revoke(rpc_pb2.LeaseRevokeRequest.FromString(data).ID)
@@ -302,7 +300,7 @@ class EntryApplier:
         return header_only(self._store.revision)
 
     def _compact(self, data: bytes) -> bytes:
-        """The first step comes with the command, so that a small compaction is done at once."""
+        """Start a compaction and run its first step, so that a small one finishes at once."""
         revision = rpc_pb2.CompactionRequest.FromString(data).revision
         if revision <= self._state.compacted_revision:
             raise Status(*COMPACTED)
@@ -311,9 +309,9 @@ class EntryApplier:
         begin_compaction(self._state, revision)
         return self._compact_step(b"")
 
-    def _misplaced(self, data: bytes) -> bytes:
-        """Refuse REGISTER in a session, and CLOSE without one."""
-        raise Status(INVALID_ARGUMENT, MISPLACED_COMMAND_TEXT)
+    def _refuse_for_session(self, data: bytes) -> bytes:
+        """Refuse REGISTER within a session, and CLOSE without one."""
+        raise Status(INVALID_ARGUMENT, WRONG_SESSION_TEXT)
 
     def _compact_step(self, data: bytes) -> bytes:
         step_compaction(self._transaction, self._state, self._limits)
@@ -321,7 +319,7 @@ class EntryApplier:
 
 
 def _commands(group: Group) -> Iterator[tuple[int, int, bytes, bytes]]:
-    """Yield number, kind, key and request of each command."""
+    """Yield the sequence number, kind, key and request of each command."""
     return zip(group.sequences, group.kinds, group.keys, group.requests, strict=True)
 
 
@@ -345,6 +343,6 @@ _EXECUTORS: Final[dict[int, Callable[[EntryApplier, bytes], bytes]]] = {
     Kind.COMPACT_STEP: EntryApplier._compact_step,
     Kind.AUTH: EntryApplier._change_policy,
     Kind.RENEW_TOKENS: EntryApplier._renew_tokens,
-    Kind.REGISTER: EntryApplier._misplaced,
-    Kind.CLOSE: EntryApplier._misplaced,
+    Kind.REGISTER: EntryApplier._refuse_for_session,
+    Kind.CLOSE: EntryApplier._refuse_for_session,
 }

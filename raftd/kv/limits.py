@@ -1,7 +1,7 @@
-"""Every bound of the state machine, in one place.
+"""The limits that affect the results of commands.
 
-The bounds are part of the replicated state's definition: all nodes of a cluster must use the same values,
-because a command's result depends on them. So none of them is a setting.
+They are part of the replicated state's definition: all nodes of a cluster must use the same values, so none
+of them is configurable.
 """
 
 from dataclasses import dataclass, replace
@@ -10,7 +10,7 @@ from typing import Final
 from raftd.shared.limits import RAISED_REQUEST_BYTES_MAX, REPLY_BYTES_MAX, REQUEST_BYTES_MAX
 
 MAX_COMMANDS_PER_ENTRY: Final = 1 << 16
-"""A session's id holds its REGISTER command's position in the entry in 16 bits."""
+"""A session's id holds the position of its REGISTER command within the entry, in 16 bits."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,60 +18,61 @@ class Limits:
     """The production values are the defaults; tests make them small."""
 
     max_request_bytes: int = RAISED_REQUEST_BYTES_MAX
-    """For requests that stand in the log."""
+    """Applies to requests that enter the log."""
     max_txn_operations: int = 10_000
-    """Per list of a transaction; nested transactions share what is left."""
+    """Applies to each list of a transaction; nested transactions share the remainder."""
     max_reply_bytes: int = REPLY_BYTES_MAX
     max_read_bytes: int = 32 * 1024 * 1024
-    """Bytes of keys and values that a transaction may read when it is applied
-    (`raftd.kv.evaluate.read_budget`), and a delete for its reply."""
+    """Bytes of keys and values that a transaction, or a delete with `prev_kv`, may read when it is applied
+    (`raftd.kv.evaluate.read_budget`)."""
     read_row_bytes: int = 128
-    """Bytes that count for a row that a delete looks at for its reply."""
+    """The charge against `max_read_bytes` for each row that a delete reads for its reply."""
     applied_row_bytes: int = 2048
-    """The same for any other look of a transaction: everybody waits for it, a tenth of a second at most."""
+    """The charge for each other row that a transaction reads. It keeps the apply thread from being blocked
+    for more than about 0.1 s."""
 
     min_lease_ttl_s: int = 2
-    """A shorter TTL is raised to this: etcd's minimum at its default election timeout. It does not depend on
-    our election timeout, because nodes may have different ones, and the answer to a grant must not differ."""
+    """Shorter TTLs are raised to this, etcd's minimum at its default election timeout. It cannot depend on
+    our election timeout: nodes may have different ones, and must agree on the result of a grant."""
     max_lease_ttl_s: int = 9_000_000_000
     """etcd's maximum; a longer TTL is refused."""
     max_leases: int = 1_000_000
-    """More leases are refused as "too many requests"; etcd has no such bound."""
+    """Further grants are refused with "too many requests". etcd has no such limit."""
 
-    keys_deleted_at_once: int = 10_000
-    """More are deleted in steps (`raftd.kv.mvcc.lazy_delete`): these take 40 ms."""
+    eager_delete_keys_max: int = 10_000
+    """Deleting this many keys takes 40 ms. Larger deletes are lazy (`raftd.kv.mvcc.lazy_delete`)."""
     deletion_step_rows: int = 512
 
     compaction_step_rows: int = 512
-    """Old versions that one COMPACT or COMPACT_STEP command looks at: about 5 ms of the writer thread."""
+    """Old versions that one COMPACT or COMPACT_STEP command examines: about 5 ms on the apply thread."""
     compaction_step_bytes: int = 4 * 1024 * 1024
-    """The step ends with the version that brings the sum of those it looked at, or of those it removed, to so
-    many bytes: LMDB frees the pages of large values in one transaction with everything else (hazard 73)."""
+    """A step also ends once it has examined or removed this many bytes, because LMDB frees the pages of large
+    values within one transaction."""
 
     max_policy_bytes: int = 4 * 1024 * 1024
-    """Users, roles and permissions are one row, which each change rewrites."""
+    """Users, roles and permissions are stored as one row, which each change rewrites."""
     max_old_policy_bytes: int = 1024 * 1024
     """The limit for a policy of version 1 (`raftd.kv.auth.policy`)."""
 
     max_sessions: int = 10_000
-    """One more session removes the one that has been idle for longest."""
+    """Registering one more evicts the session that has been idle longest."""
     session_idle_ms: int = 600_000
-    """A session ends after so much cluster time without a command."""
+    """A session expires after this much cluster time without a command."""
     session_touch_ms: int = 1_000
-    """A session's last use is recorded no more precisely than this, which saves a write of the index."""
+    """The granularity with which a session's last use is recorded; it saves writes to the expiry index."""
     max_expired_per_entry: int = 64
-    """Sessions that one entry ends by expiry, so that no entry takes long to apply; the next ones go on."""
+    """Sessions that one entry may expire, so that no entry is slow to apply. Later entries expire the
+    rest."""
     session_window_commands: int = 4096
-    """A command this far or further beyond the session's first outstanding one is refused."""
+    """A command whose number is this far beyond the session's first outstanding one is refused."""
     max_kept_result_bytes: int = 256 * 1024
-    """A larger reply is not kept for a repeated command, whose answer then is "applied at revision R, reply
-    gone"."""
+    """A larger reply is not stored for retries, which are answered "applied at revision R, reply gone"."""
     max_kept_session_bytes: int = 8 * 1024 * 1024
-    """A session that keeps so many bytes of replies keeps no further ones."""
+    """A session that stores this many bytes of replies stores no more."""
 
 
 LIMITS: Final = Limits()
 
 ADMITTED: Final = replace(LIMITS, max_request_bytes=REQUEST_BYTES_MAX, max_txn_operations=128)
-"""What a node lets into the log, unless --max-request-bytes and --max-txn-ops say otherwise: etcd's
-defaults. They can allow no more than `LIMITS`, which decide when a command is applied."""
+"""What a node admits to the log by default, as etcd does. --max-request-bytes and --max-txn-ops can raise it
+up to `LIMITS`, which are enforced at apply time."""

@@ -1,19 +1,31 @@
-"""Sessions: each numbered command is executed at most once, however often it stands in the log (thesis §6.3).
+"""Client sessions: deduplication of retried commands (thesis §6.3).
 
-    sessions      id (8 bytes)                -> (first outstanding, last used ms, kept bytes, highest,
-                                                 ((number, bytes), ...)), and its user if it has one
-    session_ages  last used ms (8) + id (8)   -> (): the sessions in the order in which they expire
-    results       id (8) + number (8)         -> (result or (numbers, first revision), ...)
+A client registers a *session* and numbers its commands. A retry carries the same number, so a command may
+appear in the log several times. It is executed the first time; after that its stored result is returned.
+Each batch carries the client's *first outstanding* number, which acknowledges all lower ones:
 
-One row of `results` holds what one entry finished, under the highest number in it; it goes when that number
-is acknowledged. Results of puts that were done together are their numbers and the first one's revision. The
-session names its rows, in order, each with the bytes of its bodies. Numbers below the
-first outstanding one are never executed; those above `highest` have not been yet. A session's id is made from
-the index of the entry that registered it, so it is never reused.
+    number    ... 6 | 7      8        9     | 10 ...
+                    ^ first outstanding       highest = 9
+    state     acked | stored missing  stored| new
+    retry     error | result execute  result| execute
 
-Invariants: every number executed, from the first outstanding one on, has its result in exactly one row; no
-row's highest number is below the first outstanding one; `session_ages` has one row per row of `sessions`.
-Time is the cluster's (`State.cluster_time_ms`), never a clock (hazard 33).
+The tables:
+
+    sessions      id (8 bytes)               -> (first outstanding, last used ms, stored bytes, highest,
+                                                ((number, bytes), ...)), and the user if there is one
+    session_ages  last used ms (8) + id (8)  -> (): the expiry index
+    results       id (8) + number (8)        -> (result or (numbers, first revision), ...)
+
+A row of `results` holds the results of one entry, keyed by their highest number, and is deleted when that
+number is acknowledged. Consecutive plain puts are stored as their numbers and the first revision. The
+session's row lists its `results` rows with their sizes.
+
+Invariants:
+- Every executed number from the first outstanding one on has its result in exactly one row.
+- No row's highest number is below the first outstanding one.
+- `session_ages` has one row for each row of `sessions`.
+- A session id derives from the index of the entry that registered it, so it is never reused.
+- Expiry uses cluster time (`State.cluster_time_ms`), never a node's clock.
 """
 
 from bisect import insort
@@ -42,7 +54,7 @@ def _be8(number: int) -> bytes:
 
 
 class Session:
-    """One session while an entry is applied. Its row in `sessions` has the first fields."""
+    """One session while an entry is applied. The constructor takes the fields of its row in `sessions`."""
 
     __slots__ = (
         "earlier",
@@ -74,18 +86,17 @@ class Session:
         self.highest = highest
         self.rows = list(rows)
         self.user = user
-        """Who has registered it. Its results are for nobody else."""
+        """The user who registered it. No other user gets its results."""
         self.fresh: dict[int, ResultFields] = {}
-        """Results of this entry, by number."""
+        """Results from the current entry, by number."""
         self.written: list[Written] = []
-        """Results of puts that were done together in this entry; each has higher numbers than the one
-        before."""
+        """Results of runs of plain puts in the current entry, in ascending order of numbers."""
         self.earlier: dict[int, ResultFields] | None = None
-        """Results of earlier entries and of `written`, once somebody has asked for them."""
+        """Results from earlier entries and from `written`, loaded on the first retry."""
 
 
 class SessionTable:
-    """The sessions while an entry is applied; `flush` writes them back."""
+    """The sessions while an entry is applied; `save` writes them back."""
 
     def __init__(self, transaction: Transaction, state: State, limits: Limits) -> None:
         self._transaction = transaction
@@ -94,7 +105,7 @@ class SessionTable:
         self._loaded: dict[int, Session | None] = {}
 
     def register(self, session_id: int, user: str = "") -> None:
-        """Make a session. If there are too many, the one that has been idle for longest is removed."""
+        """Create a session. At the limit, evict the one that has been idle longest."""
         state = self._state
         while state.session_count >= self._limits.max_sessions:
             age, _ = next(iter(self._transaction.scan(SESSION_AGES, b"", None)))
@@ -104,7 +115,7 @@ class SessionTable:
         state.session_count += 1
 
     def use(self, session_id: int) -> Session | None:
-        """Return a session, whose idle time begins anew, or None if it is not known."""
+        """Return a session and reset its idle time; None if it does not exist."""
         if session_id in self._loaded:
             session = self._loaded[session_id]
         else:
@@ -116,24 +127,22 @@ class SessionTable:
             self._transaction.insert(SESSION_AGES, _age(session), ())
         return session
 
-    def answer_without_executing(self, session: Session, sequence: int) -> ResultFields | None:
-        """Return the result of a number that must not be executed (again), or None if it is to be executed
-        now."""
+    def stored_result(self, session: Session, sequence: int) -> ResultFields | None:
+        """Return the result for a number that must not be executed, or None if it is to be executed now."""
         window_end = session.first_outstanding + self._limits.session_window_commands
         if session.highest < sequence < window_end:
             return None
         if sequence < session.first_outstanding:
             return Result(session.id, sequence, UNKNOWN, ACKNOWLEDGED_TEXT, b"", Outcome.UNKNOWN)
         if sequence >= window_end:
-            # This is not recorded, so another sending of this number may still be executed: the outcome is
-            # not decided.
+            # This refusal is not recorded, so a retry may still be executed: the outcome is unknown.
             return Result(session.id, sequence, *TOO_MANY_REQUESTS, b"", Outcome.UNKNOWN)
         if session.earlier is None:
             session.earlier = self._results(session) | _by_number(session.written)
         return session.fresh.get(sequence) or session.earlier.get(sequence)
 
     def record(self, session: Session, result: ResultFields) -> None:
-        """Remember the result of a number just executed, without its body if that is too large."""
+        """Store the result of a command that was just executed, without its body if that is too large."""
         _, sequence, _, _, body, _ = result
         limits, body_bytes = self._limits, len(body)
         if (
@@ -148,11 +157,11 @@ class SessionTable:
             session.highest = sequence
 
     def are_new(self, session: Session, numbers: Sequence[int]) -> bool:
-        """True if all of these numbers are to be executed."""
+        """Return True if none of these numbers is a retry or outside the window."""
         return are_new(numbers, session.first_outstanding, session.highest, self._limits)
 
     def record_all(self, session: Session, results: GroupResults) -> None:
-        """Remember the results of a group that the leader has decided."""
+        """Store the results of a write set."""
         if not isinstance(results, Written):
             for result in results:
                 self.record(session, result)
@@ -163,8 +172,8 @@ class SessionTable:
         session.highest = max(results.sequences)
 
     def acknowledge(self, session: Session, first_outstanding: int) -> None:
-        """Forget all results below `first_outstanding`, which the client has seen. That number never goes
-        back."""
+        """Drop the results below `first_outstanding`, which the client has received. The number never
+        decreases."""
         if first_outstanding <= session.first_outstanding:
             return
         session.first_outstanding = first_outstanding
@@ -184,7 +193,7 @@ class SessionTable:
         self._remove(session.id)
 
     def expire(self) -> None:
-        """End sessions that have been idle too long, up to a bound; the next entry continues."""
+        """Remove a bounded number of idle sessions; the next entry continues."""
         state, limits = self._state, self._limits
         now_ms = state.cluster_time_ms
         if now_ms < state.next_expiry_ms:
@@ -200,7 +209,7 @@ class SessionTable:
         for session_id in expired:
             self._remove(session_id)
 
-    def flush(self) -> None:
+    def save(self) -> None:
         """Write back the sessions that the entry has used."""
         for session in self._loaded.values():
             if session is None:
@@ -227,7 +236,7 @@ class SessionTable:
         return None if row is None else Session(session_id, *row)
 
     def _results(self, session: Session) -> dict[int, ResultFields]:
-        """Return all results of a session that are in the table, by number."""
+        """Return all stored results of a session, by number."""
         found = {}
         for number, _ in session.rows:
             row = self._transaction.get(RESULTS, _be8(session.id) + _be8(number))
@@ -246,7 +255,7 @@ class SessionTable:
 
 
 def are_new(numbers: Sequence[int], first_outstanding: int, highest: int, limits: Limits) -> bool:
-    """True if all numbers are to be executed in a session that has used numbers up to `highest`."""
+    """Return True if the numbers are distinct, above `highest` and within the session's window."""
     window_end = first_outstanding + limits.session_window_commands
     return highest < min(numbers) and max(numbers) < window_end and len(set(numbers)) == len(numbers)
 
@@ -268,6 +277,6 @@ def _age(session: Session) -> bytes:
 
 def _without_body(result: ResultFields) -> ResultFields:
     session, sequence, _, _, body, _ = result
-    # The header is field 1 of the reply to any write.
+    # The header is field 1 of every write's reply, so any reply type can parse it.
     text = REPLY_GONE_TEXT.format(revision=rpc_pb2.CompactionResponse.FromString(body).header.revision)
     return Result(session, sequence, UNKNOWN, text, b"", Outcome.UNKNOWN)

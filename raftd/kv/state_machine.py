@@ -1,10 +1,10 @@
-"""The state machine: applies committed entries, and serves reads of its state.
+"""The state machine: applies committed entries, and serves reads.
 
-`apply` is deterministic: equal logs make equal tables, on every node, whatever its clock, memory or hash seed
-(hazard 33). It may fail for two reasons only: `NewerFormat` (the node stops) and an error of the transaction
-itself (the node fences). A mistake of a client or of this program is a `Result` (`raftd.kv.apply`).
-`raftd.node.node` calls `apply` on the writer thread, and the reading functions on any thread with a read
-transaction.
+`apply` is deterministic: equal logs produce equal tables on every node, whatever its clock, memory or hash
+seed. It can fail for two reasons only: `NewerFormat`, which stops the node, and a storage error, which fences
+it. An invalid request or a bug becomes a `Result` (`raftd.kv.apply`).
+
+`raftd.node.node` calls `apply` on the apply thread. Reads may run on any thread.
 """
 
 import math
@@ -20,7 +20,7 @@ from raftd.kv.limits import LIMITS, Limits
 from raftd.kv.mvcc.compaction import compaction_pending
 from raftd.kv.mvcc.count_cache import CountCache
 from raftd.kv.mvcc.hashes import hash_kv, hash_tables
-from raftd.kv.mvcc.lazy_delete import carry_on
+from raftd.kv.mvcc.lazy_delete import run_deletion_step
 from raftd.kv.mvcc.store import View
 from raftd.kv.mvcc.version_cache import VersionCache
 from raftd.kv.requests.inline_reads import INLINE_REPLY_BYTES, inline_keys_max, is_inline_txn
@@ -45,21 +45,20 @@ TABLES: Final = (
     *(SESSIONS, SESSION_AGES, RESULTS),
     STATE,
 )
-"""Every table of the state machine, to be opened by the store."""
+"""All tables of the state machine, for the store to open."""
 
 
 class StateMachine:
-    """Has no state of its own: everything is in the transaction's tables. It serves one store."""
+    """Holds only caches; all state is in the tables. One instance serves one store."""
 
     def __init__(self, limits: Limits = LIMITS) -> None:
         self.limits = limits
         self._counts = CountCache()
-        self._recent = VersionCache()
+        self._versions = VersionCache()
         self._policies = Policies()
 
     def apply(self, transaction: Transaction, entry: Entry) -> Applied:
-        """Execute the entry's commands, in order. Raises NewerFormat, and then the transaction must not be
-        committed."""
+        """Apply an entry. After NewerFormat, the transaction must be discarded."""
         state = State.load(transaction)
         first_revision = state.revision + 1
         results: list[GroupResults] = []
@@ -73,14 +72,14 @@ class StateMachine:
         if entry.kind is EntryKind.COMMANDS:
             payload = decode_payload(entry.payload)
             state.cluster_time_ms = max(state.cluster_time_ms, payload.cluster_time_ms)
-            execution = EntryApplier(
+            applier = EntryApplier(
                 transaction, state, self._policies.of(transaction, state), self.limits, entry
             )
-            results = execution.run(payload)
-            lease_changes, bugs = execution.lease_changes, execution.bugs
-            highest_numbers, new_versions = execution.highest_numbers, execution.new_versions
-            policy, divergence = execution.policy, execution.divergence
-            deleted = execution.deleted if state.revision == first_revision else None
+            results = applier.run(payload)
+            lease_changes, bugs = applier.lease_changes, applier.bugs
+            highest_numbers, new_versions = applier.highest_numbers, applier.new_versions
+            policy, divergence = applier.policy, applier.divergence
+            deleted = applier.deleted if state.revision == first_revision else None
             state.save(transaction)
         elif entry.kind is EntryKind.MEMBERSHIP:
             transaction.put(STATE, MEMBERS_KEY, (entry.index, entry.term, entry.payload))
@@ -101,13 +100,13 @@ class StateMachine:
             divergence,
         )
 
-    def go_on(self, transaction: Transaction) -> bool:
-        """Take the next step of what an entry has left to do later (`raftd.kv.mvcc.lazy_delete`). Return True
-        if there is more. It changes nothing that anybody can see."""
+    def background_step(self, transaction: Transaction) -> bool:
+        """Run the next step of a lazy deletion, and return True if more remain. No reader can see a
+        difference."""
         state = State.load(transaction)
         if not state.deletions:
             return False
-        carry_on(transaction, state, self.limits.deletion_step_rows)
+        run_deletion_step(transaction, state, self.limits.deletion_step_rows)
         state.save(transaction)
         return bool(state.deletions)
 
@@ -116,10 +115,10 @@ class StateMachine:
         return self._policies.of(reader, State.load(reader))
 
     def _view_for(self, reader: Reader, user: str | None, check: Callable[[Authorizer], None]) -> View:
-        """Return the store, if `check` lets the user read; it raises Status otherwise. Everything is allowed
-        to this program itself, whose `user` is None."""
+        """Return a view of the store, or raise Status if `check` denies the user. A `user` of None is this
+        process itself, which may read everything."""
         state = State.load(reader)
-        view = View(reader, state, self._counts, self._recent)
+        view = View(reader, state, self._counts, self._versions)
         if user is not None and state.policy_changes and (policy := self._policies.of(reader, state)).enabled:
             check(Authorizer(policy, user, view))
         return view
@@ -129,7 +128,7 @@ class StateMachine:
             reader, user, lambda it: it.check_range(Access.READ, request.key, request.range_end)
         )
 
-    # Reading functions check the rights of `user` in the snapshot that they read.
+    # Reads check the permissions of `user` in the same snapshot that they read.
 
     def range(
         self,
@@ -139,9 +138,11 @@ class StateMachine:
         user: str | None = None,
         inline: bool = False,
     ) -> list[bytes]:
-        """Serve a Range from the reader's snapshot. Return the serialized response in parts; `header` has the
-        revision only. Raises Status, REPLY_TOO_LARGE also if more than `expected_bytes_max` are to be
-        expected."""
+        """Return the serialized reply to a Range, in chunks; its header holds only the revision.
+
+        Raises Status. That is REPLY_TOO_LARGE if the reply is estimated at more than `expected_bytes_max`, or
+        if `inline` is set and the range is too costly for the event loop.
+        """
         check_range(request)
         view = self._view_of_range(reader, user, request)
         if not inline:
@@ -153,7 +154,7 @@ class StateMachine:
     def split_points(
         self, reader: BlockReader, request: rpc_pb2.RangeRequest, parts: int, user: str | None = None
     ) -> bytes | None:
-        """Return the serialized response of `find_split_points`."""
+        """Return the serialized result of `find_split_points`."""
         view = self._view_of_range(reader, user, request)
         found = find_split_points(view, reader, request, parts)
         return None if found is None else found.SerializeToString()
@@ -162,8 +163,7 @@ class StateMachine:
         return View(reader, State.load(reader))
 
     def get_all(self, reader: Reader, keys: Sequence[bytes], user: str | None = None) -> list[bytes]:
-        """Return the serialized reply to a Range for each of these keys alone; empty if the user may not read
-        that key."""
+        """Return the serialized reply to a get of each key; b"" for a key that the user may not read."""
         forbidden: set[bytes] = set()
         view = self._view_for(reader, user, lambda it: forbidden.update(it.forbidden(Access.READ, keys)))
         replies = execute_gets(view, keys)
@@ -179,7 +179,7 @@ class StateMachine:
         user: str | None = None,
         inline: bool = False,
     ) -> list[bytes]:
-        """The same for a Txn that changes nothing."""
+        """Like `range`, for a read-only Txn."""
         assert is_read_only(request)
         check_txn(request, self.limits)
         view = self._view_for(reader, user, lambda it: it.check_txn(request))
@@ -192,18 +192,18 @@ class StateMachine:
     def lease_time_to_live(
         self, reader: Reader, request: rpc_pb2.LeaseTimeToLiveRequest, user: str | None = None
     ) -> rpc_pb2.LeaseTimeToLiveResponse:
-        """Return everything about a lease but `TTL`, the time left, which only the leader knows; -1 there
-        means that the lease does not exist. `header` has the revision only."""
+        """Return the reply to LeaseTimeToLive without the remaining time, which only the leader knows. `TTL`
+        is -1 if the lease does not exist. The header holds only the revision."""
         view = self._view_for(reader, user, lambda it: it.check_time_to_live(request))
         return execute_time_to_live(view, request)
 
     def check_keep_alives(self, reader: Reader, leases: Sequence[int], user: str) -> int:
-        """Return how many of these leases, from the first on, a user may renew. Raises Status if none."""
+        """Return how many leading leases of the list the user may renew. Raises Status if none."""
         permitted: list[int] = []
 
-        def check(rights: Authorizer) -> None:
+        def check(authorizer: Authorizer) -> None:
             for lease in leases:
-                rights.check_keep_alive(lease)
+                authorizer.check_keep_alive(lease)
                 permitted.append(lease)
 
         try:
@@ -215,12 +215,12 @@ class StateMachine:
         return len(leases)
 
     def lease_leases(self, reader: Reader, user: str | None = None) -> rpc_pb2.LeaseLeasesResponse:
-        """Return the ids of all leases; `header` has the revision only."""
+        """Return the ids of all leases. The header holds only the revision."""
         view = self._view_for(reader, user, lambda it: it.check_leases())
         return execute_leases(view)
 
     def leases(self, reader: Reader) -> Iterator[Lease]:
-        """Yield the leases that a new leader counts down. Later changes are in `Applied.lease_changes`."""
+        """Yield all leases, for a new leader's countdown. Later changes are in `Applied.lease_changes`."""
         return all_leases(reader)
 
     def hash_kv(self, reader: Reader, request: rpc_pb2.HashKVRequest) -> rpc_pb2.HashKVResponse:
@@ -233,8 +233,8 @@ class StateMachine:
         return response
 
     def hash(self, reader: Reader) -> rpc_pb2.HashResponse:
-        """Return a sum over every row of every table, with `header.revision`. It is equal on all nodes at one
-        log index, and never equal to etcd's, which sums its file."""
+        """Return a checksum of all tables, with `header.revision`. It is equal on all nodes at the same log
+        index, but never equal to etcd's, which hashes its database file."""
         response = rpc_pb2.HashResponse(hash=hash_tables(reader, TABLES))
         response.header.revision = State.load(reader).revision
         return response
@@ -246,11 +246,12 @@ class StateMachine:
         return row
 
     def compacted_revision(self, reader: Reader) -> int:
-        """Return -1 if there was no compaction yet."""
+        """Return the compacted revision; -1 if there has been no compaction."""
         return State.load(reader).compacted_revision
 
     def compaction_pending(self, reader: Reader) -> bool:
-        """True if old versions are left to remove: the leader proposes COMPACT_STEP until this is False."""
+        """Return True if old versions remain to be removed. The leader proposes COMPACT_STEP until it is
+        False."""
         return compaction_pending(State.load(reader))
 
     def current_revision(self, reader: Reader) -> int:

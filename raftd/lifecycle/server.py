@@ -123,7 +123,7 @@ class Server:
             _raft_config(configuration, node_id, cluster),
             recovered,
             store,
-            partial(WriterThread, store, go_on=self._state_machine.go_on),
+            partial(WriterThread, store, background_step=self._state_machine.background_step),
             self._state_machine,
             self._links,
             random.Random(),

@@ -1,4 +1,4 @@
-"""The progress of this node's tables: entries are applied, then committed to LMDB, where readers see them."""
+"""Tracks how far this node's tables have come."""
 
 from collections import deque
 
@@ -12,29 +12,29 @@ from raftd.store import ReadTransaction
 
 
 class ApplyProgress:
-    """Entries are submitted to the apply thread, then applied, then committed to LMDB with others."""
+    """An entry is submitted to the apply thread, then applied to the memtables, then flushed to LMDB."""
 
     def __init__(
         self, applied_index: int, applied_term: int, state_machine: StateMachine, reader: ReadTransaction
     ) -> None:
         self.submitted_index = self.applied_index = self.flushed_index = applied_index
         self.flushed_revision = state_machine.current_revision(reader)
-        """Every read transaction that begins from now on sees at least this revision."""
+        """Every read transaction that starts from now on sees at least this revision."""
         self.applied_revision = self.flushed_revision
         self.awaited_revision = 0
-        """Somebody waits until this revision is committed."""
+        """The highest revision whose flush somebody waits for."""
         self.revision_flushed = trio.Event()
-        """Set, and replaced, when `flushed_revision` has grown."""
+        """Set, and replaced, whenever `flushed_revision` advances."""
         self.cluster_time_ms = state_machine.cluster_time_ms(reader)
-        """That of the last entry that was applied."""
+        """The cluster time of the last applied entry."""
         self.compacted_revision = state_machine.compacted_revision(reader)
         self.compaction_pending = state_machine.compaction_pending(reader)
         self.compaction_ended_index = 0
-        """The entry that ended the last compaction of this run."""
+        """The entry that finished the last compaction since this process started."""
         self._terms: deque[tuple[int, int]] = deque([(applied_index, applied_term)], MAX_TERMS_REMEMBERED)
-        """First index and term of the newest terms among the applied entries."""
-        self._uncommitted: deque[tuple[int, int]] = deque()
-        """Index and last revision of each applied entry that made revisions and is not committed."""
+        """The first index and the term of each of the most recently applied terms."""
+        self._unflushed: deque[tuple[int, int]] = deque()
+        """Index and last revision of each unflushed entry that created revisions."""
 
     def applied(self, entry: Entry, applied: Applied) -> None:
         self.applied_index = entry.index
@@ -48,19 +48,19 @@ class ApplyProgress:
         self.compaction_pending = applied.compaction_pending
         self.applied_revision = applied.revision
         if applied.first_revision <= applied.revision:
-            self._uncommitted.append((entry.index, applied.revision))
+            self._unflushed.append((entry.index, applied.revision))
 
     def term_at(self, index: int) -> int | None:
-        """Return the term of an entry that was applied; None if that was too long ago."""
+        """Return the term of an applied entry; None if it is too old."""
         return next((term for first, term in reversed(self._terms) if first <= index), None)
 
-    def committed(self, index: int) -> None:
-        """Entries up to `index` are in LMDB."""
+    def flushed(self, index: int) -> None:
+        """Record that the entries up to `index` are in LMDB."""
         self.flushed_index = index
         reached = self.flushed_revision
-        while self._uncommitted and self._uncommitted[0][0] <= index:
-            _, reached = self._uncommitted.popleft()
+        while self._unflushed and self._unflushed[0][0] <= index:
+            _, reached = self._unflushed.popleft()
         if reached > self.flushed_revision:
             self.flushed_revision = reached
-            committed, self.revision_flushed = self.revision_flushed, trio.Event()
-            committed.set()
+            flushed, self.revision_flushed = self.revision_flushed, trio.Event()
+            flushed.set()

@@ -1,4 +1,4 @@
-"""The clocks of a node: when its next turn is due, the cluster's time, and how long it has had no leader."""
+"""A node's timers: when its next turn is due, cluster time, and how long it has been without a leader."""
 
 import math
 from collections.abc import Iterator
@@ -13,13 +13,13 @@ from raftd.kv.schema.log_entry import decode_payload
 
 
 class TurnClock:
-    """Wakes the node's own task at the deadline that the last turn has set, or earlier by `wake`."""
+    """Wakes the node's task at the deadline that the last turn set, or earlier on `wake`."""
 
     def __init__(self, config: RaftConfig) -> None:
         self._config = config
         self._awake = trio.Event()
         self._alarm = trio.CancelScope()
-        """Its deadline ends the sleep of the node's own task."""
+        """Its deadline ends the task's sleep."""
         self.ticked_at = self._due_at = self._wake_at = self._moved_at = 0.0
 
     def start(self) -> None:
@@ -29,7 +29,7 @@ class TurnClock:
         self._awake.set()
 
     async def sleep(self) -> None:
-        """Return when a turn is due or wanted. Turns that other tasks take meanwhile move the deadline."""
+        """Return when a turn is due or requested. Turns on other tasks may move the deadline meanwhile."""
         is_due = False
         while not is_due:
             with trio.CancelScope(deadline=self._wake_at) as self._alarm:
@@ -41,24 +41,24 @@ class TurnClock:
         """Return the ticks since the last call."""
         now = trio.current_time()
         late_s = now - self._due_at
-        # While this node could not run it could not hear: that is no silence of the others. A longer stop is
-        # one that others have noticed, and counts (hazard 84).
+        # A short pause of this process is not silence of the others, so it does not count. A pause longer
+        # than an election timeout does: the others have noticed it.
         if 0 < late_s < self._config.election_timeout_ticks * self._config.tick_ms / 1000:
             self.ticked_at += late_s
-        # Rounded a little up: a wake-up at exactly the tick that is due must find it due.
+        # Round up slightly, so that a wake-up at exactly the due time sees its tick.
         ticks = int((now - self.ticked_at) * 1000 / self._config.tick_ms + 1e-6)
         self.ticked_at += ticks * self._config.tick_ms / 1000
         return ticks
 
     def turn_ended(self, raft_due_ticks: int, reads_due_at: float) -> None:
         """Set the deadline of the next turn."""
-        # Soon after the next heartbeat is due, so that `passed_ticks` can tell a turn that comes late from a
-        # long sleep.
+        # Wake soon after the next heartbeat is due, so that `passed_ticks` can tell a late turn from a long
+        # sleep.
         ticks = min(raft_due_ticks, self._config.idle_heartbeat_ticks + self._config.heartbeat_ticks)
         self._due_at = self.ticked_at + ticks * self._config.tick_ms / 1000
         self._wake_at = min(self._due_at, reads_due_at)
-        # To move the deadline costs as much as a small turn, and each read would move it there and back. So
-        # it is put off once in half a heartbeat at most: if it comes too early, `sleep` sets it anew.
+        # Moving the deadline costs as much as a small turn, and each read would move it back and forth. So
+        # postpone it at most once per half heartbeat; if it fires early, `sleep` sets it again.
         slack_s = self._config.heartbeat_ticks * self._config.tick_ms / 2000
         late_s = self._wake_at - self._alarm.deadline
         if late_s < 0 or min(late_s, self.ticked_at - self._moved_at) > slack_s:
@@ -68,28 +68,28 @@ class TurnClock:
 class ClusterClock:
     """Cluster time: the clock of leases and sessions, which all nodes share through the log.
 
-    It never goes back, and stands still between two leaders. Each entry with commands carries its leader's
-    time; a new leader continues from the last value, by its own monotonic clock.
+    It never goes backwards, and stops while there is no leader. Each entry with commands carries its leader's
+    time; a new leader continues from the last value, using its own monotonic clock.
     """
 
     def __init__(self, reached_ms: int) -> None:
         self._reached_ms = reached_ms
-        self._in_office_since = 0.0
+        self._leading_since = 0.0
         self._last_commands: Entry | None = None
 
     def start(self) -> None:
-        self._in_office_since = trio.current_time()
+        self._leading_since = trio.current_time()
 
     def advance(self, by_ms: int) -> None:
-        """Let the time jump, for a test that does not want to wait."""
+        """Jump ahead, for tests."""
         self._reached_ms += by_ms
 
     def now_ms(self) -> int:
-        """Return the cluster time; right only where this node leads and the no-op of its term is applied."""
-        return self._reached_ms + int((trio.current_time() - self._in_office_since) * 1000)
+        """Return the cluster time. Valid only on a leader that has applied the no-op of its term."""
+        return self._reached_ms + int((trio.current_time() - self._leading_since) * 1000)
 
     def applied(self, entry: Entry) -> None:
-        """Note an entry with commands. Its payload is decoded only when a leader needs the time in it."""
+        """Record an applied entry with commands. Its payload is decoded only if this node becomes leader."""
         self._last_commands = entry
 
     def on_elected(self) -> None:
@@ -97,8 +97,8 @@ class ClusterClock:
         self._continue_from(self._reached_ms)
 
     def term_began(self) -> None:
-        """Continue from the log's last time. The no-op of this term is applied, and with it all that former
-        leaders have written."""
+        """Continue from the log's last time, now that this term's no-op and all earlier entries are
+        applied."""
         self._continue_from(self.now_ms())
 
     def _continue_from(self, reached_ms: int) -> None:
@@ -106,11 +106,11 @@ class ClusterClock:
             logged_ms = decode_payload(self._last_commands.payload).cluster_time_ms
             reached_ms = max(reached_ms, logged_ms)
         self._reached_ms = reached_ms
-        self._in_office_since = trio.current_time()
+        self._leading_since = trio.current_time()
 
 
 class QuorumWatch:
-    """Tells a lost quorum from an election, by how long the node has known no leader."""
+    """Distinguishes a lost quorum from an election by how long the node has been without a leader."""
 
     def __init__(self, config: RaftConfig) -> None:
         self._patience_s = QUORUM_LOST_TIMEOUTS * config.election_timeout_ticks * config.tick_ms / 1000
@@ -128,7 +128,7 @@ class QuorumWatch:
 
     @contextmanager
     def cancelling(self, scope: trio.CancelScope) -> Iterator[None]:
-        """Within the block, cancel `scope` when the quorum is lost, or at once if it is."""
+        """Within the block, cancel `scope` as soon as the quorum is lost."""
         scope.deadline = self._lost_at
         self._scopes.add(scope)
         try:

@@ -1,4 +1,4 @@
-"""Who is a member, as far as this node has applied the log."""
+"""The cluster's membership, as of the last entry that this node has applied."""
 
 from collections.abc import Sequence
 from typing import NamedTuple
@@ -22,12 +22,12 @@ def read_members(payload: bytes) -> Members:
 
 class LogPosition(NamedTuple):
     entry: int
-    """The index of an entry."""
+    """The entry's index."""
     term: int
 
 
 class Membership:
-    """The present members. It has the attributes of a `ClusterIdentity`."""
+    """The current members, with the attributes of a `ClusterIdentity`."""
 
     def __init__(
         self,
@@ -36,23 +36,23 @@ class Membership:
         reader: ReadTransaction,
         entries: Sequence[Entry] = (),
     ) -> None:
-        """`first` are the members with which this directory began, `entries` those of its log that are not
-        applied yet."""
+        """`first` is the membership with which the data directory was created; `entries` are the log's
+        unapplied entries."""
         self.cluster = first
         self.changed_at = LogPosition(0, 0)
-        """That of the entry that names them; zeros for those of the start of the cluster."""
+        """The position of the last MEMBERSHIP entry; zeros for the initial membership."""
         self.changed = trio.Event()
         """Set, and replaced, at each change."""
         if (row := state_machine.members(reader)) is not None:
             index, term, payload = row
             self.cluster, self.changed_at = decode_membership(payload, LOG, index), LogPosition(index, term)
-        self._following: tuple[Member, ...] = ()
-        """The members of the last change that the log has, until it is applied."""
-        self._following_index = 0
+        self._unapplied: tuple[Member, ...] = ()
+        """The members of the log's last membership change, until it is applied."""
+        self._unapplied_index = 0
         for entry in entries:
             if entry.kind is EntryKind.MEMBERSHIP:
-                self._following = decode_membership(entry.payload, LOG, entry.index).members
-                self._following_index = entry.index
+                self._unapplied = decode_membership(entry.payload, LOG, entry.index).members
+                self._unapplied_index = entry.index
 
     @property
     def cluster_id(self) -> int:
@@ -64,23 +64,23 @@ class Membership:
 
     @property
     def reachable_members(self) -> tuple[Member, ...]:
-        """Return all to whom this node must be able to speak: the members, and those that its log names
-        already. Raft counts on them, and without them perhaps no leader can be elected that would commit the
+        """The nodes that this one must be able to reach: the members, and those named by an unapplied change.
+        Raft already counts the latter, and without them it may be unable to elect a leader to commit that
         change."""
         known = {member.id for member in self.members}
-        return (*self.members, *(member for member in self._following if member.id not in known))
+        return (*self.members, *(member for member in self._unapplied if member.id not in known))
 
     def name_of(self, member_id: int) -> str:
-        """Return the name, or the id for one that has none (yet)."""
+        """Return a member's name, or its id if it has no name yet."""
         member = self.cluster.member(member_id)
         return member.name if member is not None and member.name else f"{member_id:x}"
 
     def applied(self, entry: Entry, applied: Applied) -> None:
-        """Take up an entry that was applied."""
+        """Update the membership from an applied entry."""
         if entry.kind is EntryKind.MEMBERSHIP:
             self.cluster = decode_membership(entry.payload, LOG, entry.index)
             self.changed_at = LogPosition(entry.index, entry.term)
-            if entry.index >= self._following_index:
-                self._following = ()
+            if entry.index >= self._unapplied_index:
+                self._unapplied = ()
             changed, self.changed = self.changed, trio.Event()
             changed.set()

@@ -1,11 +1,10 @@
-"""The node: one loop on the Trio thread that joins Raft, the store and the links.
+"""The node: one event loop on the Trio thread that connects Raft, the store and the peers.
 
 A *turn* takes all events that have arrived (messages, ticks, completed writes, proposals, reads), steps Raft,
-and hands out the consequences: messages to the links, writes to the writer's threads, results to their
-callers. Nothing awaits inside a turn, so no lock is needed (hazards 7, 81). An event that others wait for
-causes a turn at once, on the task that brings it (`_turn_now`). Events that come in crowds only wake the
-node's own task, so that one turn handles many of them. `raftd.core.ready` says what may leave before a write
-and what only after it; this module obeys it.
+and dispatches the output: messages to peers, writes to the store's threads, results to callers. Nothing
+awaits within a turn, so no lock is needed. A latency-critical event triggers a turn at once, on the task that
+delivers it (`_turn_now`). Events that come in bursts only wake the node's task, so that one turn handles
+many. `raftd.core.ready` specifies which messages must wait for a write.
 """
 
 import random
@@ -26,7 +25,7 @@ from raftd.kv.auth.policy import POLICY_VERSION
 from raftd.kv.evaluate.evaluator import Evaluator
 from raftd.kv.evaluate.leader_cache import LeaderCache
 from raftd.kv.mvcc.store import View
-from raftd.kv.schema.log_entry import DECIDED_FORMAT, PAYLOAD_FORMAT, USERS_FORMAT, Applied
+from raftd.kv.schema.log_entry import PAYLOAD_FORMAT, USERS_FORMAT, WRITE_SETS_FORMAT, Applied
 from raftd.node.apply_progress import ApplyProgress
 from raftd.node.clocks import ClusterClock, QuorumWatch, TurnClock
 from raftd.node.proposals import Proposals, Submission
@@ -54,13 +53,14 @@ LOST_TEXT = (
 )
 OTHER_HISTORY_TEXT = (
     "the other members lack committed entries that this one has: their data directories are older copies, "
-    "or their disks have lost writes. Nothing is deleted here. To go on with this member's data, stop the "
-    "others and start it with --force-new-cluster; to go on with theirs, run clientctl member replace for it"
+    "or their disks have lost writes. Nothing is deleted here. To continue with this member's data, stop "
+    "the others and start it with --force-new-cluster; to continue with theirs, run clientctl member "
+    "replace for it"
 )
 
 
 class Links(Protocol):
-    """The way out for messages. A message that cannot be sent now is dropped: Raft repeats what matters."""
+    """Sends messages to peers. A message that cannot be sent now is dropped; Raft retransmits."""
 
     def send(self, envelopes: Sequence[Envelope]) -> None: ...
 
@@ -73,28 +73,28 @@ class Node:
     """Owns Raft for the life of the process. All methods are called on the Trio thread and return at once."""
 
     leader_changes = 0
-    """Leaders that this node has seen, itself included."""
+    """The number of leaders that this node has seen, itself included."""
     leaving = False
     is_removed = False
     """True if this node was removed from the cluster."""
     lacks_space = False
-    """True if some member lacks space, as far as this node knows: a leader then refuses commands that add
-    data, before the log."""
+    """True if any member has the NOSPACE alarm, as far as this node knows. A leader then refuses commands
+    that add data, before they enter the log."""
     is_corrupt = False
-    """True if members have different data and no majority tells which are right: a leader then refuses all
-    writes of clients."""
+    """True if members have different data and no majority agrees. A leader then refuses all clients'
+    writes."""
     is_watched = False
-    """True if somebody waits for events: then an entry is applied as soon as it is committed."""
+    """True if there are watchers; entries are then applied as soon as they are committed."""
     _settled_term = 0
-    """Term of the last no-op that was applied. Until it is applied, a leader knows neither the revision
-    nor the leases."""
+    """The term of the last applied no-op. Until its own is applied, a leader knows neither the revision nor
+    the leases."""
     _flush_requested_index = 0
-    """The last index up to which the tables were to be committed at once."""
+    """The index up to which an immediate flush was last requested."""
     _nursery: trio.Nursery | None = None
-    """None while no turns can be taken."""
+    """None while the node is not running."""
     _is_turning = False
     _failure: Exception | None = None
-    """The error that ended a turn on another task than the node's own."""
+    """The error of a turn that ran on another task, for the node's task to raise."""
 
     def __init__(
         self,
@@ -121,15 +121,15 @@ class Node:
         self._log = log.bind(node=f"{raft_config.node_id:x}")
         self.soft_state = SoftState(self.raft.role, self.raft.term, self.raft.leader)
         self.soft_state_changed = trio.Event()
-        """Set, and replaced, when role, term, leader or `leaving` have changed."""
+        """Set, and replaced, whenever role, term, leader or `leaving` changes."""
 
         with store.read() as reader:
             self.tables = ApplyProgress(recovered.applied_index, recovered.base_term, state_machine, reader)
             self._cluster_clock = ClusterClock(state_machine.cluster_time_ms(reader))
             self.policy = state_machine.policy(reader)
-            """Users, roles and permissions, as far as this node has applied the log."""
-        self._evaluator = Evaluator(state_machine.limits, LeaderCache(self._committed), self.policy)
-        self._evaluator.latest.committed(recovered.applied_index, self.tables.flushed_revision)
+            """Users, roles and permissions, as of the last applied entry."""
+        self._evaluator = Evaluator(state_machine.limits, LeaderCache(self._flushed_view), self.policy)
+        self._evaluator.cache.flushed(recovered.applied_index, self.tables.flushed_revision)
         self._clock = TurnClock(raft_config)
         self.quorum = QuorumWatch(raft_config)
         self._writer = WriterLink(start_writer, self._turn_now)
@@ -137,53 +137,53 @@ class Node:
         self.reads = ReadScheduler(
             store, self.tables, lambda read: self._writer.submit(WriteJob(read=read)), self._clock.wake
         )
-        self._look_at_size()
+        self._update_is_in_memory()
 
         self.applied: list[Callable[[Entry, Applied], None]] = []
-        """Called for every entry when it is applied, on the Trio thread."""
+        """Called on the Trio thread after each entry is applied."""
         self.before_apply: list[Callable[[WriteTransaction, Entry], None]] = []
-        """Called for every entry before it is applied, on the writer's thread; they may read only."""
+        """Called on the apply thread before each entry is applied. They must not write."""
         self.after_apply: list[Callable[[WriteTransaction, Applied], None]] = []
-        """The same after it is applied."""
+        """Likewise, after it is applied."""
 
         self.needs_snapshot: Callable[[int], None] = void
-        """Called again and again with the leader's id, while its log no longer has what this node lacks."""
+        """Called repeatedly with the leader's id while its log no longer has the entries that this node
+        lacks."""
 
         self._arrived: list[Callable[[], None]] = []
-        """Events for Raft that the next turn handles."""
+        """Inputs for Raft, queued for the next turn."""
         self._after_results: list[Callable[[], None]] = []
 
     # Methods for the rest of the process.
 
     def receive(self, sender: int, messages: Sequence[Message]) -> None:
-        """Take messages from another node, in the order of their stream."""
+        """Receive messages from a peer, in the order of their stream."""
         self._arrived.extend(partial(self.raft.step, sender, message) for message in messages)
         if self.leaving or not all(self.raft.is_old_news(sender, message) for message in messages):
             self._turn_now()
 
     def stream_broken(self, peer: int) -> None:
-        """Note that the control stream from `peer` has ended: the peer may be gone."""
+        """Report that the control stream from `peer` has ended: the peer may be down."""
         self._arrived.append(partial(self.raft.stream_broken, peer))
         self._clock.wake()
 
     def stream_restored(self, peer: int) -> None:
-        """Note that a new data stream to `peer` has begun; messages on the old one may be lost."""
+        """Report a new data stream to `peer`; messages on the old one may have been lost."""
         self._arrived.append(partial(self.raft.stream_restored, peer))
         self._clock.wake()
 
     def submit(self, submission: Submission) -> None:
-        """Take commands for the log. Their `done` is called in a later turn, or at once if they are
-        refused."""
+        """Submit commands for the log. `done` is called in a later turn, or at once if they are refused."""
         is_first = not self.proposals
         self.proposals.add(submission)
         if is_first:
-            self._turn_now()  # the others will go together when this one is under way
+            self._turn_now()  # later ones are batched while this one is in flight
         else:
             self._clock.wake()
 
     def after_results(self, do: Callable[[], None]) -> bool:
-        """Call `do` when the present turn has handed out the results that are there. Return False if no turn
-        is being taken."""
+        """Call `do` once the current turn has delivered its available results. Return False outside a
+        turn."""
         if self._is_turning:
             self._after_results.append(do)
         return self._is_turning
@@ -193,37 +193,36 @@ class Node:
             self._after_results.pop()()
 
     def withdraw(self, submission: Submission) -> bool:
-        """Take back a submission. Return True if it surely was not and will not be done."""
+        """Withdraw a submission. Return True if it was not proposed, and so will never be applied."""
         return self.proposals.withdraw(submission)
 
     def read(self, *reads: Read[Any]) -> None:
-        """Take reads. Their `done` is called in a later turn, or at once if they are refused. Reads that ask
-        no other node see everything that this node has answered, even if the last commit of the tables is a
-        second old."""
+        """Submit reads. `done` is called in a later turn, or at once. A serializable read sees every write
+        that this node has answered, even if that is not flushed yet."""
         for read in reads:
             if not (read.linearizable or read.internal):
                 read.min_applied_index = max(read.min_applied_index, self.answered_index)
         is_first = not self.reads.pending
         self.reads.add(reads)
         if is_first:
-            self._turn_now()  # a single read need not wait for others
+            self._turn_now()  # a lone read need not wait for a batch
         else:
             self._clock.wake()
 
     def await_flush(self, revision: int) -> None:
-        """Have the tables committed as soon as they have this revision; `tables` tells when it is done."""
+        """Request a flush as soon as this revision is applied; `tables.revision_flushed` signals it."""
         self.tables.awaited_revision = max(self.tables.awaited_revision, revision)
         self._clock.wake()
 
     def transfer_leadership(self, to: int | None = None) -> None:
-        """Hand leadership over (thesis §3.10); `to` None means the follower that is furthest along."""
+        """Transfer leadership (thesis §3.10), by default to the most up-to-date follower."""
         self._arrived.append(lambda: void(self.raft.transfer_leadership(to)))
         self._clock.wake()
 
     def change_members(
         self, payload: bytes, done: Callable[[Proposed | NotLeader | Overloaded | ChangeInProgress], None]
     ) -> None:
-        """Propose a MEMBERSHIP entry; `done` gets what became of it, in a later turn."""
+        """Propose a MEMBERSHIP entry; `done` gets Raft's answer in a later turn."""
         self._arrived.append(lambda: done(self.raft.change_members(payload)))
         self._clock.wake()
 
@@ -234,12 +233,12 @@ class Node:
 
     @property
     def writer_hangs(self) -> bool:
-        """True if after `run` a sync has not ended in time."""
+        """True if a sync was still hanging when `run` ended."""
         return self._writer.hangs
 
     @property
     def has_left_store(self) -> bool:
-        """True if after `run` no thread of this node uses the store any more."""
+        """After `run`: True once none of this node's threads uses the store."""
         return not self._writer.hangs and not self.reads.executors.uses_store
 
     @property
@@ -263,8 +262,8 @@ class Node:
 
     @property
     def knows_users(self) -> bool:
-        """True if all members can read log entries that tell who has sent them. Where there are users the log
-        has them already, and nobody waits for a member that is down."""
+        """True if all members can read log entries that carry users. If users exist, the log already has such
+        entries, so a member that is down does not block them."""
         return self.policy.revision > 1 or self._links.payload_format >= USERS_FORMAT
 
     @property
@@ -279,7 +278,7 @@ class Node:
 
     @property
     def answered_index(self) -> int:
-        """The results of all entries up to this one are known, though they may not be applied yet."""
+        """The last entry whose results may have been sent to a client. It may not be applied yet."""
         return self.proposals.answered_index
 
     @property
@@ -293,25 +292,24 @@ class Node:
 
     @property
     def turned_at(self) -> float:
-        """The time of the last turn on Trio's clock, to within a tick; valid once the node `runs`."""
+        """The time of the last turn on Trio's clock, accurate to a tick. Valid once the node `runs`."""
         return self._clock.ticked_at
 
     def cluster_time_ms(self) -> int:
-        """Return the cluster time, for which this node must lead, and the no-op of its term be applied."""
+        """Return the cluster time. Valid only while `is_settled`."""
         return self._cluster_clock.now_ms()
 
     def advance_clock(self, by_ms: int) -> None:
-        """Let the cluster time jump, for a test that does not want to wait until leases expire. It has an
-        effect on the leader only."""
+        """Make the cluster time jump, for tests that would otherwise wait for leases to expire. Only
+        effective on the leader."""
         self._cluster_clock.advance(by_ms)
-        self.announce()  # whoever waits for a time looks at the clock again
+        self.announce()  # wakes the tasks that wait for a cluster time
 
     # The loop.
 
     async def run(self) -> NoReturn:
-        """Take turns until cancelled. Raises the error that ended the writer. After `Fenced`, a failure of
-        the disk, this node must stop for good.
-        """
+        """Run turns until cancelled. Raises the error that stopped the writer; after `Fenced`, a disk
+        failure, this node must not restart."""
         self._clock.start()
         self._cluster_clock.start()
         self.quorum.note(has_leader=self.has_leader)
@@ -330,8 +328,8 @@ class Node:
                 await self._writer.close()
 
     def _turn_now(self) -> None:
-        """Take a turn on the current task; its error is raised by the node's own task. If a turn is being
-        taken already, another one follows it."""
+        """Run a turn on the current task, or schedule one if a turn is running. Errors are raised by the
+        node's own task."""
         if self._nursery is None or self._is_turning or self._failure is not None:
             self._clock.wake()
             return
@@ -352,22 +350,22 @@ class Node:
             self._take_report(report)
         if writer.awaits_results:
             self._take_table_reports()
-            self._end_results()  # clients wait for them, and for nothing of what follows
+            self._end_results()  # reply first: clients need nothing of what follows
         arrived, self._arrived = self._arrived, []
-        for happen in arrived:
-            happen()
+        for step in arrived:
+            step()
         if self.raft.has_lost_entries:
-            raise Damaged(LOST_TEXT)  # a vote of this node could lose them for all
+            raise Damaged(LOST_TEXT)  # a vote from this node could lose them for the cluster
         if self.raft.has_other_history:
-            raise StoreRefused(OTHER_HISTORY_TEXT)  # the newest data may be here alone
+            raise StoreRefused(OTHER_HISTORY_TEXT)  # this node may hold the only copy of the newest data
         if ticks := self._clock.passed_ticks():
             self.raft.tick(ticks)
         if self.proposals.waiting and not (self.has_wrong_data and self.raft.role is Role.LEADER):
-            as_decided = self._links.payload_format >= DECIDED_FORMAT
-            self.proposals.propose(self.raft, self.cluster_time_ms(), as_decided=as_decided)
+            logs_write_sets = self._links.payload_format >= WRITE_SETS_FORMAT
+            self.proposals.propose(self.raft, self.cluster_time_ms(), logs_write_sets=logs_write_sets)
             while self._evaluator.bugs:
-                mistake = self._evaluator.bugs.pop()
-                self._log.error("a command could not be decided beforehand", exception=mistake)
+                bug = self._evaluator.bugs.pop()
+                self._log.error("a command could not be evaluated on the leader", exception=bug)
         if self.reads.pending:
             self.reads.expire()
             self.reads.begin_round(self.raft)
@@ -384,8 +382,8 @@ class Node:
             self._clock.wake()
 
     def _flush_if_awaited(self, is_wanted_by_reads: bool) -> None:
-        """Have the tables committed at once if somebody waits for it, or if a compaction has ended: after the
-        commit its space can be used, and the log be trimmed."""
+        """Request a flush if somebody waits for one, or if a compaction has finished: the flush frees its
+        space and lets the log be trimmed."""
         tables = self.tables
         is_awaited = (
             is_wanted_by_reads
@@ -398,7 +396,7 @@ class Node:
             self._writer.submit(WriteJob(flush_now=True))
 
     def _is_more_awaited(self) -> bool:
-        """True if somebody waits for an entry to be applied."""
+        """Return True if somebody waits for an entry to be applied."""
         return (
             self.proposals.awaits_more_than(self.tables.applied_index)
             or self.reads.pending > 0
@@ -407,18 +405,18 @@ class Node:
         )
 
     def _act_on(self, ready: Ready, nursery: trio.Nursery) -> None:
-        """Do what Raft asks for, in the order that `raftd.core.ready` demands."""
+        """Carry out a `Ready`, in the order that `raftd.core.ready` requires."""
         if ready.soft_state is not None:
             self._change_soft_state(ready.soft_state)
         if ready.committed:
             self.tables.submitted_index = ready.committed[-1].index
             for entry in ready.committed:
                 self.proposals.committed(entry)
-            self._end_results()  # clients wait for them, and for nothing of what follows
+            self._end_results()  # reply first: clients need nothing of what follows
         job = WriteJob(ready.hard_state, ready.entries, ready.committed, deferred=not self._is_more_awaited())
         is_for_tables = job.committed and not job.is_for_log
         if is_for_tables and not job.deferred:
-            self._writer.submit(job)  # first, for clients wait for it
+            self._writer.submit(job)  # before the messages, because clients wait for it
         if ready.messages:
             self._links.send(ready.messages)
         if job.is_for_log:
@@ -448,17 +446,17 @@ class Node:
                 self._applied(entry, applied)
         else:
             assert not isinstance(report, Exception), "the link raises exceptions"
-            self.tables.committed(report.applied_index)
-            self._evaluator.latest.committed(report.applied_index, self.tables.flushed_revision)
-            self._look_at_size()
+            self.tables.flushed(report.applied_index)
+            self._evaluator.cache.flushed(report.applied_index, self.tables.flushed_revision)
+            self._update_is_in_memory()
 
-    def _look_at_size(self) -> None:
-        """Note if tables may be read on the Trio thread."""
+    def _update_is_in_memory(self) -> None:
+        """Update whether the tables are small enough to be read on the event loop."""
         is_in_memory = self._store.data.is_in_memory
-        self._evaluator.latest.is_in_memory = self.reads.is_in_memory = is_in_memory
+        self._evaluator.cache.is_in_memory = self.reads.is_in_memory = is_in_memory
 
     def _apply(self, transaction: WriteTransaction, entry: Entry) -> Applied:
-        """Apply an entry, on the writer's thread."""
+        """Apply an entry, on the apply thread."""
         for prepare in self.before_apply:
             prepare(transaction, entry)
         applied = self.state_machine.apply(transaction, entry)
@@ -467,8 +465,8 @@ class Node:
         return applied
 
     @contextmanager
-    def _committed(self) -> Iterator[View]:
-        """Hold a view of the last commit of the tables."""
+    def _flushed_view(self) -> Iterator[View]:
+        """Open a view of the flushed state."""
         with self._store.read() as reader:
             yield self.state_machine.view(reader)
 
@@ -483,8 +481,8 @@ class Node:
                 self._cluster_clock.term_began()
                 if entry.term == self.soft_state.term:
                     self._evaluator.on_elected(entry.index)
-        for mistake in applied.bugs:
-            self._log.error("a command failed unexpectedly", index=entry.index, exception=mistake)
+        for bug in applied.bugs:
+            self._log.error("a command failed unexpectedly", index=entry.index, exception=bug)
         for follow in self.applied:
             follow(entry, applied)
         self.proposals.applied(entry, applied, is_trusted=not self.has_wrong_data)
@@ -518,10 +516,10 @@ class Node:
         )
 
     def announce(self) -> None:
-        """Tell everybody who follows this node's state, such as the leader table, that it has changed."""
+        """Notify everything that follows this node's state, such as the leader table, of a change."""
         changed, self.soft_state_changed = self.soft_state_changed, trio.Event()
         changed.set()
 
 
 def void(_: object) -> None:
-    """Drop a value where a callback must return none."""
+    """Discard a value, for callbacks that must return None."""

@@ -1,12 +1,12 @@
-"""Commands on their way through the log: gathered into entries, and answered when the entries are committed
-or applied.
+"""Batches commands into log entries, and answers them when their entries are committed or applied.
 
-One log entry carries all commands that have gathered since the last turn (group commit), up to a bound. A
-command that is refused here is surely not done. A command that stands in the log is decided by the entry that
-gets committed at its index: by its own entry, and then it has a result; or by another one, and then it never
-happens, because two logs that agree at an index agree on all entries before it (§5.3). Most results are known
-before the entry is proposed (`raftd.kv.evaluate.evaluator`) and given when it is committed, others when it is
-applied. `raftd.node.node` alone calls this module, on the Trio thread.
+One entry carries all commands that have arrived since the last turn (group commit), up to a limit. A command
+that is refused here is certainly not done. Once a command is in the log, its outcome depends on which entry
+is committed at its index. If that is its own entry, it has a result. If it is another, the command never
+happens, because two logs that agree at an index agree on all earlier entries (§5.3).
+
+Results that the leader has evaluated (`raftd.kv.evaluate.evaluator`) are delivered on commit, the others on
+apply. Only `raftd.node.node` calls this module, on the Trio thread.
 """
 
 import math
@@ -37,7 +37,7 @@ from raftd.shared.tasks.future import Future
 
 
 class Refusal(Enum):
-    """The reason why a command was surely not done."""
+    """Why a command was certainly not done."""
 
     NOT_LEADER = "not leader"
     OVERLOADED = "overloaded"
@@ -46,27 +46,27 @@ class Refusal(Enum):
 
 @dataclass(slots=True, eq=False)
 class Submission:
-    """A group of commands that end together: `done` gets all their results, in order, or one refusal for all
-    of them.
+    """A group of commands that finish together: `done` gets all their results, in order, or one refusal.
 
-    Several commands must fit into one entry (`config.MAX_ENTRY_…`). An entry is never larger than a single
-    command has to be, or no link would carry it (hazard 90).
+    Several commands must fit in one entry (`config.MAX_ENTRY_…`). Only a single command may exceed that
+    limit, so that no entry is too large for the peer links.
     """
 
     group: Group
     size_bytes: int
     done: Callable[[GroupResults | Refusal], None]
     user: str = ""
-    """Who has sent the commands; empty if nobody has signed in."""
+    """The user who sent the commands; empty if unauthenticated."""
 
 
 @dataclass(slots=True)
-class _Executed:
-    """A submission whose results come when its entry is applied; those of its first commands are known."""
+class _Deferred:
+    """A submission that finishes when its entry is applied. `known` holds the results of its leading commands
+    that were evaluated."""
 
     submission: Submission
     group: Group
-    """The other commands."""
+    """The remaining commands, which are deferred."""
     known: GroupResults = ()
 
     def results(self, of_others: GroupResults) -> GroupResults:
@@ -76,58 +76,57 @@ class _Executed:
 
 @dataclass(slots=True)
 class _Proposed:
-    """An entry that this node has proposed, until it is applied."""
+    """An entry that this node has proposed, tracked until it is applied."""
 
     cluster_time_ms: int
-    outcomes: list[WriteSet] = field(default_factory=list)
+    write_sets: list[WriteSet] = field(default_factory=list)
     commands: list[Group] = field(default_factory=list)
-    """Those that led to `outcomes`."""
+    """The commands behind `write_sets`, which are logged instead while a member cannot read write sets."""
     users: list[str] = field(default_factory=list)
-    """Those who have sent `commands`."""
-    decided: list[Submission] = field(default_factory=list)
-    """Submissions of which all commands are decided."""
+    """The users who sent `commands`."""
+    evaluated: list[Submission] = field(default_factory=list)
+    """Submissions whose commands were all evaluated."""
     results: list[GroupResults] = field(default_factory=list)
-    """Those of `decided`."""
-    executed: list[_Executed] = field(default_factory=list)
+    """The results of `evaluated`."""
+    deferred: list[_Deferred] = field(default_factory=list)
     revision: int = 0
-    """The store's revision after what is decided."""
+    """The store's revision after the write sets."""
     is_answered: bool = False
-    """True if the results of `decided` have been given."""
+    """True once the results of `evaluated` have been delivered."""
 
     @property
     def submissions(self) -> list[Submission]:
-        return self.decided + [executed.submission for executed in self.executed]
+        return self.evaluated + [it.submission for it in self.deferred]
 
 
 class Proposals:
-    """Invariant: every submission is in exactly one of `waiting` and `_in_log` until its `done` is called,
-    once, or it is withdrawn, or its result is dropped.
+    """Invariant: a submission is in exactly one of `waiting` and `_in_log` until its `done` is called (once),
+    it is withdrawn, or its result is dropped.
 
-    `_in_log` holds, for each index, the terms in which this node has proposed an entry there. There may be
-    several: the node may have lost its entry, led again, and proposed another one at the same index before
-    either was decided.
+    `_in_log` maps each index to this node's entries there, by term. There may be several: the node may lose
+    its entry, become leader again, and propose another one at the same index before either is committed.
     """
 
-    def __init__(self, decisions: Evaluator, index: int, revision: int) -> None:
-        """`index` is the last entry that was applied, `revision` the store's after it."""
-        self._evaluator = decisions
+    def __init__(self, evaluator: Evaluator, index: int, revision: int) -> None:
+        """`index` is the last applied entry, and `revision` the store's revision after it."""
+        self._evaluator = evaluator
         self.answered_index, self.answered_revision = index, revision
-        """The last entry of which somebody may have a result, and the store's revision after it."""
+        """The last entry whose results may have been delivered, and the store's revision after it."""
         self._awaited_index = self._last_index = 0
         self.waiting: deque[Submission] = deque()
-        """The submissions that `propose` will propose."""
+        """The submissions that are not proposed yet."""
         self._in_log: defaultdict[int, dict[int, _Proposed]] = defaultdict(dict)
         self._commands = 0
         self._bytes = 0
         self.refused = 0
-        """Commands that were surely not done, since the start."""
+        """The number of commands refused since startup."""
 
     def __len__(self) -> int:
-        """Return the number of commands that are not decided yet."""
+        """Return the number of pending commands."""
         return self._commands
 
     def add(self, submission: Submission) -> None:
-        """Take a submission for the next entry, or refuse it at once if too much is pending (hazard 95)."""
+        """Queue a submission for the next entry, or refuse it at once if too much is pending."""
         count = len(submission.group.kinds)
         assert count == 1 or (
             count <= config.MAX_ENTRY_COMMANDS and submission.size_bytes <= config.MAX_ENTRY_BYTES
@@ -144,132 +143,136 @@ class Proposals:
         self.waiting.append(submission)
 
     def withdraw(self, submission: Submission) -> bool:
-        """Take back a submission whose caller's time is over (hazard 92). Return True if it was not proposed
-        and never will be; then its `done` is not called. Return False if it stands in a log, or has ended."""
+        """Withdraw a submission whose caller has given up. Return True if it was never proposed; its `done`
+        is then not called. Return False if it is in the log or has finished."""
         if submission not in self.waiting:
             return False
         self.waiting.remove(submission)
         self._forget(submission)
         return True
 
-    def propose(self, raft: Raft, cluster_time_ms: int, *, as_decided: bool) -> None:
-        """Propose the commands that have gathered to Raft, in as few entries as the bounds allow. They stay
-        here while Raft has too much under way. `as_decided`: all members know entries with decided groups."""
+    def propose(self, raft: Raft, cluster_time_ms: int, *, logs_write_sets: bool) -> None:
+        """Propose the waiting commands, in as few entries as the limits allow. They keep waiting while Raft
+        has too much in flight. `logs_write_sets` means that all members can read write sets."""
         while self.waiting:
-            together = self._next_together()
-            refusal = raft.refusal(sum(submission.size_bytes for submission in together))
+            batch = self._next_batch()
+            refusal = raft.refusal(sum(submission.size_bytes for submission in batch))
             if refusal is not None:
                 if isinstance(refusal, Overloaded) or raft.role is Role.LEADER:
-                    return  # too much under way, or leadership is being handed over: both end soon
-                for _ in together:
+                    return  # too much in flight, or a leadership transfer: both end soon
+                for _ in batch:
                     self.waiting.popleft()
-                self._end(together, Refusal.NOT_LEADER)
+                self._end(batch, Refusal.NOT_LEADER)
                 continue
             revision = self._evaluator.revision
-            proposed = self._decide(together, cluster_time_ms)
-            executed = [executed.group for executed in proposed.executed]
-            users = [executed.submission.user for executed in proposed.executed]
-            if as_decided and proposed.outcomes:
-                payload = encode_payload(cluster_time_ms, executed, revision or 0, proposed.outcomes, users)
+            proposed = self._build_entry(batch, cluster_time_ms)
+            deferred = [it.group for it in proposed.deferred]
+            users = [it.submission.user for it in proposed.deferred]
+            if logs_write_sets and proposed.write_sets:
+                payload = encode_payload(cluster_time_ms, deferred, revision or 0, proposed.write_sets, users)
             else:
                 users = proposed.users + users
-                payload = encode_payload(cluster_time_ms, proposed.commands + executed, users=users)
+                payload = encode_payload(cluster_time_ms, proposed.commands + deferred, users=users)
             entry = raft.propose(payload)
-            if not isinstance(entry, Proposed):  # it has grown by the replies
+            if not isinstance(entry, Proposed):  # the replies have made it too large for now
                 if revision is not None:
                     self._evaluator.forget_last(self._last_index)
                 return
             for _ in proposed.submissions:
                 self.waiting.popleft()
-            self._evaluator.proposed(entry.index, executed)
+            self._evaluator.proposed(entry.index, deferred)
             self._last_index = entry.index
             self._in_log[entry.index][entry.term] = proposed
 
-    def _decide(self, together: Sequence[Submission], cluster_time_ms: int) -> _Proposed:
-        """Return what the next entry is to have: first what can be decided, then what is to be executed."""
-        decisions = self._evaluator
+    def _build_entry(self, batch: Sequence[Submission], cluster_time_ms: int) -> _Proposed:
+        """Build the next entry: first the write sets, then the deferred groups."""
+        evaluator = self._evaluator
         proposed = _Proposed(cluster_time_ms)
         size_bytes = 0
-        is_known = decisions.revision is not None
-        """False behind a command that nobody can decide and that changes keys."""
-        for submission in together:
+        is_known = evaluator.revision is not None
+        """False after a deferred command that may change keys."""
+        for submission in batch:
             group = submission.group
-            if proposed.executed and is_known and not keeps_keys(group):
-                break  # it can be decided, in another entry
-            is_new = decisions.uses_new_numbers(cluster_time_ms, group, submission.user)
-            first_revision = (decisions.revision or 0) + 1
-            outcome = decisions.decide(group, submission.user) if is_new and not proposed.executed else None
-            count = 0 if outcome is None else len(outcome.sequences)
+            if proposed.deferred and is_known and not keeps_keys(group):
+                break  # it can be evaluated if it goes into the next entry
+            is_new = evaluator.uses_new_numbers(cluster_time_ms, group, submission.user)
+            first_revision = (evaluator.revision or 0) + 1
+            write_set = (
+                evaluator.evaluate(group, submission.user) if is_new and not proposed.deferred else None
+            )
+            count = 0 if write_set is None else len(write_set.sequences)
             others = group.between(count, len(group.sequences)) if count else group
-            if outcome is not None:
-                proposed.outcomes.append(outcome)
+            if write_set is not None:
+                proposed.write_sets.append(write_set)
                 proposed.commands.append(group.between(0, count))
                 proposed.users.append(submission.user)
-                proposed.revision = first_revision - 1 + outcome.revisions
-            results = () if outcome is None else outcome.results(first_revision)
-            if outcome is None or others.sequences:
-                proposed.executed.append(_Executed(submission, others, results))
+                proposed.revision = first_revision - 1 + write_set.revisions
+            results = () if write_set is None else write_set.results(first_revision)
+            if write_set is None or others.sequences:
+                proposed.deferred.append(_Deferred(submission, others, results))
                 is_known = is_known and keeps_keys(others)
                 continue
-            proposed.decided.append(submission)
+            proposed.evaluated.append(submission)
             proposed.results.append(results)
-            size_bytes += outcome.size_bytes
+            size_bytes += write_set.size_bytes
             if size_bytes > config.MAX_ENTRY_BYTES:
                 break
         return proposed
 
     def committed(self, entry: Entry) -> None:
-        """Answer the commands that stood at this entry's index, if their results are known."""
+        """Answer the commands of a committed entry whose results are already known."""
         pending = self._in_log.get(entry.index)
         if pending is None:
             return
         proposed = pending.get(entry.term)
-        if proposed is not None and proposed.decided:
+        if proposed is not None and proposed.evaluated:
             proposed.is_answered = True
             self.answered_index, self.answered_revision = entry.index, proposed.revision
-            self._finish(proposed.decided, proposed.results)
-        if len(pending) > 1 or proposed is None or proposed.executed:
+            self._finish(proposed.evaluated, proposed.results)
+        if len(pending) > 1 or proposed is None or proposed.deferred:
             self._awaited_index = entry.index
 
     def awaits_more_than(self, applied_index: int) -> bool:
-        """True if somebody waits for an entry after `applied_index` to be applied."""
+        """Return True if somebody waits for an entry after `applied_index` to be applied."""
         return bool(self.waiting) or self._awaited_index > applied_index
 
     def applied(self, entry: Entry, applied: Applied, *, is_trusted: bool = True) -> None:
-        """Answer the commands that stood at this entry's index and have no answer yet: with their results, or
-        as overwritten by another entry. Results that are not trusted are dropped: their clients ask the next
-        leader, or time out with an unknown outcome."""
+        """Answer the remaining commands that were proposed at this entry's index: with their results, or as
+        overwritten by another entry. Untrusted results are dropped; their clients retry at the next leader,
+        or time out with an unknown outcome."""
         pending = self._in_log.pop(entry.index, {})
         proposed = pending.pop(entry.term, None)
         for overwritten in pending.values():
             self._end(overwritten.submissions, Refusal.OVERWRITTEN)
-        # A change of the members changes no keys, and other leaders' commands come only out of office.
+        # A membership change alters no keys, and other leaders' commands arrive only while this node is not
+        # evaluating.
         are_keys_known = entry.kind is not EntryKind.COMMANDS or (
-            proposed is not None and all(keeps_keys(it.group) for it in proposed.executed)
+            proposed is not None and all(keeps_keys(it.group) for it in proposed.deferred)
         )
         self._evaluator.applied(entry.index, applied, are_keys_known=are_keys_known)
         self.answered_index = max(self.answered_index, entry.index)
         self.answered_revision = max(self.answered_revision, applied.revision)
         if proposed is None:
             return
-        assert proposed.is_answered or not proposed.decided, f"entry {entry.index} was not committed"
+        assert proposed.is_answered or not proposed.evaluated, f"entry {entry.index} was not committed"
         if not is_trusted:
-            for dropped in proposed.executed:
+            for dropped in proposed.deferred:
                 self._forget(dropped.submission)
-        elif executed := proposed.executed:
-            # Those of the decided groups come first, whether the log has their outcomes or their commands.
-            highest = applied.highest_numbers[-len(executed) :]
+        elif deferred := proposed.deferred:
+            # The results of evaluated groups come first, whether the log has their write sets or their
+            # commands.
+            highest = applied.highest_numbers[-len(deferred) :]
             self._evaluator.learn_sessions(
                 entry.index,
                 proposed.cluster_time_ms,
-                [it.group for it in executed],
-                [it.submission.user for it in executed],
+                [it.group for it in deferred],
+                [it.submission.user for it in deferred],
                 highest,
             )
             results = applied.results[len(proposed.commands) :]
             self._finish(
-                [it.submission for it in executed],
-                [it.results(of_others) for it, of_others in zip(executed, results, strict=True)],
+                [it.submission for it in deferred],
+                [it.results(of_others) for it, of_others in zip(deferred, results, strict=True)],
             )
 
     def _finish(self, submissions: Sequence[Submission], results: Sequence[GroupResults]) -> None:
@@ -277,20 +280,20 @@ class Proposals:
             self._forget(submission)
             submission.done(its_results)
 
-    def _next_together(self) -> list[Submission]:
-        """Return the submissions that the next entry has room for."""
-        together: list[Submission] = []
+    def _next_batch(self) -> list[Submission]:
+        """Return the leading submissions that fit in one entry."""
+        batch: list[Submission] = []
         count = size_bytes = 0
         for submission in self.waiting:
             count += len(submission.group.kinds)
             size_bytes += submission.size_bytes
-            if together and (size_bytes > config.MAX_ENTRY_BYTES or count > config.MAX_ENTRY_COMMANDS):
+            if batch and (size_bytes > config.MAX_ENTRY_BYTES or count > config.MAX_ENTRY_COMMANDS):
                 break
-            together.append(submission)
-        return together
+            batch.append(submission)
+        return batch
 
-    def _end(self, together: Sequence[Submission], refusal: Refusal) -> None:
-        for submission in together:
+    def _end(self, batch: Sequence[Submission], refusal: Refusal) -> None:
+        for submission in batch:
             self._forget(submission)
             self.refused += len(submission.group.kinds)
             submission.done(refusal)
@@ -301,24 +304,24 @@ class Proposals:
 
 
 def in_entries(group: Group) -> Iterator[tuple[Group, int]]:
-    """Yield the group in as many parts as the bound of an entry's bytes demands, each with its size."""
+    """Split a group so that each part fits in an entry, and yield the parts with their sizes."""
     size_bytes = COMMAND_OVERHEAD_BYTES * len(group.kinds)
     size_bytes += sum(map(len, group.keys)) + sum(map(len, group.requests))
     if size_bytes <= config.MAX_ENTRY_BYTES:
         yield group, size_bytes
         return
     start = size_bytes = 0
-    for place, (key, request) in enumerate(zip(group.keys, group.requests, strict=True)):
+    for position, (key, request) in enumerate(zip(group.keys, group.requests, strict=True)):
         command_bytes = COMMAND_OVERHEAD_BYTES + len(key) + len(request)
         if size_bytes and size_bytes + command_bytes > config.MAX_ENTRY_BYTES:
-            yield group.between(start, place), size_bytes
-            start, size_bytes = place, 0
+            yield group.between(start, position), size_bytes
+            start, size_bytes = position, 0
         size_bytes += command_bytes
     yield group.between(start, len(group.kinds)), size_bytes
 
 
 class Proposer(Protocol):
-    """The node, as far as `execute` needs it."""
+    """The part of the node that `execute` needs."""
 
     def submit(self, submission: Submission) -> None: ...
 
@@ -328,7 +331,7 @@ class Proposer(Protocol):
 async def execute(
     proposer: Proposer, command: Group, user: str = "", deadline: float = math.inf
 ) -> Result | Refusal:
-    """Return the result of one command without a session. Raises Status with an outcome at the deadline."""
+    """Execute one command without a session. Raises Status, with the outcome, at the deadline."""
     answer = Future[GroupResults | Refusal]()
     (request,) = command.requests
     submission = Submission(command, COMMAND_OVERHEAD_BYTES + len(request), answer.set, user)
@@ -348,6 +351,6 @@ async def execute(
 
 
 def refusal_status(refusal: Refusal) -> errors.Status:
-    """Return the error for the client. In each case the command is surely not done."""
+    """Return the client's error for a refusal. The command is certainly not done."""
     error = errors.TOO_MANY_REQUESTS if refusal is Refusal.OVERLOADED else errors.LEADER_CHANGED
     return errors.Status(*error, outcome=errors.NOT_DONE_OUTCOME)

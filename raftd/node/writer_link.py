@@ -1,4 +1,4 @@
-"""The node's link to the threads that write: jobs go out, reports come back to the Trio thread."""
+"""Connects the node to the store's writer threads: jobs go out, and reports come back to the Trio thread."""
 
 import contextlib
 from collections import deque
@@ -18,32 +18,33 @@ Apply = Callable[[WriteTransaction, Entry], Applied]
 
 
 class NodeWriter(Protocol):
-    """The seam at which tests put a writer without threads."""
+    """The writer's interface, which tests implement without threads."""
 
     def submit(self, job: WriteJob) -> None:
-        """Queue a job; never waits."""
+        """Queue a job without blocking."""
 
     async def close(self) -> bool:
-        """End after what was submitted. False if that takes too long: a sync hangs, and the data directory
-        must not be closed under it."""
+        """Finish the submitted jobs and stop. Return False on timeout: a sync is hanging, and the data
+        directory must stay open."""
 
 
 StartWriter = Callable[[Apply, Callable[[list[Report]], None]], NodeWriter]
-"""Given how to apply an entry and where to report; reports may come from any thread."""
+"""Starts a writer, given the function that applies an entry and a callback for reports, which any thread may
+call."""
 
 
 class WriterThread:
-    """`raftd.store.Writer`, to be closed from Trio."""
+    """Wraps `raftd.store.Writer` so that Trio can close it."""
 
     def __init__(
         self,
         store: Store,
         apply: Apply,
         done: Callable[[list[Report]], None],
-        go_on: Callable[[WriteTransaction], bool] = lambda _: False,
+        background_step: Callable[[WriteTransaction], bool] = lambda _: False,
     ) -> None:
         """The arguments are those of `Writer`."""
-        self._writer = Writer(store, apply, done, background_step=go_on)
+        self._writer = Writer(store, apply, done, background_step=background_step)
         self.submit = self._writer.submit
 
     async def close(self) -> bool:
@@ -54,7 +55,7 @@ class WriterThread:
 
 @dataclass(slots=True)
 class LogWrite:
-    """A write of the log that is under way, and the messages that may leave only after it."""
+    """A log write in flight, and the messages that must wait until it is durable."""
 
     last_index: int
     last_term: int
@@ -62,10 +63,10 @@ class LogWrite:
 
 
 class WriterLink:
-    """`turn` is called on the Trio thread when a report has come that somebody waits for. Waking that thread
-    costs more than a small turn, so other reports are left for the next turn, whatever causes it.
+    """Calls `turn` on the Trio thread when a report arrives that somebody waits for. Waking that thread costs
+    more than a small turn, so other reports wait for the next turn.
 
-    Invariant: `_log_writes` holds, in order, the writes of the log that have not been reported durable.
+    Invariant: `_log_writes` holds, in order, the log writes that have not been reported durable.
     """
 
     def __init__(self, start: StartWriter, turn: Callable[[], None]) -> None:
@@ -75,14 +76,14 @@ class WriterLink:
         self._log_writes: deque[LogWrite] = deque()
         self._log_reports: deque[list[Report]] = deque()
         self._table_reports: deque[list[Report]] = deque()
-        self._has_left_reports = False
-        """True if there may be reports that have not caused a turn."""
+        self._has_unseen_reports = False
+        """True if there may be reports that have not triggered a turn."""
         self.awaits_results = True
-        """True if somebody waits for what is being applied."""
+        """True if somebody waits for the entries that are being applied."""
         self.awaits_log = True
-        """True if somebody waits for what is being written to the log."""
+        """True if somebody waits for the log write in flight."""
         self.hangs = False
-        """True if a sync did not end in time when the writer was closed."""
+        """True if closing the writer timed out on a hanging sync."""
 
     @property
     def is_started(self) -> bool:
@@ -92,14 +93,14 @@ class WriterLink:
         token = trio.lowlevel.current_trio_token()
 
         def done(reports: list[Report]) -> None:
-            """Take reports, on a thread of the writer."""
+            """Receive reports, on one of the writer's threads."""
             is_of_log = isinstance(reports[0], Logged)
             (self._log_reports if is_of_log else self._table_reports).append(reports)
-            # Before the look at what is awaited, which a turn may be changing on the Trio thread: at worst
-            # that turn asks for another one.
-            self._has_left_reports = True
+            # Set before checking what is awaited, which a turn may be changing concurrently. At worst that
+            # turn asks for another one.
+            self._has_unseen_reports = True
             if self._is_awaited(reports):
-                self._has_left_reports = False
+                self._has_unseen_reports = False
                 with contextlib.suppress(trio.RunFinishedError):
                     token.run_sync_soon(self._turn)
 
@@ -114,38 +115,37 @@ class WriterLink:
         self._writer.submit(job)
 
     def write_log(self, job: WriteJob, messages: list[Envelope]) -> None:
-        """Submit a job for the log; `messages` may leave once it is durable."""
+        """Submit a log write; `messages` may be sent once it is durable."""
         last = job.entries[-1] if job.entries else None
         self._log_writes.append(LogWrite(last.index if last else 0, last.term if last else 0, messages))
         self.submit(job)
 
     def hold(self, messages: list[Envelope]) -> list[Envelope]:
-        """Keep messages back until all writes of the log that are under way are durable. Return those that
-        may leave now, because there is none."""
+        """Hold messages until all log writes in flight are durable. Return them if there is no such write."""
         if not self._log_writes:
             return messages
         self._log_writes[-1].messages.extend(messages)
         return []
 
     def logged(self) -> LogWrite:
-        """Return the oldest write of the log, which has been reported durable."""
+        """Remove and return the oldest log write, which has been reported durable."""
         return self._log_writes.popleft()
 
     def log_reports(self) -> Iterator[Report]:
-        return _taken(self._log_reports)
+        return _drain(self._log_reports)
 
     def table_reports(self) -> Iterator[Report]:
-        return _taken(self._table_reports)
+        return _drain(self._table_reports)
 
     @property
     def has_awaited_reports(self) -> bool:
-        """True if a report has come that nobody waited for when it came, but somebody does now."""
-        return self._has_left_reports and any(
+        """True if a queued report was not awaited when it arrived, but is now."""
+        return self._has_unseen_reports and any(
             map(self._is_awaited, (*self._log_reports, *self._table_reports))
         )
 
     def _is_awaited(self, reports: list[Report]) -> bool:
-        """Called on the Trio thread and on those of the writer."""
+        """Return True if these reports should trigger a turn. Called on any thread."""
         match reports[-1]:
             case AppliedEntries() | Flushed():
                 return self.awaits_results
@@ -155,8 +155,8 @@ class WriterLink:
                 return True
 
 
-def _taken(queue: deque[list[Report]]) -> Iterator[Report]:
-    """Yield the reports, taking them from the queue; an exception among them is raised."""
+def _drain(queue: deque[list[Report]]) -> Iterator[Report]:
+    """Drain a queue of reports, raising any exception among them."""
     while queue:
         for report in queue.popleft():
             if isinstance(report, Exception):

@@ -22,7 +22,7 @@ import trio
 
 from raftd import config
 from raftd.core.messages import BULK, REPLIES, Envelope, Message
-from raftd.kv.schema.log_entry import COMMANDS_FORMAT, DECIDED_FORMAT, PAYLOAD_FORMAT
+from raftd.kv.schema.log_entry import COMMANDS_FORMAT, PAYLOAD_FORMAT, WRITE_SETS_FORMAT
 from raftd.peers.codec import MalformedMessage, decode, encode
 from raftd.shared import errors
 from raftd.shared.errors import Status
@@ -229,7 +229,7 @@ class PeerLinks:
         """True if a member runs a release that would refuse to apply requests above etcd's default limits.
         Those releases are recognized by their older entry format."""
         formats = [peer.payload_format for peer in self._peers.values()]
-        return any(known is not None and known < DECIDED_FORMAT for known in formats)
+        return any(known is not None and known < WRITE_SETS_FORMAT for known in formats)
 
     async def run(self) -> None:
         """Maintain both streams to every peer, until cancelled."""

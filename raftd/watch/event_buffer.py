@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from raftd import config
 from raftd.core.messages import Entry
-from raftd.kv.mvcc.events import Change, Compacted, Wanted, changes_of, read_changes
+from raftd.kv.mvcc.events import Change, Compacted, EventFilter, changes_of, read_changes
 from raftd.kv.schema.log_entry import Applied, Kind, compacts, decode_payload
 from raftd.kv.schema.metadata import State
 from raftd.kv.schema.tables import Reader
@@ -207,7 +207,9 @@ def size_bytes(change: Change) -> int:
     return len(change.event) + len(change.with_prev or b"") + config.WATCH_CHANGE_OVERHEAD_BYTES
 
 
-def read_batch(reader: Reader, first: int, last: int, wants_prev: bool, only: Wanted | None = None) -> Batch:
+def read_batch(
+    reader: Reader, first: int, last: int, wants_prev: bool, only: EventFilter | None = None
+) -> Batch:
     """Read the events from `first` on, in whole revisions, up to `last` or the size limit. Compacted
     revisions are skipped. Changes that do not match `only` may be omitted."""
     changes: list[Change] = []

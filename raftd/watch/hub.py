@@ -14,7 +14,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from raftd.kv.mvcc.events import Change, Wanted
+from raftd.kv.mvcc.events import Change, EventFilter
 from raftd.shared.frontend.outbox import Outbox
 from raftd.shared.frontend.watch_rules import INVALID_WATCH_ID, PLAIN, EventOptions, control_response
 from raftd.shared.http2.chunks import Serialized
@@ -435,11 +435,11 @@ class CatchUp:
     watchers: Sequence[Watcher]
 
     @property
-    def only(self) -> Wanted | None:
+    def only(self) -> EventFilter | None:
         """A filter for the changes, if all watchers watch the same range."""
         (keys, *others) = {watcher.key_range for watcher in self.watchers}
         return (
             None
             if others
-            else Wanted(*keys, deletes=all(watcher.options.no_put for watcher in self.watchers))
+            else EventFilter(*keys, deletes=all(watcher.options.no_put for watcher in self.watchers))
         )

@@ -12,7 +12,7 @@ import trio
 
 from raftd import config
 from raftd.core.messages import Entry
-from raftd.kv.mvcc.events import Wanted
+from raftd.kv.mvcc.events import EventFilter
 from raftd.kv.schema.log_entry import Applied
 from raftd.node.apply_progress import ApplyProgress
 from raftd.shared import limits
@@ -176,7 +176,7 @@ class Publisher:
         last: int,
         wants_prev: bool,
         limiter: trio.CapacityLimiter,
-        only: Wanted | None = None,
+        only: EventFilter | None = None,
     ) -> Batch:
         """Read events from the tables, from `first` up to `last` or the flushed revision. Changes that do not
         match `only` may be omitted."""

@@ -27,7 +27,7 @@ OTHERS = {
     "max_append_bytes": (100,),
     "max_inflight_appends": (2,),
     "compaction_step_rows": (2, 16),
-    "keys_deleted_at_once": (1,),
+    "eager_delete_keys_max": (1,),
     "deletion_step_rows": (1,),
     "max_sessions": (3,),
     "session_idle_ms": (2500,),

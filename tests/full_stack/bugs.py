@@ -50,13 +50,13 @@ BUGS = {
         "self._cluster_clock.on_elected(); self._evaluator.revision = self.revision",
     ),
     "leader-decides-ahead-of-an-executed-command": Bug(
-        "raftd.kv", "self.revision is None and index >= self._executed_index", "self.revision is None"
+        "raftd.kv", "self.revision is None and index >= self._deferred_index", "self.revision is None"
     ),
     "leader-keeps-outcomes-after-losing-its-term": Bug(
         "raftd.node", "self._evaluator.on_step_down()", "pass"
     ),
     "leader-keeps-versions-of-its-earlier-term": Bug(
-        "raftd.kv", "self._is_in_office = True", "self._is_in_office = True; return"
+        "raftd.kv", "self._is_leader = True", "self._is_leader = True; return"
     ),
     "leader-answers-for-an-overwritten-entry": Bug(
         "raftd.node", "pending.get(entry.term)", "pending[max(pending)]"
@@ -105,7 +105,7 @@ BUGS = {
     "policy-inherits-the-cache-of-permissions": Bug(
         "raftd.kv",
         "return replace(policy, revision=policy.revision + 1, **changes)",
-        "new = replace(policy, revision=policy.revision + 1, **changes); new._areas.update(policy._areas); "
+        "new = replace(policy, revision=policy.revision + 1, **changes); new._ranges.update(policy._ranges); "
         "return new",
     ),
     "proxy-retries-a-refused-watch-in-silence": Bug(

@@ -37,10 +37,10 @@ def check_versions(transaction: MemoryTransaction) -> None:
     walked = (state.compaction_main, state.compaction_sub)
     history: dict[bytes, list[tuple[int, int, bool]]] = {}
     anchors = set()
-    for place, row in transaction.scan(REVISIONS, b"", None):
+    for revision_key, row in transaction.scan(REVISIONS, b"", None):
         physical = find(transaction, key_of(row))
         assert physical is not None
-        main, sub = main_and_sub(place)
+        main, sub = main_and_sub(revision_key)
         key_value = parsed(row)
         assert row.endswith(key_value.SerializeToString()), "not as protobuf writes it"
         # A row without a KeyValue marks a revision that was bumped.
@@ -55,7 +55,7 @@ def check_versions(transaction: MemoryTransaction) -> None:
             assert previous == (0, 0) or previous < (state.compacted_revision, 0)
         versions.append((main, sub, is_tombstone))
         if is_tombstone or key_value.version % ANCHOR_INTERVAL == 0:
-            anchors.add(physical + place)
+            anchors.add(physical + revision_key)
     assert anchors == {row for row, mark in transaction.scan(HISTORY, b"", None) if mark == ()}
     links = [
         {key: row for key, row in transaction.scan(table, b"", None) if type(row) is bytes}

@@ -198,8 +198,8 @@ def test_a_leader_decides_nothing_for_those_who_may_not():
     decisions = Evaluator(LIMITS, cast(LeaderCache, None), policy(Permission(WRITE, b"a", b"")))
     decisions.revision = 5
     group = Group.of(0, 0, [put(0, b"b")])
-    assert decisions.decide(group, "ann") is None
-    assert decisions.decide(group) is None
+    assert decisions.evaluate(group, "ann") is None
+    assert decisions.evaluate(group) is None
     assert decisions.revision == 5
 
 

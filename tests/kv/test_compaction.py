@@ -10,7 +10,7 @@ from raftd.kv.limits import Limits
 from raftd.kv.mvcc.compaction import _Size
 from raftd.kv.schema.key_encoding import HISTORY
 from raftd.kv.schema.log_entry import Kind, encode_payload
-from raftd.kv.schema.version_rows import NO_PLACE, REVISIONS, key_of, put_row
+from raftd.kv.schema.version_rows import NO_REVISION_KEY, REVISIONS, key_of, put_row
 from raftd.shared.errors import COMPACTED, FUTURE_REVISION, Status
 from raftd.shared.pb import rpc_pb2
 from tests.kv.invariants import check_tables
@@ -241,6 +241,6 @@ def test_versions_are_counted_by_their_keys_and_values() -> None:
     while total < 5_000:
         assert not size.is_reached()
         key, value = random.randbytes(random.randint(1, 40)), random.randbytes(random.randint(0, 300))
-        size.add(put_row(NO_PLACE, key, value, 1, 1 << random.randrange(40), 1, 0))
+        size.add(put_row(NO_REVISION_KEY, key, value, 1, 1 << random.randrange(40), 1, 0))
         total += len(key) + len(value)
     assert size.is_reached()

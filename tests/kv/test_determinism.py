@@ -81,8 +81,8 @@ def random_log(seed: int) -> list[Entry]:
             else:
                 request = random_write(random, index, grants[-20:])
                 if isinstance(request, rpc_pb2.LeaseGrantRequest):
-                    place = index << 16 | position
-                    grants.append(session_pb2.LeaseExpiry.Lease(id=request.ID, grant=place))
+                    revision_key = index << 16 | position
+                    grants.append(session_pb2.LeaseExpiry.Lease(id=request.ID, grant=revision_key))
                 data = request.SerializeToString() if random.random() > 0.03 else random.randbytes(9)
                 sequence = random.randint(max(0, index - 30), index + 30)
                 commands.append(group_of(KINDS[type(request)], session, sequence, data))

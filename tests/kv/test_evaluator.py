@@ -50,7 +50,7 @@ LIMITS = Limits(
     session_touch_ms=40,
     session_window_commands=12,
     compaction_step_rows=3,
-    keys_deleted_at_once=6,
+    eager_delete_keys_max=6,
     deletion_step_rows=2,
 )
 TERM = 7
@@ -81,14 +81,14 @@ class Leader:
     """A node that leads, and beside it one that executes each command when it is applied. Entries are
     committed, applied, and committed to the disk at random times."""
 
-    def __init__(self, seed: int, *, as_decided: bool) -> None:
+    def __init__(self, seed: int, *, logs_write_sets: bool) -> None:
         self.random = Random(seed)
-        self.as_decided = as_decided
+        self.logs_write_sets = logs_write_sets
         self.machine = StateMachine(LIMITS)
         self.tables, self.expected_tables = MemoryTransaction(TABLES), MemoryTransaction(TABLES)
         self.on_disk = deepcopy(self.tables)
-        self.latest = LeaderCache(self._read)
-        self.decisions = Evaluator(LIMITS, self.latest)
+        self.cache = LeaderCache(self._read)
+        self.decisions = Evaluator(LIMITS, self.cache)
         self.proposals = Proposals(self.decisions, 1, 1)
         self.log = Log(self.random)
         self.time_ms = 0
@@ -198,12 +198,12 @@ class Leader:
 
     def propose(self) -> None:
         before = len(self.log.entries)
-        self.proposals.propose(cast(Raft, self.log), self.time_ms, as_decided=self.as_decided)
+        self.proposals.propose(cast(Raft, self.log), self.time_ms, logs_write_sets=self.logs_write_sets)
         for entry in self.log.entries[before:]:
             proposed = self.proposals._in_log[entry.index][TERM]
             self.groups[entry.index] = [it.group for it in proposed.submissions]
-            self.decided += len(proposed.decided)
-            self.executed += len(proposed.executed)
+            self.decided += len(proposed.evaluated)
+            self.executed += len(proposed.deferred)
 
     def commit(self) -> None:
         if self.flushed_index <= len(self.log.entries):
@@ -244,20 +244,20 @@ class Leader:
             if any(outcome == Outcome.SESSION_EXPIRED for *_, outcome in answer):
                 self.next_number.pop(group.session, None)
             if group.kinds == bytes([Kind.REGISTER]):
-                place = sum(len(it.kinds) for it in groups[: groups.index(group)])
-                self.next_number[entry.index << 16 | place] = 1
+                revision_key = sum(len(it.kinds) for it in groups[: groups.index(group)])
+                self.next_number[entry.index << 16 | revision_key] = 1
 
     def write_to_disk(self) -> None:
         self.on_disk = deepcopy(self.tables)
-        self.latest.committed(self.applied_index, State.load(self.tables).revision)
+        self.cache.flushed(self.applied_index, State.load(self.tables).revision)
 
-    def carry_on(self) -> None:
-        self.machine.go_on(self.random.choice((self.tables, self.expected_tables)))
+    def run_deletion_step(self) -> None:
+        self.machine.background_step(self.random.choice((self.tables, self.expected_tables)))
 
     def check(self) -> None:
         """Both have the same tables once nothing is left to do later."""
         for tables in (self.tables, self.expected_tables):
-            while self.machine.go_on(tables):
+            while self.machine.background_step(tables):
                 pass
             check_tables(tables)
         assert comparable(self.tables) == comparable(self.expected_tables)
@@ -275,14 +275,14 @@ def comparable(transaction: MemoryTransaction) -> dict[str, dict[bytes, Any]]:
     return tables
 
 
-@pytest.mark.parametrize("as_decided", [True, False], ids=["decided in the log", "commands in the log"])
+@pytest.mark.parametrize("logs_write_sets", [True, False], ids=["decided in the log", "commands in the log"])
 @pytest.mark.parametrize("seed", range(8))
-def test_what_is_decided_is_what_executing_comes_to(seed: int, as_decided: bool) -> None:
+def test_what_is_decided_is_what_executing_comes_to(seed: int, logs_write_sets: bool) -> None:
     """With sessions that expire, are closed, evicted or unknown, numbers that come again or late, and
     commands that nobody can decide beforehand."""
-    leader = Leader(seed, as_decided=as_decided)
+    leader = Leader(seed, logs_write_sets=logs_write_sets)
     steps = [leader.submit] * 8 + [leader.propose] * 5 + [leader.commit, leader.apply] * 9
-    steps += [leader.write_to_disk, leader.carry_on, partial(leader.append, EntryKind.MEMBERSHIP)]
+    steps += [leader.write_to_disk, leader.run_deletion_step, partial(leader.append, EntryKind.MEMBERSHIP)]
     for step in range(3000):
         if step % 700 == 50:
             leader.lead_again()
@@ -304,27 +304,27 @@ def test_an_outcome_is_written_once() -> None:
 
 def test_nothing_is_looked_up_in_tables_that_may_be_on_disk() -> None:
     """The leader's Trio thread would wait for it. Puts that need no look are decided all the same."""
-    latest = LeaderCache(nullcontext)
-    decisions = Evaluator(LIMITS, latest)
+    cache = LeaderCache(nullcontext)
+    decisions = Evaluator(LIMITS, cache)
     decisions.on_elected(0)
-    decisions.revision, latest.is_in_memory = 1, False
+    decisions.revision, cache.is_in_memory = 1, False
     for operation in (op_get(b"k"), op_put(b"k", prev_kv=True), op_put(b"k", lease=7)):
-        assert decisions.decide(single(Kind.TXN, txn(op_put(b"j"), operation).SerializeToString())) is None
-    assert decisions.decide(single(Kind.TXN, txn(op_put(b"k")).SerializeToString())) is not None
-    assert decisions.decide(Group.of(0, 0, [Command(Kind.PUT, 0, b"v", b"k")])) is not None
+        assert decisions.evaluate(single(Kind.TXN, txn(op_put(b"j"), operation).SerializeToString())) is None
+    assert decisions.evaluate(single(Kind.TXN, txn(op_put(b"k")).SerializeToString())) is not None
+    assert decisions.evaluate(Group.of(0, 0, [Command(Kind.PUT, 0, b"v", b"k")])) is not None
 
 
 def test_the_log_does_not_carry_earlier_values_without_bound() -> None:
     """A put of some bytes that keeps a large value, or asks for it, is executed by each node (hazard 90)."""
     large = bytes(COPIED_BYTES_MAX // 3)
-    latest = LeaderCache(nullcontext)
-    decisions = Evaluator(LIMITS, latest)
+    cache = LeaderCache(nullcontext)
+    decisions = Evaluator(LIMITS, cache)
     for fields in ({"ignore_value": True}, {"prev_kv": True, "value": b"v"}):
         decisions.on_elected(0)
-        latest._versions[b"k"] = Version(2, 2, 1, large)
+        cache._versions[b"k"] = Version(2, 2, 1, large)
         decisions.revision = 2
         put = rpc_pb2.PutRequest(key=b"k", **fields).SerializeToString()
-        decided = decisions.decide(Group.of(0, 0, [Command(Kind.PUT, 0, put)] * 9))
+        decided = decisions.evaluate(Group.of(0, 0, [Command(Kind.PUT, 0, put)] * 9))
         assert decided is not None
         assert decided.size_bytes <= COPIED_BYTES_MAX + 1000
         assert len(decided.sequences) in (3, 9)

@@ -6,7 +6,7 @@ import pytest
 
 from raftd.core.messages import Entry, EntryKind
 from raftd.kv.limits import Limits
-from raftd.kv.mvcc.events import Change, Compacted, Wanted, read_changes
+from raftd.kv.mvcc.events import Change, Compacted, EventFilter, read_changes
 from raftd.kv.schema.log_entry import Kind, encode_payload
 from raftd.kv.schema.version_rows import REVISIONS
 from raftd.shared.pb import kv_pb2, rpc_pb2
@@ -152,7 +152,7 @@ def test_an_entry_says_which_revisions_it_made() -> None:
     assert (applied.first_revision, applied.revision) == (5, 4)
 
 
-def is_wanted(change: Change, wanted: Wanted) -> bool:
+def is_wanted(change: Change, wanted: EventFilter) -> bool:
     is_in = wanted.start <= change.key and (wanted.end is None or change.key < wanted.end)
     return is_in and (change.is_delete or not wanted.deletes)
 
@@ -162,7 +162,7 @@ def test_wanted_changes_are_found(seed: int) -> None:
     """Those of one key, and deletes of a range, as a look through the whole history finds them."""
     dice = random.Random(seed)
     at_once = dice.choice([0, 100])  # deletions of ranges go in steps, or not
-    replica = Replica(Limits(compaction_step_rows=5, keys_deleted_at_once=at_once, deletion_step_rows=1))
+    replica = Replica(Limits(compaction_step_rows=5, eager_delete_keys_max=at_once, deletion_step_rows=1))
     keys = [b"a", b"a\0", b"b", b"k" * 1000, b"k" * 1001, b"never"]
     for _ in range(dice.randrange(1, 150)):
         key, end = dice.choice(keys[:-1]), dice.choice([b"", b"", b"", b"b"])
@@ -185,8 +185,8 @@ def test_wanted_changes_are_found(seed: int) -> None:
         last = dice.choice([None, dice.randint(first, newest + 2)])
         changes = list(read_changes(replica.transaction, first, last, wants_prev=True))
         for wanted in (
-            *(Wanted(key, key + b"\0", deletes=False) for key in keys),
-            Wanted(b"a\0", None, deletes=True),
+            *(EventFilter(key, key + b"\0", deletes=False) for key in keys),
+            EventFilter(b"a\0", None, deletes=True),
         ):
             found = list(read_changes(replica.transaction, first, last, wants_prev=True, wanted=wanted))
             assert found == [change for change in changes if is_wanted(change, wanted)], (first, last, wanted)

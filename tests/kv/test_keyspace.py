@@ -7,7 +7,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from raftd.kv import TABLES
-from raftd.kv.schema.key_encoding import CHUNK_BYTES, HISTORY, KEYS, find, place, walk
+from raftd.kv.schema.key_encoding import CHUNK_BYTES, HISTORY, KEYS, find, physical_key, walk
 from raftd.kv.schema.metadata import State
 from raftd.kv.schema.tables import MAX_KEY_BYTES
 from tests.support.memory_transaction import MemoryTransaction
@@ -28,7 +28,7 @@ def tables_with(keys: list[bytes]) -> MemoryTransaction:
     transaction = MemoryTransaction(TABLES)
     state = State()
     for key in keys:
-        physical = place(transaction, key, state)
+        physical = physical_key(transaction, key, state)
         transaction.put(KEYS, physical, (key,))
         transaction.put(HISTORY, physical + bytes(7) + b"\x05" + bytes(8), (key,))
         transaction.put(HISTORY, physical + b"\xff" * 16, (key,))

@@ -12,7 +12,7 @@ from raftd.kv import TABLES, apply
 from raftd.kv.limits import LIMITS, Limits
 from raftd.kv.mvcc import lazy_delete
 from raftd.kv.mvcc import masked_view
-from raftd.kv.mvcc.masked_view import whole
+from raftd.kv.mvcc.masked_view import masked
 from raftd.kv.schema import tables as transaction
 from raftd.kv.schema.key_encoding import HISTORY, KEYS
 from raftd.kv.schema.lease_rows import LEASE_KEYS
@@ -26,7 +26,7 @@ from tests.kv import operations
 from tests.kv.invariants import check_tables
 from tests.kv.replica import Replica, events_from, group_of, put
 
-IN_STEPS = Limits(keys_deleted_at_once=0, deletion_step_rows=1)
+IN_STEPS = Limits(eager_delete_keys_max=0, deletion_step_rows=1)
 SHORT_KEYS = tuple(key for key in operations.KEYS if len(key) < 100)
 LEASES = [rpc_pb2.LeaseGrantRequest(ID=number, TTL=100) for number in operations.LEASES]
 MANY = [b"a/b/%02d" % number for number in range(24)]
@@ -100,11 +100,11 @@ def test_nobody_can_tell_the_difference(seed: int, monkeypatch: pytest.MonkeyPat
             request = operations.random_request(random, revision)
         assert answer(in_steps, request) == answer(at_once, request), request
         if random.random() < 0.2:
-            in_steps.machine.go_on(in_steps.transaction)
+            in_steps.machine.background_step(in_steps.transaction)
         state = State.load(in_steps.transaction)
         unfinished += len(state.deletions)
         of_leases += sum(len(it) > FIELDS_OF_RANGE for it in state.deletions)
-        seen = whole(in_steps.transaction, state)
+        seen = masked(in_steps.transaction, state)
         assert tables(seen) == tables(at_once.transaction)
         look_anywhere(random, seen, at_once.transaction)
         first = random.randint(max(1, state.compacted_revision), state.revision)
@@ -114,7 +114,7 @@ def test_nobody_can_tell_the_difference(seed: int, monkeypatch: pytest.MonkeyPat
         assert in_steps.machine.hash(in_steps.transaction) == at_once.machine.hash(at_once.transaction)
     assert unfinished > 5
     assert of_leases > 0
-    while in_steps.machine.go_on(in_steps.transaction):
+    while in_steps.machine.background_step(in_steps.transaction):
         pass
     assert in_steps.tables() == at_once.tables()
     check_tables(in_steps.transaction)
@@ -128,11 +128,11 @@ def test_a_lease_ends_again_before_its_keys_are_gone(emptied: bool) -> None:
     others = [rpc_pb2.DeleteRangeRequest(key=MANY[0], range_end=MANY[-1])] if emptied else []
     for request in (grant, puts_of_half(1), end, grant, puts_of_half(0), *others, end):
         assert answer(in_steps, request) == answer(at_once, request)
-        seen = whole(in_steps.transaction, State.load(in_steps.transaction))
+        seen = masked(in_steps.transaction, State.load(in_steps.transaction))
         assert tables(seen) == tables(at_once.transaction)
         for table in (KEYS, LEASE_KEYS):
             assert seen.count_between(table, b"", None) == at_once.transaction.count_between(table, b"", None)
-    while in_steps.machine.go_on(in_steps.transaction):
+    while in_steps.machine.background_step(in_steps.transaction):
         pass
     assert in_steps.tables() == at_once.tables()
 

@@ -57,7 +57,7 @@ def test_the_quick_check_of_a_lease_agrees_with_a_check_of_each_key(seed):
     def a_key():
         return b"".join(random.choices(parts, (4, 4, 2, seed % 2), k=random.randint(1, 3)))
 
-    replica = Replica(replace(LIMITS, keys_deleted_at_once=2))
+    replica = Replica(replace(LIMITS, eager_delete_keys_max=2))
     for lease in (1, 2, 3):
         replica.call(rpc_pb2.LeaseGrantRequest(ID=lease, TTL=100))
     for _ in range(20):

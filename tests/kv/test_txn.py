@@ -90,11 +90,11 @@ def test_the_changes_of_one_transaction_have_sub_revisions_in_order() -> None:
         replica.call(PutRequest(key=key))
     nested = RequestOp(request_txn=TxnRequest(success=[op_put(b"y")]))
     call(replica, TxnRequest(success=[op_put(b"z"), nested, op_delete(b"a", b"c"), op_put(b"x")]))
-    places = [
+    revision_keys = [
         (int.from_bytes(key[:8], "big"), int.from_bytes(key[8:], "big"))
         for key, _ in replica.transaction.scan(REVISIONS, b"", None)
     ]
-    assert places == [(2, 0), (3, 0), (4, 0), (4, 1), (4, 2), (4, 3), (4, 4)]
+    assert revision_keys == [(2, 0), (3, 0), (4, 0), (4, 1), (4, 2), (4, 3), (4, 4)]
     assert [kv.key for kv in get(replica, b"\x00", b"\x00").kvs] == [b"x", b"y", b"z"]
 
 

@@ -8,18 +8,20 @@ TABLE = {b"%d" % number: b"value %d" % number for number in range(100)}
 def recent(kept_bytes=10_000):
     asked = []
 
-    def read(places):
-        asked.extend(places)
-        return [TABLE[place] for place in places]
+    def read(revision_keys):
+        asked.extend(revision_keys)
+        return [TABLE[revision_key] for revision_key in revision_keys]
 
     versions = VersionCache(kept_bytes)
-    return asked, lambda *places: versions.get_all(places, read)
+    return asked, lambda *revision_keys: versions.get_all(revision_keys, read)
 
 
 def test_only_unknown_versions_are_read():
     asked, get_all = recent()
     assert get_all(b"1", b"2") == [TABLE[b"1"], TABLE[b"2"]]
-    assert get_all(b"3", b"2", b"3", b"1") == [TABLE[place] for place in (b"3", b"2", b"3", b"1")]
+    assert get_all(b"3", b"2", b"3", b"1") == [
+        TABLE[revision_key] for revision_key in (b"3", b"2", b"3", b"1")
+    ]
     assert sorted(set(asked)) == [b"1", b"2", b"3"]
     assert asked.count(b"1") == asked.count(b"2") == 1
 
@@ -27,8 +29,8 @@ def test_only_unknown_versions_are_read():
 def test_what_is_read_often_stays_and_the_rest_goes():
     asked, get_all = recent(kept_bytes=2500)
     get_all(b"0")
-    for place in TABLE:
-        get_all(b"0", place)
+    for revision_key in TABLE:
+        get_all(b"0", revision_key)
     assert asked.count(b"0") == 1
     asked.clear()
     get_all(b"1")

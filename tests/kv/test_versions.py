@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 from raftd.kv.schema.version_rows import (
     CREATED,
     DELETED,
-    NO_PLACE,
+    NO_REVISION_KEY,
     change_of,
     delete_rows,
     key_value_of,
@@ -22,7 +22,7 @@ REVISIONS = st.integers(1, 1 << 30)
 
 @given(KEYS, VALUES, REVISIONS, REVISIONS, st.just(1) | REVISIONS, st.sampled_from([0, 1, -1, 1 << 62]))
 def test_a_put_is_encoded_as_by_protobuf(key, value, created, revision, version, lease):
-    row = put_row(NO_PLACE, key, value, created, revision, version, lease)
+    row = put_row(NO_REVISION_KEY, key, value, created, revision, version, lease)
     expected = KeyValue(
         key=key, value=value, create_revision=created, mod_revision=revision, version=version, lease=lease
     )
@@ -32,8 +32,10 @@ def test_a_put_is_encoded_as_by_protobuf(key, value, created, revision, version,
 
 @given(keys=st.lists(KEYS, min_size=1, max_size=3), revision=REVISIONS)
 def test_a_delete_has_key_and_revision(keys: list[bytes], revision: int) -> None:
-    places = [bytes([number]) * 16 for number, _ in enumerate(keys)]
-    for place, key, row in zip(places, keys, delete_rows(places, keys, [revision] * len(keys)), strict=True):
-        assert row.startswith(place)
+    revision_keys = [bytes([number]) * 16 for number, _ in enumerate(keys)]
+    for revision_key, key, row in zip(
+        revision_keys, keys, delete_rows(revision_keys, keys, [revision] * len(keys)), strict=True
+    ):
+        assert row.startswith(revision_key)
         assert change_of(row) == DELETED
         assert parsed(row) == KeyValue(key=key, mod_revision=revision)

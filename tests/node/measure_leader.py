@@ -93,7 +93,7 @@ def measure(batches: int, puts: int) -> dict[str, float]:
         request = encode_request([batch_of_puts(first, puts, random)])
         (batch,) = timed("decode", partial(batches_of, request))
         timed("check", lambda batch=batch: stream._submit(check_batch(batch)[0]))
-        timed("encode", partial(proposals.propose, cast(Raft, raft), 1, as_decided=True))
+        timed("encode", partial(proposals.propose, cast(Raft, raft), 1, logs_write_sets=True))
         if number == 0:  # a session's first entry is not decided beforehand
             written = Written(SESSION, batch.sequences, 2)
             proposals.applied(

@@ -22,9 +22,9 @@ ALL = {"key": b"many/", "range_end": b"many0"}
 def may_go_on(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
     """The nodes go on with their deletions once this is not empty."""
     allowed: list[bool] = []
-    machine = StateMachine(Limits(keys_deleted_at_once=20, deletion_step_rows=1))
-    take_step = machine.go_on
-    machine.go_on = lambda transaction: bool(allowed) and take_step(transaction)
+    machine = StateMachine(Limits(eager_delete_keys_max=20, deletion_step_rows=1))
+    take_step = machine.background_step
+    machine.background_step = lambda transaction: bool(allowed) and take_step(transaction)
     monkeypatch.setattr(node_serving, "StateMachine", lambda: machine)
     return allowed
 

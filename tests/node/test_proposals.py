@@ -72,7 +72,7 @@ class Client:
         return submission
 
     def propose(self) -> None:
-        self.proposals.propose(cast(Raft, self.log), 7, as_decided=False)
+        self.proposals.propose(cast(Raft, self.log), 7, logs_write_sets=False)
 
     def apply(self, entry: Entry) -> None:
         groups = decode_payload(entry.payload).groups if entry.kind is EntryKind.COMMANDS else []

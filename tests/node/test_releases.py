@@ -96,7 +96,7 @@ async def test_decided_writes_of_an_earlier_release_are_applied(tmp_path, autoju
     opened = [Store.open(directory, tables=TABLES) for directory in sorted((tmp_path / "cluster").glob("n?"))]
     for store in opened:
         _, entries = store.load_entries(store.state.applied_index + 1, 1 << 20)
-        assert sum(bool(decode_payload(it.payload).decided) for it in entries if it.payload) > 100
+        assert sum(bool(decode_payload(it.payload).write_sets) for it in entries if it.payload) > 100
     async with nodes_of(opened) as nodes:
         await nodes.leader()
         await nodes.until(lambda: all(node.revision >= 225 for node in nodes.all))
@@ -134,7 +134,7 @@ def test_a_deletion_that_was_under_way_goes_on(tmp_path, release, deleted, again
                 assert keys(reader, 4) == every
                 assert keys(reader, 0) == left
                 sums.add(machine.hash_kv(reader, rpc_pb2.HashKVRequest()).hash)
-            rewrite(store, lambda transaction: int(machine.go_on(transaction)))
+            rewrite(store, lambda transaction: int(machine.background_step(transaction)))
         with store.read() as reader:
             assert reader.count("keys") == len(left) + 1
     assert len(sums) == 1

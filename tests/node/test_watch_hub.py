@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 
 import pytest
 
-from raftd.kv.mvcc.events import Wanted
+from raftd.kv.mvcc.events import EventFilter
 from raftd.shared.frontend.watch_rules import EventOptions
 from raftd.shared.pb import kv_pb2, rpc_pb2
 from raftd.watch.hub import Batch, Change, Hub, Limits, Watcher, WatchersOutbox
@@ -35,7 +35,7 @@ class Bench:
         self.revision += 1
         self.history += [change(self.revision, key, delete=delete) for key in keys]
 
-    def read(self, first: int, last: int, *, prev: bool = True, only: Wanted | None = None) -> Batch:
+    def read(self, first: int, last: int, *, prev: bool = True, only: EventFilter | None = None) -> Batch:
         changes = [
             found if prev else found._replace(with_prev=None)
             for found in self.history
@@ -282,13 +282,15 @@ def test_a_slow_watcher_that_a_compaction_overtakes_is_cancelled() -> None:
 @pytest.mark.parametrize(
     ("watched", "only"),
     [
-        ([(b"a", b"", False)], Wanted(b"a", b"a\0", deletes=False)),
-        ([(b"a", b"", True), (b"a", b"", False)], Wanted(b"a", b"a\0", deletes=False)),
-        ([(b"a", b"c", True), (b"a", b"c", True)], Wanted(b"a", b"c", deletes=True)),
+        ([(b"a", b"", False)], EventFilter(b"a", b"a\0", deletes=False)),
+        ([(b"a", b"", True), (b"a", b"", False)], EventFilter(b"a", b"a\0", deletes=False)),
+        ([(b"a", b"c", True), (b"a", b"c", True)], EventFilter(b"a", b"c", deletes=True)),
         ([(b"a", b"", False), (b"b", b"", False)], None),
     ],
 )
-def test_only_what_is_wanted_is_read(watched: list[tuple[bytes, bytes, bool]], only: Wanted | None) -> None:
+def test_only_what_is_wanted_is_read(
+    watched: list[tuple[bytes, bytes, bool]], only: EventFilter | None
+) -> None:
     bench = Bench()
     client = Client(bench)
     bench.write(b"a", b"b")

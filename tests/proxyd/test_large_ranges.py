@@ -116,7 +116,7 @@ async def test_a_range_waits_while_clients_have_too_much_to_take(setting, monkey
         held_bytes = config.LARGE_REPLIES_BYTES + 1
 
     client = Client()
-    setting.proxy.large_ranges.unsent.add([client])
+    setting.proxy.large_ranges.send_buffers.add([client])
     answers(setting, lambda _: b"")
     reading = setting.start(setting.proxy.kv.range, WHOLE.SerializeToString(), FakeCall())
     await trio.sleep(1)

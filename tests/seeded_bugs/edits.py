@@ -123,8 +123,8 @@ EDITS = (
         31,
         "a compaction removes versions that can still be read",
         "raftd/kv/mvcc/compaction.py",
-        "at_compacted = place_of(state.compacted_revision, 0)",
-        "at_compacted = place_of(state.compacted_revision + 2, 0)",
+        "at_compacted = revision_key_of(state.compacted_revision, 0)",
+        "at_compacted = revision_key_of(state.compacted_revision + 2, 0)",
         "tests/kv",
     ),
     Edit(

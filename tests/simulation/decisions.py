@@ -29,7 +29,7 @@ class Writer:
 
     def decide(self, payload: bytes) -> bytes:
         """Return the payload with what it will come to, if that is known."""
-        decided = self._evaluator.decide(self._group(payload))
+        decided = self._evaluator.evaluate(self._group(payload))
         return payload if decided is None else b"%b@%d" % (payload, self._evaluator.revision or 0)
 
     def refused(self, payload: bytes) -> None:

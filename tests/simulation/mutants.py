@@ -354,7 +354,7 @@ class _BeginsWhenElected(Evaluator):
 
     def on_step_down(self) -> None:
         super().on_step_down()
-        self._is_in_office = True
+        self._is_leader = True
         self.revision = self._last_revision
 
     def applied(self, index: int, applied: Applied, *, are_keys_known: bool) -> None:

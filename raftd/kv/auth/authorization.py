@@ -1,8 +1,5 @@
-"""Asks the policy about every key that a request touches: nested operations of both branches, compares,
-earlier values, and the keys of leases.
-
-`raftd.kv.state_machine` asks for reads, `raftd.kv.apply` and `raftd.kv.evaluate.evaluator` for commands.
-"""
+"""Checks a user's permissions for every key that a request touches: in nested operations of both branches, in
+compares, in `prev_kv`, and through leases."""
 
 from collections.abc import Iterable, Sequence
 from typing import Final
@@ -15,12 +12,15 @@ from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2
 
 _FREE: Final = frozenset({Kind.REGISTER, Kind.CLOSE, Kind.LEASE_EXPIRE, Kind.COMPACT_STEP, Kind.RENEW_TOKENS})
-"""Commands that touch no keys of the caller's choice."""
+"""Commands that touch no keys of the caller's choice, and so need no permission."""
 
 
 class Authorizer:
-    """What one user may do, while authentication is enabled. An empty name is a caller who has not signed
-    in. `view` tells which keys a lease has; without it only root may use leases. The checks raise Status."""
+    """Authorizes one user's requests while authentication is enabled. The checks raise Status.
+
+    An empty user is an unauthenticated caller. `view` is needed to find the keys of a lease; without it, only
+    root may use leases.
+    """
 
     def __init__(self, policy: Policy, user: str, view: View | None) -> None:
         self._policy = policy
@@ -57,7 +57,7 @@ class Authorizer:
             raise _denied()
 
     def check_command(self, kind: int, key: bytes, request: bytes) -> None:
-        """`key` is that of a plain put, whose request is the value."""
+        """Authorize a command. A non-empty `key` marks a plain put, whose `request` is the value."""
         if kind in _FREE:
             return
         self.check_signed_in()
@@ -74,10 +74,10 @@ class Authorizer:
         elif kind == Kind.LEASE_REVOKE:
             self._check_lease(Access.WRITE, rpc_pb2.LeaseRevokeRequest.FromString(request).ID)
         elif kind != Kind.LEASE_GRANT:
-            raise _denied()  # compactions, and changes of the policy
+            raise _denied()  # compactions and auth changes are for root only
 
     def check_txn(self, request: rpc_pb2.TxnRequest) -> None:
-        """Both branches count: which one is taken would already tell something."""
+        """Authorize both branches: even which one is taken would reveal something."""
         self.check_signed_in()
         if self._is_root:
             return
@@ -92,12 +92,12 @@ class Authorizer:
             self._check_lease(Access.READ, request.ID)
 
     def check_keep_alive(self, lease: int) -> None:
-        """Renewing a lease keeps its keys alive, which takes the right to write them."""
+        """A keepalive extends the life of the lease's keys, so it needs permission to write them."""
         self.check_signed_in()
         self._check_lease(Access.WRITE, lease)
 
     def check_leases(self) -> None:
-        """Leases are listed for those who may read all their keys."""
+        """Listing leases needs permission to read the keys of all of them."""
         self.check_signed_in()
         if not self._is_root and self._view is not None:
             for lease in self._view.all_leases():
@@ -121,7 +121,7 @@ class Authorizer:
         if request.prev_kv:
             self.check_keys(Access.READ, (request.key,))
         if request.lease:
-            # Whoever attaches a key to a lease may also end it, and with it the other keys.
+            # Attaching a key needs the same permission as revoking the lease, which deletes its other keys.
             self._check_lease(Access.WRITE, request.lease)
 
     def _check_delete(self, request: rpc_pb2.DeleteRangeRequest) -> None:
@@ -133,7 +133,7 @@ class Authorizer:
         if self._is_root or (access, lease) in self._permitted_leases:
             return
         if self._view is None or not self._view.is_lease_within(
-            lease, self._policy.areas(self._user, access)
+            lease, self._policy.permitted_ranges(self._user, access)
         ):
             raise _denied()
         self._permitted_leases.add((access, lease))

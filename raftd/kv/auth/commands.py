@@ -1,7 +1,8 @@
-"""Changes of users, roles and permissions, by etcd's rules and with its errors.
+"""Applies changes of users, roles and permissions, with etcd's rules and errors.
 
-A command of kind AUTH names a method of etcd's Auth service and has its request, in which the first node has
-replaced the password by its hash (`raftd.services.auth.service`): no password gets into the log.
+A command of kind AUTH holds the name of a method of etcd's Auth service and its request. The node that
+received it has replaced the password by its hash (`raftd.services.auth.service`), so no password enters the
+log.
 """
 
 from base64 import b64decode
@@ -19,7 +20,7 @@ from raftd.shared.errors import Status
 from raftd.shared.pb import auth_pb2
 
 SET_TOKEN_KEY: Final = "SetTokenKey"
-"""Not a method of etcd's. Its request is the key; the first one counts."""
+"""Our own method, not etcd's. Its request is the signing key; only the first one takes effect."""
 
 
 def encode_change(method: str, request: bytes) -> bytes:
@@ -29,7 +30,8 @@ def encode_change(method: str, request: bytes) -> bytes:
 
 
 def changed(policy: Policy, command: bytes) -> Policy:
-    """Return the policy after a command of kind AUTH; the same one if nothing has changed. Raises Status."""
+    """Return the policy after a command of kind AUTH; the same object if nothing has changed. Raises
+    Status."""
     method, serialized = unpack(command)
     if method == SET_TOKEN_KEY:
         return policy if policy.token_key else replace(policy, token_key=serialized)
@@ -72,7 +74,7 @@ def _delete_user(policy: Policy, request: auth_pb2.AuthUserDeleteRequest) -> Pol
 
 def _change_password(policy: Policy, request: auth_pb2.AuthUserChangePasswordRequest) -> Policy:
     user = _user(policy, request.name)
-    if not user.password:  # etcd, too, lets nobody sign in by a password who was added without one
+    if not user.password:  # As in etcd, a user who was added without a password can never sign in with one.
         return _next(policy)
     return _with_user(policy, request.name, user._replace(password=b64decode(request.hashedPassword)))
 

@@ -1,8 +1,7 @@
 """Users, roles and permissions: who may read and write which keys.
 
-A `Policy` never changes; each change makes another one. It stands in a row of table `state`, so it comes
-through the log, is equal on all members at each index, and belongs to the same snapshot as the keys that it
-guards.
+A `Policy` is immutable; each change creates a new one. It is stored as a row of table `state`, so it is
+replicated through the log, and a read sees it in the same snapshot as the keys that it protects.
 """
 
 import hashlib
@@ -17,14 +16,14 @@ from raftd.kv.schema.tables import Reader
 from raftd.shared.etcd.key_ranges import KeyRange, covers, joined, range_of
 
 ROOT: Final = "root"
-"""The name of the user who must exist before authentication is enabled, and of the role that may do all."""
+"""The user who must exist before authentication is enabled, and the role that may do everything."""
 POLICY_VERSION: Final = 2
 """The version selects the rules by which commands are applied, so all members must switch at the same entry:
 the first one of kind RENEW_TOKENS. Since version 2 an empty range is permitted where its first key is, names
 may contain NUL, disabling authentication revokes all tokens, and the policy may be larger."""
 POLICIES_CACHED: Final = 4
-_MARKED: Final = "\0"
-_MARK_DIGITS: Final = 16
+_SEPARATOR: Final = "\0"
+_FINGERPRINT_DIGITS: Final = 16
 
 
 class Access(IntEnum):
@@ -36,20 +35,20 @@ class Access(IntEnum):
 
 
 class Permission(NamedTuple):
-    """`key` and `range_end` are those of a request for the same keys."""
+    """`key` and `range_end` have the same meaning as in a request."""
 
     access: int
     key: bytes
     range_end: bytes
 
 
-NAMES_REMEMBERED: Final = 16_384
-"""So many users are known again at once."""
+NAME_CACHE_SIZE: Final = 16_384
+"""The capacity of the cache of `Policy.name_of`."""
 
 
 class User(NamedTuple):
     password: bytes
-    """Its bcrypt hash; empty if nobody can sign in by a password."""
+    """The bcrypt hash; empty if the user cannot sign in with a password."""
     roles: tuple[str, ...] = ()
     """Sorted."""
 
@@ -61,14 +60,14 @@ class Policy:
     """etcd's revision of its authentication store."""
     users: Mapping[str, User] = field(default_factory=dict)
     roles: Mapping[str, tuple[Permission, ...]] = field(default_factory=dict)
-    """The permissions of a role are in the order of their keys."""
+    """Each role's permissions are sorted by key."""
     token_key: bytes = b""
-    """Members sign the tokens of users with it; empty until authentication is enabled."""
+    """The key with which members sign tokens; empty until authentication is enabled."""
     version: int = 1
     """See `POLICY_VERSION`; it is also the format of the row."""
     # The caches are not arguments of the constructor, so `dataclasses.replace` cannot copy them: a cache
     # that outlived its policy would make the result of a command depend on what this member was asked before.
-    _areas: dict[tuple[str, int], list[KeyRange]] = field(
+    _ranges: dict[tuple[str, int], list[KeyRange]] = field(
         default_factory=dict, init=False, compare=False, repr=False
     )
     """Cache of the keys that a user may read or write."""
@@ -96,18 +95,18 @@ class Policy:
         )
 
     def signed_in(self, name: str) -> str:
-        """Return a user who has shown a password or a token, as `name_of` and the other methods take it."""
-        return f"{name}{_MARKED}{_mark(self.users[name])}"
+        """Return the `user` string for someone who has presented a password or a token."""
+        return f"{name}{_SEPARATOR}{_fingerprint(self.users[name])}"
 
     def certified(self, name: str) -> str:
-        """Return a user whom a certificate names, as `name_of` and the other methods take it."""
-        return f"{name}{_MARKED}" if _MARKED in name else name
+        """Return the `user` string for someone who is identified by a certificate."""
+        return f"{name}{_SEPARATOR}" if _SEPARATOR in name else name
 
     def _split(self, user: str) -> tuple[str, str]:
-        """Return a user's name, and the mark of the password that was shown, if any."""
-        split = str.rpartition if self.version >= POLICY_VERSION and _MARKED in user else str.partition
-        name, _, mark = split(user, _MARKED)
-        return name, mark
+        """Return a user's name, and the fingerprint of the password that was presented, if any."""
+        split = str.rpartition if self.version >= POLICY_VERSION and _SEPARATOR in user else str.partition
+        name, _, fingerprint = split(user, _SEPARATOR)
+        return name, fingerprint
 
     def owner_of(self, user: str) -> str:
         """Return a user's name, even if the password has changed or the user was deleted."""
@@ -115,14 +114,16 @@ class Policy:
         return name
 
     def name_of(self, user: str) -> str | None:
-        """Return a user's name; None if the password has changed since `signed_in`, or the user was deleted.
-        A name alone stands for itself."""
+        """Return a user's name; None if the password has changed since `signed_in` or the user was deleted. A
+        bare name is returned as it is."""
         if user not in self._names:
-            if len(self._names) >= NAMES_REMEMBERED:
+            if len(self._names) >= NAME_CACHE_SIZE:
                 self._names.clear()
-            name, mark = self._split(user)
-            is_past = mark and (name not in self.users or _mark(self.users[name]) != mark)
-            self._names[user] = None if is_past else name
+            name, fingerprint = self._split(user)
+            is_stale = fingerprint and (
+                name not in self.users or _fingerprint(self.users[name]) != fingerprint
+            )
+            self._names[user] = None if is_stale else name
         return self._names[user]
 
     def is_root(self, user: str) -> bool:
@@ -135,16 +136,16 @@ class Policy:
         asked = range_of(key, range_end)
         if self.version >= POLICY_VERSION and asked.end is not None and asked.end <= key:
             asked = range_of(key, b"")
-        return self.is_root(user) or covers(self.areas(user, access), asked)
+        return self.is_root(user) or covers(self.permitted_ranges(user, access), asked)
 
-    def areas(self, user: str, access: Access) -> list[KeyRange]:
-        """Return the keys that a user's roles permit, in order and merged. The role root adds none."""
+    def permitted_ranges(self, user: str, access: Access) -> list[KeyRange]:
+        """Return the sorted, merged key ranges that a user's roles permit. The role root adds none."""
         name = self.name_of(user)
         if name is None or name not in self.users:
             return []
-        areas = self._areas.get((name, access))
-        if areas is None:
-            areas = self._areas[name, access] = joined(
+        permitted_ranges = self._ranges.get((name, access))
+        if permitted_ranges is None:
+            permitted_ranges = self._ranges[name, access] = joined(
                 [
                     range_of(permission.key, permission.range_end)
                     for role in self.users[name].roles
@@ -152,12 +153,12 @@ class Policy:
                     if permission.access in (access, Access.READWRITE)
                 ]
             )
-        return areas
+        return permitted_ranges
 
 
-def _mark(user: User) -> str:
-    """Return what tells one password of a user from another, and nothing about it."""
-    return hashlib.sha256(user.password).hexdigest()[:_MARK_DIGITS]
+def _fingerprint(user: User) -> str:
+    """Return a fingerprint that distinguishes a user's passwords without revealing them."""
+    return hashlib.sha256(user.password).hexdigest()[:_FINGERPRINT_DIGITS]
 
 
 class Policies:

@@ -22,8 +22,8 @@ PERIOD_S: Final = 3600
 """Expiries are rounded up to a multiple of this, so all uses within one period need one renewal."""
 DIGEST_BYTES: Final = 16
 SWEPT_ROWS: Final = 4
-"""Each renewal deletes the expired ones among this many following rows, cyclically. Digests are random, so
-the sweeps cover the table evenly."""
+"""Each renewal checks this many following rows, wrapping around, and deletes the expired ones. Digests are
+random, so the sweeps cover the table evenly."""
 _PREFIX: Final = b"token/"
 _END: Final = b"token0"
 

@@ -1,12 +1,19 @@
-"""The leader decides commands before it proposes them.
+"""Leader-side evaluation: the leader computes the effects of commands before it proposes them.
 
-While a node leads, nobody else can write. So it knows the state after its last entry before that is
-committed, and what the next commands will come to: their results are ready when a majority has the entry, and
-the log carries the outcome in place of the commands (`raftd.kv.schema.write_set`).
+Only the leader writes, so it knows the state after its last entry even before that entry is committed. It
+evaluates new commands against that state and logs their *write set* instead of the commands, as CockroachDB's
+proposer-evaluated KV does. Replies go out as soon as a majority has the entry, and followers only write rows:
 
-Decided are commands that write and read single keys, and succeed (`raftd.kv.evaluate.on_leader`). All others
-(ranges, leases, compactions, refusals) are executed when they are applied, by `raftd.kv.apply`. Until then
-the state is not known, unless they change no key, and the commands behind them are executed, too.
+    command -> evaluate -> write set -> log -> commit -> reply      single keys, if the command succeeds
+    command ---------------------------> log -> commit -> apply: evaluate -> reply      everything else
+
+Commands of the second kind (ranges, leases, compactions, refusals) are *deferred* to apply time.
+
+Invariants:
+- `revision` is None whenever the state after the last proposed entry is unknown: until the no-op of the term
+  is applied, and while a deferred command that may change keys is unapplied. Nothing is evaluated then.
+- A command is evaluated only if its session is known to exist and its number to be new, so never a retry.
+- On stepping down everything is forgotten, because the leader's entries may be overwritten.
 """
 
 from collections.abc import Iterable
@@ -29,8 +36,8 @@ _KEEP_KEYS: Final = frozenset(
 
 
 class _Session(NamedTuple):
-    """`highest` is the last number that the session has used; at `used_ms`, in cluster time, the session
-    existed."""
+    """A session that existed at the cluster time `used_ms`, and the highest sequence number that it has
+    used."""
 
     highest: int
     used_ms: int
@@ -38,69 +45,68 @@ class _Session(NamedTuple):
 
 
 class Evaluator:
-    """Knows the store's `revision` after all entries of this leader, None while it does not, and the sessions
-    that have written lately.
+    """Tracks the state after the leader's last entry: the revision, and the recently active sessions.
 
-    For each group that the caller is going to propose, in order, it asks `uses_new_numbers`, and then perhaps
-    `decide`. Groups that are to be executed all the same go to `proposed` once they are in the log. All
-    entries go to `applied`.
+    For each group that it is about to propose, in order, the caller calls `uses_new_numbers` and, if that
+    holds, `evaluate`. It reports deferred groups to `proposed` once they are in the log, and every entry to
+    `applied`.
     """
 
-    def __init__(self, limits: Limits, latest: LeaderCache, policy: Policy | None = None) -> None:
+    def __init__(self, limits: Limits, cache: LeaderCache, policy: Policy | None = None) -> None:
         self.revision: int | None = None
-        self.latest = latest
+        self.cache = cache
         self.policy = policy or Policy()
-        """That of the last entry that was applied. A change of it has to be applied before anything else is
-        decided."""
+        """The policy after the last applied entry. A change of it must be applied before anything else is
+        evaluated."""
         self.bugs: list[str] = []
-        """Tracebacks of commands that are executed because of a mistake in deciding them."""
+        """Tracebacks of commands that were deferred because evaluating them hit a bug."""
         self._limits = limits
-        self._is_in_office = False
-        self._executed_index = 0
+        self._is_leader = False
+        self._deferred_index = 0
         """The last entry that must be applied before the state is known."""
         self._sessions: dict[int, _Session] = {}
         self._sessions_in_log: dict[int, int] = {}
-        """Sessions of which only an entry in the log will tell what they have used, and its index."""
+        """Sessions whose state will be known once an entry is applied, with the index of that entry."""
         self._session_count_max = 0
-        """There are no more sessions than that, with those that are being registered."""
+        """An upper bound on the number of sessions, including those being registered."""
         self._registered_index = 0
         """The last entry that registers a session."""
         self._evicting_index = 0
-        """The last one that may end another session for that."""
+        """The last entry that may evict a session to do so."""
 
     def on_step_down(self) -> None:
-        """The node leads no longer, or in another term: its entries may be lost."""
-        self._is_in_office = False
-        self._session_count_max = self._limits.max_sessions  # nobody knows how many others register
-        # What the node has proposed in its new term, before it calls this, counts.
-        self._begin_anew(self._executed_index)
+        """Forget all state: the node has lost leadership or changed its term, so its entries may be lost."""
+        self._is_leader = False
+        self._session_count_max = self._limits.max_sessions  # other leaders may register any number
+        # Keep the index: the node may already have proposed a deferred command in its new term.
+        self._reset(self._deferred_index)
 
     def on_elected(self, index: int) -> None:
-        """The no-op of the node's term is being applied, the entry at `index`, and with it all that other
-        leaders have written."""
-        self._is_in_office = True
-        self.latest.forget(index)
+        """Start evaluating: the no-op of this term, at `index`, has been applied, and with it all earlier
+        leaders' entries."""
+        self._is_leader = True
+        self.cache.forget(index)
 
     @property
     def awaited_index(self) -> int:
-        """The entry that must be committed to the tables before all can be decided that could be; 0 if there
-        is none."""
-        return self.latest.awaited_index if self._is_in_office else 0
+        """The entry that must be flushed before commands that read keys can be evaluated; 0 if there is
+        none."""
+        return self.cache.awaited_index if self._is_leader else 0
 
     def forget_last(self, index: int) -> None:
-        """Take back what was decided since the entry at `index`."""
-        self._begin_anew(max(index, self._executed_index))
-        self.latest.forget(index)
+        """Discard what was evaluated after the entry at `index`, because it could not be proposed."""
+        self._reset(max(index, self._deferred_index))
+        self.cache.forget(index)
 
-    def _begin_anew(self, executed_index: int) -> None:
-        self.revision, self._executed_index = None, executed_index
+    def _reset(self, deferred_index: int) -> None:
+        self.revision, self._deferred_index = None, deferred_index
         self._sessions.clear()
         self._sessions_in_log.clear()
 
-    # The log.
+    # Events of the log.
 
     def proposed(self, index: int, groups: Iterable[Group]) -> None:
-        """Note an entry with groups that will be executed."""
+        """Record an entry with deferred groups."""
         for group in groups:
             if Kind.REGISTER in group.kinds:
                 self._registered_index = index
@@ -111,19 +117,20 @@ class Evaluator:
             elif group.session and group.session not in self._sessions:
                 self._sessions_in_log[group.session] = index
             if not keeps_keys(group):
-                self.revision, self._executed_index = None, index
+                self.revision, self._deferred_index = None, index
 
     def applied(self, index: int, applied: Applied, *, are_keys_known: bool) -> None:
-        """Take what an entry came to. `are_keys_known`: only what was decided here has changed keys."""
+        """Record the effects of an applied entry. `are_keys_known` means that only write sets from this
+        evaluator changed keys."""
         self.policy = applied.policy or self.policy
-        if not self._is_in_office:
+        if not self._is_leader:
             return
-        self.latest.learn_leases(index, applied.lease_changes)
+        self.cache.learn_leases(index, applied.lease_changes)
         if index >= self._registered_index:
             self._session_count_max = applied.session_count
         if not are_keys_known:
-            self.latest.learn(index, applied.revision, applied.new_versions)
-        if self.revision is None and index >= self._executed_index:
+            self.cache.learn(index, applied.revision, applied.new_versions)
+        if self.revision is None and index >= self._deferred_index:
             self.revision = applied.revision
 
     def learn_sessions(
@@ -134,8 +141,9 @@ class Evaluator:
         users: Iterable[str],
         highest: Iterable[int],
     ) -> None:
-        """Take what executed groups have told of their sessions; `highest` is that of `Applied`."""
-        # A session may have several groups in the entry: then the last one tells.
+        """Record the state of the sessions of applied deferred groups. `highest` is
+        `Applied.highest_numbers`."""
+        # If a session has several groups in the entry, the last one counts.
         for session, (user, number) in {
             group.session: (user, number) for group, user, number in zip(groups, users, highest, strict=True)
         }.items():
@@ -147,7 +155,7 @@ class Evaluator:
     # Groups that are about to be proposed.
 
     def uses_new_numbers(self, cluster_time_ms: int, group: Group, user: str = "") -> bool:
-        """True if all commands of the group will surely be executed, none of them again."""
+        """Return True if the group's session certainly exists and none of its commands is a retry."""
         if not group.session:
             return True
         known = self._sessions.pop(group.session, None)
@@ -159,7 +167,8 @@ class Evaluator:
         ):
             return False
         limits = self._limits
-        # Another group may have acknowledged more already: then the window reaches further than assumed here.
+        # Another group may already have acknowledged more. The window then reaches further than assumed here,
+        # which is safe.
         highest = max(known.highest, group.first_outstanding - 1)
         if cluster_time_ms - known.used_ms >= limits.session_idle_ms - limits.session_touch_ms or not are_new(
             group.sequences, group.first_outstanding, highest, limits
@@ -170,29 +179,29 @@ class Evaluator:
         )
         return True
 
-    def decide(self, group: Group, user: str = "") -> WriteSet | None:
-        """Return what the first commands of a group come to that uses new numbers. The others are to be
-        executed; None: all of them."""
+    def evaluate(self, group: Group, user: str = "") -> WriteSet | None:
+        """Evaluate as many leading commands of a group as possible, and return their write set; None if all
+        are deferred."""
         if self.revision is None or not group.sequences:
             return None
         if self.policy.enabled and not self._permits(group, user):
             return None
-        decided = evaluate_group(group, self.latest, self.revision, self.bugs)
-        if decided is not None:
-            self.revision += decided.revisions
-        return decided
+        write_set = evaluate_group(group, self.cache, self.revision, self.bugs)
+        if write_set is not None:
+            self.revision += write_set.revisions
+        return write_set
 
     def _permits(self, group: Group, user: str) -> bool:
-        """True if the user surely may do all that the group asks for."""
-        rights = Authorizer(self.policy, user, None)
+        """Return True if the user is certainly authorized for the whole group."""
+        authorizer = Authorizer(self.policy, user, None)
         try:
             for command in zip(group.kinds, group.keys, group.requests, strict=True):
-                rights.check_command(*command)
-        except (Status, *BUGS):  # whoever executes it says what is wrong
+                authorizer.check_command(*command)
+        except (Status, *BUGS):  # the error is produced at apply time
             return False
         return True
 
 
 def keeps_keys(group: Group) -> bool:
-    """True if no command of the group changes a key or the revision."""
+    """Return True if no command of the group can change a key or the revision."""
     return _KEEP_KEYS.issuperset(group.kinds)

@@ -1,8 +1,9 @@
-"""The latest versions of keys, as a leader needs them to decide commands before they are applied.
+"""The latest versions of keys, including changes that are not applied or flushed yet, for leader-side
+evaluation.
 
-The store's last commit lacks what was applied since, and what stands in the log only. A `LeaderCache` has
-both: the changes that the leader has decided, and the rows that other entries have written. It reads
-everything else from the last commit. `raftd.kv.evaluate.evaluator` owns it, on the Trio thread.
+LMDB lacks what was applied since the last flush, and what is only in the log. The cache holds both: the
+leader's write sets, and the rows that deferred commands have written. It reads everything else from LMDB.
+`raftd.kv.evaluate.evaluator` owns it, on the Trio thread.
 """
 
 from bisect import bisect_right
@@ -24,10 +25,10 @@ from raftd.kv.schema.version_rows import (
 )
 from raftd.kv.schema.write_set import Change
 
-VERSIONS_KEPT: Final = 32_768
-VALUES_KEPT_BYTES: Final = 16 * 1024 * 1024
-"""With more of either, versions that the last commit has are forgotten."""
-LEASES_KEPT: Final = 8192
+VERSIONS_MAX: Final = 32_768
+VALUE_BYTES_MAX: Final = 16 * 1024 * 1024
+"""With `VERSIONS_MAX`: the size above which flushed versions are evicted."""
+LEASES_MAX: Final = 8192
 
 
 _ABSENT: Final = Version()
@@ -36,116 +37,116 @@ _ABSENT: Final = Version()
 class _Lease(NamedTuple):
     exists: bool
     entry: int
-    """The entry that has granted or revoked it; 0 if the last commit says so."""
+    """The entry that granted or revoked the lease; 0 if this was read from LMDB."""
 
 
 class LeaderCache:
-    """All changes must be noted in the order of their revisions. `version` and `has_lease` may be asked
-    while it `can_look_up`; they hold a view of the last commit until `release`."""
+    """Changes must be added in revision order. `version` and `has_lease` may be called while `can_look_up`;
+    they hold a read transaction until `release`."""
 
     is_in_memory = True
-    """False if the last commit may have to be read from a disk: then nothing is looked up here."""
+    """False if reading LMDB may block on the disk; nothing is looked up then."""
 
     def __init__(self, read: Callable[[], AbstractContextManager[View]]) -> None:
         self._read = read
         self._reading: AbstractContextManager[View] | None = None
         self._view: View | None = None
         self._flushed_index = self._flushed_revision = 0
-        self._lacks_through = 0
-        """Nobody has noted what the entries up to this one have changed, so they must be committed first. An
-        index, because a lease comes and goes without a revision."""
+        self._unknown_through_index = 0
+        """The cache lacks the changes of the entries up to this one, so they must be flushed first. It is an
+        index because grants and revocations need not create a revision."""
         self._versions: dict[bytes, Version] = {}
         self._puts_over_unknown: dict[bytes, list[Change]] = {}
-        """Puts of keys that nobody has looked up."""
-        self._noted_revision = 0
-        """The last one in these dictionaries."""
+        """Puts of keys whose previous version has not been looked up."""
+        self._indexed_revision = 0
+        """The last revision that these two dictionaries reflect."""
         self._changes: list[Change] = []
-        """Later ones that are not in them yet. If nobody asks for a key, they are committed before."""
-        self._was_asked = False
-        """True if somebody has looked up keys since the last commit."""
+        """Later changes, which are indexed lazily: without lookups they are flushed before that is needed."""
+        self._had_lookups = False
+        """True if a key has been looked up since the last flush."""
         self._leases: dict[int, _Lease] = {}
         self._values_bytes = 0
-        self._versions_max, self._values_max_bytes = VERSIONS_KEPT, VALUES_KEPT_BYTES
-        """With more of either it is worth a look what can be forgotten."""
+        self._versions_max, self._values_max_bytes = VERSIONS_MAX, VALUE_BYTES_MAX
+        """The sizes at which eviction is tried next."""
 
     def forget(self, index: int) -> None:
-        """Begin anew, with a store that has applied all entries up to this one, or will have."""
-        self._lacks_through = index
+        """Clear the cache. Lookups resume when the entry at `index` is flushed."""
+        self._unknown_through_index = index
         self._forget_versions()
         self._leases.clear()
 
     def _forget_versions(self) -> None:
-        self._forget_noted()
+        self._clear_index()
         self._changes.clear()
 
-    def _forget_noted(self) -> None:
+    def _clear_index(self) -> None:
         self._versions.clear()
         self._puts_over_unknown.clear()
         self._values_bytes = 0
 
     @property
     def awaited_index(self) -> int:
-        """Return the entry that must be committed before anything can be looked up; 0 if there is none."""
-        return self._lacks_through if self._flushed_index < self._lacks_through else 0
+        """The entry that must be flushed before anything can be looked up; 0 if there is none."""
+        return self._unknown_through_index if self._flushed_index < self._unknown_through_index else 0
 
-    def committed(self, index: int, revision: int) -> None:
-        """The last commit has all entries up to `index`, and all changes up to `revision`."""
+    def flushed(self, index: int, revision: int) -> None:
+        """Record that LMDB has all entries up to `index`, and all changes up to `revision`."""
         self._flushed_index, self._flushed_revision = index, revision
-        if self._was_asked or revision < self._noted_revision:
-            self._take_up_changes()
+        if self._had_lookups or revision < self._indexed_revision:
+            self._index_changes()
         else:
-            self._forget_noted()
+            self._clear_index()
             del self._changes[: bisect_right(self._changes, revision, key=attrgetter("revision"))]
-        self._was_asked = False
-        if len(self._leases) > LEASES_KEPT:
+        self._had_lookups = False
+        if len(self._leases) > LEASES_MAX:
             self._leases = {lease: it for lease, it in self._leases.items() if it.entry > index}
 
     # Changes.
 
     def add(self, changes: list[Change]) -> None:
-        """Take over what a command is decided to change."""
+        """Add the write set of an evaluated command."""
         self._changes += changes
 
     def learn(self, index: int, revision: int, new_versions: Sequence[Mapping[bytes, bytes]] | None) -> None:
-        """Take over what an entry has written that nobody had decided before, and that is the latest.
-        `new_versions` are those of `Applied`."""
+        """Add the rows that a deferred command has written, which must be the latest changes. See
+        `Applied.new_versions`."""
         if new_versions is None:
-            self._lacks_through = index
+            self._unknown_through_index = index
             self._forget_versions()
             return
-        self._take_up_changes()
-        self._noted_revision = revision
+        self._index_changes()
+        self._indexed_revision = revision
         for rows in new_versions:
-            for place, row in rows.items():
+            for revision_key, row in rows.items():
                 key = key_of(row)
                 self._puts_over_unknown.pop(key, None)
                 if change_of(row) == DELETED:
-                    main, _ = main_and_sub(place)
+                    main, _ = main_and_sub(revision_key)
                     self._versions[key] = Version(mod_revision=main)
                 else:
                     self._keep(key, version_of(parsed(row)))
 
     def learn_leases(self, index: int, changes: Iterable[LeaseChange]) -> None:
-        """Take over which leases the entry at `index` has granted and revoked."""
+        """Record the leases that the entry at `index` has granted and revoked."""
         for change in changes:
             self._leases[change.lease.id] = _Lease(change.granted, index)
 
-    # Questions.
+    # Lookups.
 
     @property
     def can_look_up(self) -> bool:
-        """True if questions are answered rightly, and without a wait for the disk."""
+        """True if lookups are correct and will not block on the disk."""
         return self.is_in_memory and not self.awaited_index
 
     def release(self) -> None:
-        """End the questions for now."""
+        """Close the read transaction, if one is open, and evict what is no longer needed."""
         reading, self._reading, self._view = self._reading, None, None
         if reading is not None:
             reading.__exit__(None, None, None)
-        self._make_room()
+        self._evict()
 
-    def _committed(self) -> View:
-        """Return a view of the last commit. Most questions need none."""
+    def _flushed_view(self) -> View:
+        """Return a view of the flushed state, opening it on first use."""
         if self._view is None:
             self._reading = self._read()
             self._view = self._reading.__enter__()
@@ -153,33 +154,33 @@ class LeaderCache:
 
     def version(self, key: bytes) -> Version:
         """Return the live version of a key."""
-        assert self.can_look_up, "the last commit lacks changes that nobody has noted"
-        self._was_asked = True
-        self._take_up_changes()
+        assert self.can_look_up, "neither LMDB nor the cache has the latest changes"
+        self._had_lookups = True
+        self._index_changes()
         version = self._versions.get(key)
         if version is None:
-            key_value = self._committed().get(key)
+            key_value = self._flushed_view().get(key)
             version = _ABSENT if key_value is None else version_of(key_value)
             for put in self._puts_over_unknown.pop(key, ()):
-                if put.revision > version.mod_revision:  # the commit may have some of them
+                if put.revision > version.mod_revision:  # LMDB may already have some of them
                     version = _after_put(version, put)
             self._keep(key, version)
         return version
 
     def has_lease(self, lease: int) -> bool:
-        """True if a lease surely exists. It may exist all the same, if its grant is being applied."""
+        """Return True if a lease certainly exists. False may be stale while its grant is being applied."""
         known = self._leases.get(lease)
         if known is None:
-            known = self._leases[lease] = _Lease(self._committed().lease_exists(lease), 0)
+            known = self._leases[lease] = _Lease(self._flushed_view().lease_exists(lease), 0)
         return known.exists
 
     def _keep(self, key: bytes, version: Version) -> None:
         self._versions[key] = version
         self._values_bytes += len(version.value)
 
-    def _take_up_changes(self) -> None:
+    def _index_changes(self) -> None:
         for change in self._changes:
-            self._noted_revision = change.revision
+            self._indexed_revision = change.revision
             if change.value is None:
                 self._versions[change.key] = Version(mod_revision=change.revision)
             elif (known := self._versions.get(change.key)) is not None:
@@ -189,23 +190,23 @@ class LeaderCache:
                 self._values_bytes += len(change.value)
         self._changes.clear()
 
-    def _make_room(self) -> None:
-        """Forget versions that the last commit has, if there are many."""
+    def _evict(self) -> None:
+        """Evict the flushed versions if the cache is over its capacity."""
         size = len(self._versions) + len(self._puts_over_unknown)
         if size <= self._versions_max and self._values_bytes <= self._values_max_bytes:
             return
-        committed = self._flushed_revision
-        self._versions = {key: it for key, it in self._versions.items() if it.mod_revision > committed}
+        flushed = self._flushed_revision
+        self._versions = {key: it for key, it in self._versions.items() if it.mod_revision > flushed}
         self._puts_over_unknown = {
-            key: puts for key, puts in self._puts_over_unknown.items() if puts[-1].revision > committed
+            key: puts for key, puts in self._puts_over_unknown.items() if puts[-1].revision > flushed
         }
         self._values_bytes = sum(len(it.value) for it in self._versions.values())
         self._values_bytes += sum(
             len(it.value or b"") for puts in self._puts_over_unknown.values() for it in puts
         )
         size = len(self._versions) + len(self._puts_over_unknown)
-        self._versions_max = max(VERSIONS_KEPT, 2 * size)
-        self._values_max_bytes = max(VALUES_KEPT_BYTES, 2 * self._values_bytes)
+        self._versions_max = max(VERSIONS_MAX, 2 * size)
+        self._values_max_bytes = max(VALUE_BYTES_MAX, 2 * self._values_bytes)
 
 
 def _after_put(version: Version, put: Change) -> Version:

@@ -18,7 +18,7 @@ from raftd.shared.session_stream.fast_codec import header_only
 
 def apply_write(store: MvccStore, operation: Operation, limits: Limits) -> bytes:
     """Apply a standalone put or delete and return its reply. Raises Status, with nothing written."""
-    keys = _StoreKeySpace(store, limits, limits.keys_deleted_at_once)
+    keys = _StoreKeySpace(store, limits, limits.eager_delete_keys_max)
     fields = evaluate_write(operation, keys)
     keys.write_pending()
     return header_only(keys.revision) + fields

@@ -1,9 +1,8 @@
-"""Writes of single keys, which a leader can decide: puts, deletes, and transactions of both and of gets.
+"""Fast path for parsing single-key writes: puts, deletes, and transactions of those and of gets.
 
-They are read here and not by protobuf, whose objects took 20 µs for one of Kubernetes' updates, as much as
-all the rest of its way through the leader. Only valid requests in the usual encoding are read: fields in the
-order of their numbers, and numbers that are not negative. Everything else is left to protobuf and to
-`raftd.kv.requests.validation`, and is executed by each node.
+protobuf takes 20 µs to parse a Kubernetes update, as long as all the leader's other work on it. This parser
+accepts only valid requests in canonical encoding: fields in order, and no negative numbers. Anything else is
+left to protobuf and `raftd.kv.requests.validation`, and is evaluated at apply time.
 """
 
 from typing import Final
@@ -13,8 +12,8 @@ from raftd.shared.pb import rpc_pb2
 from raftd.shared.session_stream.kinds import Kind
 
 OPERATIONS_MAX: Final = 256
-"""A transaction with more compares, or more operations in a branch, is not read: the leader's Trio thread has
-other work."""
+"""A transaction with more compares, or more operations in a branch, would block the leader's event loop for
+too long."""
 
 _LAST_RESULT: Final[int] = rpc_pb2.Compare.NOT_EQUAL
 _VALUE: Final[int] = rpc_pb2.Compare.VALUE
@@ -33,14 +32,14 @@ class _Unusual(Exception):
 
 
 class _Fields:
-    """Reads a serialized message from its beginning to its end. A field that does not come next is absent.
-    The methods raise `_Unusual` and IndexError."""
+    """A cursor over a serialized message. A field that is not next counts as absent. Methods raise `_Unusual`
+    or IndexError."""
 
     def __init__(self, data: bytes) -> None:
         self._data = data
         self._at = 0
         self._end = len(data)
-        """That of the innermost message."""
+        """The end of the innermost message."""
 
     def has(self, field: int) -> bool:
         """True if a length-delimited field comes next."""
@@ -57,19 +56,19 @@ class _Fields:
         return self._data[self._at - size : self._at]
 
     def enter(self) -> int:
-        """Go on with the message in the next field. Return what `leave` needs."""
+        """Descend into the message in the next field. Return the argument for `leave`."""
         outer_end, size = self._end, self._varint()
         self._end = self._at + size
         return outer_end
 
     def leave(self, outer_end: int) -> None:
-        """Go on behind a message, all of which must have been read."""
+        """Return to the enclosing message. The inner one must have been read completely."""
         if self._at != self._end:
             raise _Unusual
         self._end = outer_end
 
     def _varint(self) -> int:
-        """Return the number behind a tag. Unlike `read_varint`, it takes no padded or negative one."""
+        """Return the number that follows a tag. Unlike `read_varint`, reject padded and negative ones."""
         data, at = self._data, self._at + 1
         value = byte = data[at]
         shift = 7
@@ -78,7 +77,7 @@ class _Fields:
             byte = data[at]
             if not byte or shift == _NUMBER_BITS_MAX:
                 raise _Unusual
-            value += (byte - 1) << shift  # less the bit of the byte before, which said that this one follows
+            value += (byte - 1) << shift  # the -1 cancels the previous byte's continuation bit
             shift += 7
         self._at = at + 1
         return value
@@ -112,8 +111,8 @@ def _operation(kind: int, fields: _Fields) -> Operation:
 
 
 def parse_single_key_write(kind: int, request: bytes) -> Txn | None:
-    """Return what a command asks for, if it is a valid write of single keys; its size is not checked. None
-    says nothing about the command."""
+    """Parse a command if it is a valid write of single keys; its size is not checked. None does not imply
+    that it is invalid."""
     fields = _Fields(request)
     try:
         if kind == _KIND_TXN:
@@ -151,5 +150,5 @@ def _branch(fields: _Fields, field: int) -> list[Operation]:
     if len(operations) > 1:
         changed = [operation.key for operation in operations if operation.kind != RANGE]
         if len(set(changed)) < len(changed):
-            raise _Unusual  # etcd refuses that, unless both are deletes
+            raise _Unusual  # a duplicate key: etcd refuses that, unless both are deletes
     return operations

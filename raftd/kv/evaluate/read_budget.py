@@ -1,8 +1,8 @@
 """Limits what a transaction may read, before it is executed.
 
-Every node executes the transaction when it applies the command, and applies nothing else meanwhile. A request
-of a few kilobytes could ask for gigabytes, or for minutes of work, and so end all nodes, again at each
-restart.
+Every node executes the transaction on its apply thread, and applies nothing else meanwhile. Without a budget,
+a request of a few kilobytes could ask for gigabytes or for minutes of work, and so bring down all nodes,
+again at every restart.
 """
 
 import math
@@ -23,12 +23,12 @@ from raftd.shared.pb import rpc_pb2
 
 
 class ReadBudget:
-    """Counts everything that a transaction will read, in order. The methods raise Status when it may be too
-    much in total.
+    """Adds up what a transaction will read, operation by operation. Methods raise Status when the total may
+    exceed the limit.
 
-    They look at the store as it is before the transaction and count every row that they meet, including rows
-    that the reply will not show. They add the changes that the transaction will have made by then: the keys
-    that it has put, and, for a range with a limit, as many more as were deleted.
+    They scan the store as it is before the transaction and charge for every row, including rows that the
+    reply will omit. They also allow for the transaction's own earlier changes: the keys it has put and, for a
+    range with a limit, one more key for each that it has deleted.
     """
 
     def __init__(self, view: MvccStore, limits: Limits) -> None:
@@ -37,37 +37,39 @@ class ReadBudget:
         self._row_bytes = limits.applied_row_bytes
         self._left_bytes = limits.max_read_bytes
         self._put: dict[bytes, int] = {}
-        """Bytes of key and value of each key that the transaction has put."""
+        """The size of key and value for each key that the transaction has put."""
         self._put_in_order: list[bytes] = []
         self._put_bytes = 0
         self._deleted = 0.0
 
     def compare(self, compare: Compare) -> None:
-        self._look(compare.key, compare.range_end)
+        self._charge_scan(compare.key, compare.range_end)
 
     def range(self, request: rpc_pb2.RangeRequest) -> None:
-        """Count a range whose revision is there."""
+        """Charge for a range whose revision is known to be readable."""
         values = values_read(request)
-        self._pay_for_puts(interval(request.key, request.range_end), request.key, values)
-        self._look(request.key, request.range_end, request.revision, values and values + self._deleted)
+        self._charge_puts(interval(request.key, request.range_end), request.key, values)
+        self._charge_scan(request.key, request.range_end, request.revision, values and values + self._deleted)
 
     def put(self, request: Operation) -> None:
         if request.prev_kv or request.ignore_value or request.ignore_lease:
-            self._look(request.key, b"")
+            self._charge_scan(request.key, b"")
         if request.key not in self._put:
             insort(self._put_in_order, request.key)
         self._put[request.key] = len(request.key) + len(request.value)
         self._put_bytes += len(request.key) + len(request.value)
 
     def delete_range(self, request: Operation) -> None:
-        """Count a delete. The rows that it removes are not counted, because that happens once; the reply is,
-        and a second range that goes over the same rows again."""
+        """Charge for a delete's reply, and for a second range delete, which may scan the same rows again. The
+        rows that it removes are free, because each is removed only once."""
         if request.prev_kv or (request.range_end and self._deleted == math.inf):
             values = math.inf if request.prev_kv else 0
-            self._look(request.key, request.range_end, values=values, row_bytes=self._limits.read_row_bytes)
+            self._charge_scan(
+                request.key, request.range_end, values=values, row_bytes=self._limits.read_row_bytes
+            )
         self._deleted += math.inf if request.range_end else 1
 
-    def _look(
+    def _charge_scan(
         self,
         key: bytes,
         range_end: bytes,
@@ -76,25 +78,25 @@ class ReadBudget:
         row_bytes: int | None = None,
     ) -> None:
         row_bytes = row_bytes or self._row_bytes
-        self._spend(row_bytes)  # also for what is not there
-        metered = self._view.through(partial(_Metered, met=partial(self._pay, row_bytes)))
+        self._spend(row_bytes)  # a lookup costs something even if it finds nothing
+        metered = self._view.through(partial(_Metered, on_row=partial(self._charge_row, row_bytes)))
         metered.look(key, range_end, revision, values)
 
-    def _pay(self, row_bytes: int, table: str, row: Any) -> None:
+    def _charge_row(self, row_bytes: int, table: str, row: Any) -> None:
         if table != REVISIONS:
             self._spend(row_bytes)
         elif row is not None:
             self._spend(size_bytes(row))
 
-    def _pay_for_puts(self, keys: KeyRange | None, key: bytes, values: float) -> None:
-        """Count the transaction's own puts that a range will meet."""
+    def _charge_puts(self, keys: KeyRange | None, key: bytes, values: float) -> None:
+        """Charge for the transaction's own puts that fall within a range."""
         if keys is None:
             self._spend(self._put.get(key, 0) if values else 0)
             return
         order = self._put_in_order
         end = len(order) if keys.end is None else bisect_left(order, keys.end)
-        met = max(0, end - bisect_left(order, keys.start))
-        self._spend(met * self._row_bytes + (self._put_bytes if met and values else 0))
+        on_row = max(0, end - bisect_left(order, keys.start))
+        self._spend(on_row * self._row_bytes + (self._put_bytes if on_row and values else 0))
 
     def _spend(self, count_bytes: int) -> None:
         self._left_bytes -= count_bytes
@@ -103,15 +105,15 @@ class ReadBudget:
 
 
 class _Metered:
-    """A `Reader` that counts each row, or its absence, as soon as it has read it."""
+    """A `Reader` that reports each row, or its absence, as soon as it has been read."""
 
-    def __init__(self, reader: Reader, met: Callable[[str, Any], None]) -> None:
+    def __init__(self, reader: Reader, on_row: Callable[[str, Any], None]) -> None:
         self._reader = reader
-        self._met = met
+        self._on_row = on_row
 
     def get(self, table: str, key: bytes) -> Any:
         row = self._reader.get(table, key)
-        self._met(table, row)
+        self._on_row(table, row)
         return row
 
     def get_all(self, table: str, keys: Sequence[bytes]) -> list[Any]:
@@ -124,7 +126,7 @@ class _Metered:
         self, table: str, start: bytes, end: bytes | None, reverse: bool = False
     ) -> Iterator[tuple[bytes, Any]]:
         for key, row in self._reader.scan(table, start, end, reverse):
-            self._met(table, row)
+            self._on_row(table, row)
             yield key, row
 
     def scan_columns(

@@ -1,25 +1,24 @@
-"""Compaction: removes the versions that nobody can ask for any more, in steps of bounded size.
+"""Compaction: removes versions that can no longer be read, in steps of bounded size.
 
 `begin_compaction` raises `State.compacted_revision`, and from then on reads and watches below it are refused.
-The old versions go later, a bounded number per step, and every step is a command in the log: so the tables of
-all replicas are equal at every index (hazards 31, 33), and no entry holds the writer thread for long. The
-leader proposes the steps.
+The old versions are removed later. Each step is a command that the leader proposes, so the tables of all
+replicas are equal at every index, and no entry blocks the apply thread for long.
 
-With C the compacted revision, a version below C goes if a later one of its key is ≤ C, or if it is a delete.
-Versions at C itself all stay until the next compaction, so that a watch from C sees that revision complete. A
-step walks `revisions` from the previous C on, in order, and drops the version that each row names as its
-predecessor. So it costs as much as was written since the last compaction, however much is stored.
+Let C be the compacted revision. A version below C is removed if it is a tombstone, or if its key has a later
+version ≤ C. Versions at C stay until the next compaction, so that a watch from C sees that whole revision. A
+step scans `revisions` from the previous C on, and removes each row's predecessor. So the cost depends on what
+was written since the last compaction, not on the size of the store.
 
-Invariant: before the place (`compaction_main`, `compaction_sub`) each key has at most one version below C,
-and it is a put that is live at C. Nothing is left to do once the place lies beyond C.
+Invariant: before the cursor (`compaction_main`, `compaction_sub`), each key has at most one version below C,
+a put that is live at C. The compaction is finished once the cursor is beyond C.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from raftd.kv.limits import Limits
-from raftd.kv.mvcc.lazy_delete import write_ahead
-from raftd.kv.mvcc.masked_view import whole
+from raftd.kv.mvcc.lazy_delete import advance_for_compaction
+from raftd.kv.mvcc.masked_view import masked
 from raftd.kv.mvcc.store import has_anchor
 from raftd.kv.schema import key_encoding
 from raftd.kv.schema.key_encoding import HISTORY
@@ -27,18 +26,18 @@ from raftd.kv.schema.metadata import State
 from raftd.kv.schema.tables import Reader, Transaction
 from raftd.kv.schema.version_rows import (
     DELETED,
-    NO_PLACE,
+    NO_REVISION_KEY,
     REVISIONS,
     change_of,
     key_of,
     main_and_sub,
-    place_of,
     previous_of,
+    revision_key_of,
     size_bytes,
 )
 
-_ROWS_TOGETHER: Final = 32
-"""Old versions that are read together. With the largest possible values they take 48 MiB."""
+_BATCH_ROWS: Final = 32
+"""Old versions that are read in one call. With the largest possible values they take 48 MiB."""
 
 
 def begin_compaction(state: State, revision: int) -> None:
@@ -53,31 +52,33 @@ def compaction_pending(state: State) -> bool:
 
 
 def step_compaction(transaction: Transaction, state: State, limits: Limits) -> None:
-    """Continue where the last step has stopped; does nothing if nothing is pending."""
+    """Run the next step of the pending compaction, if there is one."""
     if not compaction_pending(state):
         return
-    start = place_of(state.compaction_main, state.compaction_sub)
-    write_ahead(transaction, state, start, limits.compaction_step_rows + 1)
+    start = revision_key_of(state.compaction_main, state.compaction_sub)
+    advance_for_compaction(transaction, state, start, limits.compaction_step_rows + 1)
     written, end = _written(transaction, state, limits)
-    at_compacted = place_of(state.compacted_revision, 0)
+    at_compacted = revision_key_of(state.compacted_revision, 0)
     dropped: dict[bytes, Any] = {}
-    size = _Size(limits.compaction_step_bytes)
+    size = _SizeLimit(limits.compaction_step_bytes)
     for row, old_versions in _with_old_versions(transaction, written, at_compacted):
         if size.is_reached():
-            end = row.place
+            end = row.revision_key
             break
         if row.predecessor in old_versions and row.predecessor not in dropped:
             dropped[row.predecessor] = old_versions[row.predecessor]
             size.add(old_versions[row.predecessor])
-        if row.is_delete and row.place in old_versions:
-            dropped.setdefault(row.place, old_versions[row.place])
-    _drop(transaction, whole(transaction, state), dropped)
+        if row.is_delete and row.revision_key in old_versions:
+            dropped.setdefault(row.revision_key, old_versions[row.revision_key])
+    _drop(transaction, masked(transaction, state), dropped)
     state.compaction_main, state.compaction_sub = main_and_sub(end)
 
 
-class _Size:
-    """Tells when versions have so many bytes of keys and values. All replicas must come to the same, but to
-    look into each version would be a fifth of a compaction: their rows are longer, and mostly short enough.
+class _SizeLimit:
+    """Detects when the keys and values of some versions reach a size limit.
+
+    All replicas must stop at the same row, but parsing every version would take a fifth of a compaction. A
+    row's length is an upper bound, so rows are parsed only when those lengths reach the limit.
     """
 
     def __init__(self, limit_bytes: int) -> None:
@@ -98,22 +99,22 @@ class _Size:
 
 
 class _Written(NamedTuple):
-    place: bytes
+    revision_key: bytes
     predecessor: bytes
-    """The place of the key's version before this one; NO_PLACE if there was none."""
+    """The revision key of the key's previous version; NO_REVISION_KEY if there is none."""
     is_delete: bool
 
 
 def _written(transaction: Transaction, state: State, limits: Limits) -> tuple[list[_Written], bytes]:
-    """Return the rows that this step looks at, and the place after them."""
-    start = place_of(state.compaction_main, state.compaction_sub)
-    end = place_of(state.compacted_revision + 1, 0)
+    """Return the rows that this step examines, and the revision key that follows them."""
+    start = revision_key_of(state.compaction_main, state.compaction_sub)
+    end = revision_key_of(state.compacted_revision + 1, 0)
     written: list[_Written] = []
-    size = _Size(limits.compaction_step_bytes)
-    for place, version in transaction.scan(REVISIONS, start, end):
+    size = _SizeLimit(limits.compaction_step_bytes)
+    for revision_key, version in transaction.scan(REVISIONS, start, end):
         if len(written) == limits.compaction_step_rows or size.is_reached():
-            return written, place
-        written.append(_Written(place, previous_of(version), change_of(version) == DELETED))
+            return written, revision_key
+        written.append(_Written(revision_key, previous_of(version), change_of(version) == DELETED))
         size.add(version)
     return written, end
 
@@ -121,26 +122,30 @@ def _written(transaction: Transaction, state: State, limits: Limits) -> tuple[li
 def _with_old_versions(
     transaction: Transaction, written: Sequence[_Written], below: bytes
 ) -> Iterator[tuple[_Written, Mapping[bytes, Any]]]:
-    """Yield each row with the versions that may go because of it and of its neighbours, by place. Earlier
-    compactions have removed some."""
-    for first in range(0, len(written), _ROWS_TOGETHER):
-        part = written[first : first + _ROWS_TOGETHER]
-        places = [it.predecessor for it in part if NO_PLACE < it.predecessor < below]
-        places += [it.place for it in part if it.is_delete and it.place < below]
-        found = zip(places, transaction.get_all(REVISIONS, places), strict=True) if places else ()
-        versions = {place: version for place, version in found if version is not None}
+    """Yield each row with the removable versions of its batch, by revision key. Earlier compactions have
+    already removed some."""
+    for first in range(0, len(written), _BATCH_ROWS):
+        part = written[first : first + _BATCH_ROWS]
+        revision_keys = [it.predecessor for it in part if NO_REVISION_KEY < it.predecessor < below]
+        revision_keys += [it.revision_key for it in part if it.is_delete and it.revision_key < below]
+        found = (
+            zip(revision_keys, transaction.get_all(REVISIONS, revision_keys), strict=True)
+            if revision_keys
+            else ()
+        )
+        versions = {revision_key: version for revision_key, version in found if version is not None}
         for row in part:
             yield row, versions
 
 
 def _drop(transaction: Transaction, reader: Reader, versions: Mapping[bytes, Any]) -> None:
-    """Remove versions, which are there. `reader` finds the paths of their keys."""
+    """Remove existing versions and their anchors. `reader` is used to find the physical keys."""
     if not versions:
         return
     transaction.delete_all(REVISIONS, list(versions), list(versions.values()))
-    for place, version in versions.items():
+    for revision_key, version in versions.items():
         if has_anchor(version):
             physical = key_encoding.find(reader, key_of(version))
-            assert physical is not None, f"table {REVISIONS} has a key without a path at {place.hex()}"
-            there = transaction.delete(HISTORY, physical + place)
-            assert there, f"table {HISTORY} lacks {place.hex()}"
+            assert physical is not None, f"table {REVISIONS} has a key without a path at {revision_key.hex()}"
+            there = transaction.delete(HISTORY, physical + revision_key)
+            assert there, f"table {HISTORY} lacks {revision_key.hex()}"

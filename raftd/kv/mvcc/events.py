@@ -1,7 +1,7 @@
-"""The history as watches see it: the events of every main revision, complete and in order.
+"""Reads the history as watch events: those of each revision, complete and in order.
 
-`raftd.watch` decides who sees which event. This module needs nothing but a reader: a read transaction, or the
-write transaction in which an entry has just been applied. Events are put together from parts of stored rows.
+Any reader will do: a read transaction, or the write transaction in which an entry has just been applied.
+Events are concatenated from slices of stored rows. `raftd.watch` routes them to watchers.
 """
 
 from collections.abc import Iterable, Iterator
@@ -14,14 +14,14 @@ from raftd.kv.schema.metadata import State
 from raftd.kv.schema.tables import Reader
 from raftd.kv.schema.version_rows import (
     DELETED,
-    NO_PLACE,
+    NO_REVISION_KEY,
     REVISIONS,
     change_of,
     key_of,
     key_value_of,
     main_and_sub,
-    place_of,
     previous_of,
+    revision_key_of,
     varint,
 )
 from raftd.shared.etcd.key_ranges import KeyRange
@@ -32,7 +32,7 @@ _PREVIOUS: Final = b"\x1a"  # field 3, length-delimited: `Event.prev_kv`
 
 
 class Compacted(Exception):
-    """The revision asked for is gone. `revision` is the first one that is still there."""
+    """The requested revision has been compacted. `revision` is the oldest one that remains."""
 
     def __init__(self, revision: int) -> None:
         super().__init__(revision)
@@ -46,13 +46,14 @@ class Change(NamedTuple):
     key: bytes
     is_delete: bool
     event: bytes
-    """A serialized mvccpb.Event: that of a put has the whole version, that of a delete key and mod_revision
-    only."""
+    """A serialized mvccpb.Event. For a put it holds the whole version, for a delete only key and
+    mod_revision."""
     with_prev: bytes | None
 
 
-class Wanted(NamedTuple):
-    """The changes of keys with start ≤ key < end, `end` None for no end; with `deletes` only deletes."""
+class EventFilter(NamedTuple):
+    """Selects the events of keys with start ≤ key < end (None: unbounded); with `deletes`, only the
+    deletes."""
 
     start: bytes
     end: bytes | None
@@ -65,16 +66,16 @@ def read_changes(
     last: int | None = None,
     *,
     wants_prev: bool = False,
-    wanted: Wanted | None = None,
+    wanted: EventFilter | None = None,
 ) -> Iterator[Change]:
-    """Yield the changes from revision `first` to `last` (None: the newest), in order. Changes that are not
-    `wanted` may be left out. Raises Compacted at once if `first` lies below the compacted revision."""
+    """Yield the events from revision `first` to `last` (None: the newest), in order. Events outside `wanted`
+    may be omitted. Raises Compacted at once if `first` is below the compacted revision."""
     state = State.load(reader)
     if first < state.compacted_revision:
         raise Compacted(state.compacted_revision)
     last = state.revision if last is None else min(last, state.revision)
     view = View(reader, state)
-    start, end = place_of(max(first, 0), 0), place_of(max(last, 0) + 1, 0)
+    start, end = revision_key_of(max(first, 0), 0), revision_key_of(max(last, 0) + 1, 0)
     rows: Iterable[tuple[bytes, bytes]] | None = None
     if wanted is not None and wanted.end == wanted.start + b"\0":
         rows = view.versions_of(wanted.start, start, end)
@@ -86,8 +87,8 @@ def read_changes(
 
 
 def changes_of(transaction: Reader, applied: Applied, *, wants_prev: bool) -> Iterator[Change] | None:
-    """Yield the changes of the entry that has just been applied in this transaction. None: there are so many
-    that they are to be read later."""
+    """Yield the events of the entry that has just been applied in this transaction. Return None if there are
+    too many; they are then read from the history later."""
     if applied.new_versions is None:
         return None
     rows = chain.from_iterable([versions.items() for versions in applied.new_versions])
@@ -95,9 +96,9 @@ def changes_of(transaction: Reader, applied: Applied, *, wants_prev: bool) -> It
 
 
 def _changes(rows: Iterable[tuple[bytes, bytes]], view: View | None) -> Iterator[Change]:
-    """With a view, look up the previous values in it."""
-    for place, row in rows:
-        revision, _ = main_and_sub(place)
+    """Yield the events for rows of `revisions`, with previous values if `view` is given."""
+    for revision_key, row in rows:
+        revision, _ = main_and_sub(revision_key)
         is_delete = change_of(row) == DELETED
         key_value = key_value_of(row)
         event = b"%b%b%b%b" % (_DELETE if is_delete else b"", _KEY_VALUE, varint(len(key_value)), key_value)
@@ -109,9 +110,9 @@ def _changes(rows: Iterable[tuple[bytes, bytes]], view: View | None) -> Iterator
 
 
 def _before(view: View, revision: int, row: bytes) -> bytes | None:
-    """Return the key's version just before the revision of the change in this row. None if the change has
-    created the key, or the version is compacted; etcd's watches do not tell the two cases apart either."""
+    """Return the key's last version before this row's revision. Return None if the row created the key or
+    that version is compacted; etcd's watches do not distinguish the two cases either."""
     if revision - 1 < view.compacted_revision:
         return None
-    place = view.version_before(previous_of(row), place_of(revision, 0))
-    return None if place == NO_PLACE else view.versions([place])[0]
+    revision_key = view.version_before(previous_of(row), revision_key_of(revision, 0))
+    return None if revision_key == NO_REVISION_KEY else view.versions([revision_key])[0]

@@ -1,6 +1,6 @@
-"""Shows the tables as they will be when the deletions under way are done (`raftd.kv.mvcc.lazy_delete`).
+"""Presents the tables as if all lazy deletions had finished (`raftd.kv.mvcc.lazy_delete`).
 
-Whoever reads keys, history or sums does so through here, and need not know of deletions in steps.
+All reads of keys, history and hashes go through this view, and so need not know about lazy deletion.
 """
 
 from bisect import bisect_right
@@ -11,52 +11,60 @@ from heapq import merge
 from itertools import chain, count
 from typing import Any, Final
 
-from raftd.kv.mvcc.range_tombstone import Tombstone, is_range, unfinished
+from raftd.kv.mvcc.range_tombstone import Tombstone, is_range, tombstone_of
 from raftd.kv.schema import key_encoding
 from raftd.kv.schema.key_encoding import HISTORY, KEYS, REVISION_BYTES
 from raftd.kv.schema.lease_rows import LEASE_KEYS
 from raftd.kv.schema.metadata import STATE, STATE_KEY, State
 from raftd.kv.schema.tables import BlockReader, Reader, Transaction, in_columns
-from raftd.kv.schema.version_rows import REVISIONS, Live, delete_rows, main_and_sub, place_of, places_in
+from raftd.kv.schema.version_rows import (
+    REVISIONS,
+    Live,
+    delete_rows,
+    live_revision_keys,
+    main_and_sub,
+    revision_key_of,
+)
 
-PLACES_REMEMBERED: Final = 4096
-"""Whoever walks along `history` asks for the versions of the rows that he has just got."""
-ROWS_PASSED_MAX: Final = 10_000
-"""Rows that are walked to find a later one; further ones are found by counting."""
+ROW_CACHE_SIZE: Final = 4096
+"""Capacity of the cache for walks along `history`, which next ask for the versions of the rows just
+returned."""
+SKIPPED_ROWS_MAX: Final = 10_000
+"""The most rows that are skipped one by one; a position further on is found by counting."""
 
 
-def whole(reader: Reader, state: State) -> Reader:
-    """Return a reader to which deletions that are under way look done. `state` is that of `reader`."""
+def masked(reader: Reader, state: State) -> Reader:
+    """Return a reader to which unfinished deletions look finished. `state` must be that of `reader`."""
     for revision, *_ in state.deletions:
         reader = MaskedReader(reader, state, revision)
     return reader
 
 
-def whole_transaction(transaction: Transaction, state: State) -> Transaction:
-    """The same for the entry that is being applied."""
+def masked_transaction(transaction: Transaction, state: State) -> Transaction:
+    """Like `masked`, for the transaction in which an entry is applied."""
     for revision, *_ in state.deletions:
         transaction = MaskedTransaction(transaction, state, revision)
     return transaction
 
 
 class MaskedReader:
-    """Shows the tables as they will be once the deletion at `revision` is done. `state` may change."""
+    """Masks one deletion, the one at `revision`. It follows later changes of `state`."""
 
     def __init__(self, reader: Reader, state: State, revision: int) -> None:
         self._reader = reader
         self._state = state
         self._revision = revision
         self._known: dict[bytes, tuple[bytes, Live]] = {}
-        """Rows of `keys` that were met lately, by the places of their deletions."""
+        """Recently seen rows of `keys`, by the revision keys of their tombstones."""
         self._reached: tuple[int, bytes] | None = None
-        """A sub-revision that was met lately in table `revisions`, and its row in `keys`: whoever reads in
-        steps continues there."""
+        """The last sub-revision reached in `revisions`, with its row in `keys`, from which a paged scan
+        resumes."""
 
     @property
     def _deletion(self) -> Tombstone | None:
-        """None once it is done."""
+        """The range tombstone; None once the deletion has finished."""
         return next(
-            (it for it in map(unfinished, self._state.deletions) if it.revision == self._revision), None
+            (it for it in map(tombstone_of, self._state.deletions) if it.revision == self._revision), None
         )
 
     def get(self, table: str, key: bytes) -> Any:
@@ -64,12 +72,12 @@ class MaskedReader:
             return self._reader.get(table, key)
         if table == STATE and key == STATE_KEY:
             return replace(self._state, deletions=()).row()
-        if table == HISTORY and deletion.makes(key[-REVISION_BYTES:]):
+        if table == HISTORY and deletion.will_write(key[-REVISION_BYTES:]):
             return next((value for _, value in self.scan(HISTORY, key, key + b"\0")), None)
-        if table == REVISIONS and deletion.makes(key):
+        if table == REVISIONS and deletion.will_write(key):
             if key in self._known:
                 physical, live = self._known[key]
-                return self._deletions([physical], [live])[0]
+                return self._tombstone_rows([physical], [live])[0]
             return next((value for _, value in self.scan(REVISIONS, key, key + b"\0")), None)
         if table in (KEYS, LEASE_KEYS):
             return deletion.get_all(self._reader, table, [key])[0]
@@ -78,7 +86,7 @@ class MaskedReader:
     def get_all(self, table: str, keys: Sequence[bytes]) -> list[Any]:
         if (deletion := self._deletion) is None:
             return self._reader.get_all(table, keys)
-        if table in (HISTORY, REVISIONS) and any(deletion.makes(key[-REVISION_BYTES:]) for key in keys):
+        if table in (HISTORY, REVISIONS) and any(deletion.will_write(key[-REVISION_BYTES:]) for key in keys):
             return [self.get(table, key) for key in keys]
         if table in (KEYS, LEASE_KEYS):
             return deletion.get_all(self._reader, table, keys)
@@ -117,15 +125,18 @@ class MaskedReader:
             return deletion.columns_of_keys(self._reader, start, end)
         return in_columns(self.scan(table, start, end))
 
-    def _deletions(self, physicals: Sequence[bytes], lives: Sequence[Live]) -> list[bytes]:
-        """Return rows for `revisions`."""
+    def _tombstone_rows(self, physicals: Sequence[bytes], lives: Sequence[Live]) -> list[bytes]:
+        """Return the tombstone rows that `revisions` will have for these keys."""
         revisions = [self._revision] * len(lives)
-        return delete_rows(places_in(lives), key_encoding.short_keys(physicals), revisions)
+        return delete_rows(live_revision_keys(lives), key_encoding.short_keys(physicals), revisions)
 
     def _scan_revisions(
         self, deletion: Tombstone, start: bytes, end: bytes | None, reverse: bool
     ) -> Iterator[tuple[bytes, Any]]:
-        low, high = place_of(deletion.revision, deletion.sub), place_of(deletion.revision + 1, 0)
+        low, high = (
+            revision_key_of(deletion.revision, deletion.sub),
+            revision_key_of(deletion.revision + 1, 0),
+        )
         parts = []
         for first, last in ((b"", low), (high, None)):
             bounds = max(start, first), last if end is None else end if last is None else min(end, last)
@@ -137,97 +148,99 @@ class MaskedReader:
     def _new_versions(
         self, deletion: Tombstone, start: bytes, end: bytes, reverse: bool
     ) -> Iterator[tuple[bytes, Any]]:
-        """Yield the rows that `revisions` will have between two places, of the deletion's revision."""
+        """Yield the deletion's unwritten tombstone rows between two revision keys."""
         revision, low, high = deletion.revision, deletion.start, deletion.end
         if reverse:
-            subs = count(deletion.sub + deletion.count_to_go(self._reader, low, high) - 1, -1)
-            rows = deletion.scan_to_go(self._reader, low, high, reverse)
+            subs = count(deletion.sub + deletion.count_pending(self._reader, low, high) - 1, -1)
+            rows = deletion.scan_pending(self._reader, low, high, reverse)
             for number, (physical, live) in zip(subs, rows, strict=False):
-                place = place_of(revision, number)
-                if place < start:
+                revision_key = revision_key_of(revision, number)
+                if revision_key < start:
                     return
-                if place < end:
-                    yield place, self._deletions([physical], [live])[0]
+                if revision_key < end:
+                    yield revision_key, self._tombstone_rows([physical], [live])[0]
             return
         sub, low = self._near(deletion, start)
-        for physicals, lives in deletion.columns_to_go(self._reader, low, high):
-            places = [place_of(revision, sub + number) for number in range(len(physicals))]
-            if places[0] >= end:
+        for physicals, lives in deletion.pending_columns(self._reader, low, high):
+            revision_keys = [revision_key_of(revision, sub + number) for number in range(len(physicals))]
+            if revision_keys[0] >= end:
                 return
-            if places[-1] >= start:
+            if revision_keys[-1] >= start:
                 self._reached = sub, physicals[0]
-                for place, row in zip(places, self._deletions(physicals, lives), strict=True):
-                    if start <= place < end:
-                        yield place, row
+                for revision_key, row in zip(
+                    revision_keys, self._tombstone_rows(physicals, lives), strict=True
+                ):
+                    if start <= revision_key < end:
+                        yield revision_key, row
             sub += len(physicals)
 
     def _near(self, deletion: Tombstone, start: bytes) -> tuple[int, bytes]:
-        """Return a sub-revision that is not far before `start`, and the first row of `keys` from it on."""
+        """Return a sub-revision shortly before `start`, and the row of `keys` at which it begins."""
         revision, sub, low, high = deletion.revision, deletion.sub, deletion.start, deletion.end
         if self._reached is not None:
             reached_sub, _ = self._reached
-            if sub <= reached_sub and place_of(revision, reached_sub) <= start:
+            if sub <= reached_sub and revision_key_of(revision, reached_sub) <= start:
                 return self._reached
         _, start_sub = main_and_sub(start[:REVISION_BYTES])
         passed = start_sub - sub
-        if passed < ROWS_PASSED_MAX or not isinstance(self._reader, BlockReader):
+        if passed < SKIPPED_ROWS_MAX or not isinstance(self._reader, BlockReader):
             return sub, low
         starts = [low, *self._reader.block_starts(KEYS, low, high)]
-        count_before = partial(deletion.count_to_go, self._reader, low)
+        count_before = partial(deletion.count_pending, self._reader, low)
         nearest = starts[bisect_right(starts, passed, key=count_before) - 1]
         return sub + count_before(nearest), nearest
 
     def _anchors(
         self, deletion: Tombstone, start: bytes, end: bytes | None, reverse: bool
     ) -> Iterator[tuple[bytes, Any]]:
-        """Yield the rows that `history` will have."""
+        """Yield the anchors that the deletion will add to `history`."""
         revision, low, high = deletion.revision, deletion.start, deletion.end
         first = max(low, key_encoding.row_before(start))
         last = high if end is None else min(end, high)
         if first >= last:
             return
-        sub = deletion.sub + deletion.count_to_go(self._reader, low, last if reverse else first)
+        sub = deletion.sub + deletion.count_pending(self._reader, low, last if reverse else first)
         subs = count(sub - 1, -1) if reverse else count(sub)
-        rows = deletion.scan_to_go(self._reader, first, last, reverse)
+        rows = deletion.scan_pending(self._reader, first, last, reverse)
         for number, (physical, live) in zip(subs, rows, strict=False):
-            place = place_of(revision, number)
-            if start <= physical + place and (end is None or physical + place < end):
-                if len(self._known) >= PLACES_REMEMBERED:
+            revision_key = revision_key_of(revision, number)
+            if start <= physical + revision_key and (end is None or physical + revision_key < end):
+                if len(self._known) >= ROW_CACHE_SIZE:
                     self._known.clear()
-                self._known[place] = physical, live
-                yield physical + place, ()
+                self._known[revision_key] = physical, live
+                yield physical + revision_key, ()
 
 
 class MaskedTransaction(MaskedReader):
-    """What is written where rows are to go stands apart until they are gone."""
+    """Redirects writes into a range that is being deleted to the deletion's staging prefix."""
 
     def __init__(self, transaction: Transaction, state: State, revision: int) -> None:
         super().__init__(transaction, state, revision)
         self._transaction = transaction
 
-    def _places(self, table: str, keys: Sequence[bytes]) -> Sequence[bytes]:
+    def _stored_keys(self, table: str, keys: Sequence[bytes]) -> Sequence[bytes]:
         deletion = self._deletion
         if deletion is None or table not in (KEYS, LEASE_KEYS):
             return keys
-        return deletion.places(self._reader, table, keys)
+        return deletion.stored_keys(self._reader, table, keys)
 
-    def _in_their_places(self, table: str, rows: dict[bytes, Any]) -> dict[bytes, Any]:
-        return dict(zip(self._places(table, list(rows)), rows.values(), strict=True))
+    def _with_stored_keys(self, table: str, rows: dict[bytes, Any]) -> dict[bytes, Any]:
+        return dict(zip(self._stored_keys(table, list(rows)), rows.values(), strict=True))
 
     def put(self, table: str, key: bytes, value: Any) -> None:
-        self._transaction.put(table, self._places(table, [key])[0], value)
+        self._transaction.put(table, self._stored_keys(table, [key])[0], value)
 
     def insert(self, table: str, key: bytes, value: Any) -> None:
-        self._transaction.insert(table, self._places(table, [key])[0], value)
+        self._transaction.insert(table, self._stored_keys(table, [key])[0], value)
 
     def put_all(self, table: str, rows: dict[bytes, Any]) -> None:
-        self._transaction.put_all(table, self._in_their_places(table, rows))
+        self._transaction.put_all(table, self._with_stored_keys(table, rows))
 
     def insert_all(self, table: str, rows: dict[bytes, Any]) -> None:
-        self._transaction.insert_all(table, self._in_their_places(table, rows))
+        self._transaction.insert_all(table, self._with_stored_keys(table, rows))
 
     def delete(self, table: str, key: bytes) -> bool:
-        return self._transaction.delete(table, self._places(table, [key])[0])
+        return self._transaction.delete(table, self._stored_keys(table, [key])[0])
 
     def delete_all(self, table: str, keys: Sequence[bytes], values: Sequence[Any]) -> None:
-        self._transaction.delete_all(table, self._places(table, keys), values)
+        self._transaction.delete_all(table, self._stored_keys(table, keys), values)

@@ -1,7 +1,7 @@
-"""The keys of a range at one revision: how many there are, and their rows as table `keys` has or had them.
+"""Counts and iterates over the keys of a range at one revision.
 
-The cost follows from what is returned. Keys are counted in blocks. An older revision is read as the present
-one, corrected by what has changed since; only if that is too much, all versions are walked.
+The cost is proportional to what is returned: keys are counted by blocks. A past revision is read as the
+current one, corrected by the changes since. Only if there are too many changes are all versions scanned.
 """
 
 from bisect import bisect_right
@@ -17,43 +17,43 @@ from raftd.kv.schema import key_encoding
 from raftd.kv.schema.tables import ROWS_IN_COLUMNS, in_columns
 from raftd.kv.schema.version_rows import (
     DELETED,
-    NO_PLACE,
+    NO_REVISION_KEY,
     REVISIONS,
     Live,
     change_of,
     key_of,
+    live_revision_key,
     main_and_sub,
     parsed,
-    place_in,
-    place_of,
     previous_of,
+    revision_key_of,
 )
 from raftd.shared.etcd.key_ranges import KeyRange
 
 Row = tuple[bytes, Live]
-"""A row of `keys`: the physical key, and the numbers of the version."""
+"""A row of `keys`: the physical key and the version's metadata."""
 Columns = tuple[Sequence[bytes], Sequence[Live]]
-"""Many of them."""
+"""A batch of rows, as one sequence of keys and one of values."""
 
 CHANGES_MAX: Final = 100_000
-"""More changes since a revision are not looked through."""
-KEYS_PASSED_MAX: Final = 20_000
-"""Keys between two ranges of which the first has been counted."""
-LOOKED_AT_BY_REVISION: Final = 1024
-"""Changes among which the newest or oldest keys are looked for, before all keys are."""
+"""The most changes since a past revision that are scanned to correct the current one."""
+SKIPPED_KEYS_MAX: Final = 20_000
+"""The most keys that are skipped to derive a page's count from that of an earlier page."""
+SEARCHED_CHANGES_MAX: Final = 1024
+"""Changes that are searched for the newest or oldest keys, before falling back to a sort of all keys."""
 
 
 class _Changed(NamedTuple):
-    """A key that has changed since a revision."""
+    """A key that has changed since the revision being read."""
 
-    place_then: bytes
-    """NO_PLACE if the key was not there."""
-    is_there: bool
+    old_revision_key: bytes
+    """Its revision key at that revision; NO_REVISION_KEY if it did not exist."""
+    exists: bool
 
 
 class RangeScan:
-    """The range of etcd's (key, range_end) at `revision`, which `View.readable` has returned. `is_page`: not
-    many of its keys are wanted."""
+    """A scan of etcd's (key, range_end) at `revision`, which `View.readable` has returned. `is_page` means
+    that only the first few keys are needed."""
 
     def __init__(
         self, view: View, key: bytes, range_end: bytes, revision: int, counts: CountCache, *, is_page: bool
@@ -66,9 +66,9 @@ class RangeScan:
         self._counts = counts
         self._known_count: int | None = None
         self._changed: dict[bytes, _Changed] | None = None
-        """Keys that have changed since; None if all versions are to be walked."""
+        """The keys that have changed since `revision`; None if all versions must be scanned."""
         self._single: list[Row] = []
-        """What there is of a single key."""
+        """The row of a single-key range, if the key exists."""
         if revision == view.revision:
             self._changed = {}
         elif self._keys is not None:
@@ -85,15 +85,17 @@ class RangeScan:
         if found is None and self._changed is not None:
             found = key_encoding.count(self._view.reader, *self._keys, self._view.has_links)
             if found is not None:
-                found += sum((it.place_then != NO_PLACE) - it.is_there for it in self._changed.values())
+                found += sum(
+                    (it.old_revision_key != NO_REVISION_KEY) - it.exists for it in self._changed.values()
+                )
         if found is None:
-            found = sum(1 for _ in self._view.places(self._key, self._range_end, self._revision))
+            found = sum(1 for _ in self._view.revision_keys(self._key, self._range_end, self._revision))
         if self._revision < self._view.revision:
             self._counts.note(self._revision, *self._keys, found)
         return found
 
     def rows(self, backwards: bool = False) -> Iterator[Row]:
-        """Yield the rows in the order of the keys, or from the last to the first."""
+        """Yield the rows in ascending or descending key order."""
         if self._keys is None:
             return iter(self._single)
         if backwards:
@@ -106,11 +108,11 @@ class RangeScan:
         if self._changed == {}:
             return self._view.live(self._key, self._range_end)
         if self._changed is None or self._view.has_links:
-            return self._rows_at(self._view.places(self._key, self._range_end, self._revision))
+            return self._rows_at(self._view.revision_keys(self._key, self._range_end, self._revision))
         return chain.from_iterable(starmap(zip, self._corrected(self._changed)))
 
     def columns(self) -> Iterator[Columns]:
-        """Yield what `rows` yields, many rows at a time."""
+        """Like `rows`, in batches."""
         if self._keys is not None and self._changed == {}:
             return key_encoding.columns(self._view.reader, *self._keys, self._view.has_links)
         if self._keys is not None and self._changed is not None and not self._view.has_links:
@@ -118,11 +120,17 @@ class RangeScan:
         return in_columns(self.rows())
 
     def _corrected(self, since: Mapping[bytes, _Changed]) -> Iterator[Columns]:
-        """Yield the present rows, but for those that have changed `since` as they were. Most columns have
-        none of these."""
+        """Yield the current rows, with the changed ones replaced by their old versions. Most batches contain
+        no changed row."""
         assert self._keys is not None
-        changed = {key_encoding.find(self._view.reader, key): it.place_then for key, it in since.items()}
-        then = [(physical, place) for physical, place in sorted(changed.items()) if place != NO_PLACE]
+        changed = {
+            key_encoding.find(self._view.reader, key): it.old_revision_key for key, it in since.items()
+        }
+        then = [
+            (physical, revision_key)
+            for physical, revision_key in sorted(changed.items())
+            if revision_key != NO_REVISION_KEY
+        ]
         merged = 0
         for physicals, lives in key_encoding.columns(self._view.reader, *self._keys, has_links=False):
             up_to = bisect_right(then, physicals[-1], merged, key=itemgetter(0))
@@ -132,13 +140,13 @@ class RangeScan:
                 unchanged = [
                     (row, live) for row, live in zip(physicals, lives, strict=True) if row not in changed
                 ]
-                others = self._rows_at(iter([place for _, place in then[merged:up_to]]))
+                others = self._rows_at(iter([revision_key for _, revision_key in then[merged:up_to]]))
                 yield from in_columns(merge(unchanged, others))
             merged = up_to
-        yield from in_columns(self._rows_at(iter([place for _, place in then[merged:]])))
+        yield from in_columns(self._rows_at(iter([revision_key for _, revision_key in then[merged:]])))
 
     def _count_from_before(self, keys: KeyRange) -> int | None:
-        """Return the count if a range that began at most a page before has been counted."""
+        """Derive the count from the cached count of a range that started shortly before, if there is one."""
         if keys.end is not None and keys.end <= keys.start:
             return 0
         known = self._counts.find(self._revision, keys.end)
@@ -149,23 +157,23 @@ class RangeScan:
             return None
         if start == keys.start:
             return count
-        between = self._view.places(start, keys.start, self._revision)
-        passed = sum(1 for _ in islice(between, KEYS_PASSED_MAX))
-        return count - passed if passed < KEYS_PASSED_MAX else None
+        between = self._view.revision_keys(start, keys.start, self._revision)
+        passed = sum(1 for _ in islice(between, SKIPPED_KEYS_MAX))
+        return count - passed if passed < SKIPPED_KEYS_MAX else None
 
     def by_revision(self, limit: int, newest_first: bool) -> list[Row] | None:
-        """Return the `limit` rows that were changed last or first, in that order, and of one revision in the
-        order of their keys. None if they are not among the changes that are looked at."""
+        """Return the `limit` most or least recently modified rows, in that order, with ties in key order.
+        Return None if they are not found among the changes that are searched."""
         if self._revision != self._view.revision:
             return None
         found: list[Row] = []
         together: list[tuple[bytes, Row]] = []
         main = 0
         changes = self._view.reader.scan(REVISIONS, b"", None, newest_first)
-        for number, (place, version) in enumerate(changes):
-            if number == LOOKED_AT_BY_REVISION:
+        for number, (revision_key, version) in enumerate(changes):
+            if number == SEARCHED_CHANGES_MAX:
                 return None
-            its_main, _ = main_and_sub(place)
+            its_main, _ = main_and_sub(revision_key)
             if its_main != main:
                 main = its_main
                 found += [row for _, row in sorted(together)]
@@ -175,15 +183,18 @@ class RangeScan:
             key = key_of(version)
             if key == self._key if self._keys is None else self._keys.holds(key):
                 together += [
-                    (key, (row, live)) for row, live in self._view.live(key, b"") if place_in(live) == place
+                    (key, (row, live))
+                    for row, live in self._view.live(key, b"")
+                    if live_revision_key(live) == revision_key
                 ]
         return found + [row for _, row in sorted(together)]
 
     def _changes_since(self, keys: KeyRange) -> dict[bytes, _Changed] | None:
-        """Return None if there are too many."""
+        """Return the keys of the range that have changed since the revision; None if there are too many
+        changes."""
         if self._revision <= self._counts.far_revision:
             return None
-        changes = self._view.reader.scan(REVISIONS, place_of(self._revision + 1, 0), None)
+        changes = self._view.reader.scan(REVISIONS, revision_key_of(self._revision + 1, 0), None)
         found: dict[bytes, _Changed] = {}
         for number, (_, version) in enumerate(changes):
             if number == CHANGES_MAX:
@@ -192,16 +203,18 @@ class RangeScan:
             key = key_of(version)
             if keys.holds(key):
                 first = found.get(key)
-                place_then = previous_of(version) if first is None else first.place_then
-                found[key] = _Changed(place_then, change_of(version) != DELETED)
+                old_revision_key = previous_of(version) if first is None else first.old_revision_key
+                found[key] = _Changed(old_revision_key, change_of(version) != DELETED)
         return found
 
-    def _rows_at(self, places: Iterator[bytes]) -> Iterator[Row]:
-        """Yield the rows that `keys` had for the versions at these places."""
-        while part := list(islice(places, ROWS_IN_COLUMNS)):
-            for place, version in zip(part, self._view.reader.get_all(REVISIONS, part), strict=True):
+    def _rows_at(self, revision_keys: Iterator[bytes]) -> Iterator[Row]:
+        """Yield the rows that `keys` held for the versions with these revision keys."""
+        while part := list(islice(revision_keys, ROWS_IN_COLUMNS)):
+            for revision_key, version in zip(part, self._view.reader.get_all(REVISIONS, part), strict=True):
                 kv = parsed(version)
                 physical = key_encoding.find(self._view.reader, kv.key)
-                assert physical is not None, f"table {REVISIONS} has a key without a path at {place.hex()}"
-                main, sub = main_and_sub(place)
+                assert physical is not None, (
+                    f"table {REVISIONS} has a key without a path at {revision_key.hex()}"
+                )
+                main, sub = main_and_sub(revision_key)
                 yield physical, (kv.create_revision, main, sub, kv.version, kv.lease)

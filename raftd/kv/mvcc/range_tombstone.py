@@ -1,6 +1,6 @@
-"""What is left of a deletion in steps: which rows are still to go, and where other rows stand meanwhile.
+"""Range tombstones: which rows a lazy deletion has yet to remove, and where new rows are staged meanwhile.
 
-`raftd.kv.mvcc.lazy_delete` removes the rows, `raftd.kv.mvcc.masked_view` shows the tables without them.
+`raftd.kv.mvcc.lazy_delete` removes the rows; `raftd.kv.mvcc.masked_view` hides them until then.
 """
 
 from abc import ABC, abstractmethod
@@ -15,75 +15,78 @@ from raftd.kv.schema.key_encoding import KEYS
 from raftd.kv.schema.lease_rows import LEASE_KEYS, find_lease, lease_key, lease_of, physical_of
 from raftd.kv.schema.metadata import FIELDS_OF_RANGE
 from raftd.kv.schema.tables import Reader, in_columns
-from raftd.kv.schema.version_rows import Live, place_of
+from raftd.kv.schema.version_rows import Live, revision_key_of
 
-_AREA: Final = 1 << 63
-AREAS: Final = _AREA.to_bytes(8, "big")
-"""All rows of `keys` from here on stand in the area of a deletion."""
-_PAST_ALL_AREAS: Final = b"\xff" * (len(AREAS) + 1)
+_STAGING_BIT: Final = 1 << 63
+STAGING_START: Final = _STAGING_BIT.to_bytes(8, "big")
+"""All rows of `keys` from this key on are staged rows of some deletion."""
+_STAGING_END: Final = b"\xff" * (len(STAGING_START) + 1)
 
 Columns = Iterator[tuple[Sequence[bytes], Sequence[Any]]]
 
 
 @dataclass(frozen=True, slots=True)
 class Tombstone(ABC):
-    """A later deletion may enclose the rows of this one: the oldest is carried out first."""
+    """The unfinished part of a deletion. A later one may cover the same rows; the oldest runs first."""
 
     revision: int
     sub: int
-    """The sub-revision of the next key's deletion."""
+    """The sub-revision of the next per-key tombstone."""
     start: bytes
     end: bytes
-    """The rows that are to go stand in `keys` between these two."""
+    """With `start`: the bounds of the pending rows in `keys`."""
 
     def row(self) -> tuple[Any, ...]:
-        """Return the element of `State.deletions`."""
+        """Return the tombstone as an element of `State.deletions`."""
         return self.revision, self.sub, self.start, self.end
 
     def rest(self, start: bytes, gone: int) -> Self:
-        """Return what is left once the rows before `start` are gone."""
+        """Return what remains after the `gone` rows before `start` have been removed."""
         return replace(self, sub=self.sub + gone, start=start)
 
     @property
-    def area(self) -> bytes:
-        """What is written in the place of a row that is to go stands apart: behind this prefix in `keys`, and
-        after the lease in `lease_keys`. It has the form of a trie node's id that no node ever gets."""
-        return (_AREA | self.revision).to_bytes(len(AREAS), "big")
+    def staging_prefix(self) -> bytes:
+        """The prefix under which a write to a pending row is stored: at the start of the key in `keys`, and
+        after the lease id in `lease_keys`. It has the form of a trie node id that is never assigned."""
+        return (_STAGING_BIT | self.revision).to_bytes(len(STAGING_START), "big")
 
-    def makes(self, place: bytes) -> bool:
-        """True if a key's deletion will stand there that is not written yet."""
-        return place_of(self.revision, self.sub) <= place < place_of(self.revision + 1, 0)
+    def will_write(self, revision_key: bytes) -> bool:
+        """Return True if the revision key belongs to a per-key tombstone that has not been written yet."""
+        return (
+            revision_key_of(self.revision, self.sub) <= revision_key < revision_key_of(self.revision + 1, 0)
+        )
 
-    # The rows of `keys` that are to go. `reader` shows older deletions as done.
-
-    @abstractmethod
-    def columns_to_go(self, reader: Reader, start: bytes, end: bytes) -> Columns:
-        """Yield those between two rows, as `Reader.scan_columns` does."""
+    # The pending rows of `keys`. `reader` masks all older deletions.
 
     @abstractmethod
-    def scan_to_go(
+    def pending_columns(self, reader: Reader, start: bytes, end: bytes) -> Columns:
+        """Yield the pending rows between two bounds, as `Reader.scan_columns` does."""
+
+    @abstractmethod
+    def scan_pending(
         self, reader: Reader, start: bytes, end: bytes, reverse: bool
     ) -> Iterator[tuple[bytes, Live]]: ...
 
     @abstractmethod
-    def count_to_go(self, reader: Reader, start: bytes, end: bytes) -> int: ...
+    def count_pending(self, reader: Reader, start: bytes, end: bytes) -> int: ...
 
-    # The rows that are there once the deletion is done.
+    # The rows that remain when the deletion has finished.
 
     def get_all(self, reader: Reader, table: str, keys: Sequence[bytes]) -> list[Any]:
         """Return the values of rows of `keys` or `lease_keys`."""
-        return reader.get_all(table, self.places(reader, table, keys))
+        return reader.get_all(table, self.stored_keys(reader, table, keys))
 
-    def places(self, reader: Reader, table: str, keys: Sequence[bytes]) -> list[bytes]:
-        """Return the keys under which rows of `keys` or `lease_keys` are found until then."""
+    def stored_keys(self, reader: Reader, table: str, keys: Sequence[bytes]) -> list[bytes]:
+        """Return the keys under which these rows of `keys` or `lease_keys` are stored until it has
+        finished."""
         if table == KEYS:
-            return self._places(reader, keys)
-        rows = self._places(reader, list(map(physical_of, keys)))
+            return self._stored_keys(reader, keys)
+        rows = self._stored_keys(reader, list(map(physical_of, keys)))
         return list(map(add, map(lease_of, keys), rows))
 
     @abstractmethod
-    def _places(self, reader: Reader, keys: Sequence[bytes]) -> list[bytes]:
-        """The same for rows of `keys`."""
+    def _stored_keys(self, reader: Reader, keys: Sequence[bytes]) -> list[bytes]:
+        """Like `stored_keys`, for table `keys`."""
 
     @abstractmethod
     def scan_keys(
@@ -101,13 +104,15 @@ class Tombstone(ABC):
     ) -> Iterator[tuple[bytes, Any]]:
         lease = lease_of(start)
         if end is not None and lease_of(end) == lease:
-            if physical_of(start) >= AREAS:  # asked for by the reader of a later deletion
+            if (
+                physical_of(start) >= STAGING_START
+            ):  # the reader of a later deletion is scanning its staged rows
                 return reader.scan(LEASE_KEYS, start, end, reverse)
             return self._scan_lease(reader, lease, physical_of(start), physical_of(end), reverse)
         rows = []
         for key, value in reader.scan(LEASE_KEYS, b"", None):
-            if physical_of(key).startswith(self.area):
-                key = lease_of(key) + physical_of(key).removeprefix(self.area)
+            if physical_of(key).startswith(self.staging_prefix):
+                key = lease_of(key) + physical_of(key).removeprefix(self.staging_prefix)
             elif self._detaches(reader, key):
                 continue
             if start <= key and (end is None or key < end):
@@ -118,30 +123,30 @@ class Tombstone(ABC):
     def _scan_lease(
         self, reader: Reader, lease: bytes, start: bytes, end: bytes, reverse: bool
     ) -> Iterator[tuple[bytes, Any]]:
-        """Yield the rows of a lease in `lease_keys`, between these rows of `keys`."""
+        """Yield a lease's rows in `lease_keys`, between two physical keys."""
 
     @abstractmethod
     def _detaches(self, reader: Reader, key: bytes) -> bool:
-        """True if a row of `lease_keys`, which does not stand in the area, is to go."""
+        """Return True if the deletion will remove this unstaged row of `lease_keys`."""
 
 
 @dataclass(frozen=True, slots=True)
 class RangeTombstone(Tombstone):
-    """All rows between `start` and `end` go."""
+    """Deletes all rows between `start` and `end`."""
 
-    def columns_to_go(self, reader: Reader, start: bytes, end: bytes) -> Columns:
+    def pending_columns(self, reader: Reader, start: bytes, end: bytes) -> Columns:
         return reader.scan_columns(KEYS, start, end)
 
-    def scan_to_go(
+    def scan_pending(
         self, reader: Reader, start: bytes, end: bytes, reverse: bool
     ) -> Iterator[tuple[bytes, Live]]:
         return reader.scan(KEYS, start, end, reverse)
 
-    def count_to_go(self, reader: Reader, start: bytes, end: bytes) -> int:
+    def count_pending(self, reader: Reader, start: bytes, end: bytes) -> int:
         return reader.count_between(KEYS, start, end)
 
-    def _places(self, reader: Reader, keys: Sequence[bytes]) -> list[bytes]:
-        return [self.area + key if self.start <= key < self.end else key for key in keys]
+    def _stored_keys(self, reader: Reader, keys: Sequence[bytes]) -> list[bytes]:
+        return [self.staging_prefix + key if self.start <= key < self.end else key for key in keys]
 
     def scan_keys(
         self, reader: Reader, start: bytes, end: bytes | None, reverse: bool
@@ -174,15 +179,15 @@ class RangeTombstone(Tombstone):
         return self.start <= physical_of(key) < self.end
 
     def _pieces(self, start: bytes, end: bytes | None) -> list[tuple[bytes, tuple[bytes, bytes]]]:
-        """Return where the rows of `keys` between two of them are, in order: prefixes that they have there,
-        and bounds."""
-        if start >= AREAS:  # asked for by the reader of a later deletion
-            return [(b"", (start, _PAST_ALL_AREAS if end is None else end))]
-        end = AREAS if end is None else min(end, AREAS)
+        """Return where the visible rows of `keys` between two bounds are stored: prefix and bounds of each
+        piece, in order."""
+        if start >= STAGING_START:  # the reader of a later deletion is scanning its staged rows
+            return [(b"", (start, _STAGING_END if end is None else end))]
+        end = STAGING_START if end is None else min(end, STAGING_START)
         low, high = max(start, self.start), min(end, self.end)
         pieces = [
             (b"", (start, min(end, self.start))),
-            (self.area, (self.area + low, self.area + high)),
+            (self.staging_prefix, (self.staging_prefix + low, self.staging_prefix + high)),
             (b"", (max(start, self.end), end)),
         ]
         return [(prefix, bounds) for prefix, bounds in pieces if is_range(*bounds)]
@@ -190,113 +195,116 @@ class RangeTombstone(Tombstone):
 
 @dataclass(frozen=True, slots=True)
 class LeaseTombstone(Tombstone):
-    """Only rows go that were attached to a lease when it ended. Others between them stay, also if its id has
-    been granted again and they are attached to that."""
+    """Deletes the rows that were attached to a lease when it ended. Other rows between them remain, even if
+    they are attached to a new lease with the same id."""
 
     lease_id: int
 
     def row(self) -> tuple[Any, ...]:
         return self.revision, self.sub, self.start, self.end, self.lease_id
 
-    def columns_to_go(self, reader: Reader, start: bytes, end: bytes) -> Columns:
+    def pending_columns(self, reader: Reader, start: bytes, end: bytes) -> Columns:
         for rows, _ in reader.scan_columns(LEASE_KEYS, self._lease + start, self._lease + end):
             physicals = list(map(physical_of, rows))
             lives = reader.get_all(KEYS, physicals)
-            gone = list(map(self._goes, lives))
+            gone = list(map(self._is_pending, lives))
             if any(gone):
                 yield list(compress(physicals, gone)), list(compress(lives, gone))
 
-    def scan_to_go(
+    def scan_pending(
         self, reader: Reader, start: bytes, end: bytes, reverse: bool
     ) -> Iterator[tuple[bytes, Live]]:
         for row, _ in reader.scan(LEASE_KEYS, self._lease + start, self._lease + end, reverse):
-            if self._goes(live := reader.get(KEYS, physical_of(row))):
+            if self._is_pending(live := reader.get(KEYS, physical_of(row))):
                 yield physical_of(row), live
 
-    def count_to_go(self, reader: Reader, start: bytes, end: bytes) -> int:
+    def count_pending(self, reader: Reader, start: bytes, end: bytes) -> int:
         if find_lease(reader, self.lease_id) is None:
             return reader.count_between(LEASE_KEYS, self._lease + start, self._lease + end)
-        return sum(len(rows) for rows, _ in self.columns_to_go(reader, start, end))
+        return sum(len(rows) for rows, _ in self.pending_columns(reader, start, end))
 
     def get_all(self, reader: Reader, table: str, keys: Sequence[bytes]) -> list[Any]:
         if table != KEYS:
             return Tombstone.get_all(self, reader, table, keys)
-        # Each reader asks that of the deletion before: two questions here would be 256 with eight under way.
+        # Readers are stacked, one per deletion: two lookups here would become 256 with eight deletions.
         values = reader.get_all(KEYS, keys)
-        gone = list(map(self._goes, values))
+        gone = list(map(self._is_pending, values))
         if not any(gone):
             return values
-        written = iter(reader.get_all(KEYS, [self.area + key for key in compress(keys, gone)]))
+        written = iter(reader.get_all(KEYS, [self.staging_prefix + key for key in compress(keys, gone)]))
         return [next(written) if goes else value for goes, value in zip(gone, values, strict=True)]
 
-    def _places(self, reader: Reader, keys: Sequence[bytes]) -> list[bytes]:
+    def _stored_keys(self, reader: Reader, keys: Sequence[bytes]) -> list[bytes]:
         there = reader.get_all(KEYS, keys)
-        return [self.area + key if self._goes(row) else key for key, row in zip(keys, there, strict=True)]
+        return [
+            self.staging_prefix + key if self._is_pending(row) else key
+            for key, row in zip(keys, there, strict=True)
+        ]
 
     def scan_keys(
         self, reader: Reader, start: bytes, end: bytes | None, reverse: bool
     ) -> Iterator[tuple[bytes, Any]]:
-        there = reader.scan(KEYS, start, _before_areas(start, end), reverse)
-        stay = ((key, live) for key, live in there if not self._goes(live))
-        written = self._written(start, end)
+        there = reader.scan(KEYS, start, _before_staging(start, end), reverse)
+        stay = ((key, live) for key, live in there if not self._is_pending(live))
+        written = self._staged_bounds(start, end)
         if written is None:
             return stay
-        apart = _without(self.area, reader.scan(KEYS, *written, reverse))
-        return merge(stay, apart, key=itemgetter(0), reverse=reverse)
+        staged = _without(self.staging_prefix, reader.scan(KEYS, *written, reverse))
+        return merge(stay, staged, key=itemgetter(0), reverse=reverse)
 
     def columns_of_keys(self, reader: Reader, start: bytes, end: bytes | None) -> Columns:
-        written = self._written(start, end)
+        written = self._staged_bounds(start, end)
         if written is not None and next(reader.scan(KEYS, *written), None) is not None:
             yield from in_columns(self.scan_keys(reader, start, end, reverse=False))
             return
-        for keys, values in reader.scan_columns(KEYS, start, _before_areas(start, end)):
-            stay = [not self._goes(value) for value in values]
+        for keys, values in reader.scan_columns(KEYS, start, _before_staging(start, end)):
+            stay = [not self._is_pending(value) for value in values]
             if any(stay):
                 yield list(compress(keys, stay)), list(compress(values, stay))
 
     def count_keys(self, reader: Reader, start: bytes, end: bytes | None) -> int:
-        count = reader.count_between(KEYS, start, _before_areas(start, end))
-        if (written := self._written(start, end)) is not None:
-            low, high = (bound.removeprefix(self.area) for bound in written)
-            count += reader.count_between(KEYS, *written) - self.count_to_go(reader, low, high)
+        count = reader.count_between(KEYS, start, _before_staging(start, end))
+        if (written := self._staged_bounds(start, end)) is not None:
+            low, high = (bound.removeprefix(self.staging_prefix) for bound in written)
+            count += reader.count_between(KEYS, *written) - self.count_pending(reader, low, high)
         return count
 
     def _scan_lease(
         self, reader: Reader, lease: bytes, start: bytes, end: bytes, reverse: bool
     ) -> Iterator[tuple[bytes, Any]]:
-        there = reader.scan(LEASE_KEYS, lease + start, lease + min(end, AREAS), reverse)
+        there = reader.scan(LEASE_KEYS, lease + start, lease + min(end, STAGING_START), reverse)
         if lease == self._lease:
             there = ((key, value) for key, value in there if not self._detaches(reader, key))
-        written = self._written(start, end)
+        written = self._staged_bounds(start, end)
         if written is None:
             return there
         low, high = written
-        apart = reader.scan(LEASE_KEYS, lease + low, lease + high, reverse)
-        in_place = ((lease + row, value) for row, value in _without(lease + self.area, apart))
-        return merge(there, in_place, reverse=reverse)
+        staged = reader.scan(LEASE_KEYS, lease + low, lease + high, reverse)
+        unstaged = ((lease + row, value) for row, value in _without(lease + self.staging_prefix, staged))
+        return merge(there, unstaged, reverse=reverse)
 
     def _detaches(self, reader: Reader, key: bytes) -> bool:
-        return lease_of(key) == self._lease and self._goes(reader.get(KEYS, physical_of(key)))
+        return lease_of(key) == self._lease and self._is_pending(reader.get(KEYS, physical_of(key)))
 
     @property
     def _lease(self) -> bytes:
         return lease_key(self.lease_id)
 
-    def _goes(self, value: Live | bytes | None) -> bool:
-        """True if a row of `keys` is to go, given its value; a link's is its bytes."""
+    def _is_pending(self, value: Live | bytes | None) -> bool:
+        """Return True if the row of `keys` with this value is pending. A trie link's value is bytes."""
         if value is None or isinstance(value, bytes):
             return False
         _, mod_revision, _, _, lease_id = value
         return lease_id == self.lease_id and mod_revision < self.revision
 
-    def _written(self, start: bytes, end: bytes | None) -> tuple[bytes, bytes] | None:
-        """Return where in the area the rows between these two stand; None if there can be none."""
+    def _staged_bounds(self, start: bytes, end: bytes | None) -> tuple[bytes, bytes] | None:
+        """Return the bounds of the staged rows for this range; None if there can be none."""
         low, high = max(start, self.start), self.end if end is None else min(end, self.end)
-        return (self.area + low, self.area + high) if is_range(low, high) else None
+        return (self.staging_prefix + low, self.staging_prefix + high) if is_range(low, high) else None
 
 
-def unfinished(row: tuple[Any, ...]) -> Tombstone:
-    """Return an element of `State.deletions` as an object."""
+def tombstone_of(row: tuple[Any, ...]) -> Tombstone:
+    """Decode an element of `State.deletions`."""
     return RangeTombstone(*row) if len(row) == FIELDS_OF_RANGE else LeaseTombstone(*row)
 
 
@@ -305,9 +313,9 @@ def is_range(start: bytes, end: bytes | None) -> bool:
     return end is None or start < end
 
 
-def _before_areas(start: bytes, end: bytes | None) -> bytes | None:
-    """Return the end of the rows outside of areas; but the reader of a later deletion may ask for its own."""
-    return end if start >= AREAS else AREAS if end is None else min(end, AREAS)
+def _before_staging(start: bytes, end: bytes | None) -> bytes | None:
+    """Clamp `end` to the unstaged rows, unless the reader of a later deletion is scanning its staged ones."""
+    return end if start >= STAGING_START else STAGING_START if end is None else min(end, STAGING_START)
 
 
 def _without(prefix: bytes, rows: Iterator[tuple[bytes, Any]]) -> Iterator[tuple[bytes, Any]]:

@@ -1,19 +1,28 @@
-"""Keys with all their versions: etcd's multi-version store over three tables.
+"""Multi-version concurrency control (MVCC): every key with all its versions, as in etcd.
 
-    keys       physical key               -> (create revision, mod revision, mod sub-revision, version,
-                                             lease) of the live version; no row for a deleted key
-    revisions  place: main (8 bytes) + sub (8)  -> the version, see `raftd.kv.schema.version_rows`; the only
-    place of a value history    physical key + place       -> (): an anchor, one for each delete of the key,
-    and one for every `ANCHOR_INTERVAL`th version since it was created
+A write never overwrites. Each write transaction gets the next *revision*, its changes get the sub-revisions
+0, 1, 2, ..., and each change adds a *version*; a delete adds a *tombstone*. A read at revision R sees each
+key's newest version up to R:
 
-`revisions` is the order in which watches see events. The latest state is read through `keys`. For an older
-one, each version names the place of the one before it, and a reader goes back along these links: from the
-first anchor that is too new, or else from the live version, so never over more than `ANCHOR_INTERVAL` of
-them. That a put need not write to `history`, which it would do on a page of its own, is the point of it.
-A write transaction has one main revision, and its changes the sub-revisions 0, 1, 2, ...
-Reads below `State.compacted_revision` are refused at once; `raftd.kv.mvcc.compaction` drops the rows that
-nobody can ask for any more. A key put under a lease has a row in `lease_keys` (`raftd.kv.schema.lease_rows`)
-while it lives.
+    revision   2        3        4        5
+    key a      put 1 <----------- put 3 <- tombstone       at revision 3: a = 1, b = 2
+    key b               put 2                              at revision 5: b = 2
+
+Three tables hold this:
+
+    revisions  revision key                 -> the version, with its value and a pointer to its predecessor
+    keys       physical key                 -> the metadata of the live version; no row for a deleted key
+    history    physical key + revision key  -> (): an *anchor*
+
+Watches read `revisions` in order. Reads of the latest state go through `keys`. A read of a past revision
+follows the predecessor pointers back, starting at the first anchor that is too new, or else at the live
+version. So most puts need not write to `history`, where each would dirty a page of its own.
+
+Invariants:
+- Every tombstone has an anchor, and so does every `ANCHOR_INTERVAL`th version since a key was created. A
+  lookup therefore follows at most that many pointers.
+- Reads below `State.compacted_revision` are refused; `raftd.kv.mvcc.compaction` removes their rows later.
+- A live key with a lease has a row in `lease_keys` (`raftd.kv.schema.lease_rows`).
 """
 
 import math
@@ -24,7 +33,7 @@ from typing import Final, cast
 
 from raftd.kv.mvcc.count_cache import CountCache
 from raftd.kv.mvcc.lazy_delete import delete_live, finish_lease, finish_oldest
-from raftd.kv.mvcc.masked_view import whole, whole_transaction
+from raftd.kv.mvcc.masked_view import masked, masked_transaction
 from raftd.kv.mvcc.range_tombstone import LeaseTombstone, RangeTombstone
 from raftd.kv.mvcc.version_cache import VersionCache
 from raftd.kv.schema import key_encoding
@@ -36,26 +45,26 @@ from raftd.kv.schema.lease_rows import (
     attached,
     attached_from,
     detach,
-    extent,
     find_lease,
+    key_span,
 )
 from raftd.kv.schema.metadata import State
 from raftd.kv.schema.tables import ROWS_IN_COLUMNS, Reader, Transaction, in_columns, next_rows
 from raftd.kv.schema.version_rows import (
     DELETED,
-    NO_PLACE,
+    NO_REVISION_KEY,
     REVISIONS,
     Live,
     change_of,
     in_reply,
     key_of,
     key_value_of,
+    live_revision_key,
+    live_revision_keys,
     parsed,
-    place_in,
-    place_of,
-    places_in,
     previous_of,
     put_row,
+    revision_key_of,
 )
 from raftd.kv.schema.write_set import Change, WriteBatch
 from raftd.shared.errors import COMPACTED, FUTURE_REVISION, Status
@@ -63,58 +72,58 @@ from raftd.shared.etcd.key_ranges import KeyRange, range_of, range_with
 from raftd.shared.pb import kv_pb2
 
 ANCHOR_INTERVAL: Final = 8
-ANCHORS_LOOKED_AT: Final = 20_000
-"""Anchors of a range among which its deletes are looked for."""
-DELETED_AT_ONCE: Final = 1024
-"""Keys of a range deletion that are handed to the tables together: more would hold up other threads."""
-DELETIONS_UNDER_WAY_MAX: Final = 8
-"""One more has to wait for the oldest: readers pay for each."""
-VERSIONS_NOTED_MAX: Final = 8192
-"""Versions that an entry makes and that `MvccStore.new_versions` tells."""
-VERSIONS_READ_AT_ONCE: Final = 64
-"""Versions that are read for their keys alone: each may have a value of megabytes."""
+SEARCHED_ANCHORS_MAX: Final = 20_000
+"""The most anchors that are searched for the deletes in a range."""
+DELETE_BATCH_KEYS: Final = 1024
+"""Keys that an eager delete passes to the tables in one call; more would hold the GIL for too long."""
+LAZY_DELETIONS_MAX: Final = 8
+"""A further lazy deletion first finishes the oldest, because each one slows down all readers."""
+REPORTED_VERSIONS_MAX: Final = 8192
+"""The most versions of one entry that `MvccStore.new_versions` reports."""
+READ_BATCH_VERSIONS: Final = 64
+"""Versions that are read in one call just for their keys; each may have a value of megabytes."""
 _END_OF_HISTORY: Final = b"\xff" * REVISION_BYTES
-"""A key above every place, because a main revision has 63 bits."""
-assert len(NO_PLACE) == REVISION_BYTES
+"""Sorts after every revision key, because a revision has 63 bits."""
+assert len(NO_REVISION_KEY) == REVISION_BYTES
 
 
 _live_of: Final[Callable[[tuple[bytes, Live]], Live]] = itemgetter(1)
-"""Return the numbers in a row of `keys`."""
+"""Return the metadata from a (key, value) pair of `keys`."""
 
 
-def _place_of_anchor(anchor: tuple[bytes, object]) -> bytes:
+def _anchor_revision_key(anchor: tuple[bytes, object]) -> bytes:
     key, _ = anchor
     return key[-REVISION_BYTES:]
 
 
 def has_anchor(row: bytes) -> bool:
-    """True if the version with this row in `revisions` has an anchor in `history`."""
+    """Return True if the version with this row has an anchor in `history`."""
     return change_of(row) == DELETED or parsed(row).version % ANCHOR_INTERVAL == 0
 
 
 def interval(key: bytes, range_end: bytes) -> KeyRange | None:
-    """Return the keys of etcd's (key, range_end), or None for a single key."""
+    """Return the range that etcd's (key, range_end) denotes; None for a single key."""
     return range_of(key, range_end) if range_end else None
 
 
 class View:
-    """The store at one moment, for reading."""
+    """A read-only snapshot of the store."""
 
     def __init__(
         self,
         reader: Reader,
         state: State,
         counts: CountCache | None = None,
-        recent: VersionCache | None = None,
+        version_cache: VersionCache | None = None,
     ) -> None:
-        self.reader = whole(reader, state)
+        self.reader = masked(reader, state)
         self._state = state
         self.counts = counts or CountCache()
-        self._recent = recent
+        self._version_cache = version_cache
 
     @property
     def has_links(self) -> bool:
-        """True if `keys` may have other rows than those of live keys."""
+        """True if `keys` may contain trie links besides live keys."""
         return self._state.has_links
 
     @property
@@ -130,7 +139,7 @@ class View:
         return physical is not None and self.reader.get(KEYS, physical) is not None
 
     def lease_exists(self, lease_id: int) -> bool:
-        """True if a put may name this lease; 0 means none."""
+        """Return True if a put may use this lease; 0 means no lease."""
         return lease_id == 0 or self.find_lease(lease_id) is not None
 
     def find_lease(self, lease_id: int) -> Lease | None:
@@ -142,11 +151,11 @@ class View:
     def get(self, key: bytes) -> kv_pb2.KeyValue | None:
         """Return the live version of `key`."""
         for _, live in self._live_row(key):
-            return parsed(self._version(place_in(live)))
+            return parsed(self._version(live_revision_key(live)))
         return None
 
     def get_all(self, keys: Sequence[bytes]) -> list[bytes]:
-        """Return the live version of each key as `in_reply` does; nothing for a key that does not exist."""
+        """Return the live version of each key, encoded as by `in_reply`; b"" for a missing key."""
         rows = [key_encoding.find(self.reader, key) for key in keys]
         known = [row for row in rows if row is not None]
         found = zip(known, self.reader.get_all(KEYS, known), strict=True)
@@ -155,30 +164,34 @@ class View:
         return [b"" if row is None else versions.get(row, b"") for row in rows]
 
     def key_values(self, key: bytes, range_end: bytes) -> Iterator[kv_pb2.KeyValue]:
-        """Yield the live versions of the range, in the order of the keys."""
-        places = self.places(key, range_end, self.revision)
-        while part := list(islice(places, ROWS_IN_COLUMNS)):
+        """Yield the live versions of the range, in key order."""
+        revision_keys = self.revision_keys(key, range_end, self.revision)
+        while part := list(islice(revision_keys, ROWS_IN_COLUMNS)):
             yield from map(kv_pb2.KeyValue.FromString, self.versions(part))
 
-    def versions(self, places: Sequence[bytes]) -> list[bytes]:
-        """Return the serialized KeyValues at these places of `revisions`."""
-        return list(map(key_value_of, self._rows_at(places)))
+    def versions(self, revision_keys: Sequence[bytes]) -> list[bytes]:
+        """Return the serialized KeyValues with these revision keys."""
+        return list(map(key_value_of, self._rows_at(revision_keys)))
 
     def in_reply(self, lives: Sequence[Live]) -> list[bytes]:
-        """Return the versions that these rows of `keys` name, as elements of `RangeResponse.kvs`."""
-        return self._in_reply(lives) if self._recent is None else self._recent.get_all(lives, self._in_reply)
+        """Return the versions that these rows of `keys` refer to, as elements of `RangeResponse.kvs`."""
+        return (
+            self._in_reply(lives)
+            if self._version_cache is None
+            else self._version_cache.get_all(lives, self._in_reply)
+        )
 
     def _in_reply(self, lives: Sequence[Live]) -> list[bytes]:
-        return in_reply(self.versions(places_in(lives)))
+        return in_reply(self.versions(live_revision_keys(lives)))
 
-    def _rows_at(self, places: Sequence[bytes]) -> list[bytes]:
-        rows = self.reader.get_all(REVISIONS, places)
-        assert None not in rows, f"table {REVISIONS} lacks one of {len(places)} versions"
+    def _rows_at(self, revision_keys: Sequence[bytes]) -> list[bytes]:
+        rows = self.reader.get_all(REVISIONS, revision_keys)
+        assert None not in rows, f"table {REVISIONS} lacks one of {len(revision_keys)} versions"
         return rows
 
     def readable(self, revision: int) -> int:
-        """Return the revision that a request names; ≤ 0 is the current one. Raises Status if it is compacted
-        or in the future."""
+        """Resolve a request's revision; ≤ 0 means the current one. Raises Status if it is compacted or in the
+        future."""
         if revision > self.revision:
             raise Status(*FUTURE_REVISION)
         if revision <= 0:
@@ -188,31 +201,31 @@ class View:
         return revision
 
     def through(self, wrap: Callable[[Reader], Reader]) -> "View":
-        """Return the same view through another reader."""
-        view = View(self.reader, self._state, self.counts, self._recent)
+        """Return the same view with its reader wrapped."""
+        view = View(self.reader, self._state, self.counts, self._version_cache)
         view.reader = wrap(self.reader)
         return view
 
     def look(self, key: bytes, range_end: bytes, revision: int, values: float) -> None:
-        """Read all rows that a range needs, for a reader that counts them: the values of so many keys, and of
-        the others only that they exist."""
-        places = self.places(key, range_end, revision if revision > 0 else self.revision)
-        for number, place in enumerate(places, start=1):
+        """Read all rows that a range would, so that a wrapped reader can count them. Only the first `values`
+        values are read."""
+        revision_keys = self.revision_keys(key, range_end, revision if revision > 0 else self.revision)
+        for number, revision_key in enumerate(revision_keys, start=1):
             if number <= values:
-                self._version(place)
+                self._version(revision_key)
 
     def live(self, key: bytes, range_end: bytes) -> Iterator[tuple[bytes, Live]]:
-        """Yield the rows of `keys` for the range, in the order of the keys."""
+        """Yield the rows of `keys` for the range, in key order."""
         keys = interval(key, range_end)
         if keys is None:
             return self._live_row(key)
         return key_encoding.walk(self.reader, KEYS, keys.start, keys.end)
 
-    def places(self, key: bytes, range_end: bytes, revision: int) -> Iterator[bytes]:
-        """Yield the places in `revisions` that hold the range at `revision`, in the order of the keys. The
-        revision is neither compacted nor in the future."""
+    def revision_keys(self, key: bytes, range_end: bytes, revision: int) -> Iterator[bytes]:
+        """Yield the revision keys of the range's versions at `revision`, in key order. The revision must be
+        readable."""
         if revision == self.revision:
-            return map(place_in, map(_live_of, self.live(key, range_end)))
+            return map(live_revision_key, map(_live_of, self.live(key, range_end)))
         keys = interval(key, range_end)
         return self._version_of(key, revision) if keys is None else self._versions(keys, revision)
 
@@ -226,83 +239,85 @@ class View:
         physical = key_encoding.find(self.reader, key)
         if physical is None:
             return
-        past = place_of(revision + 1, 0)
+        past = revision_key_of(revision + 1, 0)
         newer = next(self.reader.scan(HISTORY, physical + past, physical + _END_OF_HISTORY), None)
         if newer is not None:
-            place = _place_of_anchor(newer)
+            revision_key = _anchor_revision_key(newer)
         else:
             live = self.reader.get(KEYS, physical)
             if live is None:
                 return
-            place = place_in(live)
-        place = self.version_before(place, past)
-        if place != NO_PLACE:
-            yield place
+            revision_key = live_revision_key(live)
+        revision_key = self.version_before(revision_key, past)
+        if revision_key != NO_REVISION_KEY:
+            yield revision_key
 
     def _versions(self, keys: KeyRange, revision: int) -> Iterator[bytes]:
-        past = place_of(revision + 1, 0)
+        past = revision_key_of(revision + 1, 0)
         current = b""
-        place, is_anchor = NO_PLACE, False
+        revision_key, is_anchor = NO_REVISION_KEY, False
         for row, live, table in key_encoding.walk_both(self.reader, keys.start, keys.end):
             physical = row if table == KEYS else row[:-REVISION_BYTES]
             if physical != current:
-                if (place := self.version_before(place, past)) != NO_PLACE:
-                    yield place
-                current, place, is_anchor = physical, NO_PLACE, False
+                if (revision_key := self.version_before(revision_key, past)) != NO_REVISION_KEY:
+                    yield revision_key
+                current, revision_key, is_anchor = physical, NO_REVISION_KEY, False
             if table == KEYS:
-                place = place_in(live)
+                revision_key = live_revision_key(live)
             elif not is_anchor and row[-REVISION_BYTES:] >= past:
-                place, is_anchor = row[-REVISION_BYTES:], True
-        if (place := self.version_before(place, past)) != NO_PLACE:
-            yield place
+                revision_key, is_anchor = row[-REVISION_BYTES:], True
+        if (revision_key := self.version_before(revision_key, past)) != NO_REVISION_KEY:
+            yield revision_key
 
     def versions_of(self, key: bytes, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the rows that `revisions` has for one key, with start ≤ place < end. `start` is not
+        """Yield one key's rows of `revisions` with start ≤ revision key < end. `start` must not be
         compacted."""
         physical = key_encoding.find(self.reader, key)
         if physical is None:
             return
         anchors = self.reader.scan(HISTORY, physical + start, physical + _END_OF_HISTORY)
         live = self.reader.get(KEYS, physical)
-        newest = () if live is None else (place_in(live),)
-        for place in chain(map(_place_of_anchor, anchors), newest):
-            # Back to the anchor before, or to where the key was created.
+        newest = () if live is None else (live_revision_key(live),)
+        for revision_key in chain(map(_anchor_revision_key, anchors), newest):
+            # Walk back to the previous anchor, or to the key's creation.
             rows: list[tuple[bytes, bytes]] = []
-            while place >= start and (row := self.reader.get(REVISIONS, place)) is not None:
-                rows.append((place, row))
-                place = previous_of(row)
-            for found_place, found in reversed(rows):
-                if found_place >= end:
+            while revision_key >= start and (row := self.reader.get(REVISIONS, revision_key)) is not None:
+                rows.append((revision_key, row))
+                revision_key = previous_of(row)
+            for found_key, found in reversed(rows):
+                if found_key >= end:
                     return
-                yield found_place, found
-                start = found_place + b"\0"
+                yield found_key, found
+                start = found_key + b"\0"
 
     def deletes_of(self, keys: KeyRange, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]] | None:
-        """Return the rows that `revisions` has for deletes of these keys, with start ≤ place < end; None if
-        there may be so many that all rows are as quickly looked through. `start` is not compacted."""
-        anchors = list(islice(key_encoding.walk(self.reader, HISTORY, *keys), ANCHORS_LOOKED_AT + 1))
-        if len(anchors) > ANCHORS_LOOKED_AT:
+        """Return the tombstone rows of these keys with start ≤ revision key < end. Return None if there may
+        be so many that a scan of all rows is as fast. `start` must not be compacted."""
+        anchors = list(islice(key_encoding.walk(self.reader, HISTORY, *keys), SEARCHED_ANCHORS_MAX + 1))
+        if len(anchors) > SEARCHED_ANCHORS_MAX:
             return None
-        places = sorted(anchor[-REVISION_BYTES:] for anchor, _ in anchors)
-        return self._deletes_at([place for place in places if start <= place < end])
+        revision_keys = sorted(anchor[-REVISION_BYTES:] for anchor, _ in anchors)
+        return self._deletes_at(
+            [revision_key for revision_key in revision_keys if start <= revision_key < end]
+        )
 
-    def _deletes_at(self, places: Sequence[bytes]) -> Iterator[tuple[bytes, bytes]]:
-        """Read one row after the other, because those of puts may be large."""
-        for place in places:
-            row: bytes | None = self.reader.get(REVISIONS, place)
+    def _deletes_at(self, revision_keys: Sequence[bytes]) -> Iterator[tuple[bytes, bytes]]:
+        """Read the rows one at a time, because those of puts may be large."""
+        for revision_key in revision_keys:
+            row: bytes | None = self.reader.get(REVISIONS, revision_key)
             if row is not None and change_of(row) == DELETED:
-                yield place, row
+                yield revision_key, row
 
-    def version_before(self, place: bytes, past: bytes) -> bytes:
-        """Return the version at `place`, or the first one of the same key before it that is older than
-        `past`; NO_PLACE if there is none."""
-        while place >= past:
-            place = previous_of(self._version(place))
-        return place
+    def version_before(self, revision_key: bytes, past: bytes) -> bytes:
+        """Follow predecessors from a version to the first one that is older than `past`. Return its revision
+        key, or NO_REVISION_KEY."""
+        while revision_key >= past:
+            revision_key = previous_of(self._version(revision_key))
+        return revision_key
 
-    def _version(self, place: bytes) -> bytes:
-        row: bytes | None = self.reader.get(REVISIONS, place)
-        assert row is not None, f"table {REVISIONS} lacks {place.hex()}"
+    def _version(self, revision_key: bytes) -> bytes:
+        row: bytes | None = self.reader.get(REVISIONS, revision_key)
+        assert row is not None, f"table {REVISIONS} lacks {revision_key.hex()}"
         return row
 
     def keys_of_lease(self, lease_id: int) -> list[bytes]:
@@ -311,67 +326,68 @@ class View:
         rows = zip(physicals, self.reader.get_all(KEYS, physicals), strict=True)
         return sorted(self.key_of(physical, live) for physical, live in rows if live is not None)
 
-    def is_lease_within(self, lease_id: int, areas: list[KeyRange]) -> bool:
-        """True if all keys of a lease lie in these merged areas. It seeks past each area, so the cost grows
-        with the areas and not with the keys, unless those are too long to be stored in order."""
+    def is_lease_within(self, lease_id: int, ranges: list[KeyRange]) -> bool:
+        """Return True if all keys of a lease lie within these merged ranges. It seeks past each range, so the
+        cost grows with the ranges and not with the keys, except for long keys."""
         physicals = attached_from(self.reader, lease_id, b"")
         while (physical := next(physicals, None)) is not None:
             live = self.reader.get(KEYS, physical)
             if live is None:
                 continue
-            area = range_with(areas, self.key_of(physical, live))
-            if area is None:
+            permitted = range_with(ranges, self.key_of(physical, live))
+            if permitted is None:
                 return False
             if key_encoding.are_short([physical]):
-                _, end = key_encoding.bounds(*area)
+                _, end = key_encoding.bounds(*permitted)
                 physicals = attached_from(self.reader, lease_id, end)
         return True
 
     def keys_of(self, physicals: Sequence[bytes], lives: Sequence[Live]) -> Sequence[bytes]:
-        """Return the keys of rows of `keys`."""
+        """Decode the keys of rows of `keys`."""
         if not self.has_links or key_encoding.are_short(physicals):
             return key_encoding.short_keys(physicals)
         keys = list(map(key_encoding.short_key, physicals))
-        places = [place_in(live) for key, live in zip(keys, lives, strict=True) if key is None]
+        revision_keys = [
+            live_revision_key(live) for key, live in zip(keys, lives, strict=True) if key is None
+        ]
         long_keys: list[bytes] = []
-        for first in range(0, len(places), VERSIONS_READ_AT_ONCE):
-            long_keys += map(key_of, self._rows_at(places[first : first + VERSIONS_READ_AT_ONCE]))
+        for first in range(0, len(revision_keys), READ_BATCH_VERSIONS):
+            long_keys += map(key_of, self._rows_at(revision_keys[first : first + READ_BATCH_VERSIONS]))
         their_keys = iter(long_keys)
         return [next(their_keys) if key is None else key for key in keys]
 
     def key_of(self, physical: bytes, live: Live) -> bytes:
-        """Return the key of a row of `keys`."""
+        """Decode the key of a row of `keys`."""
         key = key_encoding.short_key(physical)
-        return key_of(self._version(place_in(live))) if key is None else key
+        return key_of(self._version(live_revision_key(live))) if key is None else key
 
 
 class MvccStore(View):
-    """The store while an entry is applied. All changes before `end` share one revision."""
+    """The writable store while an entry is applied. All changes until `end` share one revision."""
 
     def __init__(self, transaction: Transaction, state: State) -> None:
         super().__init__(transaction, state)
         self._tables = transaction
-        """All rows, those of a deletion under way too."""
-        self._transaction = whole_transaction(transaction, state)
+        """The unmasked tables, which include the pending rows of lazy deletions."""
+        self._transaction = masked_transaction(transaction, state)
         self._changes = 0
         self._new_versions: list[dict[bytes, bytes]] = []
         self._version_count = 0
         self.deleted: KeyRange | None = None
-        """Keys that were deleted in steps."""
+        """The key range of this entry's lazy deletion."""
         self.missed_deletes = False
-        """True if `write` was told to delete a key that does not exist here."""
+        """True if a write set deleted a key that does not exist on this replica."""
         self._ended_versions = 0
-        """Elements of `_new_versions` that belong to write transactions which have ended."""
+        """The number of elements of `_new_versions` that belong to finished write transactions."""
 
     @property
     def new_versions(self) -> Sequence[Mapping[bytes, bytes]] | None:
-        """The rows of `revisions` that were written through this object, in order. None if there are very
-        many."""
-        return self._new_versions if self._version_count <= VERSIONS_NOTED_MAX else None
+        """The rows that this object has added to `revisions`, in order; None if there are too many."""
+        return self._new_versions if self._version_count <= REPORTED_VERSIONS_MAX else None
 
     @property
     def revision(self) -> int:
-        """Reads inside a write transaction see its own changes, at its own revision."""
+        """The revision at which reads see the current write transaction's own changes."""
         return self._state.revision + (1 if self._changes else 0)
 
     @property
@@ -379,13 +395,13 @@ class MvccStore(View):
         return self._changes > 0
 
     def forget_changes(self) -> None:
-        """Begin anew after the changes of a write transaction have been taken back."""
+        """Reset the bookkeeping after the current write transaction has been rolled back."""
         self._changes = 0
         self.deleted = None
         del self._new_versions[self._ended_versions :]
 
     def end(self) -> None:
-        """End a write transaction: when it changed anything, its revision becomes the current one."""
+        """End a write transaction. If it changed anything, its revision becomes the current one."""
         if self._changes:
             self._state.revision += 1
             self._changes = 0
@@ -394,58 +410,66 @@ class MvccStore(View):
     def write_batch(self, batch: WriteBatch) -> None:
         """Write the write sets of whole commands, and advance the revision."""
         assert not self._changes
-        self._write(batch.keys, batch.values, batch.leases, batch.places)
+        self._write(batch.keys, batch.values, batch.leases, batch.positions)
         self._state.revision += batch.revisions
         self._ended_versions = len(self._new_versions)
 
     def write_in_revision(self, changes: Sequence[Change]) -> None:
         """Write changes of the current command, at its next sub-revisions."""
-        places = [(it.revision, sub) for sub, it in enumerate(changes, self._changes)]
+        positions = [(it.revision, sub) for sub, it in enumerate(changes, self._changes)]
         self._write(
-            [it.key for it in changes], [it.value for it in changes], [it.lease for it in changes], places
+            [it.key for it in changes], [it.value for it in changes], [it.lease for it in changes], positions
         )
         self._changes += len(changes)
 
     def _write(
-        self, keys: list[bytes], values: list[bytes | None], leases: list[int], places: list[tuple[int, int]]
+        self,
+        keys: list[bytes],
+        values: list[bytes | None],
+        leases: list[int],
+        positions: list[tuple[int, int]],
     ) -> None:
         """Write changes in order, each at its revision and sub-revision. A value of None deletes the key."""
         end = 0
         for is_delete, run in groupby([value is None for value in values]):
             start, end = end, end + len(list(run))
             if is_delete:
-                self._write_deletes(keys[start:end], places[start:end])
+                self._write_deletes(keys[start:end], positions[start:end])
             else:
                 puts = cast(list[bytes], values[start:end])
-                self._write_puts(keys[start:end], puts, leases[start:end], places[start:end])
+                self._write_puts(keys[start:end], puts, leases[start:end], positions[start:end])
 
-    def _write_deletes(self, keys: Sequence[bytes], places: Sequence[tuple[int, int]]) -> None:
-        physicals = key_encoding.places(self._transaction, keys, self._state)
+    def _write_deletes(self, keys: Sequence[bytes], positions: Sequence[tuple[int, int]]) -> None:
+        physicals = key_encoding.physical_keys(self._transaction, keys, self._state)
         lives = self._transaction.get_all(KEYS, physicals)
         if None in lives:
             self.missed_deletes = True
             found = [live is not None for live in lives]
-            keys, places = list(compress(keys, found)), list(compress(places, found))
+            keys, positions = list(compress(keys, found)), list(compress(positions, found))
             physicals, lives = list(compress(physicals, found)), list(compress(lives, found))
-        self._insert_versions(delete_live(self._transaction, physicals, lives, keys, places))
+        self._insert_versions(delete_live(self._transaction, physicals, lives, keys, positions))
 
     def _write_puts(
-        self, keys: list[bytes], values: list[bytes], leases: list[int], places: list[tuple[int, int]]
+        self, keys: list[bytes], values: list[bytes], leases: list[int], positions: list[tuple[int, int]]
     ) -> None:
         transaction = self._transaction
-        rows = key_encoding.places(transaction, keys, self._state)
+        rows = key_encoding.physical_keys(transaction, keys, self._state)
         live = dict(zip(rows, transaction.get_all(KEYS, rows), strict=True))
         created = [row for row, before in live.items() if before is None]
         versions: dict[bytes, bytes] = {}
         anchors: dict[bytes, tuple[()]] = {}
-        for row, key, value, lease, (revision, sub) in zip(rows, keys, values, leases, places, strict=True):
+        for row, key, value, lease, (revision, sub) in zip(
+            rows, keys, values, leases, positions, strict=True
+        ):
             # `live` is updated as we go, because a key may be put twice.
             create_revision, old_revision, old_sub, version, old_lease = live[row] or (revision, 0, 0, 0, 0)
             live[row] = (create_revision, revision, sub, version + 1, lease)
-            place, previous = place_of(revision, sub), place_of(old_revision, old_sub)
-            versions[place] = put_row(previous, key, value, create_revision, revision, version + 1, lease)
+            revision_key, previous = revision_key_of(revision, sub), revision_key_of(old_revision, old_sub)
+            versions[revision_key] = put_row(
+                previous, key, value, create_revision, revision, version + 1, lease
+            )
             if (version + 1) % ANCHOR_INTERVAL == 0:
-                anchors[row + place] = ()
+                anchors[row + revision_key] = ()
             if old_lease and old_lease != lease:
                 detach(transaction, old_lease, row)
             if lease and old_lease != lease:
@@ -459,78 +483,78 @@ class MvccStore(View):
     def _insert_versions(self, versions: dict[bytes, bytes]) -> None:
         self._transaction.insert_all(REVISIONS, versions)
         self._version_count += len(versions)
-        if self._version_count <= VERSIONS_NOTED_MAX:
+        if self._version_count <= REPORTED_VERSIONS_MAX:
             self._new_versions.append(versions)
         else:
-            self._new_versions = []  # they take memory
+            self._new_versions = []  # free their memory
 
-    def delete_range(self, key: bytes, range_end: bytes, at_once_max: float = math.inf) -> int:
-        """Delete every live key of the range, in order, each with a sub-revision of its own. Return their
-        number. If there are more than `at_once_max`, they are deleted in steps, and nothing else may be
-        written at this revision."""
+    def delete_range(self, key: bytes, range_end: bytes, eager_max: float = math.inf) -> int:
+        """Delete every live key of the range, in order, each at its own sub-revision, and return their
+        number. More than `eager_max` keys are deleted lazily; nothing else may then be written at this
+        revision."""
         before = self._changes
         keys = interval(key, range_end)
         if keys is None:
             found = in_columns(self.live(key, range_end))
         else:
             found = key_encoding.columns(self.reader, *keys, self.has_links)
-        most = DELETED_AT_ONCE if at_once_max == math.inf else int(at_once_max) + 1
+        most = DELETE_BATCH_KEYS if eager_max == math.inf else int(eager_max) + 1
         physicals, lives = next_rows(found, most)
-        if keys is not None and len(physicals) > at_once_max and self._are_short(keys):
+        if keys is not None and len(physicals) > eager_max and self._are_short(keys):
             count = self._transaction.count_between(KEYS, *key_encoding.bounds(*keys))
-            return self._delete_in_steps(keys, count)
+            return self._delete_lazily(keys, count)
         while physicals:
             self._delete(physicals, lives)
-            physicals, lives = next_rows(found, DELETED_AT_ONCE)
+            physicals, lives = next_rows(found, DELETE_BATCH_KEYS)
         return self._changes - before
 
     def _are_short(self, keys: KeyRange) -> bool:
-        """True if no key of the interval has a path, or ever had one."""
+        """Return True if the range has never held a long key."""
         if not self.has_links:
             return True
         return next(self.reader.scan(key_encoding.LINKS, *key_encoding.bounds(*keys)), None) is None
 
-    def _delete_in_steps(self, keys: KeyRange, count: int, lease_id: int = 0) -> int:
-        """Delete all keys of the interval, or those that are attached to a lease, given their number; none of
-        the interval has a path. Return the number."""
+    def _delete_lazily(self, keys: KeyRange, count: int, lease_id: int = 0) -> int:
+        """Write a range tombstone for `count` keys: the whole range, or those of it that are attached to a
+        lease. The range must hold no long keys. Return `count`."""
         assert not self._changes
-        if len(self._state.deletions) == DELETIONS_UNDER_WAY_MAX:
+        if len(self._state.deletions) == LAZY_DELETIONS_MAX:
             finish_oldest(self._tables, self._state)
         bounds = self._state.revision + 1, 0, *key_encoding.bounds(*keys)
         deletion = LeaseTombstone(*bounds, lease_id) if lease_id else RangeTombstone(*bounds)
         self._state.deletions = (*self._state.deletions, deletion.row())
         self._changes = count
-        self.reader = self._transaction = whole_transaction(self._tables, self._state)
-        self._version_count, self._new_versions = VERSIONS_NOTED_MAX + 1, []
+        self.reader = self._transaction = masked_transaction(self._tables, self._state)
+        self._version_count, self._new_versions = REPORTED_VERSIONS_MAX + 1, []
         self.deleted = keys
         return self._changes
 
-    def delete_attached(self, lease_id: int, at_once_max: float = math.inf) -> int:
-        """Delete the keys of a lease, in order, all at one revision. Return their number. If there are more
-        than `at_once_max`, they are deleted in steps, and the lease must go."""
-        # Its id may have been granted again while the keys of the lease before are still being deleted.
+    def delete_attached(self, lease_id: int, eager_max: float = math.inf) -> int:
+        """Delete the keys of a lease at one revision, in order, and return their number. More than
+        `eager_max` keys are deleted lazily; the caller must then remove the lease."""
+        # The id may have been reused while the previous lease's keys are still being deleted.
         finish_lease(self._tables, self._state, lease_id)
-        found = extent(self._transaction, lease_id)
+        found = key_span(self._transaction, lease_id)
         if (
             found is not None
-            and found.keys > at_once_max
-            and key_encoding.are_short([found.last])  # the others sort before it
+            and found.keys > eager_max
+            and key_encoding.are_short([found.last])  # short keys sort first, so then all are short
         ):
             start, last = key_encoding.short_keys([found.first, found.last])
             keys = KeyRange(start, last + b"\0")
             if self._are_short(keys):
-                # To delete a range is quicker; but counting takes long while other deletions are under way.
+                # A plain range tombstone is faster, but counting is slow during other lazy deletions.
                 are_all = (
                     not self._state.deletions
                     and self._transaction.count_between(KEYS, *key_encoding.bounds(*keys)) == found.keys
                 )
-                return self._delete_in_steps(keys, found.keys, 0 if are_all else lease_id)
+                return self._delete_lazily(keys, found.keys, 0 if are_all else lease_id)
         physicals = attached(self._transaction, lease_id)
         lives: list[Live] = []
-        for first in range(0, len(physicals), DELETED_AT_ONCE):
-            lives += self._transaction.get_all(KEYS, physicals[first : first + DELETED_AT_ONCE])
+        for first in range(0, len(physicals), DELETE_BATCH_KEYS):
+            lives += self._transaction.get_all(KEYS, physicals[first : first + DELETE_BATCH_KEYS])
         assert None not in lives, f"table {KEYS} lacks a key of lease {lease_id}"
-        if self.has_links:  # otherwise the rows are in the order of the keys
+        if self.has_links:  # otherwise the rows are already in key order
             in_order = sorted(zip(self.keys_of(physicals, lives), physicals, lives, strict=True))
             physicals, lives = [row for _, row, _ in in_order], [live for _, _, live in in_order]
         self._delete(physicals, lives)
@@ -539,10 +563,10 @@ class MvccStore(View):
     def _delete(self, physicals: Sequence[bytes], lives: Sequence[Live]) -> None:
         """Delete live keys, given with their rows in `keys`."""
         transaction, revision = self._transaction, self._state.revision + 1
-        for first in range(0, len(physicals), DELETED_AT_ONCE):
-            gone = physicals[first : first + DELETED_AT_ONCE]
-            before = lives[first : first + DELETED_AT_ONCE]
+        for first in range(0, len(physicals), DELETE_BATCH_KEYS):
+            gone = physicals[first : first + DELETE_BATCH_KEYS]
+            before = lives[first : first + DELETE_BATCH_KEYS]
             keys = self.keys_of(gone, before)
-            places = [(revision, sub) for sub in range(self._changes, self._changes + len(gone))]
-            self._insert_versions(delete_live(transaction, gone, before, keys, places))
+            positions = [(revision, sub) for sub in range(self._changes, self._changes + len(gone))]
+            self._insert_versions(delete_live(transaction, gone, before, keys, positions))
             self._changes += len(gone)

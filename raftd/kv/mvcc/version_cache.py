@@ -1,30 +1,30 @@
-"""Versions that were read lately. A version never changes, so whoever reads it again needs no table."""
+"""A cache of recently read versions. Versions are immutable, so entries never need invalidating."""
 
 from collections.abc import Callable, Sequence
 from typing import Final, cast
 
 from raftd.kv.schema.version_rows import Live
 
-KEPT_BYTES: Final = 12 * 1024 * 1024
-"""The memory of each of two generations."""
-KEPT_TOGETHER_BYTES: Final = 256 * 1024
-"""More than that, read together, would displace what is read often."""
+GENERATION_BYTES: Final = 12 * 1024 * 1024
+"""The capacity of each of the two generations."""
+CACHED_READ_BYTES_MAX: Final = 256 * 1024
+"""A single read larger than this is not cached: it would evict the hot entries."""
 OVERHEAD_BYTES: Final = 200
-"""The memory that a version takes beside its bytes."""
+"""The memory that an entry takes in addition to its bytes."""
 
 
 class VersionCache:
-    """Versions as they stand in a reply, by their rows in `keys`. Several threads use it: each step changes a
-    dictionary by one call that cannot be interrupted, and what is lost between two threads is read again."""
+    """Maps rows of `keys` to versions encoded for a reply. Thread-safe: each change is one atomic dictionary
+    call, and an entry that is lost in a race is simply read again."""
 
-    def __init__(self, kept_bytes: int = KEPT_BYTES) -> None:
+    def __init__(self, kept_bytes: int = GENERATION_BYTES) -> None:
         self._young: dict[Live, bytes] = {}
         self._old: dict[Live, bytes] = {}
         self._young_bytes = 0
         self._kept_bytes = kept_bytes
 
     def get_all(self, lives: Sequence[Live], read: Callable[[list[Live]], list[bytes]]) -> list[bytes]:
-        """Return these versions. `read` is called for those that are not known."""
+        """Return these versions, calling `read` for the cache misses."""
         found = list(map(self._young.get, lives))
         if all(found):
             return cast(list[bytes], found)
@@ -41,7 +41,7 @@ class VersionCache:
 
     def _keep(self, lives: list[Live], versions: list[bytes]) -> None:
         size_bytes = sum(map(len, versions)) + OVERHEAD_BYTES * len(versions)
-        if size_bytes > KEPT_TOGETHER_BYTES:
+        if size_bytes > CACHED_READ_BYTES_MAX:
             return
         if self._young_bytes + size_bytes > self._kept_bytes:
             self._young, self._old, self._young_bytes = {}, self._young, 0

@@ -1,8 +1,7 @@
-"""Grants and revokes leases, and answers questions about them: etcd's rules without etcd's clock.
+"""Grants, revokes and looks up leases, by etcd's rules.
 
-This module has no clock: the leader counts each lease's time down, answers keepalives, and has a LEASE_EXPIRE
-applied when a lease's time is over. So a keepalive costs no log entry, and a new leader begins with
-`all_leases` at their full time.
+The countdown is not replicated. The leader keeps it, answers keepalives, and proposes LEASE_EXPIRE when a
+lease runs out. So a keepalive costs no log entry, and a new leader restarts every lease at its full TTL.
 """
 
 from raftd.kv.limits import Limits
@@ -14,11 +13,11 @@ from raftd.shared.errors import LEASE_EXISTS, LEASE_NOT_FOUND, TOO_MANY_REQUESTS
 from raftd.shared.pb import rpc_pb2, session_pb2
 
 UNKNOWN_LEASE_TTL_S = -1
-"""etcd's answer for the time left of a lease that does not exist."""
+"""The remaining TTL that etcd reports for a lease that does not exist."""
 
 
 class Lessor:
-    """The leases while an entry is applied. All functions raise Status before they have changed anything."""
+    """The leases while an entry is applied. Methods raise Status before they change anything."""
 
     def __init__(self, transaction: Transaction, state: State, store: MvccStore, limits: Limits) -> None:
         self._transaction = transaction
@@ -51,8 +50,8 @@ class Lessor:
         self._remove(lease)
 
     def expire(self, expiry: session_pb2.LeaseExpiry, term: int) -> None:
-        """Revoke the leases that are still there, each at a revision of its own. Does nothing if `term`, that
-        of the entry, is not the term of the leader that counted."""
+        """Revoke those of the leases that still exist, each at its own revision. Do nothing if `term`, the
+        entry's, differs from the term of the leader whose countdown ran out."""
         if expiry.term != term:
             return
         for expired in expiry.leases:
@@ -62,7 +61,7 @@ class Lessor:
                 self._store.end()
 
     def _remove(self, lease: Lease) -> None:
-        self._store.delete_attached(lease.id, self._limits.keys_deleted_at_once)
+        self._store.delete_attached(lease.id, self._limits.eager_delete_keys_max)
         remove_lease(self._transaction, lease.id)
         self._state.lease_count -= 1
         self.changes.append(LeaseChange(lease, granted=False))
@@ -71,7 +70,8 @@ class Lessor:
 def execute_time_to_live(
     view: View, request: rpc_pb2.LeaseTimeToLiveRequest
 ) -> rpc_pb2.LeaseTimeToLiveResponse:
-    """Return everything but `TTL`, the time left, unless there is no such lease. With `header.revision`."""
+    """Return the reply with `header.revision`. The caller fills in `TTL`, which is set here only for a
+    missing lease."""
     response = rpc_pb2.LeaseTimeToLiveResponse(ID=request.ID)
     response.header.revision = view.revision
     lease = view.find_lease(request.ID)

@@ -1,8 +1,8 @@
-"""Checks of requests that need no state: etcd's checks, in etcd's order.
+"""Stateless validation of requests: etcd's checks, in etcd's order.
 
-The services call these before they propose or read, so that a bad request costs no log entry. `apply` calls
-them again, because it must not rely on the node that has encoded the entry. Every function raises `Status`
-with etcd's code and text.
+Services validate before they propose or read, so that a bad request costs no log entry. Commands are
+validated again at apply time, which must not trust the node that encoded the entry. Every function raises
+Status with etcd's code and text.
 """
 
 from bisect import bisect_left, bisect_right
@@ -29,7 +29,7 @@ _SORT_TARGETS = frozenset(rpc_pb2.RangeRequest.SortTarget.values())
 
 
 def check_range(request: rpc_pb2.RangeRequest) -> None:
-    """A negative limit or revision is no error: etcd takes both for 0."""
+    """Validate a Range. As in etcd, a negative limit or revision counts as 0."""
     if not request.key:
         raise Status(*KEY_NOT_PROVIDED)
     if request.sort_order not in _SORT_ORDERS or request.sort_target not in _SORT_TARGETS:
@@ -57,15 +57,14 @@ def check_txn(request: rpc_pb2.TxnRequest, limits: Limits = ADMITTED) -> None:
 
 
 def check_lease_grant(request: rpc_pb2.LeaseGrantRequest, limits: Limits = ADMITTED) -> None:
-    """A TTL below the minimum is no error, even if it is negative: it is raised."""
+    """Validate a LeaseGrant. A TTL below the minimum, even a negative one, is valid: the grant raises it."""
     if limits.max_lease_ttl_s < request.TTL:
         raise Status(*LEASE_TTL_TOO_LARGE)
     check_size(request.ByteSize(), limits)
 
 
 def check_size(request_bytes: int, limits: Limits = ADMITTED) -> None:
-    """Check the size of a request that enters the log; a read may be larger, up to the limit of the
-    transport."""
+    """Check the size of a request that enters the log. Reads are limited by the transport only."""
     if request_bytes > limits.max_request_bytes:
         raise Status(*REQUEST_TOO_LARGE)
 
@@ -118,8 +117,7 @@ class _DeletedKeys:
         self._ends: list[bytes] = []
 
     def add(self, start: bytes, end: bytes) -> None:
-        """etcd takes a range_end of "\\0" literally here, so such an interval is empty and overlaps
-        nothing."""
+        """Add an interval. etcd takes a range_end of "\\0" literally here, so that interval is empty."""
         if end <= start:
             return
         first = bisect_left(self._ends, start)
@@ -140,10 +138,9 @@ class _DeletedKeys:
 
 
 def _check_overlaps(branch: Iterable[rpc_pb2.RequestOp]) -> tuple[set[bytes], _DeletedKeys]:
-    """Check that one branch puts no key twice, and does not both put and delete one. Return what it puts and
-    deletes.
+    """Check that a branch neither puts a key twice nor both puts and deletes it. Return its puts and deletes.
 
-    Nested transactions count as parts of the branch; the puts of their two branches exclude one another.
+    Nested transactions count as part of the branch, but their two branches may put the same key.
     """
     deleted = _DeletedKeys()
     for operation in branch:

@@ -1,17 +1,16 @@
-"""etcd keys of any length as LMDB keys of at most 511 bytes, in the same order.
+"""Encodes etcd keys of any length as LMDB keys of at most 511 bytes, preserving their order.
 
 A key is escaped (0x00 becomes 0x00 0xFF), so that a terminator (0x00 and a byte below 0xFF) sorts before
-every continuation and no physical key is a prefix of another one. An escaped key longer than a chunk is a
-path in a trie: each full chunk is a *link* to a node of the next level, named by an 8-byte id.
+every continuation, and no *physical key* is a prefix of another. A *long key*, one that exceeds a chunk,
+becomes a path in a trie: each full chunk is a *link* to a node of the next level, which has an 8-byte id.
 
-    physical key = id of the trie node (8 bytes, 0 = root) + chunk + END            this key ends here
-                   id of the trie node             + chunk + LINK -> child's id     longer keys go on below
+    physical key = trie node id (8 bytes, 0 = root) + chunk + END               the key ends here
+                   trie node id                     + chunk + LINK -> child id  longer keys continue there
 
-Table `keys` has one row per live key under its physical key, `history` rows under the physical key and a
-revision (`raftd.kv.mvcc.store`). Both hold all the links, in the place where the longer keys sort, and a walk
-descends into them; `links` has them alone, to count without them. A link's value is the bytes of an id; all
-other values of the first two tables are tuples.
-Links stay when their keys go. Only `raftd.kv.mvcc.store` calls this.
+Table `keys` has one row per live key under its physical key; `history` has rows under the physical key plus
+a revision key (`raftd.kv.mvcc.store`). Both also hold every link, where the longer keys sort, and a walk
+descends into it. Table `links` holds only the links, so that counts can exclude them. A link's value is an
+id as bytes; all other values in `keys` and `history` are tuples. Links are never deleted.
 """
 
 import heapq
@@ -28,7 +27,7 @@ HISTORY: Final = "history"
 LINKS: Final = "links"
 
 LINKS_COUNTED_MAX: Final = 1000
-"""Nodes of the trie that `count` looks at."""
+"""The most trie nodes that `count` visits."""
 REVISION_BYTES: Final = 16
 _ID_BYTES: Final = 8
 _ROOT: Final = bytes(_ID_BYTES)
@@ -63,7 +62,7 @@ def _chunks(key: bytes) -> list[bytes]:
 
 
 def find(reader: Reader, key: bytes) -> bytes | None:
-    """Return the physical key of `key`, or None if no key ever took its path: then it has no version."""
+    """Return the physical key of `key`; None if its path does not exist, and so it has no versions."""
     escaped = key.replace(b"\x00", b"\x00\xff")
     if len(escaped) <= CHUNK_BYTES:
         return _ROOT + escaped + _END
@@ -78,21 +77,21 @@ def find(reader: Reader, key: bytes) -> bytes | None:
 
 
 def row_before(bound: bytes) -> bytes:
-    """Return the physical key of the short key with which a bound of table `history` begins, or else the
-    bound."""
-    end = bound.find(_END, _ID_BYTES)  # nowhere else is a zero followed by this byte
+    """Return the physical key of the short key with which a bound in table `history` begins, or else the
+    bound itself."""
+    end = bound.find(_END, _ID_BYTES)  # escaping keeps this sequence out of keys
     return bound if end < 0 else bound[: end + len(_END)]
 
 
-def places(transaction: Transaction, keys: Sequence[bytes], state: State) -> list[bytes]:
-    """Return `place` of each key."""
+def physical_keys(transaction: Transaction, keys: Sequence[bytes], state: State) -> list[bytes]:
+    """Return `physical_key` of each key."""
     if b"\x00" in b"".join(keys) or max(map(len, keys)) > CHUNK_BYTES:
-        return [place(transaction, key, state) for key in keys]
+        return [physical_key(transaction, key, state) for key in keys]
     return [_ROOT + key + _END for key in keys]
 
 
-def place(transaction: Transaction, key: bytes, state: State) -> bytes:
-    """Return the physical key of `key`, and make its path if it is missing."""
+def physical_key(transaction: Transaction, key: bytes, state: State) -> bytes:
+    """Return the physical key of `key`, creating its path in the trie if necessary."""
     *links, last = _chunks(key)
     node = _ROOT
     for chunk in links:
@@ -109,7 +108,7 @@ def place(transaction: Transaction, key: bytes, state: State) -> bytes:
 
 
 class _Level:
-    """The rows of one trie node that a walk has still to visit. A bound of None does not restrict them."""
+    """The rows of one trie node that a walk has yet to visit. A bound of None is unbounded."""
 
     __slots__ = ("_depth", "_end", "_node", "_scan", "_start", "rows")
 
@@ -126,7 +125,7 @@ class _Level:
 
 
 def _below(node: bytes, depth: int, bound: list[bytes] | None, link: bytes) -> list[bytes] | None:
-    """Return the bound of a walk for the node that this link leads to."""
+    """Return a walk's bound within the node that this link leads to."""
     if bound is None or depth + 1 >= len(bound):
         return None
     return bound if link == node + bound[depth] + _LINK else None
@@ -135,7 +134,7 @@ def _below(node: bytes, depth: int, bound: list[bytes] | None, link: bytes) -> l
 def _bounds(
     node: bytes, depth: int, start: list[bytes] | None, end: list[bytes] | None
 ) -> tuple[bytes, bytes]:
-    """Return the first row's key of a node that a walk visits, and the first one after these."""
+    """Return the half-open range of row keys that a walk visits in one trie node."""
     low = node
     if start is not None:
         low = node + start[depth] + (_LINK if depth + 1 < len(start) else b"")
@@ -145,8 +144,8 @@ def _bounds(
 
 
 def count(reader: Reader, start: bytes, end: bytes | None, has_links: bool) -> int | None:
-    """Return the number of live keys with start ≤ key < end (None: no end). None if there are so many links
-    that a walk is as quick."""
+    """Return the number of live keys with start ≤ key < end (None: unbounded). Return None if there are so
+    many links that a walk is as fast."""
     if end is not None and end <= start:
         return 0
     if not has_links:
@@ -169,8 +168,8 @@ def count(reader: Reader, start: bytes, end: bytes | None, has_links: bool) -> i
 def columns(
     reader: Reader, start: bytes, end: bytes | None, has_links: bool
 ) -> Iterator[tuple[Sequence[bytes], Sequence[Any]]]:
-    """Yield what `walk` yields from table `keys`, many rows at a time. With `has_links` there may be links:
-    only the columns that have some are walked row by row."""
+    """Like `walk` over table `keys`, in batches. With `has_links`, batches that contain a link are walked row
+    by row."""
     if end is not None and end <= start:
         return
     for physicals, values in reader.scan_columns(KEYS, *bounds(start, end)):
@@ -183,52 +182,50 @@ def columns(
 
 
 def block_starts(reader: BlockReader, start: bytes, end: bytes | None) -> Sequence[bytes]:
-    """Return keys with start < key < end that divide them into parts of about the same size, unless there are
-    many long ones."""
+    """Return keys with start < key < end that split the range into parts of about equal size, unless many
+    keys are long."""
     starts = reader.block_starts(KEYS, *bounds(start, end))
     return short_keys([start for start in starts if start.endswith(_END)])
 
 
 def walk_back(reader: Reader, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, Any]]:
-    """Yield what `walk` yields from table `keys`, from the last to the first, if there are no links."""
+    """Like `walk` over table `keys`, in descending order. The table must have no links."""
     if end is not None and end <= start:
         return iter(())
     return reader.scan(KEYS, *bounds(start, end), reverse=True)
 
 
 def bounds(start: bytes, end: bytes | None) -> tuple[bytes, bytes]:
-    """Return the first row of `keys` for start ≤ key < end (None: no end), and the first one after these, if
-    there are no links."""
+    """Return the half-open range of row keys in the root node for start ≤ key < end (None: unbounded)."""
     return _bounds(_ROOT, 0, _chunks(start), None if end is None else _chunks(end))
 
 
 def are_short(physicals: Sequence[bytes]) -> bool:
-    """True if no links lead to these physical keys."""
+    """Return True if all these physical keys are in the root node of the trie."""
     return set(map(_node_of, physicals)) <= {_ROOT}
 
 
 def short_keys(physicals: Sequence[bytes]) -> Sequence[bytes]:
-    """Return the keys with these physical keys, to which no links lead."""
+    """Decode the physical keys of short keys."""
     keys = list(map(_escaped, physicals))
     return [key.replace(b"\x00\xff", b"\x00") for key in keys] if b"\x00" in b"".join(keys) else keys
 
 
 def short_key(physical: bytes) -> bytes | None:
-    """Return the key with this physical key; None if it is a long one, which its links would have to tell."""
+    """Decode a physical key; None for a long key, whose beginning is in its links."""
     if not physical.startswith(_ROOT):
         return None
     return _escaped(physical).replace(b"\x00\xff", b"\x00")
 
 
 def walk(reader: Reader, table: str, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, Any]]:
-    """Yield (row's key, value) of all keys with start ≤ key < end (None: no end), in the order of the
-    keys."""
+    """Yield (row key, value) for all keys with start ≤ key < end (None: unbounded), in key order."""
     return _walk(partial(reader.scan, table), start, end)
 
 
 def walk_both(reader: Reader, start: bytes, end: bytes | None) -> Iterator[tuple[bytes, Any, str]]:
-    """Yield (row's key, value, table) from `keys` and `history` together, in the order of the keys: first the
-    row of a key in `keys`, then those in `history`."""
+    """Yield (row key, value, table) from `keys` and `history` merged in key order; a key's row in `keys`
+    comes first."""
 
     def scan(low: bytes, high: bytes) -> Iterator[tuple[bytes, Any, str]]:
         keys = _with_table(KEYS, reader.scan(KEYS, low, high))
@@ -239,15 +236,15 @@ def walk_both(reader: Reader, start: bytes, end: bytes | None) -> Iterator[tuple
 
 
 def _with_table(table: str, rows: Iterator[tuple[bytes, Any]]) -> Iterator[tuple[bytes, Any, str]]:
-    """Yield the rows with the name of their table, without the links of `history`, which `keys` has, too."""
+    """Tag rows with their table, skipping the links of `history`, which `keys` also has."""
     for row, value in rows:
         if table != HISTORY or type(value) is not bytes:
             yield row, value, table
 
 
 def _walk(scan: _Scan, start: bytes, end: bytes | None) -> Iterator[Any]:
-    """Yield the rows that `scan` finds between two rows' keys, without the links: tuples of a row's key, its
-    value and anything else."""
+    """Yield the rows that `scan` finds for a key range, following links. A row is a tuple that starts with
+    row key and value."""
     if end is not None and end <= start:
         return
     yield from _rows_below(_root_level(scan, start, end))
@@ -258,7 +255,7 @@ def _root_level(scan: _Scan, start: bytes, end: bytes | None) -> _Level:
 
 
 def _rows_below(top: _Level) -> Iterator[Any]:
-    """Yield the rows of a level, and in place of each link those to which it leads."""
+    """Yield the rows of a level, replacing each link by the rows that it leads to."""
     levels = [top]
     while levels:
         level = levels[-1]

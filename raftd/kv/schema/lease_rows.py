@@ -1,14 +1,14 @@
-"""The rows of leases in the tables. The time that a lease has left is not stored; the leader counts it.
+"""The tables of leases. A lease's remaining time is not stored; the leader counts it down.
 
     leases      id (8 bytes)                 -> (ttl in seconds, grant)
     lease_keys  id (8 bytes) + physical key  -> (): a live key that is attached to the lease
 
-A lease's id is the client's, any int64 but 0, and may be granted again once it is revoked; `grant` is the
-place of its LEASE_GRANT in the log, and never the same twice. `raftd.kv.mvcc.store` attaches and detaches
-keys, `raftd.kv.requests.lessor` grants and revokes.
+A lease id is any int64 but 0, and may be reused after the lease is revoked. `grant`, the position of the
+LEASE_GRANT in the log, is unique. `raftd.kv.mvcc.store` attaches and detaches keys;
+`raftd.kv.requests.lessor` grants and revokes leases.
 
-Invariant: `lease_keys` has a row for each row of table `keys` that names a lease, and no other; each such
-lease has a row in `leases`.
+Invariant: `lease_keys` has a row for exactly those rows of `keys` that name a lease, and each such lease has
+a row in `leases`.
 """
 
 from collections.abc import Iterator, Sequence
@@ -32,7 +32,7 @@ class Lease(NamedTuple):
 class LeaseChange(NamedTuple):
     lease: Lease
     granted: bool
-    """False: revoked, by a client or because its time was over."""
+    """False if the lease was revoked or has expired."""
 
 
 def lease_key(lease_id: int) -> bytes:
@@ -40,12 +40,12 @@ def lease_key(lease_id: int) -> bytes:
 
 
 def lease_of(row: bytes) -> bytes:
-    """Return the lease's part of a row's key of `lease_keys`."""
+    """Return the encoded lease id in a row key of `lease_keys`."""
     return row[:_ID_BYTES]
 
 
 def physical_of(row: bytes) -> bytes:
-    """Return the physical key in a row's key of `lease_keys`."""
+    """Return the physical key in a row key of `lease_keys`."""
     return row[_ID_BYTES:]
 
 
@@ -77,7 +77,7 @@ def detach(transaction: Transaction, lease_id: int, physical: bytes) -> None:
 
 
 def detach_all(transaction: Transaction, lease_ids: Sequence[int], physicals: Sequence[bytes]) -> None:
-    """Detach each key from its lease; 0 is none."""
+    """Detach each key from its lease; a lease id of 0 means none."""
     prefixes = {lease_id: lease_key(lease_id) for lease_id in set(lease_ids)}
     rows = [
         prefixes[lease_id] + physical
@@ -88,8 +88,8 @@ def detach_all(transaction: Transaction, lease_ids: Sequence[int], physicals: Se
 
 
 def attached(reader: Reader, lease_id: int) -> list[bytes]:
-    """Return the physical keys that are attached to a lease. Their order is that of the keys only if these
-    are short."""
+    """Return the physical keys that are attached to a lease. They are in key order only if all keys are
+    short."""
     columns = reader.scan_columns(LEASE_KEYS, *_rows_of(lease_id))
     return [physical_of(key) for keys, _ in columns for key in keys]
 
@@ -101,25 +101,25 @@ def attached_from(reader: Reader, lease_id: int, start: bytes) -> Iterator[bytes
         yield physical_of(row)
 
 
-class Extent(NamedTuple):
-    """The physical keys that are attached to a lease, without a look at each."""
+class KeySpan(NamedTuple):
+    """The first and last physical key that are attached to a lease, and the number of keys."""
 
     first: bytes
     last: bytes
     keys: int
 
 
-def extent(transaction: Transaction, lease_id: int) -> Extent | None:
-    """Return None if there are none."""
+def key_span(transaction: Transaction, lease_id: int) -> KeySpan | None:
+    """Return the span of a lease's keys without reading them all; None if it has none."""
     rows = _rows_of(lease_id)
     for first, _ in transaction.scan(LEASE_KEYS, *rows):
         last, _ = next(transaction.scan(LEASE_KEYS, *rows, reverse=True))
         keys = transaction.count_between(LEASE_KEYS, *rows)
-        return Extent(physical_of(first), physical_of(last), keys)
+        return KeySpan(physical_of(first), physical_of(last), keys)
     return None
 
 
 def _rows_of(lease_id: int) -> tuple[bytes, bytes]:
-    """Return where a lease's rows of `lease_keys` begin and end."""
+    """Return the half-open range of a lease's rows in `lease_keys`."""
     first = lease_key(lease_id)
     return first, first + b"\xff"  # a physical key begins with a zero byte

@@ -1,14 +1,13 @@
-"""The content of a log entry of kind COMMANDS, and its results.
+"""The payload of a log entry of kind COMMANDS, and the result of applying it.
 
-A payload is msgpack `[format, compacts, cluster_time_ms, [group, ...]]`, a group `[session,
-first_outstanding, [sequence, ...], kinds, [key, ...], [request, ...]]`: one client's batch, as the node that
-received it has checked it. A request is the serialized etcd request; a put with nothing but key and value has
-the key beside it and the value alone as its request. Every node executes these commands
-(`raftd.kv.apply`).
+A payload is the msgpack array `[format, compacts, cluster_time_ms, [group, ...]]`. A group is one client's
+validated batch: `[session, first_outstanding, [sequence, ...], kinds, [key, ...], [request, ...]]`. A request
+is the serialized etcd request, except for a *plain put*, one with only key and value: its key is in the key
+column, and its request is the value. Every node evaluates these commands (`raftd.kv.apply`).
 
-What the leader has decided already stands in `[..., revision, [decided, ...]]` behind them, and comes first
-(`raftd.kv.schema.write_set`). Behind that are the names of the users who have sent the groups, if anybody has
-signed in. The leader encodes everything once, and it travels as bytes to the disk of every node.
+From format 5 on, `revision, [write set, ...]` follow: what the leader has already evaluated
+(`raftd.kv.schema.write_set`). Write sets are applied before the groups. From format 6 on, the users who sent
+the groups come last. The leader encodes a payload once; it reaches every node's disk as bytes.
 """
 
 from collections.abc import Mapping, Sequence
@@ -42,54 +41,53 @@ __all__ = [
 ]
 
 COMMANDS_FORMAT: Final = 4
-"""The format of entries with commands alone. Format 3 had a tuple for each command."""
-DECIDED_FORMAT: Final = 5
-"""The format of entries with decided groups."""
+"""The format of entries with only commands. Format 3 had a tuple for each command."""
+WRITE_SETS_FORMAT: Final = 5
+"""The format of entries with write sets."""
 USERS_FORMAT: Final = 6
 """The format of entries with users."""
 PAYLOAD_FORMAT: Final = 7
 """The newest format: the shape of format 6, with commands of kind RENEW_TOKENS."""
 _FORMAT_AT: Final = 1
-"""The place of the format in a payload: after the head of the array."""
+"""The offset of the format number in a payload, after the array's header."""
 
 COMMAND_OVERHEAD_BYTES: Final = 16
-"""Bytes that a command takes in an entry beside its request: kind, number, lengths."""
+"""Bytes that a command takes in an entry besides its request: kind, sequence number, lengths."""
 
 _KINDS: Final = bytes(Kind)
 _COMPACTING: Final = tuple(
     pack((version, True, *fields))[:3]
     for version, fields in (
         (COMMANDS_FORMAT, (0, ())),
-        (DECIDED_FORMAT, (0, (), 0, ())),
+        (WRITE_SETS_FORMAT, (0, (), 0, ())),
         (USERS_FORMAT, (0, (), 0, (), ())),
         (PAYLOAD_FORMAT, (0, (), 0, (), ())),
     )
 )
-"""The first bytes of the payload of an entry that compacts."""
+"""The possible first bytes of a payload that contains a COMPACT command."""
 
 
 class NewerFormat(Exception):
-    """An entry needs a newer program. The node stops; it never skips what it does not understand."""
+    """An entry needs a newer release. The node stops rather than skip what it does not understand."""
 
 
 class Command(NamedTuple):
     kind: int
     sequence: int
-    """The command's number in its session."""
+    """The command's sequence number in its session."""
     request: bytes
-    """The serialized etcd request, as the client sent it; or the value of a put whose key is beside it."""
+    """The serialized etcd request as the client sent it; for a plain put, the value."""
     key: bytes = b""
-    """The key of a put that has no more than key and value; else empty."""
+    """The key of a plain put, one with only key and value. Empty for any other command."""
 
 
 class Group(NamedTuple):
-    """Commands of one session, in order, column by column."""
+    """Consecutive commands of one session, stored by column."""
 
     session: int
-    """0 for commands without a session, which are executed each time they stand in the log, and for one that
-    registers a session."""
+    """0 for REGISTER, and for commands without a session, which are not deduplicated."""
     first_outstanding: int
-    """The client has seen the results of all lower numbers."""
+    """The client has received the results of all lower numbers."""
     sequences: tuple[int, ...]
     kinds: bytes
     keys: tuple[bytes, ...]
@@ -101,28 +99,28 @@ class Group(NamedTuple):
         return cls(session, first_outstanding, sequences, bytes(kinds), keys, requests)
 
     def between(self, start: int, end: int) -> "Group":
-        """Return some of the commands, by their places."""
+        """Return a slice of the commands."""
         return Group._make((*self[:2], *(column[start:end] for column in self[2:])))
 
 
 class Payload(NamedTuple):
     cluster_time_ms: int
-    """The proposer's cluster time; `apply` never lets the replicated one go back."""
+    """The proposer's cluster time. Applying never moves the replicated time backwards."""
     groups: Sequence[Group]
     revision: int = 0
-    """The store's revision before the entry, if there are decided groups."""
-    decided: Sequence[WriteSet] = ()
-    """They come before `groups`."""
+    """The store's revision before the entry, if it has write sets."""
+    write_sets: Sequence[WriteSet] = ()
+    """They are applied before `groups`."""
     users: Sequence[str] = ()
-    """The user who has sent each of `groups`; empty if nobody has signed in."""
+    """The user who sent each of `groups`; empty if all callers are unauthenticated."""
 
 
 _commands: Final = msgspec.msgpack.Decoder(tuple[int, bool, int, list[Group]])
-_decided: Final = msgspec.msgpack.Decoder(tuple[int, bool, int, list[Group], int, list[WriteSet]])
+_with_write_sets: Final = msgspec.msgpack.Decoder(tuple[int, bool, int, list[Group], int, list[WriteSet]])
 _payload: Final = msgspec.msgpack.Decoder(tuple[int, bool, int, list[Group], int, list[WriteSet], list[str]])
 _DECODERS: Final[Mapping[int, msgspec.msgpack.Decoder[tuple[Any, ...]]]] = {
     COMMANDS_FORMAT: _commands,
-    DECIDED_FORMAT: _decided,
+    WRITE_SETS_FORMAT: _with_write_sets,
     USERS_FORMAT: _payload,
     PAYLOAD_FORMAT: _payload,
 }
@@ -143,39 +141,37 @@ class Divergence(NamedTuple):
 
 @dataclass(slots=True)
 class Applied:
-    """The effects of one entry: the results of each group, in order, and the consequences for the node.
+    """The effects of one entry: the results of each group, in order, and what the node needs to know.
 
-    A result is the same on every node: its `body` is the serialized etcd response, whose header has the
-    revision only. The answering node puts its own header in front
-    (`raftd.shared.session_stream.fast_codec.header_prefix`).
+    A result is the same on every node. Its `body` is the serialized etcd response, with only the revision in
+    its header; the answering node prepends the rest (`raftd.shared.session_stream.fast_codec.header_prefix`).
     """
 
     results: Sequence[GroupResults]
     first_revision: int
-    """The entry made the revisions from this one to `revision`; none, if this one is higher."""
+    """The entry created the revisions from this one through `revision`; none if this one is higher."""
     revision: int
     """The store's revision after the entry."""
     compacted_revision: int
     compaction_pending: bool
-    """True if old versions are left to remove: then the leader proposes a COMPACT_STEP, and another one after
-    that."""
+    """True if old versions remain to be removed; the leader then proposes COMPACT_STEP commands."""
     lease_changes: Sequence[LeaseChange]
-    """Changes in order: one entry may grant, revoke and grant the same lease again."""
+    """In order: one entry may grant, revoke and grant the same lease again."""
     bugs: Sequence[str] = ()
-    """Tracebacks of commands that changed nothing because of a mistake in this program."""
+    """Tracebacks of commands that were rolled back because they hit a bug."""
     highest_numbers: Sequence[int] = ()
-    """For each group of commands: the highest number that its session has used, -1 if there is no session, or
-    none any more."""
+    """For each group: the highest sequence number that its session has used; -1 if there is no such
+    session."""
     session_count: int = 0
     new_versions: Sequence[Mapping[bytes, bytes]] | None = ()
-    """The new rows of table `revisions`, in order (`raftd.kv.schema.version_rows`). None: so many that
-    whoever wants them reads the table."""
+    """The new rows of table `revisions`, in order (`raftd.kv.schema.version_rows`). None if there are too
+    many; they must then be read from the table."""
     deleted: tuple[bytes, bytes | None] | None = None
-    """If the entry has done nothing but delete very many keys: their bounds, None for no end."""
+    """The key range, if the entry's only change was a lazy deletion. An end of None is unbounded."""
     cluster_time_ms: int = 0
     """See `State`."""
     policy: "Policy | None" = None
-    """Users, roles and permissions after the entry; None if it could not change them."""
+    """Users, roles and permissions after the entry; None for an entry without commands."""
     divergence: Divergence | None = None
     """Set if the entry did not fit the tables. It was applied as far as possible, and its results are not to
     be trusted."""
@@ -185,21 +181,21 @@ def encode_payload(
     cluster_time_ms: int,
     groups: Sequence[Group],
     revision: int = 0,
-    decided: Sequence[WriteSet] = (),
+    write_sets: Sequence[WriteSet] = (),
     users: Sequence[str] = (),
 ) -> bytes:
-    """Return the payload with the fields of `Payload`."""
-    count = sum(len(group.kinds) for group in groups) + sum(len(group.sequences) for group in decided)
+    """Encode the fields of a `Payload`."""
+    count = sum(len(group.kinds) for group in groups) + sum(len(group.sequences) for group in write_sets)
     assert count <= MAX_COMMANDS_PER_ENTRY, count
     assert cluster_time_ms >= 0, cluster_time_ms
     kinds = b"".join([group.kinds for group in groups])
-    fields = (Kind.COMPACT in kinds, cluster_time_ms, groups, revision, decided, users)
-    # Members of an older release know the older formats.
+    fields = (Kind.COMPACT in kinds, cluster_time_ms, groups, revision, write_sets, users)
+    # Use the oldest format that suffices, which members of earlier releases can read.
     if Kind.RENEW_TOKENS in kinds:
         return pack((PAYLOAD_FORMAT, *fields))
     if any(users) or Kind.AUTH in kinds:
         return pack((USERS_FORMAT, *fields))
-    return pack((DECIDED_FORMAT, *fields[:5]) if decided else (COMMANDS_FORMAT, *fields[:3]))
+    return pack((WRITE_SETS_FORMAT, *fields[:5]) if write_sets else (COMMANDS_FORMAT, *fields[:3]))
 
 
 def compacts(payload: bytes) -> bool:
@@ -207,7 +203,7 @@ def compacts(payload: bytes) -> bool:
 
 
 def decode_payload(payload: bytes) -> Payload:
-    """Raises NewerFormat."""
+    """Decode a payload of any known format. Raises NewerFormat."""
     version = payload[_FORMAT_AT]
     if version not in _DECODERS:
         raise NewerFormat(f"log entry of format {version}, this program knows {PAYLOAD_FORMAT}")
@@ -220,7 +216,7 @@ def decode_payload(payload: bytes) -> Payload:
             raise NewerFormat(f"commands of kinds {set(unknown)}, which this program does not know")
         if not len(sequences) == len(kinds) == len(keys) == len(requests):
             raise NewerFormat("a log entry of unknown shape")
-    if not all(group.is_consistent for group in decoded.decided) or (
+    if not all(group.is_consistent for group in decoded.write_sets) or (
         decoded.users and len(decoded.users) != len(decoded.groups)
     ):
         raise NewerFormat("a log entry of unknown shape")

@@ -1,5 +1,4 @@
-"""Numbers of the state machine that are not in a table of their own: one record, read and written once per
-entry."""
+"""The state machine's counters and cursors: one row, read and written once per entry."""
 
 from dataclasses import dataclass, fields
 from operator import attrgetter
@@ -13,50 +12,51 @@ STATE_KEY: Final = b"state"
 POLICY_KEY: Final = b"policy"
 """The row with users, roles and permissions (`raftd.kv.auth.policy`)."""
 MEMBERS_KEY: Final = b"members"
-"""The row with the last MEMBERSHIP entry: its index, its term and its payload, into which nobody looks
-here."""
+"""The row with the last MEMBERSHIP entry: index, term and payload. The payload is opaque here."""
 FIELDS_OF_RANGE: Final = 4
-"""An element of `State.deletions` with more is a lease's (`raftd.kv.mvcc.range_tombstone`)."""
+"""The length of a range's element in `State.deletions`. A longer one is a lease's
+(`raftd.kv.mvcc.range_tombstone`)."""
 _FORMAT: Final = 6
-"""The format of all tables of the state machine. Format 5 had other rows in `revisions`
+"""The format of all tables of the state machine. Format 5 had different rows in `revisions`
 (`raftd.kv.schema.migration`)."""
 _FORMAT_DELETING: Final = 8
-"""The format while a deletion is under way. Earlier releases would take its keys for living ones. In format 7
-nothing was written between them meanwhile."""
+"""The format during a lazy deletion, whose pending keys earlier releases would take for live. Format 7 was
+the same without staged rows."""
 _FORMAT_ENDING_LEASE: Final = 9
-"""The format while a lease's keys are being deleted that have others between them."""
+"""The format during a lazy deletion of a lease's keys that are interleaved with other keys."""
 _FORMAT_WITH_POLICY: Final = 10
-"""The format once there have been users or roles. Earlier releases would let everybody in."""
+"""The format once users or roles have existed. Earlier releases would ignore them and allow everything."""
 _KNOWN_FORMATS: Final = (_FORMAT, 7, _FORMAT_DELETING, _FORMAT_ENDING_LEASE, _FORMAT_WITH_POLICY)
 
 
 @dataclass(slots=True)
 class State:
     revision: int = 1
-    """The current revision. An empty store has 1; the first write makes 2."""
+    """The current revision. An empty store is at 1; the first write creates 2."""
     compacted_revision: int = -1
-    """Revisions below it are gone; etcd's value for "never compacted" is -1, and a client can see it."""
+    """Revisions below it are unreadable. -1 means never compacted, as in etcd, where clients can see the
+    value."""
     cluster_time_ms: int = 0
-    """The highest time of any applied entry: the only clock of the state machine (hazard 33)."""
+    """The highest time in any applied entry. It is the state machine's only clock, so that replicas agree."""
     next_node_id: int = 1
-    """The next free id of the key trie."""
+    """The next unused node id of the key trie."""
     session_count: int = 0
     next_expiry_ms: int = 0
-    """No session can have expired before this cluster time."""
+    """No session expires before this cluster time."""
     lease_count: int = 0
     compaction_main: int = 0
     compaction_sub: int = 0
-    """With `compaction_main`: the place in table `revisions` where the compaction continues
+    """With `compaction_main`: the cursor in table `revisions` at which compaction resumes
     (`raftd.kv.mvcc.compaction`)."""
     deletions: tuple[tuple[Any, ...], ...] = ()
-    """What is left of deletions of very many keys, the oldest first (`raftd.kv.mvcc.lazy_delete`). Nodes
-    differ in it."""
+    """The range tombstones of unfinished lazy deletions, oldest first (`raftd.kv.mvcc.lazy_delete`). Replicas
+    may differ in this field."""
     policy_changes: int = 0
-    """So often have users, roles and permissions changed; 0 if there have never been any."""
+    """How often users, roles and permissions have changed; 0 if there have never been any."""
 
     @property
     def has_links(self) -> bool:
-        """True if there has ever been a key so long that it has a path in the key trie."""
+        """True if the store has ever held a long key, one with a path in the key trie."""
         return self.next_node_id > 1
 
     @classmethod

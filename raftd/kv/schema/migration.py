@@ -1,9 +1,8 @@
-"""Carries over the tables that an earlier release has written.
+"""Migrates tables that an earlier release wrote.
 
-Only `revisions` has changed since format 5: there a version was a tuple of key, value, create revision,
-version, lease, and main and sub-revision of the version before; a delete one of key and the last two. The
-work goes on where it was when the program ended, and the earlier release refuses the tables from its first
-step on.
+Only `revisions` has changed since format 5. There, a put was a tuple of key, value, create revision, version,
+lease, and the revision and sub-revision of the previous version; a delete was the key and those last two. The
+migration resumes after a crash, and from its first step on the earlier release refuses the tables.
 """
 
 from typing import Any, Final
@@ -11,19 +10,20 @@ from typing import Any, Final
 from raftd.kv.schema.key_encoding import KEYS, LINKS
 from raftd.kv.schema.metadata import STATE, STATE_KEY, State
 from raftd.kv.schema.tables import Transaction
-from raftd.kv.schema.version_rows import REVISIONS, delete_rows, main_and_sub, place_of, put_row
+from raftd.kv.schema.version_rows import REVISIONS, delete_rows, main_and_sub, put_row, revision_key_of
 
 STEP_ROWS: Final = 8192
 STEP_BYTES: Final = 16 << 20
-"""One commit carries over no more."""
+"""With `STEP_ROWS`: the most that one transaction migrates."""
 _FROM_FORMAT: Final = 5
 _PROGRESS_KEY: Final = b"upgrade"
-"""Its row has the last place that has been carried over, while there is anything left."""
+"""While the migration is unfinished, this row holds the last revision key that was migrated."""
 _DELETE_FIELDS: Final = 3
 
 
 def upgrade_step(transaction: Transaction) -> int:
-    """Carry over the next rows, which are then to be committed. Return their number; 0: nothing is left."""
+    """Migrate the next rows, for the caller to flush. Return their number; 0 when the migration is
+    finished."""
     state = transaction.get(STATE, STATE_KEY)
     if state is not None and state[0] == _FROM_FORMAT:
         State(*state[1:]).save(transaction)
@@ -33,13 +33,13 @@ def upgrade_step(transaction: Transaction) -> int:
         return 0
     rows: dict[bytes, bytes] = {}
     size_bytes = 0
-    for place, row in transaction.scan(REVISIONS, done + b"\0", None):
-        rows[place] = _carried_over(place, row)
-        size_bytes += len(rows[place])
+    for revision_key, row in transaction.scan(REVISIONS, done + b"\0", None):
+        rows[revision_key] = _migrated(revision_key, row)
+        size_bytes += len(rows[revision_key])
         if len(rows) == STEP_ROWS or size_bytes > STEP_BYTES:
             break
-    for place, version in rows.items():
-        transaction.put(REVISIONS, place, version)
+    for revision_key, version in rows.items():
+        transaction.put(REVISIONS, revision_key, version)
     if rows:
         transaction.put(STATE, _PROGRESS_KEY, max(rows))
     else:
@@ -48,7 +48,7 @@ def upgrade_step(transaction: Transaction) -> int:
 
 
 def link_step(transaction: Transaction) -> int:
-    """Fill table `links`, which the first days of format 6 did not have. Return the number of new rows."""
+    """Build table `links`, which early versions of format 6 lacked. Return the number of new rows."""
     if not State.load(transaction).has_links or next(transaction.scan(LINKS, b"", None), None) is not None:
         return 0
     links = {key: value for key, value in transaction.scan(KEYS, b"", None) if type(value) is bytes}
@@ -56,9 +56,9 @@ def link_step(transaction: Transaction) -> int:
     return len(links)
 
 
-def _carried_over(place: bytes, row: tuple[Any, ...]) -> bytes:
-    revision, _ = main_and_sub(place)
-    previous = place_of(*row[-2:])
+def _migrated(revision_key: bytes, row: tuple[Any, ...]) -> bytes:
+    revision, _ = main_and_sub(revision_key)
+    previous = revision_key_of(*row[-2:])
     if len(row) == _DELETE_FIELDS:
         return delete_rows([previous], [row[0]], [revision])[0]
     key, value, create_revision, version, lease, _, _ = row

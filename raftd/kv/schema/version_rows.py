@@ -1,10 +1,10 @@
 """The rows of table `revisions`: each version of a key as etcd's KeyValue, ready to be sent.
 
-    row = place of the key's version before (16 bytes; zeros: none) + change (1 byte) + serialized KeyValue
+    revision key = revision (8 bytes) + sub-revision (8 bytes)
+    row          = revision key of the previous version (zeros: none) + kind (1 byte) + serialized KeyValue
 
-The KeyValue of a delete has key and `mod_revision` only, as watchers see it. So a reply to a range is a
-concatenation of parts of rows, and costs no object for each key. A row is found under its own *place*: main
-revision and sub-revision.
+A tombstone's KeyValue holds only key and `mod_revision`, as watchers see it. So the reply to a range is a
+concatenation of slices of rows, and needs no object per key.
 """
 
 from collections.abc import Sequence
@@ -15,37 +15,38 @@ from typing import Final
 from raftd.shared.pb import kv_pb2
 
 REVISIONS: Final = "revisions"
-NO_PLACE: Final = bytes(16)
+NO_REVISION_KEY: Final = bytes(16)
 UPDATED, CREATED, DELETED = 0, 1, 2
-"""The changes."""
+"""The kinds of change."""
 assert DELETED == 2, "as in `delete_rows`"
 
 _CHANGE_AT: Final = 16
 _KEY_VALUE_AT: Final = 17
-_PLACE: Final = Struct(">QQ")
-place_of: Final = _PLACE.pack
-"""Return the place of a main revision and a sub-revision: their order is that of the places."""
-main_and_sub: Final = _PLACE.unpack
+_REVISION_KEY: Final = Struct(">QQ")
+revision_key_of: Final = _REVISION_KEY.pack
+"""Encode a revision and a sub-revision as a revision key, which sorts like the pair."""
+main_and_sub: Final = _REVISION_KEY.unpack
 
 Live = tuple[int, int, int, int, int]
-"""A row of table `keys`: create revision, mod revision, mod sub-revision, version, lease."""
+"""A row of table `keys`, the metadata of a live version: create revision, mod revision, mod sub-revision,
+version, lease."""
 
 
-def places_in(lives: Sequence[Live]) -> list[bytes]:
-    """Return the places of live versions."""
-    return [place_of(main, sub) for _, main, sub, _, _ in lives]
+def live_revision_keys(lives: Sequence[Live]) -> list[bytes]:
+    """Return the revision keys of live versions."""
+    return [revision_key_of(main, sub) for _, main, sub, _, _ in lives]
 
 
-def place_in(live: Live) -> bytes:
-    """Return the place of a live version, which its row in `keys` names."""
+def live_revision_key(live: Live) -> bytes:
+    """Return the revision key of a live version."""
     _, main, sub, _, _ = live
-    return place_of(main, sub)
+    return revision_key_of(main, sub)
 
 
 key_value_of: Final = itemgetter(slice(_KEY_VALUE_AT, None))
 """Return the serialized KeyValue of a row."""
 previous_of: Final = itemgetter(slice(0, _CHANGE_AT))
-"""Return the place of the key's version before; NO_PLACE if there was none."""
+"""Return the revision key of a row's previous version; NO_REVISION_KEY if there is none."""
 change_of: Final = itemgetter(_CHANGE_AT)
 
 _SHORT: Final = [
@@ -60,9 +61,9 @@ _MASK: Final = (1 << 14) - 1
 
 
 def varint(value: int) -> bytes:
-    """Return the protobuf encoding of a number that is not negative. A put needs five of them, so they come
-    from tables, which `raftd.shared.encoding.protobuf_wire.varint` does without: a command line would wait
-    for them."""
+    """Encode a non-negative number as protobuf does. A put needs five, so this uses lookup tables.
+    `raftd.shared.encoding.protobuf_wire.varint` does not, because building them would slow the command line's
+    start."""
     if value < 1 << 14:
         return _SHORT[value]
     return _LOW[value & _MASK] + varint(value >> 14)
@@ -71,8 +72,7 @@ def varint(value: int) -> bytes:
 def put_row(
     previous: bytes, key: bytes, value: bytes, create_revision: int, revision: int, version: int, lease: int
 ) -> bytes:
-    """Return the row of a put. Its KeyValue is what protobuf would make of these fields, in two thirds of
-    the time."""
+    """Return the row of a put. Its KeyValue is what protobuf would encode, in two thirds of the time."""
     return b"%b%c\x0a%b%b\x10%b\x18%b\x20%b%b%b" % (
         previous,
         CREATED if version == 1 else UPDATED,
@@ -94,21 +94,21 @@ _DELETION: Final = bytes((DELETED,)) + b"\x0a"
 
 
 def delete_rows(previous: Sequence[bytes], keys: Sequence[bytes], revisions: Sequence[int]) -> list[bytes]:
-    """Return the rows of deletes."""
+    """Return the tombstone rows of deletes."""
     mod_revisions = {revision: b"\x18" + varint(revision) for revision in set(revisions)}
     begins = {size: _DELETION + varint(size) for size in set(map(len, keys))}
     return [
-        b"".join((place, begins[len(key)], key, mod_revisions[revision]))
-        for place, key, revision in zip(previous, keys, revisions, strict=True)
+        b"".join((revision_key, begins[len(key)], key, mod_revisions[revision]))
+        for revision_key, key, revision in zip(previous, keys, revisions, strict=True)
     ]
 
 
 _UNSIGNED: Final = (1 << 64) - 1
-"""Protobuf writes a negative number as this many bits."""
+"""protobuf encodes a negative number as its 64-bit two's complement."""
 
 
 def without_values(keys: Sequence[bytes], lives: Sequence[Live]) -> list[bytes]:
-    """Return serialized KeyValues that have everything but the value; `lives` are the rows in `keys`."""
+    """Return serialized KeyValues without values, built from the rows in `keys`."""
     return [
         b"\x0a%b%b\x10%b\x18%b\x20%b%b"
         % (
@@ -124,8 +124,8 @@ def without_values(keys: Sequence[bytes], lives: Sequence[Live]) -> list[bytes]:
 
 
 def key_of(row: bytes) -> bytes:
-    """Return the key of a row. It is empty in the row without a KeyValue with which etcd's `--bump-revision`
-    marks the new revision."""
+    """Return the key of a row. It is empty for the marker row that etcd's `--bump-revision` writes, which has
+    no KeyValue."""
     begin = _KEY_VALUE_AT + 1
     try:
         size = row[begin]
@@ -143,7 +143,7 @@ def key_of(row: bytes) -> bytes:
 
 
 def deleted_key_value(row: bytes) -> bytes:
-    """Return the KeyValue that etcd stores for a delete: it has the key only."""
+    """Return the KeyValue that etcd stores as a tombstone: only the key."""
     key = key_of(row)
     return b"\x0a%b%b" % (varint(len(key)), key)
 
@@ -154,19 +154,19 @@ def parsed(row: bytes) -> kv_pb2.KeyValue:
 
 
 def size_bytes(row: bytes) -> int:
-    """Return the bytes of the version's key and value."""
+    """Return the size of a version's key and value."""
     key_value = parsed(row)
     return len(key_value.key) + len(key_value.value)
 
 
 def in_reply(key_values: Sequence[bytes]) -> list[bytes]:
-    """Return serialized KeyValues as elements of `RangeResponse.kvs`."""
+    """Encode serialized KeyValues as elements of `RangeResponse.kvs`."""
     return [b"\x12" + varint(len(key_value)) + key_value for key_value in key_values]
 
 
 class Version:
-    """The live version of a key. All numbers are 0 if there is none; after a deletion `mod_revision` is that
-    of the deletion."""
+    """A key's latest version. If the key does not exist all numbers are 0, except that after a delete
+    `mod_revision` is that of the delete."""
 
     __slots__ = ("create_revision", "lease", "mod_revision", "value", "version")
 
@@ -187,7 +187,13 @@ class Version:
     def key_value(self, key: bytes) -> bytes:
         """Return the serialized KeyValue."""
         row = put_row(
-            NO_PLACE, key, self.value, self.create_revision, self.mod_revision, self.version, self.lease
+            NO_REVISION_KEY,
+            key,
+            self.value,
+            self.create_revision,
+            self.mod_revision,
+            self.version,
+            self.lease,
         )
         key_value: bytes = key_value_of(row)
         return key_value

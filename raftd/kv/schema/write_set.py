@@ -1,7 +1,7 @@
-"""What the commands of one client came to, as the leader has decided it: changes without conditions.
+"""Write sets: the unconditional changes, and the replies, that result from evaluating commands.
 
-Such a group stands in the log in the place of its commands (`raftd.kv.schema.log_entry`). Each node writes
-the changes and keeps the replies; it neither parses nor compares anything.
+The leader logs a write set instead of the commands (`raftd.kv.schema.log_entry`). Each node writes the
+changes and stores the replies, without parsing a request or comparing anything.
 """
 
 from collections.abc import Sequence
@@ -13,9 +13,9 @@ from raftd.shared.session_stream.fast_codec import header_only
 from raftd.shared.session_stream.messages import Outcome, Written
 
 ResultFields = tuple[int, int, int, str, bytes, int]
-"""The fields of a `Result`. Handled as plain tuples: making one with names costs a tenth of a whole put."""
+"""The fields of a `Result` as a plain tuple: building a named one costs a tenth of a whole put."""
 GroupResults = Sequence[ResultFields] | Written
-"""Results of the commands of one group, in order."""
+"""The results of a group's commands, in order."""
 
 
 def one_by_one(results: GroupResults) -> Sequence[ResultFields]:
@@ -23,7 +23,7 @@ def one_by_one(results: GroupResults) -> Sequence[ResultFields]:
 
 
 class Change:
-    """A put; without a value, a deletion."""
+    """A put, or a delete if `value` is None."""
 
     __slots__ = ("key", "lease", "revision", "value")
 
@@ -35,27 +35,27 @@ class Change:
 
 
 class WriteSet(NamedTuple):
-    """Commands, in order, column by column, and their changes, likewise. A column that says nothing is
-    empty, as most are: a put of a key and a value needs three."""
+    """The changes and replies of one client's consecutive commands, stored by column. A column that holds
+    only defaults is empty, so plain puts need three."""
 
     session: int
     first_outstanding: int
-    """Both are those of the commands (`raftd.kv.schema.log_entry.Group`)."""
+    """With `session`: as in `raftd.kv.schema.log_entry.Group`."""
     sequences: tuple[int, ...]
     keys: tuple[bytes, ...]
     values: tuple[bytes | None, ...]
-    """None deletes the key, which is there."""
+    """None deletes the key, which is known to exist."""
     leases: tuple[int, ...] = ()
-    """The lease to which each key is attached from now on; 0 is none. Empty: no key has one."""
+    """The lease of each key from now on; 0 for none. Empty if no key has one."""
     counts: tuple[int, ...] = ()
-    """The number of changes that each command makes, all at one revision; with none it makes no revision.
-    Empty: each command makes one change."""
+    """The number of changes of each command, which share one revision; a command without changes creates no
+    revision. Empty if each command makes one change."""
     replies: tuple[bytes, ...] = ()
-    """The serialized etcd responses. An empty one has nothing but its revision."""
+    """The serialized etcd responses. An empty one stands for a reply with only a header."""
 
     @property
     def is_consistent(self) -> bool:
-        """True if the columns have lengths that fit together."""
+        """True if the lengths of the columns match."""
         commands, changes = len(self.sequences), len(self.keys)
         if self.counts:
             fits = len(self.counts) == commands and sum(self.counts) == changes
@@ -70,18 +70,18 @@ class WriteSet(NamedTuple):
 
     @property
     def size_bytes(self) -> int:
-        """The size in the log, but for numbers."""
+        """The size in the log, ignoring integers."""
         return (
             sum(map(len, self.keys)) + sum(map(len, filter(None, self.values))) + sum(map(len, self.replies))
         )
 
     @property
     def revisions(self) -> int:
-        """The number of revisions that the group makes."""
+        """The number of revisions that the commands create."""
         return sum(map(bool, self.counts)) if self.counts else len(self.sequences)
 
-    def places(self, first_revision: int) -> list[tuple[int, int]]:
-        """Return main revision and sub-revision of each change."""
+    def positions(self, first_revision: int) -> list[tuple[int, int]]:
+        """Return the revision and sub-revision of each change."""
         if not self.counts:
             return list(zip(range(first_revision, first_revision + len(self.keys)), repeat(0), strict=False))
         counts = list(filter(None, self.counts))
@@ -90,16 +90,16 @@ class WriteSet(NamedTuple):
         ]
 
     def results(self, first_revision: int) -> GroupResults:
-        """Return the results of the commands, the first of which makes `first_revision`, or a later one if it
-        changes nothing."""
+        """Return the results of the commands. The first one that changes something creates
+        `first_revision`."""
         if not self.counts and not self.replies:
             return Written(self.session, self.sequences, first_revision)
         counts = map(bool, self.counts) if self.counts else repeat(True, len(self.sequences))
         revisions = accumulate(counts, initial=first_revision - 1)
         next(revisions)
-        session, ok, decided = self.session, int(OK), int(Outcome.DECIDED)
+        session, ok, write_sets = self.session, int(OK), int(Outcome.DECIDED)
         return [
-            (session, sequence, ok, "", reply or header_only(revision), decided)
+            (session, sequence, ok, "", reply or header_only(revision), write_sets)
             for sequence, revision, reply in zip(
                 self.sequences, revisions, self.replies or repeat(b""), strict=False
             )
@@ -107,22 +107,23 @@ class WriteSet(NamedTuple):
 
 
 class WriteBatch:
-    """The changes of successive groups, column by column, and the number of revisions that they make."""
+    """Consecutive write sets merged by column, so that the store can write them in one call."""
 
     def __init__(self) -> None:
         self.revisions = 0
         self.keys: list[bytes] = []
         self.values: list[bytes | None] = []
         self.leases: list[int] = []
-        self.places: list[tuple[int, int]] = []
-        """Main revision and sub-revision."""
+        self.positions: list[tuple[int, int]] = []
+        """The revision and sub-revision of each change."""
 
-    def add(self, group: WriteSet, revision: int) -> int:
-        """Return the first revision that the group makes. `revision` is the one before all these changes."""
+    def add(self, write_set: WriteSet, revision: int) -> int:
+        """Append a write set and return its first revision. `revision` is the store's, before the whole
+        batch."""
         first_revision = revision + self.revisions + 1
-        self.keys += group.keys
-        self.values += group.values
-        self.leases += group.leases or (0,) * len(group.keys)
-        self.places += group.places(first_revision)
-        self.revisions += group.revisions
+        self.keys += write_set.keys
+        self.values += write_set.values
+        self.leases += write_set.leases or (0,) * len(write_set.keys)
+        self.positions += write_set.positions(first_revision)
+        self.revisions += write_set.revisions
         return first_revision
