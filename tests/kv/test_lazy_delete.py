@@ -10,8 +10,7 @@ from google.protobuf.message import Message
 from raftd.core.messages import Entry, EntryKind
 from raftd.kv import TABLES, apply
 from raftd.kv.limits import LIMITS, Limits
-from raftd.kv.mvcc import lazy_delete
-from raftd.kv.mvcc import masked_view
+from raftd.kv.mvcc import lazy_delete, masked_view
 from raftd.kv.mvcc.masked_view import masked
 from raftd.kv.schema import tables as transaction
 from raftd.kv.schema.key_encoding import HISTORY, KEYS
