@@ -107,7 +107,7 @@ async def test_a_node_without_a_leader_is_not_healthy_because_it_refuses_the_cal
     async def refuse(*arguments):
         raise NotDone(*errors.PERMISSION_DENIED_ERROR)
 
-    monkeypatch.setattr(Client, "_ask", refuse)
+    monkeypatch.setattr(Client, "_call", refuse)
     async with serving(tmp_path, 2) as members:
         survivor, other = members.all
         client = Client([survivor.address], timeout=BOUND_S)
