@@ -33,7 +33,7 @@ async def run(
     """Serve until asked to stop; `task_status` is given the port. Raises OSError if it cannot listen, and
     CertificateRefused."""
     security = await trio.to_thread.run_sync(Security, configuration)
-    security.clients.tell_risk()
+    security.clients.warn_if_unrestricted()
     process.on_reload.append(security.reload)
     port = await _serve(configuration, process, security, task_status.started)
     host, _, _ = configuration.listen_addr.rpartition(":")

@@ -24,10 +24,10 @@ class Sink(Protocol):
     """A client's stream, as seen by its watches."""
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """True if the stream can accept events now."""
 
-    def has_room_for(self, size_bytes: int) -> bool:
+    def has_capacity_for(self, size_bytes: int) -> bool:
         """True if the stream can accept events of this size without becoming full."""
 
     def put_events(self, watch: "ClientWatch", encoded: Sequence[bytes], last: int) -> None:
@@ -84,7 +84,7 @@ class ClientWatch:
             return True
         encoded = batch.encoded(self.next_revision, self.options)
         if encoded:
-            if not self.sink.has_room:
+            if not self.sink.has_capacity:
                 return False
             self.is_quiet = False
             self.sink.put_events(self, encoded, batch.last)
@@ -166,12 +166,12 @@ class Feed:
             if watch.feed is not self:
                 continue
             try:
-                has_room = watch.deliver(batch)
+                has_capacity = watch.deliver(batch)
             except Exception as error:
                 self.leave(watch)
                 watch.sink.failed(watch, error)
                 continue
-            if not has_room:
+            if not has_capacity:
                 self.leave(watch)
                 watch.sink.paused(watch)
         batch.forget_encoded()
@@ -190,7 +190,7 @@ class Feed:
                 others.append(watch)
         for sink, watches in by_sink.items():
             encoded = batch.encoded(batch.first, PLAIN)
-            if not sink.has_room_for(sum(map(len, encoded)) * len(watches)):
+            if not sink.has_capacity_for(sum(map(len, encoded)) * len(watches)):
                 others += watches
                 continue
             sink.put_to_all(watches, encoded, batch.last)

@@ -167,7 +167,7 @@ class SharedWatches:
     def feeds(self) -> int:
         return len(self._feeds)
 
-    def has_room(self, key_range: KeyRange) -> bool:
+    def has_capacity(self, key_range: KeyRange) -> bool:
         """True if the limits allow one more watch of this range."""
         if self.watches >= config.MAX_WATCHES:
             return False

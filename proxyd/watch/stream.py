@@ -90,7 +90,7 @@ class WatchStream(WatchFrontend):
     def _reason_to_refuse(self, request: WatchCreateRequest) -> str:
         if request.ByteSize() > REQUEST_BYTES_MAX:
             return errors.REQUEST_TOO_LARGE.text  # it shares a stream to the node with all other watches
-        return self._refusal if self._shared.has_room(_key_range(request)) else TOO_MANY_TEXT
+        return self._refusal if self._shared.has_capacity(_key_range(request)) else TOO_MANY_TEXT
 
     def _create(self, watch_id: int, request: WatchCreateRequest) -> None:
         header = self._current_header() if request.start_revision else self._header(self._lookup.revision)
@@ -150,12 +150,12 @@ class WatchStream(WatchFrontend):
     # Methods for the feeds.
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         if self._outbox.size_bytes >= config.WATCH_OUTBOX_BYTES:
             return False
         return not len(self._outbox) or self._shared.backlog.size_bytes < config.WATCH_ALL_OUTBOXES_BYTES
 
-    def has_room_for(self, size_bytes: int) -> bool:
+    def has_capacity_for(self, size_bytes: int) -> bool:
         return (
             self._outbox.size_bytes + size_bytes <= config.WATCH_OUTBOX_BYTES
             and self._shared.backlog.size_bytes + size_bytes <= config.WATCH_ALL_OUTBOXES_BYTES

@@ -23,7 +23,7 @@ class EntryKind(IntEnum):
 class Entry(NamedTuple):
     """One log record. Raft never looks into `payload`."""
 
-    index: int  # type: ignore[assignment]  # hides a method of tuples that nobody needs
+    index: int  # type: ignore[assignment]  # shadows tuple.index, which is unused
     term: int
     kind: EntryKind
     payload: bytes

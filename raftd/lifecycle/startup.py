@@ -46,7 +46,7 @@ async def run(configuration: NodeConfiguration, daemon: Daemon) -> int:
     directory is closed only if nothing can still be using it; otherwise that is left to the process's exit.
     """
     security = await trio.to_thread.run_sync(Security, configuration)
-    security.clients.tell_risk()
+    security.clients.warn_if_unrestricted()
     for flag, given, taken in configuration.lowered():
         log.warning("an option is above what a member can take", option=flag, given=given, taken=taken)
     daemon.on_reload.append(security.reload)

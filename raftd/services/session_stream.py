@@ -205,7 +205,7 @@ class SessionStream(SessionFrontend):
                 continue
             read.deadline = self._deadline(remaining_ms)
             read.min_revision = min_revision
-            read.has_capacity = self._has_room_for_reads
+            read.has_capacity = self._has_capacity_for_reads
             read.client = self, client
             read.done = partial(self._finish_read, read_id, read)
             reads.append(read)
@@ -224,7 +224,7 @@ class SessionStream(SessionFrontend):
                     count=len(keys),
                     linearizable=not is_serializable,
                     needs_flush=False,
-                    has_capacity=self._has_room_for_reads,
+                    has_capacity=self._has_capacity_for_reads,
                     client=(self, client),
                     min_revision=min_revision,
                     deadline=self._deadline(max(remaining_ms) if all(remaining_ms) else 0),
@@ -324,10 +324,10 @@ class SessionStream(SessionFrontend):
         self._replies.send_now()
 
     @ends_its_call
-    def _has_room_for_reads(self) -> bool:
-        has_room = self._replies.free_bytes >= 0
-        self._are_reads_paused |= not has_room
-        return has_room
+    def _has_capacity_for_reads(self) -> bool:
+        has_capacity = self._replies.free_bytes >= 0
+        self._are_reads_paused |= not has_capacity
+        return has_capacity
 
     def _on_reply_sent(self) -> None:
         if self._are_reads_paused and self._replies.free_bytes >= 0:

@@ -115,7 +115,7 @@ class WatchStream(WatchFrontend):
         self._is_caught_up: bool | None = None
         self._latest_revision: int | None = None
         self._is_notifying = False
-        stream.rights_changed = self._cancel_forbidden
+        stream.permissions_changed = self._cancel_forbidden
 
     async def serve(self) -> None:
         """Serve until the client disconnects. Raises Status."""
@@ -186,7 +186,7 @@ class WatchStream(WatchFrontend):
     # Responses.
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         return self._outbox.size_bytes < config.WATCH_OUTBOX_BYTES
 
     def _current_header(self) -> rpc_pb2.ResponseHeader:
@@ -200,7 +200,7 @@ class WatchStream(WatchFrontend):
     async def _notify_progress(self) -> None:
         while True:
             await trio.sleep_until(self._service.next_progress_at())
-            if self.has_room:
+            if self.has_capacity:
                 self._hub.notify_progress(self._outbox)
 
     async def _send(self, messages: Sequence[Serialized]) -> None:

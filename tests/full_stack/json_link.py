@@ -40,7 +40,7 @@ class Request:
         headers = [*self._headers, ("content-length", str(len(body)))]
         data = self._http.send(h11.Request(method=method, target=self._path, headers=headers)) + body
         try:
-            self._socket = (await trio.open_tcp_stream(host, int(port))).taken_over(DEAD_CLIENT_S)
+            self._socket = (await trio.open_tcp_stream(host, int(port))).detach_socket(DEAD_CLIENT_S)
             while data:
                 data = data[self._socket.send(data) :]
         except OSError as error:

@@ -146,9 +146,9 @@ def test_goodbye_and_resets_are_told() -> None:
 
 def test_room_follows_the_setting() -> None:
     connection, stream = called()
-    assert connection.has_room
+    assert connection.can_open_stream
     connection.receive(frames.settings({Setting.MAX_CONCURRENT_STREAMS: 1}))
-    assert not connection.has_room
+    assert not connection.can_open_stream
     first = connection.receive(HEAD + data(message(b"a")) + END)[0]
     assert (type(first), first.stream, first.messages, first.ended) == (Received, stream, [b"a"], False)
-    assert connection.has_room
+    assert connection.can_open_stream

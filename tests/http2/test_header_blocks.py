@@ -137,11 +137,11 @@ def test_known_block_cut_short_is_malformed(name: bytes) -> None:
 def test_known_blocks_are_bounded() -> None:
     known = KnownBlocks(tuple)
     reader = BlockReader(known)
-    for number in range(header_blocks.BLOCKS_REMEMBERED + 10):
+    for number in range(header_blocks.BLOCK_CACHE_SIZE + 10):
         reader.read(encoded(((b"a", b"%d" % number),)))
     assert len(known._known) == 10
-    reader.read(encoded(((b"a", bytes(header_blocks.REMEMBERED_BYTES_MAX)),)))
-    reader.read(b"\x90" * (header_blocks.HEADERS_REMEMBERED_MAX + 1))
+    reader.read(encoded(((b"a", bytes(header_blocks.CACHED_BLOCK_BYTES_MAX)),)))
+    reader.read(b"\x90" * (header_blocks.CACHED_HEADERS_MAX + 1))
     assert len(known._known) == 10
 
 

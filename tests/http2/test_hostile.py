@@ -42,11 +42,11 @@ def test_floods_overdraw_the_interval(frame: bytes) -> None:
     connection.receive(headers(1) + headers(3) + frames.frame(frames.RST_STREAM, 0, 3, CANCEL))
     connection.new_interval()
     connection.receive(frame * core.FRAMES_PER_INTERVAL)
-    assert not connection.is_overdrawn
+    assert not connection.is_over_rate_limit
     connection.receive(frame)
-    assert connection.is_overdrawn
+    assert connection.is_over_rate_limit
     connection.new_interval()
-    assert not connection.is_overdrawn
+    assert not connection.is_over_rate_limit
 
 
 @pytest.mark.parametrize(
@@ -61,11 +61,11 @@ def test_floods_overdraw_the_interval(frame: bytes) -> None:
 def test_streams_opened_and_reset_overdraw_the_interval(offence: bytes) -> None:
     connection = server()
     for index in range(core.RESETS_PER_INTERVAL + 1):
-        assert not connection.is_overdrawn
+        assert not connection.is_over_rate_limit
         number = frames.number(1 + 2 * index)
         connection.receive(headers(1 + 2 * index) + offence[:5] + number + offence[9:])
         sent(connection)
-    assert connection.is_overdrawn
+    assert connection.is_over_rate_limit
     assert not connection.streams
 
 
@@ -86,9 +86,9 @@ def test_windows_are_set_once_for_many_settings() -> None:
     many = frames.frame(frames.SETTINGS, 0, 0, b"".join(window + frames.number(n) for n in range(2000)))
     connection.receive(many)
     assert {stream.window for stream in connection.streams.values()} == {1999}
-    assert not connection.is_overdrawn
+    assert not connection.is_over_rate_limit
     connection.receive(many * (core.FRAMES_PER_INTERVAL // 100))
-    assert connection.is_overdrawn
+    assert connection.is_over_rate_limit
 
 
 def test_replies_without_window_are_counted_and_dropped() -> None:

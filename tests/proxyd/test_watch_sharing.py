@@ -325,7 +325,7 @@ class Shown:
     """The sink of a watch, in a feed without a proxy around it."""
 
     def __init__(self) -> None:
-        self.has_room = True
+        self.has_capacity = True
         self.shown: list[int] = []
         self.is_paused = False
 
@@ -333,8 +333,8 @@ class Shown:
         for event in encoded:
             self.shown += [event.kv.mod_revision for event in WatchResponse.FromString(event).events]
 
-    def has_room_for(self, size_bytes: int) -> bool:
-        return self.has_room
+    def has_capacity_for(self, size_bytes: int) -> bool:
+        return self.has_capacity
 
     def put_to_all(self, watches: Sequence[ClientWatch], encoded: Sequence[bytes], last: int) -> None:
         for watch in watches:
@@ -371,7 +371,7 @@ def test_a_paused_watch_remembers_how_far_its_feed_had_come() -> None:
     watch = ClientWatch(sink, 0, feed.key_range, 1)
     feed.join(watch)
     feed.reached(100)
-    sink.has_room = False
+    sink.has_capacity = False
     feed.take(EventBatch([[put(105)]]))
     assert sink.is_paused
     assert watch.feed is None

@@ -133,8 +133,8 @@ def test_without_certificates_nobody_has_a_name(made: EtcdAuthority) -> None:
 @pytest.mark.parametrize("asks", [True, False])
 def test_the_risk_is_in_the_log(made: EtcdAuthority, asks: bool) -> None:
     with structlog.testing.capture_logs() as logs:
-        guard(certificates(made, asks=asks)).tell_risk()
-        guard(certificates(made, uri="raftd://t/node/n1")).tell_risk()
+        guard(certificates(made, asks=asks)).warn_if_unrestricted()
+        guard(certificates(made, uri="raftd://t/node/n1")).warn_if_unrestricted()
     [line] = logs
     assert line["clients"] == ("all with a certificate of --trusted-ca-file" if asks else "all")
 

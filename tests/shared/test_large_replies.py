@@ -111,7 +111,7 @@ class Kernel:
     def send(self, data):
         self.sent.append(data)
 
-    def ask_for_room(self):
+    def request_writable(self):
         self.is_asked = True
 
     def end_sending(self):
@@ -120,7 +120,7 @@ class Kernel:
 
 def sent_to_a_large_window(monkeypatch, pieces, together_bytes):
     """Return what the kernel gets of a reply at a time, and its data."""
-    monkeypatch.setattr(write_coalescing, "SENT_TOGETHER_BYTES", together_bytes)
+    monkeypatch.setattr(write_coalescing, "MAX_WRITE_BYTES", together_bytes)
     client, http2, kernel = ClientConnection(1 << 30), ServerConnection(1000, 10), Kernel()
     client.end(client.open(request_block(path_of(RANGE), "localhost", "http", ())))
     [requested, *_] = http2.receive(client.data_to_send())
@@ -131,7 +131,7 @@ def sent_to_a_large_window(monkeypatch, pieces, together_bytes):
     while kernel.is_asked:
         assert not kernel.has_ended
         kernel.is_asked = False
-        sending.go_on()
+        sending.resume()
     assert kernel.has_ended
     assert not http2.outgoing.frames
     data = [frame.payload for frame in split(b"".join(kernel.sent)) if frame.kind == DATA]

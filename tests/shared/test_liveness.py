@@ -42,7 +42,7 @@ async def pinged_at(monkeypatch: pytest.MonkeyPatch, address: str, answers: int)
     monkeypatch.setattr(connection._http2, "ping", ping)
     monkeypatch.setattr(connection, "close", close)
     with trio.CancelScope() as watching:
-        await connection._stay_alive()
+        await connection._keep_alive()
     return asked
 
 

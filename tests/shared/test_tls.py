@@ -405,7 +405,7 @@ async def test_a_clock_that_jumps_ends_no_connection(
         for _ in range(3):
             steady.follow()
             await channel.unary(UNARY, PUT, timeout=BOUND_S)
-        monkeypatch.setattr(steady_clock, "JUMP_BELIEVED_S", 0.0)
+        monkeypatch.setattr(steady_clock, "JUMP_ACCEPTED_S", 0.0)
         steady.follow()
         with pytest.raises(Status, match=r"expired at|not valid before"):
             await channel.unary(UNARY, PUT, timeout=BOUND_S)

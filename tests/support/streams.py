@@ -14,7 +14,7 @@ class InMemoryStream:
     """A `MessageStream` whose other end is in the same process. Messages are passed on, not copied."""
 
     user = ""
-    rights_changed: Callable[[], None] | None = None
+    permissions_changed: Callable[[], None] | None = None
 
     def __init__(self, metadata: Mapping[str, str], message_limit: int) -> None:
         self.metadata: Mapping[str, str] = dict(metadata)

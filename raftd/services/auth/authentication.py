@@ -246,8 +246,8 @@ class Authenticator:
             if current_user != call.user or is_anonymous:
                 # Clients retry the call, and then learn whether they must authenticate.
                 call.fail(Status(*errors.USERS_CHANGED))
-            elif call.rights_changed is not None:
-                call.rights_changed()
+            elif call.permissions_changed is not None:
+                call.permissions_changed()
 
     def _user_of(self, policy: Policy, call: Call) -> str | None:
         """Return the user in the form that `Policy` expects: empty for an anonymous caller, None if the token

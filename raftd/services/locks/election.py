@@ -78,7 +78,7 @@ class Election:
             if not self._queues.unary.may_read(call.user, *keys_of(request.name)):
                 call.fail(Status(*errors.PERMISSION_DENIED_ERROR))
 
-        call.rights_changed = end_if_forbidden
+        call.permissions_changed = end_if_forbidden
         while True:
             header, found = await self._queues.first(request.name, call)
             if found is None:

@@ -56,7 +56,7 @@ class WatchFrontend(ABC):
 
     async def _wait_for_capacity(self) -> None:
         await trio.lowlevel.checkpoint()
-        while not self.has_room:  # backpressure: the client is not reading its responses
+        while not self.has_capacity:  # backpressure: the client is not reading its responses
             self._capacity_freed = trio.Event()
             await self._capacity_freed.wait()
 
@@ -128,7 +128,7 @@ class WatchFrontend(ABC):
 
     @property
     @abstractmethod
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """True if the outbox can accept more messages."""
 
     @abstractmethod

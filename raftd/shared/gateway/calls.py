@@ -89,7 +89,7 @@ async def call_stream(
             if batch:
                 await reply([route.reply.FromString(bytes(it)) for it in batch])
                 replies.unsent_bytes -= _size_bytes(batch)
-                call.has_room()
+                call.on_writable()
     if call.status is not None:
         raise call.status
 

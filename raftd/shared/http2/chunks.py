@@ -1,18 +1,18 @@
-"""Large messages that stay in the parts in which they were made or have arrived.
+"""Large messages, kept in the chunks in which they were produced or received.
 
-To join a message of 100 MB takes some 50 ms, in which a program does nothing else.
+Joining a 100 MB message blocks the process for about 50 ms.
 """
 
 from collections.abc import Sequence
 from typing import Final
 
 PARTS_FROM_BYTES: Final = 256 * 1024
-"""A smaller message is joined, whoever makes or receives it. Then it is copied three times more."""
+"""Smaller messages are always joined, although they are then copied three more times."""
 _HEADER_PIECES: Final = 4
 
 
 class Chunks:
-    """A serialized message. `len` and `bytes` mean the whole of it."""
+    """A serialized message in chunks. `len` and `bytes` apply to the whole message."""
 
     __slots__ = ("__weakref__", "_size_bytes", "pieces")
 
@@ -31,10 +31,10 @@ Serialized = bytes | Chunks
 
 
 def beginning(message: Serialized) -> bytes:
-    """Return so much of an etcd reply that its header is in it."""
+    """Return a prefix of an etcd reply that includes its header."""
     return message if isinstance(message, bytes) else b"".join(message.pieces[:_HEADER_PIECES])
 
 
 def joined(pieces: Sequence[bytes]) -> Serialized:
-    """Return a message whose parts these are."""
+    """Return the message made of these pieces: bytes if it is small, otherwise `Chunks`."""
     return b"".join(pieces) if sum(map(len, pieces)) < PARTS_FROM_BYTES else Chunks(pieces)

@@ -1,4 +1,4 @@
-"""The client's side of a connection: requests leave, replies and statuses arrive."""
+"""The client's side of an HTTP/2 connection: sends requests, and receives replies and statuses."""
 
 from typing import Final, NamedTuple
 
@@ -29,7 +29,7 @@ _CODES_OF_HTTP: Final = {
     503: UNAVAILABLE,
     504: UNAVAILABLE,
 }
-"""gRPC's table of what a status of HTTP means, where no gRPC server has answered."""
+"""gRPC's mapping of HTTP statuses, for responses that do not come from a gRPC server."""
 _CODES_OF_RESETS: Final = {
     ErrorCode.NO_ERROR: UNAVAILABLE,
     ErrorCode.REFUSED_STREAM: UNAVAILABLE,
@@ -40,8 +40,8 @@ _CODES_OF_RESETS: Final = {
 
 
 LARGE_REPLY_WINDOW: Final = 3 * 1024 * 1024
-"""Beyond the window of any stream. Between busy processes each wait for a window takes milliseconds; but
-other replies on the connection stand behind all that is under way."""
+"""Extra window for a large reply. Between busy processes, each wait for a window update takes milliseconds;
+but a larger window makes other replies on the connection queue behind more data."""
 
 
 class Ended(NamedTuple):
@@ -54,26 +54,26 @@ class Ended(NamedTuple):
 
 
 class ClientConnection(Connection[Response]):
-    """`receive` also returns `Ended`."""
+    """A client's connection. `receive` also returns `Ended` events."""
 
     held_bytes_max = frames.STREAM_MAX
-    """A client has asked for the replies, and a range may return the whole store."""
+    """Effectively unlimited: the client requested the replies, and a range may return the whole store."""
 
     def __init__(self, message_bytes_max: int) -> None:
         super().__init__(KNOWN_RESPONSES, message_bytes_max, {Setting.ENABLE_PUSH: 0})
         self.outgoing.frames.insert(0, frames.PREFACE)
         self._takes_up_to = 0
         self.streams_max = frames.STREAM_MAX
-        """Streams that the server takes at the same time."""
+        """The server's limit on concurrent streams."""
         self._is_new = True
 
     @property
-    def has_room(self) -> bool:
-        """True if the server takes another stream now."""
+    def can_open_stream(self) -> bool:
+        """True if another stream may be opened now."""
         return len(self.streams) < self.streams_max and self.last_stream < frames.STREAM_MAX - 1
 
     def open(self, block: bytes) -> Stream:
-        """Begin a call, whose headers are `block`."""
+        """Start a call with the header block `block`."""
         self.last_stream += 1 if self._is_new else 2
         self._is_new = False
         stream = Stream(self.last_stream, self.outgoing.stream_window)
@@ -82,13 +82,13 @@ class ClientConnection(Connection[Response]):
         return stream
 
     def expect_large_reply(self, stream: Stream) -> None:
-        """Keep the reply to a call in its parts, and let the server send more of it before it has to wait."""
+        """Receive a call's reply as `Chunks`, and grant it a larger window."""
         stream.keeps_parts = True
         stream.ungranted_bytes -= LARGE_REPLY_WINDOW
         self._send_window(stream.id, LARGE_REPLY_WINDOW)
 
     def end(self, stream: Stream) -> None:
-        """No more messages follow."""
+        """Half-close a stream: no more messages follow."""
         if not stream.has_ended_here and stream.id in self.streams:
             self._end(stream, frames.frame(frames.DATA, frames.END_STREAM, stream.id))
 
@@ -110,9 +110,9 @@ class ClientConnection(Connection[Response]):
             return
         if not ended:
             if 100 <= response.http_status < 200:
-                self._idle_frames += 1  # the answer follows
+                self._idle_frames += 1  # informational; the real response follows
             else:
-                self._take_head(stream, response)
+                self._on_response_headers(stream, response)
             return
         stream.has_ended_there = True
         if stream.reader.held_bytes:
@@ -124,7 +124,7 @@ class ClientConnection(Connection[Response]):
         else:
             self._finish(stream, *_meaning(response), ())
 
-    def _take_head(self, stream: Stream, response: Response) -> None:
+    def _on_response_headers(self, stream: Stream, response: Response) -> None:
         if stream.is_answered or not response.http_status:
             self._reset(stream, ErrorCode.PROTOCOL_ERROR)
             return
@@ -158,7 +158,7 @@ class ClientConnection(Connection[Response]):
 
 
 def meaning_of_reset(code: int) -> tuple[int, str]:
-    """The status of a call whose stream was reset."""
+    """Return the status of a call whose stream was reset."""
     if code in _CODES_OF_RESETS:
         return _CODES_OF_RESETS[ErrorCode(code)], "the server ended the call"
     return INTERNAL, f"the server ended the call with error {code} of HTTP/2"

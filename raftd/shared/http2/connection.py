@@ -1,7 +1,8 @@
-"""One HTTP/2 connection without its socket: bytes that arrived become events, calls bytes to send.
+"""A sans-I/O HTTP/2 connection: received bytes become events, and method calls become bytes to send.
 
-What both sides have in common: frames, settings, flow control, and bounds on what the other side may cost.
-`raftd.shared.http2.server` and `raftd.shared.http2.client` add their side of a gRPC call.
+This module has what both sides share: frames, settings, flow control, and limits on the resources that the
+other side can consume. `raftd.shared.http2.server` and `raftd.shared.http2.client` add their side of a gRPC
+call.
 """
 
 import math
@@ -23,28 +24,29 @@ T = TypeVar("T")
 _SETTING: Final = Struct(">HI")
 
 STREAM_WINDOW: Final = 1024 * 1024
-"""Bytes that the other side may send on a stream before they are taken."""
+"""The bytes that the other side may send on a stream before the reader consumes them."""
 CONNECTION_WINDOW: Final = 16 * 1024 * 1024
-"""The same for all streams together. It is given back when data arrive, or streams whose readers sleep would
-hold back the others; `HELD_BYTES_MAX` bounds the memory."""
+"""The window for all streams together. It is replenished as data arrives, or streams with idle readers would
+block the others; `HELD_BYTES_MAX` bounds the memory instead."""
 HELD_BYTES_MAX: Final = 256 * 1024 * 1024
-"""Parts of unfinished messages of one connection; the stream that would bring more is refused."""
+"""The limit on a connection's incomplete messages; a stream that would exceed it is refused."""
 FRAME_BYTES: Final = 64 * 1024
-"""The largest frame that is taken: four times the smallest maximum, because each frame of a large message
-costs its handling. An incomplete frame is copied whenever more of it arrives, which speaks against more."""
+"""The largest frame accepted: four times the protocol's minimum, to cut the per-frame cost of large messages.
+It is no larger because an incomplete frame is copied whenever more of it arrives."""
 HEADER_BLOCK_BYTES_MAX: Final = 64 * 1024
 CONTINUATIONS_MAX: Final = 16
-"""Frames of one header block."""
+"""The maximum number of frames in one header block."""
 FRAMES_PER_INTERVAL: Final = 20_000
-"""Frames that bring nothing, such as pings, in one interval; then the connection is overdrawn."""
+"""Frames without call data, such as pings, allowed per interval before the connection is throttled."""
 RESETS_PER_INTERVAL: Final = 5_000
-"""Streams that were opened and reset in one interval, by either side; then the connection is overdrawn."""
+"""Stream resets, by either side, allowed per interval before the connection is throttled."""
 PONG_HELD_BYTES: Final = 16 * 1024
-"""An answer to a ping that is held back leaves once so much has been sent: windows begin to matter then."""
+"""A delayed ping acknowledgement is sent once this much data has been, because window sizes then start to
+matter."""
 
 
 class Failure(Exception):
-    """The other side has broken a rule that ends the connection."""
+    """A protocol violation by the other side that ends the connection."""
 
     def __init__(self, code: ErrorCode, text: str) -> None:
         super().__init__(code, text)
@@ -52,7 +54,7 @@ class Failure(Exception):
 
 
 class Connection(Generic[T]):
-    """`receive` returns events; `data_to_send` returns what is to be sent."""
+    """The common base of both sides. `receive` returns events, and `data_to_send` returns the output."""
 
     held_bytes_max = HELD_BYTES_MAX
 
@@ -60,24 +62,24 @@ class Connection(Generic[T]):
         self.streams: dict[int, Stream] = {}
         self.outgoing = Outgoing()
         self._held_pong = b""
-        """The answer to a ping that measures the bandwidth."""
+        """The delayed acknowledgement of a bandwidth-probing ping."""
         self._bytes_since_ping = 0
         self._sent_bytes = 0
-        """The size of what was sent last."""
+        """The size of the last output."""
         self.message_bytes_max = message_bytes_max
         self._untaken_bytes_max = message_bytes_max + STREAM_WINDOW
-        """A stream's window keeps to it, unless messages are compressed."""
+        """A stream's window already enforces this, unless messages are compressed."""
         self.last_stream = 0
-        """The highest number that the other side has opened (a server) or that was opened here (a client)."""
+        """The highest stream id that the client has opened."""
         self.is_greeted = False
         """True once the other side has sent its settings."""
         self.is_over = False
         self._takes_up_to = frames.STREAM_MAX
-        """The last of the other side's streams that is looked at."""
+        """The highest of the other side's stream ids that will be processed."""
         self._blocks = BlockReader(known)
         self._rest = b""
         self._block: tuple[int, int, list[bytes]] | None = None
-        """Stream, flags and parts of a header block whose end has not arrived."""
+        """The stream id, flags and parts of an incomplete header block."""
         self._events: list[Any] = []
         self._ungranted_bytes = 0
         self._held_bytes = 0
@@ -98,10 +100,10 @@ class Connection(Generic[T]):
             )
         )
 
-    # In.
+    # Input.
 
     def receive(self, data: bytes) -> list[Any]:
-        """Return what the bytes bring; after `Broken` nothing more does."""
+        """Process received bytes and return the resulting events. None follow `Broken`."""
         if self.is_over:
             return []
         events = self._events = []
@@ -115,17 +117,17 @@ class Connection(Generic[T]):
             self._fail(failure)
         except Malformed as malformed:
             self._fail(Failure(ErrorCode.COMPRESSION_ERROR, str(malformed)))
-        self._events = []  # or the last messages would stay until others come
+        self._events = []  # do not keep the last messages alive
         return events
 
     def taken(self, stream: Stream, size: int) -> None:
-        """The reader has taken messages of so many bytes: the other side may send as much again."""
+        """Record that the reader has consumed this many bytes, so the other side may send as many more."""
         stream.untaken_bytes -= size
         self._grant(stream)
 
     @property
-    def is_overdrawn(self) -> bool:
-        """True if the other side has sent too much of what costs it nothing: wait for the next interval."""
+    def is_over_rate_limit(self) -> bool:
+        """True if the other side has exceeded its rate limits, and must wait for the next interval."""
         return self._idle_frames > FRAMES_PER_INTERVAL or self._resets > RESETS_PER_INTERVAL
 
     def new_interval(self) -> None:
@@ -167,7 +169,7 @@ class Connection(Generic[T]):
             if number == 0 or self._is_idle(number):
                 raise Failure(ErrorCode.PROTOCOL_ERROR, f"data on stream {number}, which is not open")
             self._idle_frames += not payload
-            return  # sent before the other side knew that the stream is over
+            return  # sent before the other side knew that the stream had ended
         if stream.has_ended_there:
             self._reset(stream, ErrorCode.STREAM_CLOSED)
             return
@@ -187,14 +189,14 @@ class Connection(Generic[T]):
             and payload[0] == 0
             and stream.reader is NOTHING_READ
             and int.from_bytes(payload[1:5], "big") == size - 5 <= self.message_bytes_max
-        ):  # one whole message, as almost always
+        ):  # fast path: exactly one whole message
             stream.untaken_bytes += size - 5
             self._events.append(Received(stream, [payload[5:]], ended))
         else:
             self._take_parts(stream, payload, ended)
 
     def _take_parts(self, stream: Stream, payload: bytes, ended: bool) -> None:
-        """Take data that are not exactly one message."""
+        """Handle a DATA frame that is not exactly one message."""
         if stream.reader is NOTHING_READ:
             stream.reader = MessageReader(self.message_bytes_max, keeps_parts=stream.keeps_parts)
         held = stream.reader.held_bytes
@@ -268,26 +270,26 @@ class Connection(Generic[T]):
         elif kind == frames.PRIORITY:
             self._take_priority(number, payload)
         elif kind == frames.PUSH_PROMISE:
-            raise Failure(ErrorCode.PROTOCOL_ERROR, "a push, which nobody has asked for")
-        # Frames of unknown kinds are extensions, and skipped.
+            raise Failure(ErrorCode.PROTOCOL_ERROR, "an unsolicited push")
+        # Frames of unknown types are extensions, and are skipped.
 
     def _take_ping(self, payload: bytes) -> None:
-        self.answer_ping()  # answers keep their order
+        self.answer_ping()  # keep acknowledgements in order
         self._held_pong, self._bytes_since_ping = frames.frame(frames.PING, frames.ACK, 0, payload), 0
         if not self._may_hold_pong(payload):
             self.answer_ping()
 
     def _may_hold_pong(self, payload: bytes) -> bool:
-        """True if nobody waits for the answer to this ping."""
+        """True if the acknowledgement of this ping may be delayed."""
         return False
 
     def _take_priority(self, number: int, payload: bytes) -> None:
-        """Priorities are not used, only checked."""
+        """Validate a PRIORITY frame, which is otherwise ignored."""
         _check(number != 0, False, "a priority without a stream")
         if len(payload) == 5 and int.from_bytes(payload[:4], "big") & frames.STREAM_MAX != number:
             return
         code = ErrorCode.PROTOCOL_ERROR if len(payload) == 5 else ErrorCode.FRAME_SIZE_ERROR
-        if self._is_idle(number):  # which must not be reset
+        if self._is_idle(number):  # an idle stream must not be reset
             raise Failure(code, "a priority is malformed")
         self._reset_number(number, code)
 
@@ -317,16 +319,16 @@ class Connection(Generic[T]):
         if is_acknowledgement:
             self._blocks.table_size_acknowledged()
             return
-        # Of a setting that comes many times the last counts: each can cost a walk over all streams.
+        # Use only the last value of a repeated setting, because each can cost a walk over all streams.
         settings = dict(_SETTING.iter_unpack(payload))
         for name, value in settings.items():
             self._set(name, value)
         self.is_greeted = True
         self.outgoing.frames.append(frames.frame(frames.SETTINGS, frames.ACK, 0))
-        # Only behind the acknowledgement: grpcio drops a stream that exceeds the window acknowledged so far.
+        # Only after the acknowledgement: grpcio drops a stream that exceeds the window acknowledged so far.
         if Setting.INITIAL_WINDOW_SIZE in settings:
             for stream in list(self.streams.values()):
-                self._go_on(stream)
+                self._resume_stream(stream)
 
     def _set(self, name: int, value: int) -> None:
         if name == Setting.INITIAL_WINDOW_SIZE:
@@ -364,21 +366,21 @@ class Connection(Generic[T]):
         if more == 0 or stream.window > frames.STREAM_MAX:
             self._reset(stream, ErrorCode.FLOW_CONTROL_ERROR if more else ErrorCode.PROTOCOL_ERROR)
         else:
-            self._go_on(stream)
+            self._resume_stream(stream)
 
     def _headers(self, number: int, ended: bool, block: Block[T]) -> None:
-        """A whole header block has arrived."""
+        """Handle a complete header block."""
         raise NotImplementedError
 
     def _is_idle(self, number: int) -> bool:
         """True if the stream was never open."""
         raise NotImplementedError
 
-    # Out.
+    # Output.
 
     def data_to_send(self, bytes_max: float = math.inf) -> bytes:
-        """Return what has gathered since the last time. If it is more than `bytes_max`, frames are left in
-        `outgoing` for the next time."""
+        """Return the output accumulated since the last call. Beyond about `bytes_max`, frames are left in
+        `outgoing` for the next call."""
         if not self.outgoing.frames:
             return b""
         data = self.outgoing.take(bytes_max)
@@ -391,7 +393,7 @@ class Connection(Generic[T]):
         return data
 
     def answer_ping(self) -> None:
-        """Send the answer to a ping, if one is held back."""
+        """Send the delayed ping acknowledgement, if there is one."""
         if self._held_pong:
             self.outgoing.frames.append(self._held_pong)
             self._held_pong = b""
@@ -400,13 +402,14 @@ class Connection(Generic[T]):
         self.outgoing.frames.append(frames.frame(frames.PING, 0, 0, bytes(8)))
 
     def go_away(self, last_stream: int, code: ErrorCode = ErrorCode.NO_ERROR, text: str = "") -> None:
-        """Tell the other side to open no more streams; those up to the last one still end as usual."""
+        """Send GOAWAY: the other side must open no more streams, and those up to `last_stream` finish
+        normally."""
         payload = frames.number(last_stream) + frames.number(code) + text.encode()
         self.outgoing.frames.append(frames.frame(frames.GOAWAY, 0, 0, payload))
 
     def send(self, stream: Stream, message: Serialized) -> None:
-        """Send a message, or keep it until the other side has a window for it. Nothing happens if the stream
-        is over."""
+        """Send a message, or queue it until the other side's window allows. Does nothing if the stream has
+        ended."""
         if stream.id in self.streams:
             prefix = message_prefix(message)
             if isinstance(message, bytes):
@@ -416,7 +419,7 @@ class Connection(Generic[T]):
                 self.outgoing.add_data(stream, piece)
 
     def send_all(self, stream: Stream, messages: Sequence[Serialized]) -> None:
-        """Send several messages, in as few frames as they fit into."""
+        """Send several messages in as few frames as possible."""
         if stream.id not in self.streams:
             return
         small = [message for message in messages if isinstance(message, bytes)]
@@ -428,12 +431,12 @@ class Connection(Generic[T]):
         self.outgoing.add_data(stream, b"".join(pieces))
 
     def reset(self, stream: Stream, code: ErrorCode) -> None:
-        """End a stream at once. Nothing happens if it is over."""
+        """Reset a stream. Does nothing if it has ended."""
         if self._forget(stream.id) is not None:
             self.outgoing.frames.append(frames.frame(frames.RST_STREAM, 0, stream.id, frames.number(code)))
 
-    def _go_on(self, stream: Stream) -> None:
-        """Send what a larger window allows."""
+    def _resume_stream(self, stream: Stream) -> None:
+        """Send the queued data that a larger window now allows."""
         if stream.unsent:
             self.outgoing.send_unsent(stream)
             self._after_sending(stream)
@@ -458,7 +461,7 @@ class Connection(Generic[T]):
             self._ended_first(stream)
 
     def _ended_first(self, stream: Stream) -> None:
-        """Our side of a stream has ended, the other has not."""
+        """Called when our side of a stream has ended before the other side."""
 
     def _grant(self, stream: Stream) -> None:
         more = stream.ungranted_bytes - stream.untaken_bytes
@@ -469,7 +472,7 @@ class Connection(Generic[T]):
     def _send_window(self, number: int, more: int) -> None:
         self.outgoing.frames.append(frames.frame(frames.WINDOW_UPDATE, 0, number, frames.number(more)))
 
-    # Ends.
+    # Closing streams.
 
     def _forget(self, number: int) -> Stream | None:
         stream = self.streams.pop(number, None)
@@ -479,7 +482,7 @@ class Connection(Generic[T]):
         return stream
 
     def _reset(self, stream: Stream, code: ErrorCode) -> None:
-        """End a stream on which the other side has broken a rule."""
+        """Reset a stream on which the other side has violated the protocol."""
         self._resets += 1
         self.reset(stream, code)
         self._events.append(Reset(stream, code))
@@ -497,8 +500,8 @@ class Connection(Generic[T]):
         self._events.append(Broken(failure.code, failure.text))
 
 
-def _check(is_right: bool, has_wrong_size: bool, text: str) -> None:
-    if not is_right:
+def _check(is_valid: bool, has_wrong_size: bool, text: str) -> None:
+    if not is_valid:
         raise Failure(ErrorCode.FRAME_SIZE_ERROR if has_wrong_size else ErrorCode.PROTOCOL_ERROR, text)
 
 

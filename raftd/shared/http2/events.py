@@ -1,4 +1,4 @@
-"""The events that `receive` of a connection returns."""
+"""The events that a connection's `receive` returns."""
 
 from typing import Any, NamedTuple
 
@@ -8,8 +8,8 @@ from raftd.shared.http2.frames import ErrorCode
 
 
 class Received:
-    """Messages of a stream, and True if they are the last. Each is bytes, or `Chunks` on a stream that keeps
-    them."""
+    """Messages of a stream; `ended` is True if they are the last. Each is bytes, or `Chunks` on a stream with
+    `keeps_parts`."""
 
     __slots__ = ("ended", "messages", "stream")
 
@@ -20,31 +20,31 @@ class Received:
 
 
 class Refused(NamedTuple):
-    """Data of a stream are not taken, for this reason."""
+    """A stream's data was rejected, with this status."""
 
     stream: Stream
     status: Status
 
 
 class Reset(NamedTuple):
-    """The other side has ended a stream."""
+    """A stream was reset."""
 
     stream: Stream
     code: int
 
 
 class Writable(NamedTuple):
-    """More of what waited on this stream could be sent."""
+    """Some of the data queued on this stream has been sent."""
 
     stream: Stream
 
 
 class Ponged(NamedTuple):
-    """The other side has answered a ping: all that was sent before it has arrived."""
+    """The other side has acknowledged a ping, so everything sent before it has arrived."""
 
 
 class GoingAway(NamedTuple):
-    """The other side takes no new streams, and has not looked at those above the last one."""
+    """The other side accepts no new streams, and has not processed those above `last_stream`."""
 
     last_stream: int
     code: int
@@ -52,7 +52,7 @@ class GoingAway(NamedTuple):
 
 
 class Broken(NamedTuple):
-    """The connection is over, because of what the other side has sent."""
+    """The connection has ended because the other side violated the protocol."""
 
     code: ErrorCode
     text: str

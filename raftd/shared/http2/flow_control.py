@@ -1,4 +1,4 @@
-"""Frames that leave on a connection, as far as the other side's windows allow."""
+"""Outgoing flow control: turns data into frames as far as the other side's windows allow."""
 
 from collections import deque
 from typing import Any, Final
@@ -11,28 +11,28 @@ _NOTHING: Final[deque[bytes | memoryview]] = deque(maxlen=0)
 
 
 class Stream:
-    """One call's stream. `call` is for its owner."""
+    """One call's HTTP/2 stream. `call` is for its owner's use."""
 
-    # Class attributes are defaults: most streams need few of them, and each that is set takes its time.
+    # Class attributes serve as defaults: most streams need few of them, and setting each one takes time.
     call: Any = None
     unsent = _NOTHING
-    """Data that wait for the other side's window."""
+    """Data that is waiting for the other side's window."""
     unsent_bytes = 0
     ending: bytes | None = None
-    """The frame that follows the data, and ends our side."""
+    """The frame that ends our side, to be sent after the data."""
     reader = NOTHING_READ
     received_bytes = 0
-    """All of them, also of incomplete messages: they show that the other side lives."""
+    """Includes incomplete messages, which show that the other side is alive."""
     ungranted_bytes = 0
-    """Bytes that have arrived and for which the other side has got no new window yet."""
+    """Received bytes for which no window update has been sent yet."""
     untaken_bytes = 0
-    """Those of them that belong to messages whose reader has not taken them."""
+    """The part of those in messages that the reader has not consumed."""
     keeps_parts = False
     """True if large messages are received as `Chunks`."""
     is_answered = False
     """True if headers have been sent (by a server) or received (by a client)."""
     is_refused = False
-    """True if what still arrives is dropped."""
+    """True if further incoming data is dropped."""
     has_ended_here = False
     has_ended_there = False
 
@@ -42,32 +42,33 @@ class Stream:
 
 
 class Outgoing:
-    """The frames to be sent, and the windows of the other side.
+    """The frames to be sent, and the other side's windows.
 
-    Invariants: `_waiting` has all streams that have unsent data and a window, but the connection has none;
-    `unsent_bytes` is the sum of theirs.
+    Invariants: `_waiting` holds the streams that are blocked only by the connection's window; `unsent_bytes`
+    is the sum over all streams.
     """
 
     def __init__(self) -> None:
         self.frames: list[bytes | memoryview] = []
         self.framed_bytes = 0
-        """Data in `frames`; not those of small replies. What `take` has left is counted to the last byte."""
+        """The size of the data in `frames`, not counting small replies. It is exact for what `take` leaves
+        behind."""
         self.stream_window = frames.INITIAL_WINDOW
         """The window of a new stream."""
         self.frame_bytes = frames.FRAME_BYTES_MIN
         self.unsent_bytes = 0
         self.window = frames.INITIAL_WINDOW
         self._waiting: dict[int, Stream] = {}
-        # The first block tells the other side's decoder that its dynamic table is not used.
+        # The first header block announces that the dynamic table is not used.
         self._table_size = NO_TABLE
 
     @property
     def has_sent_headers(self) -> bool:
-        """True if blocks are sent as they are."""
+        """True once the first header block has been sent, so later ones need no prefix."""
         return not self._table_size
 
     def add_data(self, stream: Stream, data: bytes) -> None:
-        """Send data on a stream, or keep what its window or the connection's does not allow."""
+        """Send data on a stream, queuing what the stream's or the connection's window does not allow."""
         size = len(data)
         if size <= stream.window and size <= self.window and size <= self.frame_bytes and not stream.unsent:
             stream.window -= size
@@ -83,7 +84,7 @@ class Outgoing:
         self.send_unsent(stream)
 
     def take(self, bytes_max: float) -> bytes:
-        """Return all frames, or if they have more than so many bytes, the first ones."""
+        """Remove and return all frames, or only the first ones if they exceed `bytes_max`."""
         if self.framed_bytes <= bytes_max:
             data = b"".join(self.frames)
             self.frames.clear()
@@ -102,8 +103,7 @@ class Outgoing:
         self.frames.append(self.header_frames(number, flags, block))
 
     def header_frames(self, number: int, flags: int, block: bytes) -> bytes:
-        """The frames of a header block: one, unless it is larger than a frame. They must be sent in the order
-        of these calls."""
+        """Return the frames of a header block, usually one. They must be sent in the order of these calls."""
         if self._table_size:
             block, self._table_size = self._table_size + block, b""
         size = frames.FRAME_BYTES_MIN
@@ -127,14 +127,14 @@ class Outgoing:
             self._send_frame(stream)
 
     def share_window(self) -> list[Stream]:
-        """Send a frame of each waiting stream in turn, until the connection's window is used up. Return the
-        streams that could send something."""
+        """Send one frame of each waiting stream, round robin, until the connection's window is used up.
+        Return the streams that sent something."""
         sent: dict[int, Stream] = {}
         while self.window > 0 and self._waiting:
             number, stream = next(iter(self._waiting.items()))
             del self._waiting[number]
             if stream.window <= 0:
-                continue  # a setting has made it smaller meanwhile
+                continue  # a setting has shrunk it meanwhile
             self._send_frame(stream)
             sent[number] = stream
             if stream.unsent and stream.window > 0:
@@ -142,7 +142,7 @@ class Outgoing:
         return list(sent.values())
 
     def drop(self, stream: Stream) -> None:
-        """Forget what has not been sent on a stream."""
+        """Discard a stream's unsent data."""
         if stream.unsent:
             stream.unsent.clear()
             self.unsent_bytes -= stream.unsent_bytes

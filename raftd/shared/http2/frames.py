@@ -1,16 +1,16 @@
-"""HTTP/2's frames as bytes, and the numbers that stand in them (RFC 9113)."""
+"""HTTP/2's frame encoding and constants (RFC 9113)."""
 
 from enum import IntEnum
 from struct import Struct
 from typing import Final
 
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
-"""The first bytes of a client."""
+"""The first bytes that a client sends."""
 
 HEADER: Final = Struct(">HBBBI")
-"""A frame's first bytes: its size in two fields, kind, flags, and stream."""
+"""A frame header: size (in two fields), type, flags and stream id."""
 
-# Plain numbers: comparing members of an IntEnum takes five times as long, and each frame is compared several
+# Plain integers: comparing IntEnum members takes five times as long, and each frame is compared several
 # times.
 DATA: Final = 0
 HEADERS: Final = 1
@@ -30,7 +30,7 @@ PADDED: Final = 0x08
 WITH_PRIORITY: Final = 0x20
 
 STREAM_MAX: Final = 2**31 - 1
-"""The last number of a stream, and the largest window."""
+"""The highest stream id, and the largest window."""
 
 FRAME_BYTES_MIN: Final = 16384
 FRAME_BYTES_MAX: Final = 2**24 - 1
@@ -57,7 +57,7 @@ class ErrorCode(IntEnum):
 
 
 class Setting(IntEnum):
-    """The names of the values that one side tells the other about itself."""
+    """The identifiers in a SETTINGS frame."""
 
     HEADER_TABLE_SIZE = 1
     ENABLE_PUSH = 2

@@ -1,4 +1,4 @@
-"""gRPC's additions to HTTP/2: messages with a length, times, and a status in the trailers."""
+"""gRPC on top of HTTP/2: length-prefixed messages, timeouts, and the status in the trailers."""
 
 import base64
 import re
@@ -16,7 +16,7 @@ Metadata = tuple[tuple[str, str | bytes], ...]
 
 _UNITS_S: Final = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 _GRPC: Final = re.compile(rb"application/grpc(?:[+;]|\Z)")
-"""The content type, which `application/grpc-web` is not."""
+"""Matches gRPC's content type, but not `application/grpc-web`."""
 _HTTP_STATUS: Final = re.compile(rb"[1-9][0-9]{2}")
 _CODE: Final = re.compile(rb"[0-9]|1[0-6]")
 _RESERVED: Final = frozenset((b"te", b"content-type", b"grpc-encoding", b"grpc-accept-encoding"))
@@ -24,17 +24,17 @@ _CONNECTION_SPECIFIC: Final = frozenset(
     (b"connection", b"proxy-connection", b"keep-alive", b"transfer-encoding", b"upgrade")
 )
 _NAME: Final = re.compile(rb"[!-9;-@\[-~]+")
-"""All of ASCII but spaces, capitals and the colon."""
+"""A header name: printable ASCII except spaces, capitals and the colon."""
 _BREAKS: Final = re.compile(rb"[\0\r\n]")
 _PSEUDO: Final = frozenset((b":method", b":scheme", b":path", b":authority"))
 _COMPRESSIONS: Final = ("identity", "gzip", "deflate")
 _DETECT_FORMAT: Final = zlib.MAX_WBITS | 32
 _PART_BYTES: Final = 64
-"""The memory that a part of a message takes besides its data: a part can be a single byte."""
+"""The memory overhead of one part of a message, which matters because a part can be a single byte."""
 
 
 class BadMessage(Exception):
-    """A message that is not taken. `too_large` is its announced size, or 0 if that is not the reason."""
+    """A message is rejected. `too_large` is its announced size, or 0 if size is not the reason."""
 
     def __init__(self, text: str, too_large: int = 0) -> None:
         super().__init__(text)
@@ -42,24 +42,25 @@ class BadMessage(Exception):
 
 
 class MessageReader:
-    """Cuts a stream's data into messages.
+    """Splits a stream's data into messages.
 
-    Invariant: `_parts` begin with a message that lacks `_missing` bytes, or as many as its length does.
+    Invariant: `_parts` holds the start of a message that needs `_missing` more bytes, or whose length prefix
+    does.
     """
 
     __slots__ = ("_bytes_max", "_keeps_parts", "_missing", "_parts", "held_bytes")
 
     def __init__(self, bytes_max: int, *, keeps_parts: bool = False) -> None:
-        """With `keeps_parts` large messages come as `Chunks`."""
+        """With `keeps_parts`, large messages are returned as `Chunks`."""
         self._bytes_max = bytes_max
         self._keeps_parts = keeps_parts
         self._parts: list[bytes] = []
         self._missing = 0
         self.held_bytes = 0
-        """The memory that the incomplete message takes so far."""
+        """The memory held by the incomplete message."""
 
     def feed(self, data: bytes) -> list[Any]:
-        """Return the messages that are complete now. Raises BadMessage."""
+        """Add data, and return the messages that it completes. Raises BadMessage."""
         if self._parts:
             self._parts.append(data)
             self._missing -= len(data)
@@ -96,19 +97,19 @@ class MessageReader:
         return messages
 
     def _in_parts(self) -> list[Any]:
-        """Return the large message that is complete, and what has come behind it."""
+        """Return the completed large message as `Chunks`, and any messages after it."""
         first, *others, last = self._parts
         end = len(last) + self._missing
         self.drop()
         return [Chunks([first[5:], *others, last[:end]]), *self.feed(last[end:])]
 
     def drop(self) -> None:
-        """Forget the incomplete message. No more data follow."""
+        """Discard the incomplete message."""
         self._parts = []
         self.held_bytes = 0
 
     def _inflated(self, message: bytes) -> bytes:
-        """Both compressions say themselves which they are."""
+        """Decompress a message; zlib detects gzip or deflate from its header."""
         inflater = zlib.decompressobj(_DETECT_FORMAT)
         try:
             inflated = inflater.decompress(message, self._bytes_max + 1)
@@ -124,25 +125,25 @@ class MessageReader:
 
 
 class PlainReader(MessageReader):
-    """Passes the body of a request on that is not gRPC."""
+    """Passes on the body of a request that is not gRPC."""
 
     __slots__ = ()
 
     def feed(self, data: bytes) -> list[Any]:
-        """Return the data as they are."""
+        """Return the data unchanged."""
         return [data] if data else []
 
 
 NOTHING_READ: Final = MessageReader(0)
-"""The reader of a stream whose messages have all come whole so far."""
+"""The placeholder reader of a stream whose messages have all arrived in one frame so far."""
 
 
 class Request(NamedTuple):
-    """The meaning of a request's headers. `malformed` says why it is not even HTTP/2, or is empty.
-    `is_trailers` is true without pseudo-headers.
+    """A request's parsed headers. `malformed` is empty, or says why they are not valid HTTP/2. `is_trailers`
+    is True if there are no pseudo-headers.
 
-    `http_status` is set for one that is not gRPC: how it is answered where there is no application for it.
-    `http_method` and `headers` are set then, and only then.
+    For a request that is not gRPC, `http_status` is the status to answer with if there is no application.
+    Only then are `http_method` and `headers` set.
     """
 
     path: str = ""
@@ -156,8 +157,8 @@ class Request(NamedTuple):
 
 
 class Response(NamedTuple):
-    """The meaning of a response's headers or trailers. `code` is the gRPC status, None while there is none;
-    `http_status` is 0 without one."""
+    """A response's parsed headers or trailers. `code` is the gRPC status, or None if absent; `http_status` is
+    0 if absent."""
 
     http_status: int
     content_type: str
@@ -211,13 +212,14 @@ def is_compression(name: str) -> bool:
 
 @lru_cache(maxsize=4096)
 def parse_timeout(value: bytes) -> float | None:
-    """In seconds. None if it is not a timeout."""
+    """Parse a grpc-timeout value into seconds; None if it is invalid."""
     digits, unit_s = value[:-1], _UNITS_S.get(value[-1:])
     return int(digits) * unit_s if unit_s is not None and digits.isdigit() and len(digits) <= 8 else None
 
 
 def timeout_header(timeout_s: float) -> tuple[bytes, bytes]:
-    """At least a nanosecond: zero would mean something else to some servers."""
+    """Return the grpc-timeout header. It is at least a nanosecond, because some servers treat zero
+    specially."""
     for unit in (b"n", b"u", b"m"):
         if (count := timeout_s / _UNITS_S[unit]) < 1e8:
             return b"grpc-timeout", b"%d%s" % (max(1, int(count)), unit)
@@ -245,19 +247,19 @@ def request_block(
 
 
 def trailers(code: int, text: str, metadata: Mapping[str, str]) -> bytes:
-    """The block that ends a call."""
+    """Return the header block that ends a call."""
     return encoded(_status(code, text, metadata))
 
 
 def refusal(code: int, text: str, metadata: Mapping[str, str]) -> bytes:
-    """The block of a response that has nothing else ("trailers-only")."""
+    """Return the header block of a "trailers-only" response."""
     return encoded(
         ((b":status", b"200"), (b"content-type", b"application/grpc"), *_status(code, text, metadata))
     )
 
 
 def http_refusal(http_status: int) -> bytes:
-    """The headers of an answer in plain text."""
+    """Return the headers of a plain-text response."""
     return encoded(((b":status", b"%d" % http_status), (b"content-type", b"text/plain")))
 
 
@@ -289,7 +291,7 @@ def _metadata(headers: Headers, besides: tuple[bytes, ...] = ()) -> Metadata:
 
 
 def _from_base64(value: bytes) -> bytes:
-    """With or without padding. What is not base64 is passed on as it is."""
+    """Decode Base64, with or without padding. An invalid value is returned unchanged."""
     try:
         return base64.b64decode(value + b"=" * (-len(value) % 4), validate=True)
     except ValueError:
@@ -297,7 +299,7 @@ def _from_base64(value: bytes) -> bytes:
 
 
 def _why_malformed(headers: Headers, pseudo: frozenset[bytes]) -> str:
-    """RFC 9113, 8.2 and 8.3."""
+    """Return why the headers violate RFC 9113, 8.2 and 8.3; empty if they do not."""
     seen = set()
     regular = False
     for name, value in headers:
@@ -320,7 +322,7 @@ _SUCCESS: Final[Headers] = _status(OK, "", {})
 STARTED: Final = encoded(_ANSWER)
 """The headers of a response."""
 ENDED: Final = encoded(_SUCCESS)
-"""The trailers of a call that has succeeded."""
+"""The trailers of a successful call."""
 
 KNOWN_REQUESTS: Final = KnownBlocks(parse_request)
 KNOWN_RESPONSES: Final = KnownBlocks(parse_response)

@@ -1,11 +1,11 @@
-"""Header blocks (HPACK, RFC 7541): written without state, and recognised where they are known.
+"""HPACK header blocks (RFC 7541): stateless encoding, and decoding through a cache.
 
-A client sends the same bytes for the same method again and again. Blocks that neither use nor change the
-dynamic table mean the same on every connection, so one bounded table leads from their bytes to what they say;
-only unknown ones are decoded. `grpc-timeout`, which differs in each call, is cut out first.
+A client sends the same bytes for every call of a method. A block that neither uses nor changes the dynamic
+table means the same on every connection, so one bounded cache maps such blocks to their parsed form, and only
+misses are decoded. `grpc-timeout`, which differs in each call, is cut out before the lookup.
 
-grpcio asks for all its headers to be put into the dynamic table, even if that has no room. Then this changes
-nothing, and such blocks are known as well.
+grpcio asks for all its headers to be added to the dynamic table, even if its size is zero. That has no
+effect, so such blocks are cached too.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -19,30 +19,30 @@ T = TypeVar("T")
 Headers = list[tuple[bytes, bytes]]
 
 HEADER_LIST_BYTES_MAX: Final = 64 * 1024
-"""Decoded headers of one block: a few bytes can stand for many."""
-BLOCKS_REMEMBERED: Final = 4096
-"""Known blocks; when there are more, all are forgotten."""
-REMEMBERED_BYTES_MAX: Final = 2048
-"""Longer blocks are decoded each time."""
+"""The limit on a block's decoded size, since a few bytes can expand to many."""
+BLOCK_CACHE_SIZE: Final = 4096
+"""The size of the cache, which is cleared when full."""
+CACHED_BLOCK_BYTES_MAX: Final = 2048
+"""Longer blocks are not cached."""
 
-HEADERS_REMEMBERED_MAX: Final = 64
-"""Blocks with more are decoded each time too: one byte can stand for a header."""
+CACHED_HEADERS_MAX: Final = 64
+"""Blocks with more headers are not cached either, since one byte can encode a header."""
 
 NO_TABLE: Final = b"\x20"
-"""At the beginning of a block: the dynamic table is empty, and not used from here on."""
+"""A size update to zero at the start of a block: the dynamic table is not used from here on."""
 
 _STATIC_ENTRIES: Final = 61
 _TIMEOUT: Final = b"grpc-timeout"
 _TIMEOUT_LITERALS: Final = (b"\x89\x9a\xca\xc8\xb2MIOj\x7f", b"\x0c" + _TIMEOUT)
-"""The name as a literal, with and without Huffman's code."""
+"""The header name as a literal, with and without Huffman coding."""
 
 
 class Malformed(Exception):
-    """The block cannot be decoded; the connection's state is lost."""
+    """The block cannot be decoded, which invalidates the connection's HPACK state."""
 
 
 class Block(Generic[T]):
-    """A decoded block: what it says, and the value of `grpc-timeout`, if it has one."""
+    """A decoded block: its parsed content, and the value of `grpc-timeout`, if any."""
 
     __slots__ = ("content", "timeout")
 
@@ -52,12 +52,12 @@ class Block(Generic[T]):
 
 
 def encoded(headers: Iterable[tuple[bytes, bytes]]) -> bytes:
-    """A block that means the same on every connection: literals that are not indexed."""
+    """Encode headers as literals without indexing, which mean the same on every connection."""
     return b"".join(b"\0" + _string(name) + _string(value) for name, value in headers)
 
 
 class _Known:
-    """`timeout_at` is where the timeout's value stood; -1: nowhere."""
+    """A cache entry. `timeout_at` is the offset of the timeout's value, or -1."""
 
     __slots__ = ("adds_to_table", "content", "timeout_at")
 
@@ -68,16 +68,17 @@ class _Known:
 
 
 class KnownBlocks(Generic[T]):
-    """`parse` makes of a block's headers what its reader wants to know."""
+    """The cache of decoded blocks. `parse` converts a block's headers to the content that is cached."""
 
     def __init__(self, parse: Callable[[Headers], T]) -> None:
         self.parse = parse
         self._known: dict[bytes, _Known] = {}
-        """By block without its timeout's value. The place of that is compared, or a value that holds the
-        bytes of the name could make one block look like another."""
+        """Keyed by the block without its timeout's value. That value's offset is compared too, or a header
+        value containing the name's bytes could make two blocks collide."""
 
     def find(self, block: bytes, *, has_table: bool) -> Block[T] | None:
-        """`has_table`: the connection's dynamic table has room, so what adds to it has to be decoded."""
+        """Look up a block. With `has_table`, the connection's dynamic table is in use, so a block that adds
+        to it must be decoded."""
         at = _timeout_at(block)
         if at < 0:
             known = self._known.get(block)
@@ -99,8 +100,8 @@ class KnownBlocks(Generic[T]):
         return Block(known.content, _decoded(value) if block[at] & 128 else value)
 
     def remember(self, block: bytes, content: T) -> None:
-        """Remember a block that could be decoded, if it means the same everywhere."""
-        if len(block) > REMEMBERED_BYTES_MAX:
+        """Cache a decoded block, if it means the same on every connection."""
+        if len(block) > CACHED_BLOCK_BYTES_MAX:
             return
         literals: list[tuple[int, int, bool]] = []
         for literal in _literals(block):
@@ -112,7 +113,7 @@ class KnownBlocks(Generic[T]):
         timeouts = [value for name, value, _ in literals if block[name:value] in _TIMEOUT_LITERALS]
         if at >= 0 and (timeouts != [at] or block[at] & 127 == 127):
             return
-        if len(self._known) >= BLOCKS_REMEMBERED:
+        if len(self._known) >= BLOCK_CACHE_SIZE:
             self._known.clear()
         if at < 0:
             self._known[block] = _Known(-1, content, adds)
@@ -126,8 +127,8 @@ class BlockReader(Generic[T]):
     def __init__(self, known: KnownBlocks[T]) -> None:
         self._known = known
         self._decoder: hpack.Decoder | None = None
-        """Made for the first block that is not known. A program that makes a single call needs none, and
-        would wait longer for the module than for the answer."""
+        """Created at the first cache miss. A program that makes a single call needs none, and importing the
+        module would take longer than the call."""
         self._has_table = True
         self._table_is_allowed = True
 
@@ -136,11 +137,11 @@ class BlockReader(Generic[T]):
         self._table_is_allowed = False
         if self._decoder is not None:
             self._decoder.max_allowed_table_size = 0
-        # It should say so again in its next block, but nginx, which never uses the table, does not.
+        # It should confirm this in its next block, but nginx, which never uses the table, does not.
         self._drop_table()
 
     def read(self, block: bytes) -> Block[T]:
-        """Raises Malformed."""
+        """Decode a block. Raises Malformed."""
         if block.startswith(NO_TABLE):
             self._drop_table()
             block = block[len(NO_TABLE) :]
@@ -149,7 +150,7 @@ class BlockReader(Generic[T]):
         headers = self._decode(block)
         timeout = next((value for name, value in headers if name == _TIMEOUT), None)
         content = self._known.parse([header for header in headers if header[0] != _TIMEOUT])
-        if len(headers) <= HEADERS_REMEMBERED_MAX:
+        if len(headers) <= CACHED_HEADERS_MAX:
             self._known.remember(block, content)
         return Block(content, timeout)
 
@@ -175,10 +176,10 @@ class BlockReader(Generic[T]):
         return headers
 
 
-# Timeouts that clients set to the same time reach us with a few hundred different values.
+# A fixed client timeout reaches us as a few hundred different values.
 @lru_cache(maxsize=4096)
 def _decoded(value: bytes) -> bytes:
-    """Decode Huffman's code. Raises Malformed."""
+    """Decode a Huffman-coded string. Raises Malformed."""
     from hpack.exceptions import HPACKError
     from hpack.huffman_table import decode_huffman
 
@@ -202,7 +203,7 @@ def _string(value: bytes) -> bytes:
 
 
 def _timeout_at(block: bytes) -> int:
-    """Return the place of grpc-timeout's value, which begins with its length; -1 if there is none."""
+    """Return the offset of grpc-timeout's length-prefixed value; -1 if there is none."""
     for name in _TIMEOUT_LITERALS:
         if (at := block.find(name)) >= 0 and at + len(name) < len(block):
             return at + len(name)
@@ -210,8 +211,8 @@ def _timeout_at(block: bytes) -> int:
 
 
 def _literals(block: bytes) -> Iterator[tuple[int, int, bool] | None]:
-    """Yield the places of each literal field's name and value, and True if it is added to the dynamic table;
-    None for a field that uses this table or changes its size. The block is well-formed."""
+    """For each literal field, yield the offsets of its name and value, and whether it is added to the dynamic
+    table. Yield None for a field that uses or resizes that table. The block must be well-formed."""
     at = 0
     while at < len(block):
         first = block[at]
@@ -220,7 +221,7 @@ def _literals(block: bytes) -> Iterator[tuple[int, int, bool] | None]:
             if index > _STATIC_ENTRIES:
                 yield None
             continue
-        if first & 0x60 == 0x20:  # a new size of the table
+        if first & 0x60 == 0x20:  # a table size update
             yield None
             return
         is_added = bool(first & 0x40)
@@ -237,11 +238,11 @@ def _literals(block: bytes) -> Iterator[tuple[int, int, bool] | None]:
 
 
 def _integer(block: bytes, at: int, prefix_bits: int) -> tuple[int, int]:
-    """An integer (RFC 7541, 5.1), and where it ends."""
-    most = (1 << prefix_bits) - 1
-    value = block[at] & most
+    """Decode an integer (RFC 7541, 5.1), and return it with its end offset."""
+    prefix_max = (1 << prefix_bits) - 1
+    value = block[at] & prefix_max
     at += 1
-    if value < most:
+    if value < prefix_max:
         return value, at
     shift = 0
     while True:

@@ -1,4 +1,4 @@
-"""The server's side of a connection: requests arrive, replies and statuses leave."""
+"""The server's side of an HTTP/2 connection: receives requests, and sends replies and statuses."""
 
 from typing import Any, Final
 
@@ -10,7 +10,7 @@ from raftd.shared.http2.frames import ErrorCode, Setting
 from raftd.shared.http2.grpc import ENDED, KNOWN_REQUESTS, STARTED, PlainReader, Request, http_refusal
 from raftd.shared.http2.header_blocks import Block, Headers, encoded
 
-# A unary reply is one join of what is the same each time and what is not.
+# Constant parts of a unary reply, so that it can be built with a single join.
 _BEFORE_STARTED: Final = frames.header(len(STARTED), frames.HEADERS, frames.END_HEADERS, 0)[:5]
 _BEFORE_ENDED: Final = frames.header(len(ENDED), frames.HEADERS, frames.END_HEADERS | frames.END_STREAM, 0)[
     :5
@@ -18,13 +18,13 @@ _BEFORE_ENDED: Final = frames.header(len(ENDED), frames.HEADERS, frames.END_HEAD
 _BEFORE_DATA: Final = bytes((frames.DATA, 0))
 
 BANDWIDTH_PING: Final = bytes((2, 4, 16, 16, 9, 14, 7, 7))
-"""The payload of the pings by which Go's gRPC finds out if its windows are too small."""
+"""The payload of the pings with which grpc-go probes whether its windows are too small."""
 
 _NOT_GRPC: Final = b"this port speaks gRPC only\n"
 
 
 class Requested:
-    """A call has begun; `timeout` is as it was sent."""
+    """A call has started. `timeout` is the raw header value."""
 
     __slots__ = ("request", "stream", "timeout")
 
@@ -35,15 +35,16 @@ class Requested:
 
 
 class ServerConnection(Connection[Request]):
-    """`receive` also returns `Requested`. Requests that are not gRPC are refused here, unless the server
-    `has_pages`: then their `request` has an `http_status`, and their messages are parts of the body."""
+    """A server's connection. `receive` also returns `Requested` events. Requests that are not gRPC are
+    refused here, unless `has_pages` is set: then their `request` has an `http_status`, and their messages are
+    chunks of the body."""
 
     def __init__(self, message_bytes_max: int, streams_max: int, *, has_pages: bool = False) -> None:
         super().__init__(KNOWN_REQUESTS, message_bytes_max, {Setting.MAX_CONCURRENT_STREAMS: streams_max})
         self._streams_max = streams_max
         self._has_pages = has_pages
         self._preface = frames.PREFACE
-        """The part of it that has not arrived."""
+        """The part of the preface that has not arrived yet."""
 
     def receive(self, data: bytes) -> list[Any]:
         if self._preface and not self.is_over:
@@ -56,12 +57,12 @@ class ServerConnection(Connection[Request]):
         return super().receive(data)
 
     def take_no_more(self) -> None:
-        """Refuse streams that are opened from now on: their clients may safely ask elsewhere."""
+        """Refuse streams opened from now on; their clients can safely retry elsewhere."""
         self._takes_up_to = self.last_stream
         self.go_away(self.last_stream)
 
     def reply(self, stream: Stream, message: Serialized) -> None:
-        """Answer a call with one message, and end it. Its stream is open."""
+        """Send a call's single reply and end it. The stream must be open."""
         size = len(message) + 5
         outgoing = self.outgoing
         if (
@@ -106,8 +107,8 @@ class ServerConnection(Connection[Request]):
             self.outgoing.add_headers(stream.id, 0, STARTED)
 
     def end(self, stream: Stream, trailers: bytes) -> None:
-        """End a call after all its messages. Without any, `trailers` are the whole response. Nothing happens
-        if the stream is over."""
+        """End a call after all its messages. If there were none, `trailers` is the whole response. Does
+        nothing if the stream has ended."""
         if stream.id in self.streams:
             stream.is_answered = True
             self._end(stream, self.outgoing.header_frames(stream.id, frames.END_STREAM, trailers))
@@ -129,13 +130,13 @@ class ServerConnection(Connection[Request]):
             self._end(stream, frames.frame(frames.DATA, frames.END_STREAM, stream.id))
 
     def _may_hold_pong(self, payload: bytes) -> bool:
-        # Go's client pings after each reply unless a ping is unanswered. For small replies that doubles the
-        # packets that it sends, and tells it nothing.
+        # Go's client pings after each reply unless a ping is outstanding. For small replies that doubles its
+        # packets and measures nothing.
         is_little = self._sent_bytes < PONG_HELD_BYTES and not self.outgoing.unsent_bytes
         return payload == BANDWIDTH_PING and is_little
 
     def _ended_first(self, stream: Stream) -> None:
-        # gRPC's clients then stop sending.
+        # This makes gRPC clients stop sending.
         self.reset(stream, ErrorCode.NO_ERROR)
 
     def _headers(self, number: int, ended: bool, block: Block[Request]) -> None:
@@ -145,7 +146,8 @@ class ServerConnection(Connection[Request]):
         if number % 2 == 0:
             raise Failure(ErrorCode.PROTOCOL_ERROR, f"a client opens stream {number}, which is a server's")
         if number <= self.last_stream:
-            # Trailers of a call that has ended meanwhile; or a stream opened twice, which is an offence.
+            # Either the trailers of a call that has ended meanwhile, or a reused stream id, which is an
+            # error.
             if not ended or not block.content.is_trailers:
                 raise Failure(ErrorCode.STREAM_CLOSED, f"stream {number} is opened again")
             self._idle_frames += 1
@@ -170,13 +172,13 @@ class ServerConnection(Connection[Request]):
                     self._events.append(Received(stream, [], True))
 
     def _answer_in_text(self, stream: Stream, http_status: int) -> None:
-        """Answer a request that is not gRPC, for the person who has sent it."""
+        """Answer a request that is not gRPC with a readable explanation."""
         self.outgoing.add_headers(stream.id, 0, http_refusal(http_status))
         self.outgoing.add_data(stream, _NOT_GRPC)
         self._end(stream, frames.frame(frames.DATA, frames.END_STREAM, stream.id))
 
     def _take_trailers(self, stream: Stream, ended: bool, trailers: Request) -> None:
-        """gRPC's clients send none; they end the stream all the same."""
+        """Handle request trailers. gRPC clients send none, but they still end the stream."""
         if stream.has_ended_there:
             self._reset(stream, ErrorCode.STREAM_CLOSED)
         elif not ended or not trailers.is_trailers:

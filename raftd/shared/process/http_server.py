@@ -9,7 +9,7 @@ from raftd.shared.transport.options import DEAD_CLIENT_S
 from raftd.shared.transport.server.asgi import Application
 from raftd.shared.transport.server.http1 import Http1Connection
 from raftd.shared.transport.server.listener import listen
-from raftd.shared.transport.sockets import Socket, taken_over
+from raftd.shared.transport.sockets import Socket, detach_socket
 
 
 async def serve_http(
@@ -27,10 +27,10 @@ async def serve_http(
     async def serve(accepted: trio.SocketStream) -> None:
         try:
             host, port = accepted.socket.getpeername()[:2]
-            connected = taken_over(accepted, DEAD_CLIENT_S)
+            connected = detach_socket(accepted, DEAD_CLIENT_S)
         except OSError:
             return  # reset before it was served
-        written = Socket(connected, lambda: connection.has_room())
+        written = Socket(connected, lambda: connection.on_writable())
         connection = Http1Connection(written, application, {"client": (host, port)})
         connections.add(connection)
         try:

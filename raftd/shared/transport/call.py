@@ -1,4 +1,4 @@
-"""A call as a server's handler is given it. Its connection carries the messages and takes the status."""
+"""A call, as seen by a server's handler. Its connection carries the messages and sends the final status."""
 
 from collections.abc import Callable, Mapping
 from functools import lru_cache
@@ -25,21 +25,21 @@ LogFailure = Callable[[str, BaseException], None]
 """Called with a method's path and the unexpected exception of its handler."""
 
 OUTCOME_TRAILER: Final = "outcome"
-"""Trailer that carries `Status.outcome`."""
+"""The trailer that carries `Status.outcome`."""
 
 NOT_CONNECTED_TEXT: Final = "failed to connect to all addresses"
 NOT_RESOLVED_TEXT: Final = "errors resolving "
 NOT_SENT_TEXTS: Final = (NOT_CONNECTED_TEXT, NOT_RESOLVED_TEXT)
-"""The beginnings of the texts with which grpc itself fails a call, UNAVAILABLE, before it has sent
-anything."""
+"""The prefixes of the UNAVAILABLE texts with which gRPC itself fails a call before sending anything."""
 
-METADATA_REMEMBERED: Final = 1024
-"""A client sends the same metadata again and again."""
+METADATA_CACHE_SIZE: Final = 1024
+"""The size of the metadata cache; a client sends the same metadata with every call."""
 _NEVER: Final = float("inf")
 
 
 class EndOfRequests(StreamEnded):
-    """The end of the requests of one particular call, so that a handler may let it pass."""
+    """The end of one particular call's request stream. A handler may let it propagate to end that call
+    normally."""
 
     def __init__(self, call: "Call") -> None:
         super().__init__()
@@ -47,31 +47,31 @@ class EndOfRequests(StreamEnded):
 
 
 class Call(StreamMessages):
-    """A call that a handler serves, and its stream of messages where it has one.
+    """A call being served, and its message stream if it has one.
 
-    `deadline` is on Trio's clock (inf when the client gave none); when it passes, or the client leaves, or
-    the server stops, the handler is cancelled. `peer` is the client's address ("ipv4:127.0.0.1:1234").
-    `identity` is for whom the call is, verified; None without TLS. `certificate` is the other side's, in PEM.
+    `deadline` is on Trio's clock (inf if the client set none). The handler is cancelled when it passes, when
+    the client disconnects, or when the server stops. `peer` is the client's address ("ipv4:127.0.0.1:1234").
+    `identity` is the verified caller; None without TLS. `certificate` is the client's, in PEM.
     """
 
-    # Class attributes are defaults: most calls need few of them, and each that is set takes its time.
+    # Class attributes serve as defaults: most calls need few of them, and setting each one takes time.
     identity: Identity | None = None
     user: str = ""
-    """Who has signed in, where authentication is enabled."""
+    """The authenticated user, if authentication is enabled."""
     is_root = False
-    """True if everything is allowed, where that matters to the handler."""
-    rights_changed: Callable[[], None] | None = None
-    """Called when the user of a stream may have other rights now."""
+    """True if the caller has all permissions. Set only for handlers that need it."""
+    permissions_changed: Callable[[], None] | None = None
+    """Called when the permissions of a stream's user may have changed."""
     certificate: bytes = b""
     deadline: float = _NEVER
     status: Status | None = None
     withdraw: Callable[[], None] | None = None
-    """Set by a `Start` that has taken the call: called when the answer is not wanted any more."""
+    """Set by the `Start` that has accepted the call; called if the reply is no longer wanted."""
     at_end: Callable[[], None] | None = None
-    """Called when the call has ended in any way."""
+    """Called when the call ends, for whatever reason."""
     log_failure: LogFailure | None = None
     has_no_task = False
-    """True while a `Start` answers the call."""
+    """True while the call is on the fast path, served by a `Start`."""
     _metadata: Mapping[str, str] | None = None
     _scope: trio.CancelScope | None = None
     _ended_by: Status | None = None
@@ -86,19 +86,20 @@ class Call(StreamMessages):
 
     @property
     def metadata(self) -> Mapping[str, str]:
-        """The client's metadata. Of repeated keys the first counts; binary ones (`-bin`) are left out."""
+        """The client's metadata, without binary (`-bin`) keys. For a repeated key, the first value is
+        used."""
         if self._metadata is None:
             self._metadata = text_metadata(self._received_metadata)
         return self._metadata
 
     def start_clock(self) -> None:
-        """Put the deadline on Trio's clock. Idempotent."""
+        """Convert the client's timeout to a deadline on Trio's clock. Idempotent."""
         if self._remaining_s is not None:
             self.deadline = trio.current_time() + self._remaining_s
             self._remaining_s = None
 
     def end(self, status: Status) -> None:
-        """Cancel the handler; the call ends with `status`. Nothing happens if it has ended already."""
+        """Cancel the handler and end the call with `status`. Does nothing if the call has already ended."""
         if self._ended_by is not None:
             return
         self._ended_by = status
@@ -113,12 +114,12 @@ class Call(StreamMessages):
             self.finish(status)
 
     def takes_now(self) -> bool:
-        """False once the call has been ended: results that others produce meanwhile must not precede its
+        """False once the call has been ended, so that results produced meanwhile do not precede its
         status."""
         return self._ended_by is None and super().takes_now()
 
     def fail(self, error: Exception) -> None:
-        """See `ServedStream`. For a unary call likewise."""
+        """See `ServedStream`. Also works for a unary call."""
         self.end(self.status_of(error))
 
     def status_of(self, error: Exception) -> Status:
@@ -129,10 +130,11 @@ class Call(StreamMessages):
         if self.log_failure is not None:
             self.log_failure(self.method.path, error)
 
-    # Without a task.
+    # The fast path, without a task.
 
     def start(self, start: Start, request: bytes) -> None:
-        """Have `start` take the request, or a stream's only message that waits; or else run the handler."""
+        """Offer the request, or a stream's only waiting message, to `start`. If it declines, run the
+        handler."""
         try:
             [message] = decoded(self._decode, (request,))
             if not start(message, self):
@@ -141,7 +143,7 @@ class Call(StreamMessages):
             self.fail(error)
 
     def answer_message(self, reply: Any) -> None:
-        """Reply to the message that a `Start` took. Ignored when the call has ended meanwhile."""
+        """Reply to the message that a `Start` accepted. Ignored if the call has ended meanwhile."""
         if self.has_no_task:
             self.withdraw = None
             if self.offer(reply):
@@ -150,11 +152,12 @@ class Call(StreamMessages):
                 self.run_handler()
 
     def finish(self, answer: Any) -> None:
-        """End a call that a `Start` took with a reply or a `Status`. Ignored when it has ended meanwhile."""
+        """End a call that a `Start` accepted, with a reply or a `Status`. Ignored if it has ended
+        meanwhile."""
         if not self.has_no_task:
             return
         self.has_no_task = False
-        self.withdraw = None  # it may name this call, which would stay until a garbage collection
+        self.withdraw = None  # break a possible reference cycle
         if isinstance(answer, Status):
             self.status = answer
         else:
@@ -165,25 +168,26 @@ class Call(StreamMessages):
         self._conclude()
 
     def run_handler(self) -> None:
-        """Have a call that has no task answered by its handler after all."""
+        """Move a call from the fast path to its handler."""
         if self.has_no_task:
             self.has_no_task, self.withdraw = False, None
             self._start_task()
 
     def _conclude(self) -> None:
-        """Tell the client. Only a subclass that sets `has_no_task` needs this: calls by HTTP have a task."""
+        """Send the result to the client. Needed only by subclasses that set `has_no_task`; HTTP calls always
+        have a task."""
         raise NotImplementedError
 
     def _start_task(self) -> None:
-        """Run the handler in a task; likewise."""
+        """Run the handler in a task. Needed only by subclasses that set `has_no_task`."""
         raise NotImplementedError
 
     # With a task.
 
     async def answer(self, handler: Handler, request: bytes | None) -> None:
-        """Run `handler` to its end and leave its result in `reply` or `status`. Never raises an Exception.
+        """Run `handler` and store its result in `reply` or `status`. Never raises an Exception.
 
-        The call's own scope is shielded: a server that is cancelled decides itself when its calls end.
+        The call's scope is shielded, so that a cancelled server can drain its calls.
         """
         self.status = Status(INTERNAL, "the handler ended abnormally")
         self._scope = trio.CancelScope(deadline=self.deadline, shield=True)
@@ -208,7 +212,7 @@ class Call(StreamMessages):
     def _why_cancelled(self) -> Status:
         if self._ended_by is not None:
             return self._ended_by
-        # Remaining time arrives rounded up, but our clock may still fire just before grpc's.
+        # The timeout arrives rounded up, but our timer may still fire just before the client's.
         if trio.current_time() >= self.deadline:
             return Status(DEADLINE_EXCEEDED, "context deadline exceeded")
         return Status(CANCELLED, "the call was cancelled")
@@ -217,7 +221,8 @@ class Call(StreamMessages):
         return EndOfRequests(self)
 
 
-@lru_cache(maxsize=METADATA_REMEMBERED)
+@lru_cache(maxsize=METADATA_CACHE_SIZE)
 def text_metadata(metadata: Metadata) -> Mapping[str, str]:
-    """Metadata as a mapping: the first of repeated keys, none of the binary ones."""
+    """Return the metadata as a mapping, without binary values. For a repeated key, the first value is
+    used."""
     return {key: value for key, value in reversed(metadata) if isinstance(value, str)}

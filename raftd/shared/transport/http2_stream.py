@@ -1,4 +1,4 @@
-"""The messages of one stream, between the connection that carries them and the task that reads or writes."""
+"""The message queues of one stream, between its connection and the task that reads or writes it."""
 
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol
@@ -17,11 +17,11 @@ _Take = Callable[[list[Any]], Sequence[Any] | None]
 
 
 class Carrier(Protocol):
-    """The connection of a stream."""
+    """The connection that carries a stream."""
 
     @property
     def unsent_bytes(self) -> int:
-        """Bytes that the kernel has not taken."""
+        """The bytes not yet written to the kernel."""
 
     def send_messages(self, stream: Stream, messages: Sequence[Serialized]) -> None: ...
 
@@ -29,7 +29,8 @@ class Carrier(Protocol):
 
 
 class StreamMessages:
-    """A `raftd.shared.transport.stream.MessageStream`, from `carry` on. A unary call has no messages."""
+    """Implements `raftd.shared.transport.stream.MessageStream` once `carry` has been called, which it never
+    is for a unary call."""
 
     is_carried = False
 
@@ -37,10 +38,10 @@ class StreamMessages:
         self._encode, self._decode = encode, decode
 
     def _end(self) -> Exception:
-        """Return what is raised once a direction is over; a server's end and a client's differ in it."""
+        """Return the exception to raise once a direction has ended. It differs between server and client."""
         raise NotImplementedError
 
-    # For the connection.
+    # Called by the connection.
 
     def carry(self, carrier: Carrier, stream: Stream) -> None:
         self.is_carried = True
@@ -48,33 +49,32 @@ class StreamMessages:
         self._stream = stream
         self._arrived: list[bytes] = []
         self._arrival = trio.lowlevel.ParkingLot()
-        self._room = trio.lowlevel.ParkingLot()
+        self._writable = trio.lowlevel.ParkingLot()
         self._has_ended = self._is_closed = False
         self._sent_in_a_row = 0
-        self._take: _Take | None = None
+        self._consumer: _Take | None = None
         self._outcomes: list[outcome.Outcome[Sequence[Any]]] = []
-        """The messages that `_take` has left to the caller of `pass_all`, or the exception that it has
-        raised."""
+        """The result of `_consumer` for the caller of `pass_all`: leftover messages, or an exception."""
 
     def arrived(self, messages: list[bytes], ended: bool) -> None:
         self._arrived += messages
         self._has_ended |= ended
-        if self._take is not None and self._arrived:
-            self._pass_on(self._take)
-        if self._arrival and (self._take is None or self._has_ended):
+        if self._consumer is not None and self._arrived:
+            self._pass_on(self._consumer)
+        if self._arrival and (self._consumer is None or self._has_ended):
             self._arrival.unpark_all()
 
-    def has_room(self) -> None:
-        if self._room:
-            self._room.unpark_all()
+    def on_writable(self) -> None:
+        if self._writable:
+            self._writable.unpark_all()
 
     def over(self) -> None:
-        """Nothing more comes or goes; what has arrived may still be taken."""
+        """Close both directions. Messages that have already arrived can still be read."""
         self._has_ended = self._is_closed = True
         self._arrival.unpark_all()
-        self._room.unpark_all()
+        self._writable.unpark_all()
 
-    # For the task.
+    # Called by the task.
 
     @property
     def received_bytes(self) -> int:
@@ -91,9 +91,9 @@ class StreamMessages:
 
     async def pass_all(self, take: _Take) -> Sequence[Any]:
         await trio.lowlevel.checkpoint_if_cancelled()
-        self._take = take
+        self._consumer = take
         try:
-            # A caller that was cancelled may not have taken what was left to it.
+            # A cancelled caller may have left a result behind.
             if self._arrived and not self._outcomes:
                 self._pass_on(take)
             while not self._outcomes:
@@ -102,7 +102,7 @@ class StreamMessages:
                 await self._arrival.park()
             return self._outcomes.pop().unwrap()
         finally:
-            self._take = None
+            self._consumer = None
 
     def _pass_on(self, take: _Take) -> None:
         try:
@@ -113,7 +113,7 @@ class StreamMessages:
             if left is None:
                 return
             self._outcomes.append(outcome.Value(left))
-        self._take = None
+        self._consumer = None
         self._arrival.unpark_all()
 
     def _taken(self) -> list[bytes]:
@@ -139,7 +139,7 @@ class StreamMessages:
         return True
 
     async def send(self, message: Any) -> None:
-        """Yields to other tasks when there is no room, and now and then."""
+        """Yields to other tasks when the queue is full, and periodically."""
         await self.send_all((message,))
 
     async def send_all(self, messages: Sequence[Any]) -> None:
@@ -152,21 +152,21 @@ class StreamMessages:
             await trio.lowlevel.checkpoint()
         while not self._offer(encoded):
             self._sent_in_a_row = 0
-            await self._room.park()
+            await self._writable.park()
         self._sent_in_a_row += 1
 
     async def idle(self) -> None:
         """Does not yield to other tasks when the stream is idle."""
         await trio.lowlevel.checkpoint_if_cancelled()
         while not (self._is_closed or self.takes_now()):
-            await self._room.park()
+            await self._writable.park()
 
     def takes_now(self) -> bool:
         return not self._stream.unsent and self._carrier.unsent_bytes == 0
 
 
 def decoded(decode: Callable[[Any], Any], messages: Sequence[Serialized]) -> list[Any]:
-    """Return the messages as objects. Raises `Status` INTERNAL if one is malformed, as all of gRPC does."""
+    """Decode the messages. Raises `Status` INTERNAL if one is malformed, like every gRPC implementation."""
     try:
         return [decode(message) for message in messages]
     except DecodeError:

@@ -1,4 +1,4 @@
-"""Ctrl-C in a client's program must not leave a connection half changed."""
+"""Keeps Ctrl-C in a client program from leaving a connection in an inconsistent state."""
 
 from collections.abc import Callable
 from typing import Any, TypeVar, cast
@@ -9,7 +9,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 def uninterrupted(function: F) -> F:
-    """Let KeyboardInterrupt wait until this function has returned."""
+    """Defer KeyboardInterrupt until this function has returned."""
     if hasattr(function, "__code__"):
         return enable_ki_protection(function)
 

@@ -1,84 +1,83 @@
-"""Every bound of the transport and of HTTP, each with its reason. Nothing else lives here; the bounds of
-HTTP/2 itself are in `raftd.shared.http2`.
+"""The limits and timeouts of the transport and of HTTP. Those of HTTP/2 itself are in `raftd.shared.http2`.
 
-Programs pass one of the `…_OPTIONS` for clients to `connect`.
+Clients pass one of the `…_OPTIONS` to `connect`.
 """
 
 from typing import Final, NamedTuple
 
 STREAM_MESSAGES: Final = 256
-"""Messages that wait in each direction of a stream before its sender has to wait."""
+"""Messages queued in each direction of a stream before the sender blocks."""
 
 STREAM_BYTES: Final = 1024 * 1024
-"""Bytes that wait in each direction; a single larger message is allowed, or it could never be sent."""
+"""Bytes queued in each direction. A single larger message is allowed, or it could never be sent."""
 
-SENT_TOGETHER_BYTES: Final = 1024 * 1024
-"""Bytes that a connection sends before others have their turn: about a millisecond."""
+MAX_WRITE_BYTES: Final = 1024 * 1024
+"""Bytes that a connection sends before yielding to others: about a millisecond."""
 
 RECEIVE_BYTES: Final = 4 * 1024 * 1024
-"""The largest message a server takes. Above etcd's 1.5 MiB request limit, so that our own check answers
-`request is too large`, and above a peer's largest append (hazard 90)."""
+"""The largest message that a server accepts. It exceeds etcd's 1.5 MiB request limit, so that our own check
+can answer `request is too large`, and also a peer's largest append."""
 
 CLIENT_RECEIVE_BYTES: Final = 2**31 - 1
-"""The largest reply a client takes, as in etcd's own client: a range may return the whole store."""
+"""The largest reply that a client accepts, as in etcd's own client: a range may return the whole store."""
 
 CONNECTION_UNSENT_BYTES: Final = 1024 * 1024 * 1024
-"""Replies that wait for one client's windows; then its new calls are refused. There is room for the largest
-reply and for others beside it."""
+"""Above this many bytes of replies waiting for one client's flow-control windows, its new calls are refused.
+This fits the largest reply, with others beside it."""
 
 STATUS_TEXT_BYTES: Final = 4096
-"""The text of a status is cut after so many: some clients take no more than 8 KiB of headers."""
+"""A status text is truncated to this size, because some clients accept only 8 KiB of headers."""
 
 DEAD_CLIENT_S: Final = 20
-"""A client whose machine answers nothing for so long, or that takes nothing, is lost: its streams hold
-memory (hazard 93)."""
+"""A client is disconnected if its machine is unresponsive, or it reads nothing, for this long. Its streams
+hold memory."""
 
 CLIENT_PING_S: Final = 10.0
-"""A client that has been silent for so long is pinged: balancers cut connections without traffic, and a
-client that has vanished is found. After three pings without an answer it is lost."""
+"""A client is pinged after this long a silence, which keeps load balancers from closing the connection and
+detects dead clients. It is disconnected after three unanswered pings."""
 
 STREAM_OPENING_S: Final = 10.0
-"""A TCP connection that does not say in this time what it wants is closed (hazard 93)."""
+"""A TCP connection that has not sent its protocol's first bytes within this time is closed."""
 
 STREAM_LINGER_S: Final = 1.0
-"""A server waits so long at the end of a stream until its client has read that and closed."""
+"""How long a stopping server waits for clients to read the end of their streams and close."""
 
 PENDING_CALLS: Final = 100_000
-"""Calls of one connection that a server takes at the same time. Admission is for the services: a client that
-has to wait for this bound does not learn why."""
+"""Concurrent calls per connection. It is high because admission control belongs in the services: a client
+blocked by this limit would not learn why."""
 
 CONNECT_S: Final = 1.0
-"""A server that gives no sign for so long while a connection to it is made is lost: the next one is tried.
-TLS over a long way takes several round trips, and each begins this time anew."""
+"""A connection attempt fails if the server is silent for this long, and the next server is tried. TLS takes
+several round trips, each of which restarts this timeout."""
 
 CONNECT_S_MAX: Final = 20.0
-"""Time to connect, TLS and the server's first words included; as in grpc-go."""
+"""The total time to connect, including TLS and the server's settings; as in grpc-go."""
 
 RECONNECT_PAUSE_S: Final = 0.1
-"""Between two attempts to connect, for a call that waits for its server."""
+"""The pause between connection attempts, for a call that waits for its server."""
 
 CALL_ATTEMPTS: Final = 3
-"""A call that a server has surely not looked at is made so often."""
+"""The number of attempts for a call that the server has certainly not processed."""
 
-CALL_BLOCKS_REMEMBERED: Final = 256
-"""Headers of calls of one connection that are kept ready-made."""
+CALL_BLOCK_CACHE_SIZE: Final = 256
+"""Encoded request headers cached per connection."""
 
 
 PING_PAUSE_S: Final = 330.0
-"""Between two pings to a server that has complained of too many. gRPC's servers allow one every five minutes,
-unless they are told otherwise, as etcd's are."""
+"""The ping interval for a server that has complained of too many pings. gRPC servers allow one every five
+minutes, unless configured otherwise, as etcd is."""
 
 PING_PAUSE_MAX_S: Final = 7200.0
-"""The pause is doubled after each further complaint, up to this."""
+"""The interval doubles after each further complaint, up to this."""
 
 PINGED_SERVERS: Final = 1024
-"""Servers whose complaints are remembered."""
+"""The number of servers whose complaints are tracked."""
 
 
 class Liveness(NamedTuple):
-    """A server that has been silent for `after_s` is asked for a sign of life, and lost if it gives none
-    within `timeout_s`. It is not asked again for `pause_s`, and without calls only if `without_calls` is
-    true."""
+    """Keepalive settings. A server that has been silent for `after_s` is pinged, and is disconnected if
+    nothing arrives within `timeout_s`. Pings are at least `pause_s` apart. An idle connection is pinged only
+    with `without_calls`."""
 
     after_s: float
     timeout_s: float
@@ -87,56 +86,57 @@ class Liveness(NamedTuple):
 
 
 class ClientOptions(NamedTuple):
-    """The care that a client takes of its connection, and the largest message that it takes."""
+    """A client's keepalive settings, and the largest message that it accepts."""
 
     liveness: Liveness
     dead_after_s: int
-    """A machine that answers nothing for so long is lost."""
+    """The TCP timeout for an unresponsive machine."""
     receive_bytes: int = CLIENT_RECEIVE_BYTES
 
 
 CLIENT_OPTIONS: Final = ClientOptions(Liveness(2.0, 2.0, without_calls=False, pause_s=6.0), dead_after_s=15)
-"""For any server: etcd ends connections that ping more often than every 5 s, or without calls. A server that
-hangs is noticed within the usual timeout of an operation, 5 s."""
+"""Suitable for any server: etcd closes connections that ping more often than every 5 s, or while idle. A hung
+server is detected within the usual operation timeout of 5 s."""
 
 LINK_OPTIONS: Final = ClientOptions(Liveness(1.0, 1.0, without_calls=True), dead_after_s=3)
-"""For the long-lived links of proxyd to nodes: a node that stands still is noticed in about two seconds."""
+"""For proxyd's long-lived links to nodes: a hung node is detected in about two seconds."""
 
 PEER_OPTIONS: Final = LINK_OPTIONS._replace(liveness=Liveness(1.0, 4.0, without_calls=True))
-"""For the links between nodes. Raft notices a leader that stands still. One that is only short of processor
-time still answers: cutting its link would leave the outcome of the writes unknown that wait there."""
+"""For the links between nodes. Raft itself detects a hung leader. One that is merely short of CPU still
+answers, and cutting its link would leave the outcome of its pending writes unknown."""
 
-# HTTP (raftd.shared.process.http_server), and monitoring by it (raftd.shared.process.monitoring).
+# HTTP (raftd.shared.process.http_server) and the monitoring endpoints (raftd.shared.process.monitoring).
 HTTP_HEADERS_BYTES: Final = 16 * 1024
 HTTP_IDLE_S: Final = 60.0
-"""A connection on which no request has come is closed after so long, and one whose request comes too slowly.
-After a request it stays open, as with etcd: a client that keeps it in a pool would lose the next one. What
-ends it is the other side, or its silence to TCP's keepalives."""
+"""A connection is closed if its first request does not arrive, or any request is not completed, within this
+time. Between requests it stays open, as with etcd, or a client that pools it would lose its next request.
+Only the client or failed TCP keepalives end it."""
 MAX_MONITORING_REQUESTS: Final = 32
-"""Under way; more are refused."""
+"""Concurrent requests; further ones are refused."""
 CHECK_TIMEOUT_S: Final = 2.0
-"""Time for one check of /livez or /readyz; a balancer would rather ask again than wait longer."""
+"""The timeout of one /livez or /readyz check; a load balancer would rather retry than wait longer."""
 LAG_PROBE_S: Final = 0.5
-"""Between two looks at how late the loop is. Each wakes an idle process."""
+"""The interval between measurements of the event loop's lag. Each wakes an idle process."""
 
 # Certificates (raftd.shared.transport.tls).
 CERTIFICATES_POLL_S: Final = 5.0
-"""So often certificate files are looked at for changes, and open streams for certificates that have expired
-or were revoked: within twice this a revoked certificate is served nothing any more."""
+"""How often certificate files are checked for changes, and open streams for expired or revoked certificates.
+A revocation takes full effect within twice this."""
 RECONNECT_BEFORE_EXPIRY_S: Final = 3 * CERTIFICATES_POLL_S
-"""A client is made to reconnect this long before its certificate expires, so that it shows a renewed one."""
+"""A client is made to reconnect this long before its certificate expires, so that it presents a renewed
+one."""
 
 RENEWAL_DUE: Final = 1 / 3
-"""A certificate with less than this part of its lifetime left is warned of, and renewed by
+"""A certificate with less than this fraction of its lifetime left triggers a warning, and is renewed by
 `clientctl certs renew`."""
 
 EXPIRY_REPEAT_S: Final = 3600.0
-"""Between two warnings of the same certificate."""
+"""The interval between warnings about the same certificate."""
 
 REFUSAL_LINES: Final = 20
 REFUSAL_WINDOW_S: Final = 10.0
-"""So many different refusals are logged in so long, each once; the others are counted. Strangers must not
-fill the log."""
+"""At most this many distinct refusals are logged per window, and the rest are only counted, so that
+unauthorized clients cannot flood the log."""
 
-CERTIFICATES_REMEMBERED: Final = 1024
-"""Certificates of others whose content is kept after the first call."""
+CERTIFICATE_CACHE_SIZE: Final = 1024
+"""The size of the cache of parsed client certificates."""

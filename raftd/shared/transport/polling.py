@@ -1,7 +1,7 @@
-"""Tells which sockets can be read: one function call each, without a task.
+"""A poller that runs a callback for each readable socket, without a task per connection.
 
-A task of its own for each connection costs its wake-up and two system calls more for each request. Here all
-sockets that can be read are served in one round, and what leaves because of them leaves at its end.
+A task per connection would cost a wake-up and two more system calls for each request. Here all readable
+sockets are served in one round, and the resulting output is sent at the end of the round.
 """
 
 import select
@@ -15,15 +15,15 @@ from raftd.shared.transport.interrupts import uninterrupted
 
 _LATER_S: Final = 0.02
 _SOCKETS_PER_ROUND: Final = 256
-"""Then other tasks get their turn."""
+"""After this many sockets, other tasks get to run."""
 
 
 _Ready = Callable[[Iterable[tuple[int, int]]], None]
-"""Takes the numbers of sockets that can be read, each in a pair as epoll gives them."""
+"""Receives the readable sockets as (file descriptor, events) pairs, as epoll returns them."""
 
 
-class _Together:
-    """Waits for all sockets by one epoll."""
+class _EpollWaiter:
+    """Waits for all sockets with one epoll instance."""
 
     def __init__(self, ready: _Ready) -> None:
         self._ready = ready
@@ -46,8 +46,8 @@ class _Together:
             self._epoll.close()
 
 
-class _OneByOne:
-    """Waits for each socket in a task, which costs more; for systems without epoll."""
+class _TaskWaiter:
+    """Waits for each socket in its own task, which is slower; for systems without epoll."""
 
     def __init__(self, ready: _Ready) -> None:
         self._ready = ready
@@ -68,10 +68,10 @@ class _OneByOne:
 
 
 class Poller:
-    """One per Trio program; `get` returns it. What its functions raise is logged: it concerns one connection,
-    and the poller serves all."""
+    """One per Trio run; `get` returns it. An exception in a callback is only logged, because it concerns one
+    connection and the poller serves all."""
 
-    _present: Final[trio.lowlevel.RunVar["Poller | None"]] = trio.lowlevel.RunVar("Poller", None)
+    _current: Final[trio.lowlevel.RunVar["Poller | None"]] = trio.lowlevel.RunVar("Poller", None)
 
     def __init__(self) -> None:
         self._readers: dict[int, Callable[[], None]] = {}
@@ -80,26 +80,26 @@ class Poller:
         self._later = trio.Event()
         self._is_in_round = False
         self._idle: trio.lowlevel.Task | None = None
-        self._sockets = (_Together if hasattr(select, "epoll") else _OneByOne)(self._read)
+        self._sockets = (_EpollWaiter if hasattr(select, "epoll") else _TaskWaiter)(self._read)
 
     @classmethod
     @uninterrupted
     def get(cls) -> "Poller":
-        present = cls._present.get()
-        if present is None:
-            present = cls()
-            cls._present.set(present)
-            trio.lowlevel.spawn_system_task(present._end_turns)
-            trio.lowlevel.spawn_system_task(present._call_late)
-        return present
+        poller = cls._current.get()
+        if poller is None:
+            poller = cls()
+            cls._current.set(poller)
+            trio.lowlevel.spawn_system_task(poller._end_turns)
+            trio.lowlevel.spawn_system_task(poller._call_late)
+        return poller
 
     def watch(self, watched: socket.socket, readable: Callable[[], None]) -> None:
-        """Call `readable` in each round in which the socket has something, or has ended."""
+        """Call `readable` in each round in which the socket has data or has reached its end."""
         self._readers[watched.fileno()] = readable
         self._sockets.watch(watched)
 
     def forget(self, watched: socket.socket) -> None:
-        """Idempotent."""
+        """Stop watching a socket. Idempotent."""
         if self._readers.pop(watched.fileno(), None) is not None:
             self._sockets.forget(watched)
 
@@ -112,7 +112,7 @@ class Poller:
             trio.lowlevel.reschedule(idle)
 
     def call_later(self, function: Callable[[], None]) -> None:
-        """Call a function within `_LATER_S`, once however often this is said."""
+        """Call a function within `_LATER_S`. Repeated requests are coalesced."""
         self._due_later.add(function)
         self._later.set()
 
@@ -128,7 +128,7 @@ class Poller:
     def _read(self, found: Iterable[tuple[int, int]]) -> None:
         self._is_in_round = True
         for number, _ in found:
-            # One call may close another's socket.
+            # One callback may close another's socket.
             if (readable := self._readers.get(number)) is not None:
                 _call(readable)
         self._is_in_round = False
@@ -155,7 +155,7 @@ def _call(function: Callable[[], None]) -> None:
     try:
         function()
     except Exception as error:
-        # Not at the top: importing structlog costs a command-line client 60 ms.
+        # Imported lazily: structlog costs a command-line client 60 ms.
         from raftd.shared.log import get_logger
 
         name = getattr(function, "__qualname__", repr(function))

@@ -1,7 +1,6 @@
-"""Services and methods, read from protobuf descriptors: paths, kinds of streams, and the serialization of
-messages.
+"""gRPC services and methods, derived from protobuf descriptors: paths, streaming modes and message codecs.
 
-Programs build a `Service` per descriptor; `raftd.shared.transport.server.grpc_server` serves it.
+A program builds one `Service` per descriptor; `raftd.shared.transport.server.grpc_server` serves it.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Mapping
@@ -21,11 +20,15 @@ Handler = Callable[..., Awaitable[Any]]
 
 
 Start = Callable[[Any, Any], bool]
-"""`(request, call) -> bool` for unary methods: takes the call if a callback can answer it, without a task;
-then somebody calls `call.finish` once. If it returns False, the handler is run instead.
+"""A fast-path handler, `(request, call) -> bool`, which runs without a task.
 
-For bidirectional methods: takes a message that arrives alone; then somebody calls `call.answer_message`. If
-more arrives before that, or the requests end, the handler is run, and receives all that is unanswered."""
+For a unary method, it returns True if it accepts the call, and must then arrange for `call.finish` to be
+called once. Otherwise the normal handler runs.
+
+For a bidirectional method, it is offered each message that arrives alone, and replies with
+`call.answer_message`. If more arrives before that, or the requests end, the normal handler runs and receives
+all unanswered messages.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,11 +44,12 @@ class Method:
     encode_reply: Callable[[Any], Serialized]
     decode_reply: Callable[[Any], Any]
     is_stream: bool = False
-    """True if one side streams, or both do."""
+    """True if either side streams."""
 
     @classmethod
     def of(cls, descriptor: MethodDescriptor, *, raw: bool) -> "Method":
-        """With `raw`, requests and replies are serialized bytes on our side instead of message objects."""
+        """Build a method from its descriptor. With `raw`, requests and replies are serialized bytes instead
+        of message objects."""
         request, reply = GetMessageClass(descriptor.input_type), GetMessageClass(descriptor.output_type)
         return cls(
             path_of(descriptor),
@@ -60,15 +64,15 @@ class Method:
 
     @classmethod
     def unknown(cls, path: str) -> "Method":
-        """A method known by its path alone, called with serialized bytes."""
+        """Return a method known only by its path, which is called with serialized bytes."""
         return cls(path, True, True, _as_is, _as_is, _as_is, _as_is, True)
 
 
 class Service:
     """A service's descriptor and the handlers of its methods, by name.
 
-    Methods without a handler answer UNIMPLEMENTED. Methods named in `raw` take and return serialized bytes.
-    Those in `starts` are tried without a task first.
+    Methods without a handler return UNIMPLEMENTED. Methods named in `raw` take and return serialized bytes.
+    Those in `starts` try the fast path first.
     """
 
     def __init__(
@@ -80,7 +84,7 @@ class Service:
     ) -> None:
         names = {method.name for method in descriptor.methods}
         assert names.issuperset(handlers), f"{descriptor.full_name} has no {set(handlers) - names}"
-        assert set(starts or {}).issubset(handlers), "what is tried without a task has a handler as well"
+        assert set(starts or {}).issubset(handlers), "a fast path needs a normal handler too"
         assert names.issuperset(raw), f"{descriptor.full_name} has no {set(raw) - names}"
         self.name = descriptor.full_name
         self.starts = dict(starts or {})
@@ -92,7 +96,7 @@ class Service:
 
 @cache
 def _method_of(descriptor: MethodDescriptor, raw: bool) -> Method:
-    """A proxy builds its services once for each user."""
+    """Cached, because a proxy builds its services once for each user."""
     return Method.of(descriptor, raw=raw)
 
 

@@ -1,7 +1,7 @@
-"""A connected socket that is read and written without waiting, in plaintext or by TLS.
+"""A connected non-blocking socket, in plaintext or with TLS.
 
-There is no task between a writer and the socket: data are with the kernel when `send` returns. Only for what
-the kernel does not take at once there is a task, until that has gone.
+`send` writes directly to the kernel, without a task in between. A task is started only for data that the
+kernel does not accept at once, and ends when that has been sent.
 """
 
 import socket
@@ -16,47 +16,45 @@ from raftd.shared.transport.interrupts import uninterrupted
 from raftd.shared.transport.polling import Poller
 
 _READ_BYTES: Final = 64 * 1024
-"""They can bring hundreds of small calls, and nobody else has a turn until all have begun: with four times as
-many, a leader missed its heartbeats."""
+"""One read can contain hundreds of small calls, and nothing else runs until all have started. With four times
+this size, a leader missed its heartbeats."""
 REPLIES_READ_BYTES: Final = 1024 * 1024
-"""A client takes so many in one round. With no more than a server takes, a reply of megabytes would wait for
+"""What a client reads in one round. With the server's smaller limit, a reply of several megabytes would take
 dozens of a busy proxy's rounds."""
 _RECORD_BYTES: Final = 16 * 1024
-"""As much as one read brings by TLS: then there may be more."""
-_NOT_NOW: Final = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
+"""The most that one TLS read returns; after a full record there may be more."""
+_WOULD_BLOCK: Final = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 
 
 class Socket:
-    """`has_room` is called when something that had waited has been sent, when that was asked for, and at the
-    end.
+    """`on_writable` is called when queued data has been sent, after `request_writable`, and on close.
 
-    A task reads by `receive`; or `read_by` names a function that gets the data.
-
-    Invariant: `unsent_bytes` is the total length of `_unsent`; a task sends them while there are any, or
-    somebody has asked for room.
+    Either a task reads with `receive`, or `read_by` registers a callback for the data. Invariant:
+    `unsent_bytes` is the total length of `_unsent`. A flush task runs while that is not empty, or a writable
+    notification is requested.
     """
 
-    def __init__(self, connected: socket.socket, has_room: Callable[[], None]) -> None:
+    def __init__(self, connected: socket.socket, on_writable: Callable[[], None]) -> None:
         self.unsent_bytes = 0
         self.is_closed = False
         self._socket = connected
         self._is_tls = isinstance(connected, ssl.SSLSocket)
-        self._has_room = has_room
+        self._on_writable = on_writable
         self._unsent: deque[memoryview] = deque()
         self._may_have_more = False
-        self._is_flushing = self._is_room_wanted = False
+        self._is_flushing = self._wants_writable = False
         self._ends_sending = False
         self._poller = Poller.get()
         self._take: Callable[[bytes], None] | None = None
         self._round_bytes = _READ_BYTES
         self.failure: OSError | None = None
-        """Why nothing more can be received, if it was not the other side's wish."""
+        """The error that ended reception; None after an orderly close."""
 
     async def receive(self) -> bytes:
-        """Wait for data, and return them; nothing at the end, however that came about."""
+        """Wait for data and return it; empty at the end of the connection, whatever the cause."""
         while not self.is_closed:
             if self._may_have_more:
-                # A reader that always finds something must let others run as well.
+                # Yield, or a reader that always finds data would starve other tasks.
                 await trio.lowlevel.checkpoint()
             else:
                 try:
@@ -69,20 +67,20 @@ class Socket:
         return b""
 
     def read_by(self, take: Callable[[bytes], None], round_bytes: int = _READ_BYTES) -> None:
-        """Have `take` called with what arrives, up to `round_bytes` at a time, and with nothing at the end.
-        It must not raise."""
+        """Call `take` with incoming data, up to `round_bytes` at a time, and with empty bytes at the end. It
+        must not raise."""
         self._take, self._round_bytes = take, round_bytes
         self._poller.watch(self._socket, self._readable)
 
     def pause(self) -> None:
-        """Read no more until `read_by` is called again."""
+        """Stop reading until `read_by` is called again."""
         self._poller.forget(self._socket)
 
     def _readable(self) -> None:
-        assert self._take is not None, "or nobody watches"
+        assert self._take is not None, "the socket is not being watched"
         data = self._read()
-        # By TLS a read brings one record. With one in each round, a busy process would fall ever further
-        # behind a sender of small messages.
+        # With TLS, a read returns one record. At one record per round, a busy process would fall further and
+        # further behind a sender of small messages.
         if data and (self._is_tls or self._may_have_more):
             parts: list[bytes] = []
             left_bytes = self._round_bytes
@@ -99,10 +97,10 @@ class Socket:
             self._take(data)
 
     def _read(self) -> bytes | None:
-        """None: nothing now; empty: nothing ever."""
+        """Return the available data: None if there is none now, empty at the end."""
         try:
             data = self._socket.recv(_READ_BYTES)
-        except _NOT_NOW:
+        except _WOULD_BLOCK:
             self._may_have_more = False
             return None
         except OSError as error:
@@ -113,7 +111,7 @@ class Socket:
 
     @uninterrupted
     def send(self, data: bytes) -> None:
-        """Send data, or keep what the kernel does not take now."""
+        """Send data, queuing whatever the kernel does not accept now."""
         if self.is_closed:
             return
         sent = 0 if self._unsent else self._write(data)
@@ -122,10 +120,10 @@ class Socket:
             self.unsent_bytes += len(data) - sent
             self._start_to_flush()
 
-    def ask_for_room(self) -> None:
-        """Have `has_room` called in a later turn, as soon as the kernel takes more."""
+    def request_writable(self) -> None:
+        """Request a call of `on_writable` in a later turn, as soon as the kernel accepts more."""
         if not self.is_closed:
-            self._is_room_wanted = True
+            self._wants_writable = True
             self._start_to_flush()
 
     def _start_to_flush(self) -> None:
@@ -134,7 +132,7 @@ class Socket:
             trio.lowlevel.spawn_system_task(self._flush)
 
     def close(self) -> None:
-        """Drop what has not been sent. Idempotent."""
+        """Close the socket, dropping unsent data. Idempotent."""
         if self.is_closed:
             return
         self.is_closed = True
@@ -143,35 +141,36 @@ class Socket:
         self._poller.forget(self._socket)
         trio.lowlevel.notify_closing(self._socket)
         self._socket.close()
-        self._has_room()
+        self._on_writable()
 
     def end_sending(self) -> None:
-        """Tell the other side, after all that was sent, that nothing follows. Idempotent."""
+        """Shut down the sending side once all data has been sent. Idempotent."""
         self._ends_sending = True
         if not self.is_closed and not self._unsent:
             try:
-                # Not the method of an SSLSocket, which could not be read any more.
+                # SSLSocket's own method would also prevent further reads.
                 socket.socket.shutdown(self._socket, socket.SHUT_WR)
             except OSError:
-                return  # the other side was faster
+                return  # the other side has already closed
 
     def _write(self, data: bytes | memoryview) -> int:
-        """Return the number of bytes that the kernel has taken."""
+        """Return the number of bytes that the kernel has accepted."""
         try:
             return self._socket.send(data)
-        except _NOT_NOW:
+        except _WOULD_BLOCK:
             return 0
         except OSError:
-            # The connection is lost. What the other side said before is still to be read, and so is its end.
+            # The connection is lost. Drop the data; the reader still gets what was received, and then the
+            # end.
             return len(data)
 
     async def _flush(self) -> None:
         try:
-            while self._unsent or self._is_room_wanted:
+            while self._unsent or self._wants_writable:
                 await trio.lowlevel.wait_writable(self._socket)
-                self._is_room_wanted = False
+                self._wants_writable = False
                 self._write_unsent()
-                self._has_room()
+                self._on_writable()
             if self._ends_sending:
                 self.end_sending()
         except trio.ClosedResourceError:
@@ -191,9 +190,9 @@ class Socket:
             self._unsent.popleft()
 
 
-def taken_over(stream: trio.SocketStream, dead_after_s: int) -> socket.socket:
-    """Return the socket of a stream, which is not to be used any more. A machine that answers nothing for so
-    long is noticed."""
+def detach_socket(stream: trio.SocketStream, dead_after_s: int) -> socket.socket:
+    """Detach a Trio stream's socket and configure it; the stream must not be used afterwards. TCP keepalives
+    detect a machine that is unresponsive for `dead_after_s`."""
     connected = socket.socket(fileno=stream.socket.detach())
     connected.setblocking(False)
     connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
@@ -201,7 +200,7 @@ def taken_over(stream: trio.SocketStream, dead_after_s: int) -> socket.socket:
     for option, value in (
         ("TCP_NODELAY", 1),
         ("TCP_KEEPIDLE", max(1, dead_after_s // probes)),
-        ("TCP_KEEPALIVE", max(1, dead_after_s // probes)),  # the same on a Mac
+        ("TCP_KEEPALIVE", max(1, dead_after_s // probes)),  # macOS's name for TCP_KEEPIDLE
         ("TCP_KEEPINTVL", max(1, dead_after_s // probes)),
         ("TCP_KEEPCNT", probes),
         ("TCP_USER_TIMEOUT", dead_after_s * 1000),
@@ -211,14 +210,15 @@ def taken_over(stream: trio.SocketStream, dead_after_s: int) -> socket.socket:
     return connected
 
 
-async def handshake(connected: ssl.SSLSocket, heard: Callable[[], object] = lambda: None) -> None:
-    """Call `heard` whenever the other side has said something. Raises ssl.SSLError, OSError."""
+async def handshake(connected: ssl.SSLSocket, on_progress: Callable[[], object] = lambda: None) -> None:
+    """Do the TLS handshake, calling `on_progress` whenever the other side has sent something. Raises
+    ssl.SSLError or OSError."""
     while True:
         try:
             connected.do_handshake()
             return
         except ssl.SSLWantReadError:
             await trio.lowlevel.wait_readable(connected)
-            heard()
+            on_progress()
         except ssl.SSLWantWriteError:
             await trio.lowlevel.wait_writable(connected)

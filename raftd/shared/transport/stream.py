@@ -1,6 +1,6 @@
-"""A two-way stream of messages as node, proxy and client see it.
+"""The interface of a bidirectional message stream, shared by node, proxy and client.
 
-The real streams are a server's `Call` and a client's `DialedStream`; tests have a pair in memory.
+The real implementations are a server's `Call` and a client's `DialedStream`; tests use an in-memory pair.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -13,10 +13,10 @@ _P = ParamSpec("_P")
 
 
 class StreamEnded(Exception):
-    """The other side has ended the stream without an error, or seems to have.
+    """The other side has ended the stream, apparently without an error.
 
-    A cancelled or expired call may look the same (grpc reports the end of requests first), so this proves
-    nothing: whatever must be complete carries its own end mark.
+    A cancelled or expired call can look the same (gRPC reports the end of requests first). So this does not
+    prove completeness: anything that must be complete needs its own end marker.
     """
 
 
@@ -30,20 +30,21 @@ class MessageStream(Protocol):
 
     @property
     def received_bytes(self) -> int:
-        """Bytes received so far, also of incomplete messages: they show that the other side lives."""
+        """The bytes received so far, including incomplete messages, which show that the other side is
+        alive."""
 
     async def receive_all(self) -> list[Any]:
-        """Return all messages that have arrived, in order, at least one; wait for the first.
+        """Wait for at least one message, and return all that have arrived, in order.
 
-        Raises `StreamEnded` or, if the call failed, `Status`; in both cases after all messages that had
-        arrived before were returned.
+        Raises `StreamEnded`, or `Status` if the call failed, but only after all earlier messages have been
+        returned.
         """
 
     async def pass_all(self, take: Callable[[list[Any]], Sequence[Any] | None]) -> Sequence[Any]:
-        """Call `take` with all messages that have arrived, again and again, until it returns a sequence:
-        messages that it leaves to the caller, perhaps none. Return these.
+        """Call `take` with each batch of arriving messages, until it returns a sequence (possibly empty) of
+        messages that it leaves to the caller. Return that sequence.
 
-        No task is woken for the others, so `take` must not wait. Raises what it raises, and the same as
+        `take` runs without waking a task, so it must not block. Raises whatever it raises, and the same as
         `receive_all`.
         """
 
@@ -56,36 +57,34 @@ class MessageStream(Protocol):
     async def send_all(self, messages: Sequence[Any]) -> None:
         """Queue several messages at little more than the cost of one.
 
-        Waits and raises as `send` does. All are queued as soon as there is room for one; none if this is
-        cancelled.
+        Waits and raises like `send`. All are queued as soon as one fits; none if this is cancelled.
         """
 
     async def idle(self) -> None:
-        """Wait until nothing is queued and the last message is with the network, or the call is over.
+        """Wait until everything queued has been handed to the network, or the call is over.
 
-        A sender with more to say than fits the network can gather it meanwhile, and send it in one message.
+        A sender that outpaces the network can batch its data meanwhile, and send it in one message.
         """
 
     def takes_now(self) -> bool:
-        """True if a message would be sent at once, because nothing is queued. Then `offer` takes one."""
+        """True if nothing is queued, so that `offer` would succeed and the message be sent at once."""
 
     def offer(self, message: Any) -> bool:
-        """Queue `message` if there is room, and return True if there was; never waits. Raises the same as
-        `send`."""
+        """Queue `message` without waiting. Return False if the queue is full. Raises the same as `send`."""
 
 
 class ServedStream(MessageStream, Protocol):
-    """The server's end of a stream. `user` and `rights_changed` are those of `Call`."""
+    """The server's end of a stream. For `user` and `permissions_changed`, see `Call`."""
 
     user: str
-    rights_changed: Callable[[], None] | None
+    permissions_changed: Callable[[], None] | None
 
     def fail(self, error: Exception) -> None:
         """End the call with `status_of(error)`."""
 
     def status_of(self, error: Exception) -> Status:
-        """Return what the client is told of an error: a `Status` as it is, anything else as INTERNAL. That is
-        logged with the method."""
+        """Return the status to send for an error: a `Status` unchanged, anything else as INTERNAL, which is
+        also logged."""
 
 
 class Serving(Protocol):
@@ -101,8 +100,8 @@ _Done = TypeVar("_Done", bound=int | None)
 def ends_its_call(
     method: Callable[Concatenate[_S, _P], _Done],
 ) -> Callable[Concatenate[_S, _P], _Done]:
-    """For a method that tasks call which serve many clients: what it raises ends the call of its own client,
-    and nothing else. It then returns False."""
+    """Decorate a method that is called from tasks shared by many clients, so that an exception fails only
+    this client's call. The method then returns False."""
 
     @wraps(method)
     def guarded(serving: _S, /, *args: _P.args, **kwargs: _P.kwargs) -> _Done:

@@ -1,9 +1,9 @@
-"""Sends what a connection of HTTP/2 wants to send, in as few system calls as that takes."""
+"""Write coalescing: sends an HTTP/2 connection's output in as few system calls as possible."""
 
 from typing import Any
 
 from raftd.shared.http2.connection import Connection
-from raftd.shared.transport.options import SENT_TOGETHER_BYTES
+from raftd.shared.transport.options import MAX_WRITE_BYTES
 from raftd.shared.transport.polling import Poller
 from raftd.shared.transport.sockets import Socket
 
@@ -15,46 +15,47 @@ class Output:
         self._poller = Poller.get()
         self._left_bytes = 0
         self.sent_bytes = 0
-        """All that has been sent."""
+        """The total sent so far."""
         self._is_last = False
         self._will_send = False
-        """True if `send` is going to be called anyway."""
+        """True if a call of `send` is already scheduled."""
 
     def wait(self) -> None:
-        """Send nothing until `send` is called: more is to come."""
+        """Hold back output until `send` is called, because more is coming."""
         self._will_send = True
 
     @property
     def unsent_bytes(self) -> int:
-        """Bytes that the kernel has not taken. The socket calls `has_room` when they are fewer."""
+        """The bytes not yet written to the kernel. The socket calls `on_writable` when they decrease."""
         return self._socket.unsent_bytes + self._left_bytes
 
     def send(self) -> None:
-        """Send all that there is, or its beginning if it is much: the rest follows by `go_on`."""
+        """Send the pending output, or its first part if it is large; `resume` sends the rest."""
         self._will_send = False
         if self._left_bytes and self._socket.unsent_bytes:
-            return  # it has to wait for what is before it
-        if data := self._http2.data_to_send(SENT_TOGETHER_BYTES):
+            return  # earlier data must go first
+        if data := self._http2.data_to_send(MAX_WRITE_BYTES):
             self.sent_bytes += len(data)
             self._socket.send(data)
         self._left_bytes = self._http2.outgoing.framed_bytes
         if self._left_bytes:
-            self._socket.ask_for_room()
+            self._socket.request_writable()
         elif self._is_last:
             self._socket.end_sending()
 
     def end(self) -> None:
-        """Send all that there is, and tell the other side that nothing follows."""
+        """Send all pending output, then shut down the sending side."""
         self._is_last = True
         self.send()
 
-    def go_on(self) -> None:
-        """Send what was left, because the socket has room."""
+    def resume(self) -> None:
+        """Continue sending, now that the socket is writable."""
         if self._left_bytes and not self._socket.unsent_bytes:
             self.send()
 
     def send_soon(self, *, alone: bool) -> None:
-        """Send at once what nothing else will join, the rest at the end of this turn."""
+        """Send at once if the output is `alone`; otherwise at the end of this turn, to coalesce it with
+        more."""
         if self._will_send:
             return
         if alone:

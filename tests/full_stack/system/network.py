@@ -164,7 +164,7 @@ class Socket(_Endpoint):
         self._is_taken_over = self._is_closed = self._has_ended = self._is_sending = False
         network.sockets.append(self)
 
-    def taken_over(self, dead_after_s: int) -> Self:
+    def detach_socket(self, dead_after_s: int) -> Self:
         """Leave Trio's stream, and begin with keepalives."""
         self._is_taken_over, self._dead_after_s = True, dead_after_s
         self._probe()

@@ -24,7 +24,7 @@ import outcome
 import trio
 
 from raftd.shared.transport.server.listener import listen
-from raftd.shared.transport.sockets import taken_over
+from raftd.shared.transport.sockets import detach_socket
 from raftd.store.files.directory import sync_data
 from raftd.store.files.environment import Environment
 from raftd.store.log import journal
@@ -52,7 +52,7 @@ def install(world: World, network: Network, disks: Disks) -> None:
     _install_disks(disks)
     select.epoll, socket.socket, trio.open_tcp_stream = Epoll, Socket, network.connect
     _replace(listen, network.listen)
-    _replace(taken_over, Socket.taken_over)
+    _replace(detach_socket, Socket.detach_socket)
 
 
 def _replace(real: object, simulated: object) -> None:

@@ -1,4 +1,4 @@
-"""Calling gRPC on Trio's own sockets: a channel to an address, unary calls and streams."""
+"""A gRPC client on Trio's own sockets: channels, unary calls and streams."""
 
 import math
 import os
@@ -24,19 +24,19 @@ from raftd.shared.transport.options import (
     ClientOptions,
 )
 from raftd.shared.transport.service import Method
-from raftd.shared.transport.sockets import Socket, handshake, taken_over
+from raftd.shared.transport.sockets import Socket, detach_socket, handshake
 from raftd.shared.transport.tls.contexts import client_context
 from raftd.shared.transport.tls.credentials import TlsCredentials
 from raftd.shared.transport.tls.handshake_errors import FAILED, explained
 
 _Result = TypeVar("_Result")
 CredentialsSource = TlsCredentials | Callable[[], Awaitable[TlsCredentials]] | None
-"""A function is called for each new connection, which thus gets renewed certificates."""
+"""A function is called for each new connection, so that renewed certificates are picked up."""
 _CLOSED: Final = "the channel was closed"
 
 
 class Server:
-    """An address, and the connection to it while there is one."""
+    """A server's address, and the current connection to it."""
 
     def __init__(self, address: str, credentials: CredentialsSource, options: ClientOptions) -> None:
         self.address = address
@@ -46,24 +46,24 @@ class Server:
         self._connection: DialedConnection | None = None
         self._connecting = trio.Lock()
         self._failures = 0
-        """Attempts to connect that have failed."""
+        """The number of failed connection attempts."""
         self._last_failure = Status(UNAVAILABLE, _CLOSED)
         self._is_closed = False
 
     async def connection(self, *, wait_for_ready: bool) -> DialedConnection:
-        """Return a connection that takes calls, made now if need be. Raises Status, unless it is to wait
-        until there is one."""
+        """Return a usable connection, connecting if necessary. Raises Status on failure, unless
+        `wait_for_ready` is set."""
         while True:
-            present = self._connection
-            if present is not None and present.takes_calls:
-                return present
+            current = self._connection
+            if current is not None and current.takes_calls:
+                return current
             failures = self._failures
             try:
                 async with self._connecting:
                     if self._connection is None or not self._connection.takes_calls:
                         if self._is_closed:
                             raise Status(UNAVAILABLE, _CLOSED, NOT_DONE_OUTCOME)
-                        if self._failures > failures:  # while this call waited
+                        if self._failures > failures:  # an attempt failed while this call waited
                             raise _copy(self._last_failure)
                         self._connection = await self._attempt()
             except Status:
@@ -72,13 +72,13 @@ class Server:
                 await trio.sleep(RECONNECT_PAUSE_S)
 
     def close(self) -> None:
-        """End the connection and the calls on it."""
+        """Close the connection and fail its calls."""
         self._is_closed = True
         if self._connection is not None:
             self._connection.close(Status(UNAVAILABLE, _CLOSED))
 
     async def _attempt(self) -> DialedConnection:
-        """Connect, or note the failure. Raises Status."""
+        """Connect, recording any failure. Raises Status."""
         try:
             return await self._connect()
         except Status as failure:
@@ -92,11 +92,11 @@ class Server:
         latest = trio.current_time() + CONNECT_S_MAX
         with trio.move_on_after(CONNECT_S) as waiting:
 
-            def heard() -> None:
+            def on_progress() -> None:
                 waiting.deadline = min(trio.current_time() + CONNECT_S, latest)
 
             try:
-                return await self._greeted(heard)
+                return await self._open(on_progress)
             except ssl.SSLError as error:
                 raise _not_sent(f": {FAILED}{explained(error)}") from None
             except socket.gaierror as error:
@@ -106,14 +106,14 @@ class Server:
                 reason = _reason(error)
         raise _not_sent(f"; last error: {self.address}: {reason}")
 
-    async def _greeted(self, heard: Callable[[], None]) -> DialedConnection:
-        """Connect, and wait for the server's first words: the kernel answers even for one that stands
-        still. Each sign of it is told by `heard`."""
+    async def _open(self, on_progress: Callable[[], None]) -> DialedConnection:
+        """Connect and wait for the server's settings, since the kernel accepts connections even for a hung
+        server. `on_progress` is called at each sign of life."""
         host, _, port = self.address.rpartition(":")
         host = host.strip("[]")
         credentials = await self._credentials() if callable(self._credentials) else self._credentials
-        connected = taken_over(await trio.open_tcp_stream(host, int(port)), self._options.dead_after_s)
-        heard()
+        connected = detach_socket(await trio.open_tcp_stream(host, int(port)), self._options.dead_after_s)
+        on_progress()
         connection = None
         try:
             if credentials is not None:
@@ -121,9 +121,9 @@ class Server:
                 connected = context.wrap_socket(
                     connected, server_hostname=host, do_handshake_on_connect=False
                 )
-                await handshake(connected, heard)
+                await handshake(connected, on_progress)
             connection = DialedConnection(
-                Socket(connected, lambda: None if connection is None else connection.has_room()),
+                Socket(connected, lambda: None if connection is None else connection.on_writable()),
                 self.address,
                 "http" if credentials is None else "https",
                 self._options.receive_bytes,
@@ -143,12 +143,12 @@ class Server:
 
 
 class Channel:
-    """A connection to one address, which connects by itself and again after a loss. `connect` yields it.
+    """A channel to one address, which connects and reconnects automatically. `connect` yields it.
 
-    A `method` is its descriptor, or the path of a unary method whose messages then are serialized bytes, as
-    with `raw`. `timeout` is in seconds; metadata keys are lower case. Calls raise `Status`. A CANCELLED that
-    this side did not cause (so refuses a server that stops) is reported as UNAVAILABLE. `outcome` is the
-    trailer of that name, and "not-done" for a call that was surely not looked at.
+    A `method` is a descriptor, or the path of a method whose messages are then serialized bytes, as with
+    `raw`. `timeout` is in seconds; metadata keys are lower case. Calls raise `Status`. A CANCELLED that this
+    side did not cause, as from a stopping server, is reported as UNAVAILABLE. `outcome` comes from the
+    trailer of that name, and is "not-done" for a call that was certainly not processed.
     """
 
     def __init__(self, server: Server) -> None:
@@ -169,8 +169,8 @@ class Channel:
     ) -> Any:
         """Call a unary method and return its reply.
 
-        `wait_for_ready`: wait for a connection, instead of failing when there is none. With `keeps_parts` a
-        large reply to a raw call comes as `Chunks`.
+        With `wait_for_ready`, wait for a connection instead of failing. With `keeps_parts`, a large reply to
+        a raw call is returned as `Chunks`.
         """
         known = self._method(method, raw)
         encoded = known.encode_request(request)
@@ -193,10 +193,10 @@ class Channel:
         raw: bool = False,
         wait_for_ready: bool = False,
     ) -> AsyncIterator[DialedStream]:
-        """Call a streaming method; `request` is for those whose client does not stream.
+        """Call a streaming method. Pass `request` if the client does not stream.
 
-        Leaving ends the call, and what had not been sent by then is not sent.
-        A method that only the client streams gives its reply as the one message received.
+        Leaving the context ends the call and drops unsent messages. If only the client streams, the reply is
+        the one message received.
         """
         known = self._method(method, raw)
         deadline = _deadline(timeout)
@@ -218,13 +218,13 @@ class Channel:
             stream.close()
 
     async def ready(self) -> None:
-        """Connect, and wait until there is a connection."""
+        """Wait until the channel is connected."""
         await self._server.connection(wait_for_ready=True)
 
     async def _attempt(
         self, call: Callable[[DialedConnection], Awaitable[_Result]], deadline: float, wait_for_ready: bool
     ) -> _Result:
-        """Make a call, and again on a new connection if the server has surely not looked at it."""
+        """Make a call, retrying on a new connection if the server has certainly not processed it."""
         outcome: str | None = NOT_DONE_OUTCOME
         with trio.CancelScope(deadline=deadline):
             for attempt in range(CALL_ATTEMPTS):
@@ -258,10 +258,10 @@ async def connect(
     options: ClientOptions = CLIENT_OPTIONS,
     isolated: bool = False,
 ) -> AsyncIterator[Channel]:
-    """A channel to `address` ("host:port"), which connects on first use.
+    """Open a channel to `address` ("host:port"), which connects on first use.
 
-    Leaving closes it and ends the calls that are still running. `credentials`: by TLS, else in
-    plaintext. `isolated`: with a connection of its own; else the channels of one program to one address share
+    Leaving the context closes it and ends its running calls. With `credentials` it uses TLS, otherwise
+    plaintext. With `isolated` it gets its own connection; otherwise a program's channels to one address share
     one.
     """
     shared: dict[Any, Server] = {} if isolated else _shared.get({})
@@ -288,7 +288,7 @@ async def stream_alone(
     request: Any,
     metadata: Mapping[str, str],
 ) -> AsyncIterator[DialedStream]:
-    """Call a streaming method on a connection that ends with the call."""
+    """Call a streaming method on a dedicated connection, which is closed with the call."""
     async with dialled as channel, channel.stream(method, request, metadata=metadata) as stream:
         yield stream
 
@@ -304,7 +304,7 @@ def _deadline(timeout: float | None) -> float:
 
 
 def _copy(failure: Status) -> Status:
-    """A failure for another caller: an exception keeps the traceback of one."""
+    """Copy a failure for another caller, since an exception carries its traceback."""
     return Status(failure.code, failure.text, failure.outcome)
 
 
@@ -313,7 +313,8 @@ def _not_sent(reason: str) -> Status:
 
 
 def _reason(error: OSError) -> str:
-    """`trio.open_tcp_stream` tells the reasons of its attempts in a cause, or a group of them."""
+    """Describe a connection error. `trio.open_tcp_stream` reports the real reason as the cause, possibly in a
+    group."""
     cause = error.__cause__
     while isinstance(cause, BaseExceptionGroup):
         cause = cause.exceptions[-1]

@@ -19,7 +19,7 @@ from raftd.shared.transport.call import OUTCOME_TRAILER, text_metadata
 from raftd.shared.transport.client.ping_backoff import COMPLAINT, complained, ping_pause_s
 from raftd.shared.transport.http2_stream import StreamMessages
 from raftd.shared.transport.interrupts import uninterrupted
-from raftd.shared.transport.options import CALL_BLOCKS_REMEMBERED, Liveness
+from raftd.shared.transport.options import CALL_BLOCK_CACHE_SIZE, Liveness
 from raftd.shared.transport.service import Method
 from raftd.shared.transport.sockets import REPLIES_READ_BYTES, Socket
 from raftd.shared.transport.stream import StreamEnded
@@ -29,11 +29,11 @@ _LOST: Final = Status(UNAVAILABLE, "the connection was lost")
 
 
 class NotTaken(Status):
-    """The server has surely not looked at a call: it may be made again on another connection."""
+    """The server has certainly not processed the call, so it may be retried on another connection."""
 
 
 class _Unary:
-    """A unary call that waits for its end."""
+    """A pending unary call."""
 
     __slots__ = ("done", "failure", "reply")
 
@@ -56,17 +56,17 @@ class DialedStream(StreamMessages):
         self._error: Status | None = None
 
     def close_sending(self) -> None:
-        """Nothing more will be sent; what waits still goes out, and the server may go on answering."""
+        """Half-close the stream. Queued messages are still sent, and the server may keep replying."""
         self._connection.end_stream(self._stream)
 
     def finish(self, error: Status | None, trailing_metadata: Mapping[str, str]) -> None:
-        """End the call with an error, or without one."""
+        """End the call, with or without an error."""
         self._is_finished, self._error, self.trailing_metadata = True, error, trailing_metadata
         self.close()
 
     @uninterrupted
     def close(self) -> None:
-        """Cancel the call unless it has ended. What has arrived may still be taken."""
+        """Cancel the call unless it has ended. Messages that have already arrived can still be read."""
         if not self._is_closed:
             self.over()
             self._connection.leave_stream(self._stream)
@@ -78,7 +78,7 @@ class DialedStream(StreamMessages):
 
 
 class DialedConnection:
-    """`authority` is the server's address as requests name it."""
+    """A client's HTTP/2 connection. `authority` is the server's address as sent in requests."""
 
     def __init__(
         self,
@@ -97,7 +97,7 @@ class DialedConnection:
         self._received_at = time.monotonic()
         self._watching = trio.CancelScope()
         self.greeted = trio.Event()
-        """Set when the server has sent its settings, or the connection has ended before."""
+        """Set when the server has sent its settings, or the connection has ended."""
         self.takes_calls = True
         self._slots = trio.lowlevel.ParkingLot()
         self._broken: ConnectionAbortedError | None = None
@@ -108,16 +108,16 @@ class DialedConnection:
 
     @property
     def failure(self) -> OSError | None:
-        """Why the connection has ended, if the server did not just hang up."""
+        """Why the connection ended; None if the server simply closed it."""
         return self._broken or self._socket.failure
 
     async def run(self) -> None:
-        """Watch over the connection until it ends. Never raises an Exception."""
+        """Send keepalive pings until the connection ends. Never raises an Exception."""
         with self._watching:
-            await self._stay_alive()
+            await self._keep_alive()
 
     def start(self) -> None:
-        """Send the first words, and receive."""
+        """Send the preface, and start receiving."""
         self._output.send()
         self._socket.read_by(self._arrived, REPLIES_READ_BYTES)
 
@@ -125,7 +125,7 @@ class DialedConnection:
         self._received_at = time.monotonic()
         try:
             if data:
-                self._take(data)
+                self._process(data)
             if not data or self._http2.is_over or not (self.takes_calls or self._http2.streams):
                 self.close()
         except Exception as error:
@@ -141,7 +141,7 @@ class DialedConnection:
         metadata: Mapping[str, str] | None,
         keeps_parts: bool = False,
     ) -> Serialized:
-        """Call a unary method. Raises Status, NotTaken. When it is cancelled, so is the call."""
+        """Call a unary method. Raises Status or NotTaken. Cancelling this cancels the call."""
         waiting = _Unary()
         stream = await self._open(path, deadline, metadata)
         stream.call = waiting
@@ -169,7 +169,7 @@ class DialedConnection:
         return stream
 
     async def _open(self, path: str, deadline: float, metadata: Mapping[str, str] | None) -> Stream:
-        while self.takes_calls and not self._http2.has_room:
+        while self.takes_calls and not self._http2.can_open_stream:
             await self._slots.park()
         if not self.takes_calls:
             raise NotTaken(UNAVAILABLE, "the connection takes no more calls", NOT_DONE_OUTCOME)
@@ -181,16 +181,16 @@ class DialedConnection:
     def _block(self, path: str, metadata: tuple[tuple[str, str], ...]) -> bytes:
         block = self._blocks.get((path, metadata))
         if block is None:
-            if len(self._blocks) >= CALL_BLOCKS_REMEMBERED:
+            if len(self._blocks) >= CALL_BLOCK_CACHE_SIZE:
                 self._blocks.clear()
             block = request_block(path, self._authority, self._scheme, metadata)
             self._blocks[path, metadata] = block
         return block
 
-    # What arrives.
+    # Input.
 
-    def _take(self, data: bytes) -> None:
-        """Called by the poller, which no Ctrl-C interrupts."""
+    def _process(self, data: bytes) -> None:
+        """Process received bytes. Called by the poller, which Ctrl-C does not interrupt."""
         self._output.wait()
         for event in self._http2.receive(data):
             kind = type(event)
@@ -200,13 +200,13 @@ class DialedConnection:
                     event.stream.untaken_bytes = 0
                     if event.messages:
                         owner.reply = event.messages[0]
-                elif owner is not None:  # or the caller has left
+                elif owner is not None:  # None if the caller has gone
                     owner.arrived(event.messages, False)
             elif kind is Ended:
                 failure = None if event.code == 0 else _status(event.code, event.text, event.metadata)
                 self._finish(event.stream, failure, event.metadata)
             elif kind is Writable:
-                _tell_of_room(event.stream)
+                _notify_writable(event.stream)
             elif kind is Reset:
                 self._finish(event.stream, _status_of_reset(event.code))
             elif kind is Refused:
@@ -215,8 +215,8 @@ class DialedConnection:
             elif kind is GoingAway:
                 self._go_away(event)
             elif kind is Broken:
-                said = _said_in_http1(data) or event.text
-                self._broken = ConnectionAbortedError(f"the server does not speak HTTP/2: {said}")
+                message = _http1_message(data) or event.text
+                self._broken = ConnectionAbortedError(f"the server does not speak HTTP/2: {message}")
                 self.close(Status(UNAVAILABLE, str(self._broken)))
         if self._http2.is_greeted and not self.greeted.is_set():
             self.greeted.set()
@@ -225,7 +225,7 @@ class DialedConnection:
     def _go_away(self, event: GoingAway) -> None:
         if event.text == COMPLAINT:
             complained(self._authority)
-        self._take_no_more()
+        self._stop_new_calls()
         for stream in list(self._http2.streams.values()):
             if stream.id > event.last_stream:
                 self._http2.reset(stream, ErrorCode.CANCEL)
@@ -242,14 +242,14 @@ class DialedConnection:
         if self._slots:
             self._slots.unpark()
 
-    def _take_no_more(self) -> None:
+    def _stop_new_calls(self) -> None:
         if self.takes_calls:
             self.takes_calls = False
             self._slots.unpark_all()
 
-    async def _stay_alive(self) -> None:
-        """End the connection of a server that does not answer: its machine may be well, and it itself stand
-        still."""
+    async def _keep_alive(self) -> None:
+        """Ping the server, and close the connection if it does not answer. Its process may be hung even
+        though its machine is up."""
         after_s, timeout_s, without_calls, pause_s = self._liveness
         pause_s = ping_pause_s(self._authority, pause_s)
         asked_at = -math.inf
@@ -290,7 +290,7 @@ class DialedConnection:
 
     @uninterrupted
     def leave_stream(self, stream: Stream) -> None:
-        """Cancel a call whose answer is not wanted any more. Nothing happens if it has ended."""
+        """Cancel a call whose reply is no longer wanted. Does nothing if it has ended."""
         stream.call = None
         if stream.id in self._http2.streams:
             self._http2.reset(stream, ErrorCode.CANCEL)
@@ -298,18 +298,18 @@ class DialedConnection:
             if self._slots:
                 self._slots.unpark()
 
-    def has_room(self) -> None:
-        """The socket takes more."""
-        self._output.go_on()
+    def on_writable(self) -> None:
+        """Called when the socket accepts more data."""
+        self._output.resume()
         for stream in self._http2.streams.values():
-            _tell_of_room(stream)
+            _notify_writable(stream)
 
-    # The end.
+    # Shutdown.
 
     @uninterrupted
     def close(self, reason: Status = _LOST) -> None:
-        """End the calls that are under way, and the connection. Idempotent."""
-        self._take_no_more()
+        """Fail the calls in flight and close the connection. Idempotent."""
+        self._stop_new_calls()
         streams = list(self._http2.streams.values())
         self._http2.streams.clear()
         for stream in streams:
@@ -335,13 +335,13 @@ def _status_of_reset(code: int) -> Status:
     return _status(*meaning_of_reset(code), ())
 
 
-def _said_in_http1(data: bytes) -> str:
-    """The first line of what a server of another protocol answers; our own says what is wrong."""
+def _http1_message(data: bytes) -> str:
+    """Return the first line of an HTTP/1 response's body, where our own server explains the problem."""
     if not data.startswith(b"HTTP/1."):
         return ""
     return data.partition(b"\r\n\r\n")[2][:200].partition(b"\n")[0].decode("ascii", "replace").strip()
 
 
-def _tell_of_room(stream: Stream) -> None:
+def _notify_writable(stream: Stream) -> None:
     if stream.call is not None and type(stream.call) is not _Unary:
-        stream.call.has_room()
+        stream.call.on_writable()

@@ -1,7 +1,7 @@
-"""How often servers may be pinged, learned from their complaints.
+"""Backs off keepalive pings for servers that have complained about them.
 
-A server ends the connection of a client that pings more often than it allows, and does not say how often that
-is. The client connects again, so the server is remembered by its address.
+A server disconnects a client that pings too often, without saying what it allows. The client then reconnects,
+so the interval is tracked by address.
 """
 
 from typing import Final
@@ -11,13 +11,13 @@ import trio
 from raftd.shared.transport.options import PING_PAUSE_MAX_S, PING_PAUSE_S, PINGED_SERVERS
 
 COMPLAINT: Final = "too_many_pings"
-"""The reason of a GOAWAY, in all implementations of gRPC."""
+"""The GOAWAY text that all gRPC implementations use for this."""
 
 _pauses: Final[trio.lowlevel.RunVar[dict[str, float]]] = trio.lowlevel.RunVar("pauses between pings")
 
 
 def ping_pause_s(address: str, wanted_s: float) -> float:
-    """Return the seconds between two pings: `wanted_s`, or what the server has been found to take."""
+    """Return the ping interval for a server: `wanted_s`, or longer if the server has complained."""
     return max(wanted_s, _pauses.get({}).get(address, 0.0))
 
 

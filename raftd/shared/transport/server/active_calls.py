@@ -1,5 +1,5 @@
-"""The calls that a server has under way, however they came: they end with it, and with their callers'
-rights."""
+"""Tracks a server's calls in flight, over any protocol, to end them at shutdown or when their certificate
+becomes invalid."""
 
 from typing import TYPE_CHECKING, Final
 
@@ -9,7 +9,7 @@ from raftd.shared.errors import UNAVAILABLE, Status
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.options import CERTIFICATES_POLL_S
 
-if TYPE_CHECKING:  # it takes the library for certificates along, which a client in plaintext can do without
+if TYPE_CHECKING:  # it imports the certificate library, which a plaintext client does not need
     from raftd.shared.transport.tls.access_control import Guard
 
 
@@ -17,26 +17,26 @@ STOPPING_TEXT: Final = "the server is stopping"
 
 
 class Calls:
-    """`guard` is who let them in, if somebody did."""
+    """The calls in flight. `guard` is the access control that admitted them, if any."""
 
     def __init__(self, guard: "Guard | None") -> None:
         self._guard = guard
-        self.under_way: set[Call] = set()
+        self.in_flight: set[Call] = set()
 
     def stop(self, *, streams_only: bool = False) -> None:
-        """End them, because the server stops."""
-        for call in list(self.under_way):
+        """End the calls, because the server is stopping."""
+        for call in list(self.in_flight):
             if not streams_only or call.method.is_stream:
                 call.end(stopping())
 
     async def expel(self) -> None:
-        """Until cancelled: end the streams of those whose certificates have expired or were revoked."""
+        """Until cancelled: end the calls whose certificates have expired or been revoked."""
         if self._guard is None or self._guard.certificates is None:
             await trio.sleep_forever()
         while True:
             with trio.move_on_after(CERTIFICATES_POLL_S):
                 await self._guard.certificates.changed.wait()
-            for call in list(self.under_way):
+            for call in list(self.in_flight):
                 if reason := self._guard.why_not(call.certificate):
                     call.end(self._guard.expelled(call.method.path, call.certificate, reason))
 

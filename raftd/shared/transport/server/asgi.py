@@ -1,4 +1,4 @@
-"""Has an ASGI application answer one request, in any version of HTTP."""
+"""Runs an ASGI application for one request, over any HTTP version."""
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, Protocol
@@ -15,32 +15,33 @@ class Responder(Protocol):
     """Reads a request's body, and writes its response."""
 
     async def receive(self) -> Mapping[str, Any]:
-        """Return ASGI's next message about the request."""
+        """Return the request's next ASGI message."""
 
     def begin(self, status: int, headers: Headers) -> None: ...
 
     async def write(self, body: bytes, *, is_last: bool) -> None:
-        """Send a part of the body, and wait while the client is far behind."""
+        """Send a part of the body, waiting if the client is far behind."""
 
 
 def scope_of(
     version: str, method: str, target: str, headers: Iterable[tuple[bytes, bytes]]
 ) -> dict[str, Any]:
-    """Return what an application learns of a request."""
+    """Return the ASGI scope of a request."""
     path, _, query = target.partition("?")
     scope = {"type": "http", "http_version": version, "method": method, "path": path}
     return {**scope, "query_string": query.encode("latin-1"), "headers": list(headers)}
 
 
 async def answer(application: Application, scope: Scope, responder: Responder) -> None:
-    """Run the application. Its exception is logged, and answered with 500 unless the response has begun."""
+    """Run the application. An exception is logged, and answered with 500 unless the response has already
+    started."""
     start: dict[str, Any] = {}
     has_begun = False
 
     async def send(message: dict[str, Any]) -> None:
         nonlocal start, has_begun
         if message["type"] == "http.response.start":
-            start = message  # the length of the body may be known soon
+            start = message  # hold it back: the body's length may be known soon
             return
         body, has_more = message.get("body", b""), message.get("more_body", False)
         if not has_begun:
@@ -52,7 +53,7 @@ async def answer(application: Application, scope: Scope, responder: Responder) -
     try:
         await application(scope, responder.receive, send)
     except Exception as error:
-        # Not at the top: importing structlog costs a command-line client 60 ms.
+        # Imported lazily: structlog costs a command-line client 60 ms.
         from raftd.shared.log import get_logger
 
         get_logger().error("unexpected error in a page", path=scope["path"], exc_info=error)
@@ -60,6 +61,6 @@ async def answer(application: Application, scope: Scope, responder: Responder) -
             start = {"status": 500, "headers": [(b"content-type", b"text/plain")]}
             await send({"type": "http.response.body", "body": b"Internal Server Error\n"})
     except BaseExceptionGroup as group:
-        # The request failed while it was being cancelled. Nobody is left to tell, and the error would end the
-        # server.
+        # The request failed while it was being cancelled. Drop the error: there is no client to report it to,
+        # and it would stop the server.
         raise group.split(Exception)[1] or group from None

@@ -1,5 +1,5 @@
-"""Counts a server's calls by method and outcome, and its clients' bytes: plain numbers, because each call
-passes here. `raftd.shared.process.metrics` makes etcd's metrics of them."""
+"""Counts a server's calls by method and status code, and its clients' bytes. These are plain integers,
+because every call updates them; `raftd.shared.process.metrics` turns them into etcd's metrics."""
 
 from collections.abc import Iterator
 from typing import Protocol
@@ -9,8 +9,7 @@ from raftd.shared.transport.service import Method
 
 
 class MethodCalls:
-    """The calls of one method: those that have begun, and those that have ended by the code of their
-    status."""
+    """The calls of one method: the number started, and the number ended by status code."""
 
     __slots__ = ("ended", "started")
 
@@ -30,7 +29,7 @@ class Counted(Protocol):
 
 
 class Traffic:
-    """One for each server. What a connection has carried is added when it ends."""
+    """The counters of one server. A connection's bytes are added to the totals when it closes."""
 
     def __init__(self) -> None:
         self._calls: dict[str, tuple[Method, MethodCalls]] = {}
@@ -48,7 +47,7 @@ class Traffic:
         self._open.add(connection)
 
     def closed(self, connection: Counted) -> None:
-        """Idempotent."""
+        """Add a closed connection's bytes to the totals. Idempotent."""
         if connection in self._open:
             self._open.discard(connection)
             self._received_bytes += connection.received_bytes
@@ -56,10 +55,10 @@ class Traffic:
 
     @property
     def received_bytes(self) -> int:
-        """All that clients of gRPC have sent, with what HTTP/2 adds."""
+        """The total received from gRPC clients, including HTTP/2 framing."""
         return self._received_bytes + sum(it.received_bytes for it in self._open)
 
     @property
     def sent_bytes(self) -> int:
-        """All that they were sent."""
+        """The total sent to gRPC clients."""
         return self._sent_bytes + sum(it.sent_bytes for it in self._open)

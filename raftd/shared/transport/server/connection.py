@@ -1,4 +1,4 @@
-"""A client's connection at a server: its requests become calls, and their ends replies."""
+"""The server's side of a client connection: turns requests into calls, and their results into responses."""
 
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
@@ -35,11 +35,12 @@ if TYPE_CHECKING:
 
 _PINGS_MAX: Final = 3
 _INTERVAL_S: Final = 1.0
-"""The interval of the bounds in `raftd.shared.http2.connection`."""
+"""The interval of the rate limits in `raftd.shared.http2.connection`."""
 
 
 class _ServedCall(Call):
-    """A call with its method and its stream. `request` is the message of a client that does not stream."""
+    """A call with its route and its HTTP/2 stream. `request` is the single message of a client that does not
+    stream."""
 
     request: bytes | None = None
     has_begun = False
@@ -68,8 +69,8 @@ class _ServedCall(Call):
 
 
 class ServedConnection:
-    """`peer` is the client's address, `certificate` its own, in PEM. `has_ended` is set when the connection
-    is over."""
+    """One client's HTTP/2 connection. `peer` is the client's address, and `certificate` its certificate in
+    PEM. `has_ended` is set when the connection is closed."""
 
     def __init__(self, server: "Server", connected: Socket, peer: str, certificate: bytes) -> None:
         self.has_ended = trio.Event()
@@ -85,26 +86,26 @@ class ServedConnection:
         self._unary_calls = 0
         self._is_leaving = False
         self._is_paused = False
-        """True while nothing is read because the client reads nothing."""
+        """True while reading is paused because the client is not reading (backpressure)."""
         self._interval_began = trio.current_time()
         self._silent_rounds = 0
-        """Pings since the client has sent anything."""
+        """Keepalive rounds since the client last sent anything."""
         self._waiting_replies: dict[Stream, int] = {}
-        """Large replies that waited at the last look, with the bytes that the client had not taken."""
+        """The large replies that were waiting at the last check, with their unsent bytes."""
 
     @property
     def is_greeted(self) -> bool:
-        """True once the client has said that it speaks HTTP/2."""
+        """True once the client has sent its HTTP/2 preface and settings."""
         return self._http2.is_greeted
 
     @property
     def held_bytes(self) -> int:
-        """Bytes of replies that the client has no window for, or the kernel no room."""
+        """The bytes of replies that are waiting for the client's window or for the kernel."""
         return self._http2.outgoing.unsent_bytes + self._output.unsent_bytes
 
     @property
     def sent_bytes(self) -> int:
-        """All that the client was sent."""
+        """The total sent to the client."""
         return self._output.sent_bytes
 
     @property
@@ -112,16 +113,16 @@ class ServedConnection:
         return self._output.unsent_bytes
 
     def arrived(self, data: bytes) -> None:
-        """Take what the client has sent; nothing if it has left."""
+        """Process data from the client; empty if it has disconnected."""
         self._silent_rounds = 0
         self.received_bytes += len(data)
         try:
             if data:
-                self._take(data)
+                self._process(data)
             if not data or self._http2.is_over:
                 self.close()
-            elif self._http2.is_overdrawn:
-                self._slow_down()
+            elif self._http2.is_over_rate_limit:
+                self._throttle()
             elif self._output.unsent_bytes > options.STREAM_BYTES:
                 self._is_paused = True
                 self._socket.pause()
@@ -129,18 +130,18 @@ class ServedConnection:
             self._server.log_failure(f"the connection of {self.peer}", error)
             self.close()
 
-    def _slow_down(self) -> None:
-        """Let a client that sends too much of what brings nothing wait until its second is over."""
+    def _throttle(self) -> None:
+        """Throttle a client that sends too many control frames or resets, until the current interval ends."""
         now = trio.current_time()
         if now - self._interval_began >= _INTERVAL_S:
             self._interval_began = now
             self._http2.new_interval()
             return
-        self._server.refused("slowed down: too many frames that bring nothing", self.peer)
+        self._server.refused("slowed down: too many control frames", self.peer)
         self._socket.pause()
-        self._server.tasks.start_soon(self._go_on_later, self._interval_began + _INTERVAL_S)
+        self._server.tasks.start_soon(self._resume_later, self._interval_began + _INTERVAL_S)
 
-    async def _go_on_later(self, when: float) -> None:
+    async def _resume_later(self, when: float) -> None:
         await trio.sleep_until(when)
         if not self._socket.is_closed:
             self._http2.new_interval()
@@ -148,8 +149,8 @@ class ServedConnection:
             self._socket.read_by(self.arrived)
 
     def drop_stuck_replies(self) -> None:
-        """End unary calls of whose large replies the client has taken nothing since the last time: they hold
-        memory that others wait for."""
+        """Reset unary calls whose large reply has made no progress since the last check. They hold memory
+        that other calls are waiting for."""
         waiting = {
             stream: stream.unsent_bytes
             for stream in self._http2.streams.values()
@@ -161,8 +162,8 @@ class ServedConnection:
                 self._output.send()
         self._waiting_replies = waiting
 
-    def ask_for_life(self) -> None:
-        """Ping a client that has been silent since the last time, or give it up."""
+    def ping_if_silent(self) -> None:
+        """Ping a client that has been silent since the last call, or disconnect it after too many pings."""
         if self._silent_rounds > _PINGS_MAX:
             self.close()
             return
@@ -173,30 +174,30 @@ class ServedConnection:
         self._silent_rounds += 1
 
     def close(self) -> None:
-        """End the connection, and the calls that are under way. Idempotent."""
+        """Close the connection and cancel its calls. Idempotent."""
         streams = list(self._http2.streams.values())
         self._http2.streams.clear()
         for stream in streams:
-            self._lose(stream)
+            self._cancel_call(stream)
         self._socket.close()
         self._server.connections.discard(self)
         self._server.traffic.closed(self)
         self.has_ended.set()
 
-    # What arrives.
+    # Input.
 
-    def _take(self, data: bytes) -> None:
+    def _process(self, data: bytes) -> None:
         self._output.wait()
         for event in self._http2.receive(data):
             kind = type(event)
             if isinstance(event, Requested):
                 self._begin(event)
             elif isinstance(event, Received):
-                self._take_messages(event.stream, event.messages, event.ended)
+                self._on_messages(event.stream, event.messages, event.ended)
             elif kind is Writable:
-                _tell_of_room(event.stream)
+                _notify_writable(event.stream)
             elif kind is Reset:
-                self._lose(event.stream)
+                self._cancel_call(event.stream)
             elif kind is Refused:
                 self._refuse(event.stream, event.status)
             elif kind is Ponged and self._is_leaving:
@@ -266,10 +267,10 @@ class ServedConnection:
         self._unary_calls += 1
         self._open(call)
 
-    def _take_messages(self, stream: Stream, messages: list[bytes], ended: bool) -> None:
+    def _on_messages(self, stream: Stream, messages: list[bytes], ended: bool) -> None:
         call: _ServedCall | None = stream.call
         if call is None:
-            return  # refused already
+            return  # already refused
         if call.is_page or call.method.client_streaming:
             call.arrived(messages, ended)
             if call.has_no_task and call.route.start is not None and (messages or ended):
@@ -292,11 +293,11 @@ class ServedConnection:
                 call.start(call.route.start, call.request)
 
     def _open(self, call: _ServedCall) -> None:
-        """Begin to answer a call: without a task, if its method has a `Start`."""
+        """Start serving a call, on the fast path if its method has a `Start`."""
         call.has_begun = True
         call.log_failure = self._server.log_failure
         call.start_clock()
-        self._server.calls.under_way.add(call)
+        self._server.calls.in_flight.add(call)
         if call.route.start is None:
             self.start_task(call)
         else:
@@ -313,12 +314,12 @@ class ServedConnection:
         finally:
             self.conclude(call)
 
-    # What leaves.
+    # Output.
 
     def conclude(self, call: _ServedCall) -> None:
-        """A call has ended: tell its client, if that is still there."""
+        """Finish a call, and send its result if the client is still there."""
         stream = call.stream
-        self._server.calls.under_way.discard(call)
+        self._server.calls.in_flight.discard(call)
         call.route.calls.ended[OK if call.status is None else call.status.code] += 1
         if call.at_end is not None:
             call.at_end()
@@ -326,7 +327,7 @@ class ServedConnection:
         if not is_stream:
             self._unary_calls -= 1
         if call.is_page:
-            self._http2.reset(stream, ErrorCode.CANCEL)  # unless it has ended as it should
+            self._http2.reset(stream, ErrorCode.CANCEL)  # no effect if it ended normally
             self._output.send_soon(alone=not self._unary_calls)
         elif stream.id in self._http2.streams:
             if call.status is not None:
@@ -339,7 +340,8 @@ class ServedConnection:
         if call.is_carried:
             call.over()
         else:
-            # Call and stream name one another: a large reply would stay until a full garbage collection.
+            # Break the cycle between call and stream, or a large reply would stay until a full garbage
+            # collection.
             stream.call = call.reply = None
         if self._is_leaving:
             self._finish_if_idle()
@@ -347,8 +349,8 @@ class ServedConnection:
     def _end(self, stream: Stream, status: Status) -> None:
         outcome = status.outcome
         if outcome is None and status.text.startswith(NOT_SENT_TEXTS):
-            # Another call's failure, passed on: to our client it would look like its own, and as surely not
-            # done.
+            # This is another call's failure being passed on. Our client would mistake it for its own, and
+            # conclude that nothing was done.
             outcome = UNKNOWN_OUTCOME
         trailers = {} if outcome is None else {OUTCOME_TRAILER: outcome}
         block = grpc.trailers if stream.is_answered else grpc.refusal
@@ -361,26 +363,26 @@ class ServedConnection:
         if stream.id in self._http2.streams:
             self._http2.start(stream)
             self._http2.send_all(stream, messages)
-            # Answers without a task tend to come together, and so do events for many streams.
+            # Fast-path replies tend to come in bursts, and so do events for many streams.
             self._output.send_soon(alone=len(self._http2.streams) <= 1 and not stream.call.has_no_task)
 
     def taken(self, stream: Stream, size: int) -> None:
         self._http2.taken(stream, size)
         self._output.send_soon(alone=not self._unary_calls)
 
-    def has_room(self) -> None:
-        """The socket takes more."""
-        self._output.go_on()
+    def on_writable(self) -> None:
+        """Called when the socket accepts more data."""
+        self._output.resume()
         if self._is_paused and not self._socket.is_closed and not self._output.unsent_bytes:
             self._is_paused = False
             self._socket.read_by(self.arrived)
         for stream in self._http2.streams.values():
-            _tell_of_room(stream)
+            _notify_writable(stream)
 
-    # The end.
+    # Shutdown.
 
-    def say_goodbye(self) -> None:
-        """Tell the client that this server stops. What it sends before it knows is still served."""
+    def send_goaway(self) -> None:
+        """Send GOAWAY. Calls that the client sends before it sees this are still served."""
         self._is_leaving = True
         if not self._http2.is_greeted:
             self.close()
@@ -394,7 +396,7 @@ class ServedConnection:
         may finish until this is called again."""
         ends_all = self._is_leaving
         if not ends_all:
-            self.say_goodbye()
+            self.send_goaway()
         for stream in list(self._http2.streams.values()):
             call: _ServedCall | None = stream.call
             if call is not None and call.has_begun and (ends_all or call.method.is_stream):
@@ -413,8 +415,8 @@ class ServedConnection:
             if call is not None:
                 self._drop(call, status.code)
 
-    def _lose(self, stream: Stream) -> None:
-        """The client does not want this call's answer any more."""
+    def _cancel_call(self, stream: Stream) -> None:
+        """Cancel the call of a stream that the client has reset or lost."""
         call: _ServedCall | None = stream.call
         if call is None:
             return
@@ -426,12 +428,12 @@ class ServedConnection:
             self._drop(call, CANCELLED)
 
     def _drop(self, call: _ServedCall, code: int) -> None:
-        """Count a call that ends before it has begun."""
+        """Count a call that ends before it has started."""
         call.route.calls.ended[code] += 1
         if not call.route.method.is_stream:
             self._unary_calls -= 1
 
 
-def _tell_of_room(stream: Stream) -> None:
+def _notify_writable(stream: Stream) -> None:
     if stream.call is not None and stream.call.is_carried:
-        stream.call.has_room()
+        stream.call.on_writable()

@@ -1,7 +1,7 @@
-"""Serves gRPC on Trio's own sockets, and HTTP/1.1 beside it.
+"""A gRPC server on Trio's own sockets, which also serves HTTP/1.1 on the same ports.
 
-A task lets each connection in and finds out its protocol; then `raftd.shared.transport.polling` calls the
-connection whenever it has something to read. `raftd.shared.transport.call` has the handler's view of a call.
+A task accepts each connection and detects its protocol. After that, `raftd.shared.transport.polling` calls
+the connection whenever it is readable. `raftd.shared.transport.call` is the handler's view of a call.
 """
 
 import socket
@@ -24,12 +24,12 @@ from raftd.shared.transport.server.http2_asgi import page_method
 from raftd.shared.transport.server.listener import Listener, listen
 from raftd.shared.transport.server.send_buffers import SendBuffers
 from raftd.shared.transport.service import Handler, Method, Service, Start
-from raftd.shared.transport.sockets import Socket, handshake, taken_over
+from raftd.shared.transport.sockets import Socket, detach_socket, handshake
 from raftd.shared.transport.tls.contexts import server_context
 from raftd.shared.transport.tls.handshake_errors import explained
 from raftd.shared.transport.tls.identity import Identity
 
-if TYPE_CHECKING:  # it takes the library for certificates along, which a client in plaintext can do without
+if TYPE_CHECKING:  # it imports the certificate library, which a plaintext client does not need
     from raftd.shared.transport.tls.access_control import Guard
 
 TLS_RECORD: Final = b"\x16\x03"
@@ -49,14 +49,15 @@ async def serve(
     traffic: Traffic | None = None,
     task_status: trio.TaskStatus[list[int]] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Serve until cancelled, then drain: streams end with UNAVAILABLE, unary calls have `grace_s` to finish.
+    """Serve until cancelled, then drain: streams end with UNAVAILABLE, and unary calls get `grace_s` to
+    finish.
 
-    `addresses` are "host:port" or "[ipv6]:port", port 0 for any; `task_status` is given the ports. A handler
-    that raises `Status` ends its call with it; any other exception is INTERNAL to the client and goes to
-    `log_failure`, by default to the log. `application` answers HTTP/1.1 on the same ports. `guard` brings
-    TLS, if it has certificates, and says whose calls are served; without one all are. `unsent` then counts
-    what waits for clients of gRPC. No message may have more than `receive_bytes`. `traffic`
-    counts calls and bytes. Raises `AddressInUse` or `CannotListen`.
+    `addresses` are "host:port" or "[ipv6]:port", with port 0 for any; `task_status` receives the ports. A
+    handler that raises `Status` ends its call with it. Any other exception is sent as INTERNAL and passed to
+    `log_failure`, which logs it by default. `application` serves plain HTTP on the same ports. `guard`
+    provides TLS, if it has certificates, and access control; without one, all calls are served. `unsent`
+    tracks the bytes queued for gRPC clients, and `traffic` counts calls and bytes. Messages are limited to
+    `receive_bytes`. Raises `AddressInUse` or `CannotListen`.
     """
     listeners: list[Listener] = []
     ports = []
@@ -88,7 +89,7 @@ async def serve(
 
 
 class Route(NamedTuple):
-    """A method with its handler; without one it is unimplemented."""
+    """A method with its handler, or None if it is unimplemented."""
 
     method: Method
     handler: Handler | None
@@ -123,9 +124,10 @@ class Server:
         self.application = application
         self.connections: set[ServedConnection] = set()
         self._web_connections: dict[Http1Connection, bytes] = {}
-        """Each with its client's certificate."""
+        """The HTTP/1.1 connections, each with its client's certificate."""
         self._silent: set[trio.CancelScope] = set()
-        """One for each connection on which nothing has been said yet. Browsers open some in advance."""
+        """One scope for each connection that has not sent anything yet. Browsers open such connections in
+        advance."""
 
     @staticmethod
     def page_route(path: str, answer: Handler) -> Route:
@@ -133,14 +135,14 @@ class Server:
         return Route(page_method(path), answer, None, MethodCalls())
 
     async def welcome(self, accepted: trio.SocketStream) -> None:
-        """Serve a new connection until its end. Never raises an Exception."""
+        """Serve a new connection. Never raises an Exception."""
         try:
             host, port = accepted.socket.getpeername()[:2]
-            connected = taken_over(accepted, options.DEAD_CLIENT_S)
+            connected = detach_socket(accepted, options.DEAD_CLIENT_S)
         except OSError:
             return  # reset before it was served
         peer = f"ipv6:[{host}]:{port}" if ":" in host else f"ipv4:{host}:{port}"
-        # Shielded: requests that are under way when the server stops are answered.
+        # Shielded, so that requests in flight are still answered when the server stops.
         with trio.CancelScope(shield=True):
             try:
                 with trio.fail_after(options.STREAM_OPENING_S) as opening:
@@ -151,18 +153,18 @@ class Server:
                         secured = context.wrap_socket(
                             connected, server_side=True, do_handshake_on_connect=False
                         )
-                        connected = secured  # to be closed, whatever comes
-                        certificate = await self._let_in(secured, peer)
-                    await self._speak(connected, peer, certificate, opening)
+                        connected = secured  # so that it is closed on any error
+                        certificate = await self._accept_tls(secured, peer)
+                    await self._serve_protocol(connected, peer, certificate, opening)
             except ssl.SSLError as error:
                 self.handshake_failed(explained(error), peer)
                 connected.close()
             except (OSError, trio.TooSlowError):
-                connected.close()  # the other side has left, or says nothing
+                connected.close()  # the client has disconnected, or is silent
             finally:
                 self._silent.discard(opening)
 
-    async def _let_in(self, connected: ssl.SSLSocket, peer: str) -> bytes:
+    async def _accept_tls(self, connected: ssl.SSLSocket, peer: str) -> bytes:
         """Do the handshake, and return the client's certificate, in PEM. Raises OSError."""
         await trio.lowlevel.wait_readable(connected)
         first = socket.socket.recv(connected, 1, socket.MSG_PEEK)
@@ -176,56 +178,57 @@ class Server:
         der = connected.getpeercert(binary_form=True)
         return ssl.DER_cert_to_PEM_cert(der).encode() if der else b""
 
-    async def _speak(
+    async def _serve_protocol(
         self,
         connected: socket.socket,
         peer: str,
         certificate: bytes,
         opening: trio.CancelScope,
     ) -> None:
-        """Serve the protocol that the client's first bytes tell."""
+        """Detect the protocol from the client's first bytes, and serve it."""
         connection: ServedConnection | Http1Connection | None = None
-        written = Socket(connected, lambda: None if connection is None else connection.has_room())
+        wrapped = Socket(connected, lambda: None if connection is None else connection.on_writable())
         try:
-            data = await written.receive()
-            while may_become_http1(data) and (more := await written.receive()):
+            data = await wrapped.receive()
+            while may_become_http1(data) and (more := await wrapped.receive()):
                 data += more
             self._silent.discard(opening)
             if data[:1] == PREFACE[:1] and not is_http1(data):
                 if reason := self._why_not(certificate):
-                    self.handshake_failed(reason, peer)  # its calls are told the same
-                connection = served = ServedConnection(self, written, peer, certificate)
+                    self.handshake_failed(reason, peer)  # its calls fail with the same reason
+                connection = served = ServedConnection(self, wrapped, peer, certificate)
                 self.connections.add(served)
                 self.traffic.opened(served)
-                while not served.is_greeted and not written.is_closed:
+                while not served.is_greeted and not wrapped.is_closed:
                     served.arrived(data)
-                    data = b"" if served.is_greeted else await written.receive()
-                if not written.is_closed:
-                    written.read_by(served.arrived)
-                return  # the connection goes on without this task
+                    data = b"" if served.is_greeted else await wrapped.receive()
+                if not wrapped.is_closed:
+                    wrapped.read_by(served.arrived)
+                return  # the poller serves the connection from here on
             if is_http1(data) and self.application is not None:
                 opening.deadline = float("inf")
-                connection = Http1Connection(written, self.application, self.scope_of(peer, certificate))
+                connection = Http1Connection(wrapped, self.application, self.scope_of(peer, certificate))
                 self._web_connections[connection] = certificate
                 await connection.run(data)
                 del self._web_connections[connection]
             elif data.startswith(TLS_RECORD):
-                written.send(answer_in_text("this port is plaintext: use http://"))
+                wrapped.send(answer_in_text("this port is plaintext: use http://"))
                 self.refused("speaks TLS, and this port is plaintext", peer)
             elif data:
-                written.send(answer_in_text("this port speaks gRPC, which is HTTP/2"))
+                wrapped.send(answer_in_text("this port speaks gRPC, which is HTTP/2"))
                 self.refused("speaks neither HTTP/2 nor HTTP/1.1", peer)
         except BaseException:
-            written.close()
+            wrapped.close()
             raise
-        written.close()
+        wrapped.close()
 
     def _why_not(self, certificate: bytes) -> str:
-        """Return why nobody may call with this certificate any more, although TLS accepts it, or nothing."""
+        """Return why this certificate is no longer allowed although TLS accepts it; empty if it is
+        allowed."""
         return self.guard.why_not(certificate) if self.guard is not None and certificate else ""
 
     def scope_of(self, peer: str, certificate: bytes) -> Mapping[str, Any]:
-        """Return an application's scope for a connection: `admit` is the guard's, for that client."""
+        """Return the ASGI scope of a connection. Its `admit` runs the guard's check for this client."""
         host, _, port = peer.partition(":")[2].rpartition(":")
 
         def admit(path: str) -> Identity | None:
@@ -236,13 +239,13 @@ class Server:
         return {"client": (host.strip("[]"), int(port)), "admit": admit, "scheme": scheme}
 
     async def ping_silent_clients(self) -> None:
-        """Until cancelled."""
+        """Until cancelled: ping silent clients, and clean up after revoked certificates and stuck replies."""
         while True:
             await trio.sleep(options.CLIENT_PING_S)
             for connection in list(self.connections):
-                connection.ask_for_life()
+                connection.ping_if_silent()
                 if self._why_not(connection.certificate):
-                    connection.say_goodbye()
+                    connection.send_goaway()
                 connection.drop_stuck_replies()
 
     async def close_before_expiry(self) -> None:
@@ -259,22 +262,22 @@ class Server:
                     web_connection.ask_to_reconnect()
 
     def refused(self, reason: str, peer: str) -> None:
-        """Note a connection on which nothing can be called."""
+        """Log a connection that cannot be served."""
         if self.guard is not None:
             self.guard.refused_connection(reason, peer)
 
     def handshake_failed(self, reason: str, peer: str) -> None:
-        """Note a client that could not be let in."""
+        """Log a client whose TLS handshake or certificate was rejected."""
         if self.guard is not None:
             self.guard.handshake_failed(reason, peer)
 
     async def stop(self, grace_s: float) -> None:
-        """End everything in order. Unary calls still arrive until clients know, and are served: not every
-        client asks another server when one refuses."""
+        """Shut down gracefully. Unary calls that arrive before clients have noticed are still served, because
+        not every client fails over when it is refused."""
         self.refuses_streams = True
         self.calls.stop(streams_only=True)
         for served in list(self.connections):
-            served.say_goodbye()
+            served.send_goaway()
         for web_connection in self._web_connections:
             web_connection.stop()
         connections: list[ServedConnection | Http1Connection]
@@ -295,7 +298,7 @@ class Server:
 
 def log_unexpected(path: str, error: BaseException) -> None:
     """Log the unexpected exception of a method's handler."""
-    # Not at the top: importing structlog costs a command-line client 60 ms.
+    # Imported lazily: structlog costs a command-line client 60 ms.
     from raftd.shared.log import get_logger
 
     get_logger().error("unexpected error in a handler", method=path, exc_info=error)

@@ -1,6 +1,6 @@
-"""HTTP/1.1 on a connected socket, for an ASGI application: JSON, health and metrics.
+"""An HTTP/1.1 server connection for an ASGI application: JSON, health checks and metrics.
 
-One request is answered after the other; a client that sends the next one too early waits.
+Requests are answered one at a time; a pipelined request waits.
 """
 
 import math
@@ -29,28 +29,28 @@ _METHODS: Final = (
 
 
 def is_http1(data: bytes) -> bool:
-    """True if the first bytes of a connection are a request's."""
+    """True if a connection's first bytes start an HTTP/1 request."""
     return data.startswith(_METHODS)
 
 
 def may_become_http1(data: bytes) -> bool:
-    """True if the first bytes of a connection end within the name of a method."""
+    """True if a connection's first bytes are an incomplete HTTP method name."""
     return bool(data) and any(method.startswith(data) for method in _METHODS) and not is_http1(data)
 
 
 def answer_in_text(reason: str) -> bytes:
-    """A response for people and programs that have come to the wrong port."""
+    """Return a plain-text 400 response for a client that has come to the wrong port."""
     text = f"{reason}\n".encode()
     head = f"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\ncontent-length: {len(text)}\r\n"
     return head.encode() + b"connection: close\r\n\r\n" + text
 
 
 class Http1Connection:
-    """`scope` is what the application learns of the connection, besides the request."""
+    """One HTTP/1.1 connection. `scope` is added to the ASGI scope of each request."""
 
     def __init__(self, connected: Socket, application: asgi.Application, scope: asgi.Scope) -> None:
         self._idle: trio.CancelScope | None = None
-        """While the next request is waited for."""
+        """Set while waiting for the next request."""
         self._is_stopping = False
         self._has_served = False
         self._serving = trio.CancelScope()
@@ -61,10 +61,10 @@ class Http1Connection:
         self._application = application
         self._scope = scope
         self._http = h11.Connection(h11.SERVER, HTTP_HEADERS_BYTES)
-        self._room = trio.Event()
+        self._writable = trio.Event()
 
     async def run(self, data: bytes = b"") -> None:
-        """Serve until the client leaves, or says nothing for too long. `data` have arrived already."""
+        """Serve until the client disconnects or times out. `data` has already been received."""
         if data:
             self._http.receive_data(data)
         try:
@@ -75,11 +75,11 @@ class Http1Connection:
             self.has_ended.set()
 
     def close(self) -> None:
-        """End now, whatever is under way."""
+        """Close now, aborting any request in flight."""
         self._serving.cancel()
 
     def stop(self) -> None:
-        """Take no further request."""
+        """Accept no further requests."""
         self._is_stopping = True
         if self._idle is not None:
             self._idle.cancel()
@@ -90,9 +90,9 @@ class Http1Connection:
             self.close()
         self.stop()
 
-    def has_room(self) -> None:
-        """The socket takes more."""
-        self._room.set()
+    def on_writable(self) -> None:
+        """Called when the socket accepts more data."""
+        self._writable.set()
 
     async def _answer_next(self) -> bool:
         """Return True if another request may follow."""
@@ -112,13 +112,13 @@ class Http1Connection:
                 await self._refuse(self._malformed)
             await self._drained(0)
             while self._http.their_state is h11.SEND_BODY and self._http.next_event() is not h11.NEED_DATA:
-                pass  # the application has not read all of the body; if more is to come, the connection ends
+                pass  # skip the unread body; if more is to come, the connection is closed
         except h11.RemoteProtocolError as error:
             await self._refuse(error)
         return not self._is_stopping and self._http.our_state is self._http.their_state is h11.DONE
 
     def _has_request_begun(self) -> bool:
-        """True unless a client that has been served may be keeping the connection for later."""
+        """False while a client that has been served is idle, and may be keeping the connection for later."""
         return not self._has_served or bool(self._http.trailing_data[0])
 
     async def _answer(self, request: h11.Request) -> None:
@@ -163,10 +163,10 @@ class Http1Connection:
         if data := self._http.send(event):
             self._socket.send(data)
 
-    async def _drained(self, most: int) -> None:
-        while self._socket.unsent_bytes > most:
-            self._room = trio.Event()
-            await self._room.wait()
+    async def _drained(self, max_bytes: int) -> None:
+        while self._socket.unsent_bytes > max_bytes:
+            self._writable = trio.Event()
+            await self._writable.wait()
 
     async def _refuse(self, error: h11.RemoteProtocolError) -> None:
         if self._http.our_state in (h11.IDLE, h11.SEND_RESPONSE):

@@ -1,7 +1,7 @@
-"""Requests by HTTP/2 that are not gRPC, for an ASGI application: JSON, /health and /metrics.
+"""Serves HTTP/2 requests that are not gRPC with an ASGI application: JSON, /health and /metrics.
 
-A client that speaks both versions of HTTP, such as curl, chooses HTTP/2 with TLS; by HTTP/1.1
-`raftd.shared.transport.server.http1` serves the same application.
+A client that speaks both HTTP versions, such as curl, chooses HTTP/2 over TLS.
+`raftd.shared.transport.server.http1` serves the same application over HTTP/1.1.
 """
 
 from collections.abc import Mapping
@@ -19,12 +19,12 @@ from raftd.shared.transport.write_coalescing import Output
 
 
 def page_method(path: str) -> Method:
-    """Return what stands for the method of a call."""
+    """Return a placeholder method for a plain HTTP request."""
     return Method(path, False, False, bytes, bytes, lambda reply: b"", bytes)
 
 
 class Page:
-    """See `asgi.Responder`. The messages of `call` are the request's body as it arrives."""
+    """Implements `asgi.Responder`. The messages of `call` are the chunks of the request body."""
 
     def __init__(self, http2: ServerConnection, output: Output, stream: Stream, call: Call) -> None:
         self._http2 = http2
@@ -32,11 +32,11 @@ class Page:
         self._stream = stream
         self._call = call
         self._has_all = False
-        """True if the application has got the whole body."""
+        """True once the application has received the whole body."""
 
     async def receive(self) -> Mapping[str, Any]:
         if self._has_all:
-            # Who asks after the end of the body waits for the client to leave. That cancels all of this.
+            # After the body, `receive` waits for the client to disconnect, which cancels this task.
             await trio.sleep_forever()
         try:
             body = b"".join(await self._call.receive_all())

@@ -1,4 +1,4 @@
-"""Listening sockets, and why an address cannot be listened on."""
+"""Listening sockets, with clear errors for addresses that cannot be bound."""
 
 import errno
 import socket
@@ -8,12 +8,12 @@ from typing import Final
 import trio
 
 ACCEPTS_PER_ROUND: Final = 16
-"""Their TLS handshakes take some 20 ms."""
+"""Their TLS handshakes take about 20 ms."""
 
 
 class Listener(trio.abc.Listener[trio.SocketStream]):
-    """Accepts waiting connections together. With one in each round, a busy server would reach each only when
-    its client has given up and queued another."""
+    """Accepts waiting connections in batches. At one per round, a busy server would reach each connection
+    only after its client had given up and opened another."""
 
     def __init__(self, listening: trio.socket.SocketType) -> None:
         self.socket = listening
@@ -23,7 +23,7 @@ class Listener(trio.abc.Listener[trio.SocketStream]):
     async def accept(self) -> trio.SocketStream:
         if self._in_this_round < ACCEPTS_PER_ROUND:
             self._in_this_round += 1
-            # If none waits, or anything fails, Trio's listener deals with it.
+            # If no connection is waiting, or on any error, fall back to Trio's listener.
             with suppress(OSError), socket.socket(fileno=socket.dup(self.socket.fileno())) as plain:
                 plain.setblocking(False)
                 accepted, _ = plain.accept()
@@ -47,7 +47,7 @@ class AddressInUse(OSError):
 
 
 class CannotListen(OSError):
-    """`address` cannot be listened on, for another reason than that it is in use."""
+    """The address cannot be bound, for a reason other than being in use."""
 
     def __str__(self) -> str:
         return str(self.strerror)
@@ -60,8 +60,8 @@ async def check_free(address: str) -> None:
 
 
 async def listen(address: str) -> list[Listener]:
-    """Listen on "host:port" or "[ipv6]:port", on all addresses of the host, which have one port; port 0 takes
-    a free one. Raises AddressInUse, CannotListen."""
+    """Listen on "host:port" or "[ipv6]:port", on all the host's addresses with the same port; port 0 picks a
+    free one. Raises AddressInUse or CannotListen."""
     host, _, port_text = address.rpartition(":")
     if not host or not port_text.isdecimal() or int(port_text) > 65535:
         raise CannotListen(errno.EINVAL, f"cannot listen on {address}: not of the form host:port")
@@ -72,10 +72,10 @@ async def listen(address: str) -> list[Listener]:
         for family, kind, protocol, _name, socket_address in found:
             listener = trio.socket.socket(family, kind, protocol)
             try:
-                # Connections that have just ended do not hold the port.
+                # Do not let recently closed connections block the port.
                 listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
                 if family == socket.AF_INET6:
-                    # "[::]" takes IPv4 as well, as etcd does.
+                    # "[::]" also accepts IPv4, as in etcd.
                     listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, host != "::")
                 await listener.bind((socket_address[0], port, *socket_address[2:]))
                 listener.listen(socket.SOMAXCONN)

@@ -1,4 +1,4 @@
-"""The bytes that a program holds for clients that have not taken them yet."""
+"""Accounts for the bytes that a process has buffered for slow clients."""
 
 from collections.abc import Iterable
 from typing import Final, Protocol
@@ -6,20 +6,20 @@ from typing import Final, Protocol
 import trio
 
 PAUSE_S: Final = 0.01
-"""Between two looks at what clients have to take."""
+"""The polling interval."""
 
 
 class _Connection(Protocol):
     @property
     def held_bytes(self) -> int:
-        """Bytes for this client."""
+        """The bytes buffered for this client."""
 
     def close(self) -> None: ...
 
 
 class SendBuffers:
-    """Those of all servers that `raftd.shared.transport.server.grpc_server.serve` was given this object
-    for."""
+    """The send buffers of all servers to which this object was passed
+    (`raftd.shared.transport.server.grpc_server.serve`)."""
 
     def __init__(self) -> None:
         self._servers: list[Iterable[_Connection]] = []
@@ -32,8 +32,8 @@ class SendBuffers:
         self._servers.append(connections)
 
     async def wait_below(self, size_bytes: int, deadline: float) -> None:
-        """Wait until clients have no more than this to take, or until `deadline`, a time of Trio's clock.
-        Nobody tells when they have taken something, because that would cost all replies."""
+        """Wait until at most `size_bytes` are buffered, or until `deadline` on Trio's clock. This polls,
+        because a notification would add a cost to every reply."""
         while self.size_bytes() > size_bytes and trio.current_time() < deadline:  # noqa: ASYNC110
             await trio.sleep(PAUSE_S)
 

@@ -1,9 +1,8 @@
-"""Decides who may call what on one listener: once for each call or stream, before its handler.
+"""Certificate-based access control for one listener, checked once per call or stream before its handler runs.
 
-The certificate of the connection says who the caller is, never metadata or an address. Only a proxy may name
-somebody else, for whom it calls, and that one is checked as well. Every refusal is logged with its reason.
-
-If the listener's own certificate has no identity, clients need none either, as with an etcd.
+The caller is identified by the connection's certificate, never by metadata or an address. Only a proxy may
+name a client on whose behalf it calls, and that client is checked as well. Every refusal is logged with its
+reason. If the listener's own certificate has no identity, clients need none either, as with etcd.
 """
 
 from collections.abc import Iterable, Sequence
@@ -15,7 +14,7 @@ from typing import Final
 from raftd.shared import errors
 from raftd.shared.errors import NOT_DONE_OUTCOME, Status
 from raftd.shared.log import get_logger
-from raftd.shared.transport.options import CERTIFICATES_REMEMBERED, RECONNECT_BEFORE_EXPIRY_S
+from raftd.shared.transport.options import CERTIFICATE_CACHE_SIZE, RECONNECT_BEFORE_EXPIRY_S
 from raftd.shared.transport.tls.identity import (
     CLIENT_ROLES,
     IDENTITY_METADATA,
@@ -31,7 +30,7 @@ from raftd.shared.transport.tls.loader import (
     identity_of,
     parse_certificate,
     serial_of,
-    why_untimely,
+    validity_error,
 )
 from raftd.shared.transport.tls.method_roles import RIGHTS, admin_needed
 from raftd.shared.transport.tls.refusal_log import RefusalLog
@@ -46,7 +45,7 @@ _ANY_CLIENT: Final = Identity("", Role.ETCD_CLIENT, "")
 
 @dataclass(frozen=True, slots=True)
 class _Certificate:
-    """The content of one certificate. `identity` is None if `problem` says why."""
+    """A parsed certificate. If `identity` is None, `problem` says why."""
 
     identity: Identity | None
     problem: str
@@ -56,11 +55,12 @@ class _Certificate:
 
 
 class Guard:
-    """`roles` are those that may come in. `certificates` is None on a plaintext listener, where nobody is
-    known and all may call everything. `listener` names it in the log.
+    """The access control of one listener. `roles` are the roles that it admits, and `listener` is its name in
+    the log. `certificates` is None for plaintext, where callers are anonymous and may call everything.
 
-    The rest counts if the listener's own certificate has no identity: `cluster` is the name that others'
-    identities must have, if it is known, and with `names_users` the common name is the name of a user."""
+    The other arguments apply if the listener's own certificate has no identity: `cluster` is the cluster that
+    callers' identities must name, if known, and with `names_users` the common name is a user name.
+    """
 
     def __init__(
         self,
@@ -78,26 +78,24 @@ class Guard:
         self._needs_certificates = own is not None and own.credentials.authorities is not None
         names_users = names_users or self._needs_identity
         read = partial(_read, needs_identity=self._needs_identity, names_users=names_users)
-        self._read = lru_cache(CERTIFICATES_REMEMBERED)(read)
+        self._read = lru_cache(CERTIFICATE_CACHE_SIZE)(read)
         self._cluster = cluster
         self._listener = listener
         self._roles = frozenset(roles)
         self._refusals = refusals
 
-    def tell_risk(self) -> None:
-        """Log who may do everything here without having been made an administrator."""
+    def warn_if_unrestricted(self) -> None:
+        """Log a warning if clients have full access without an administrator's certificate."""
         if self.certificates is None or self._needs_identity:
             return
         who = "all with a certificate of --trusted-ca-file" if self._needs_certificates else "all"
         log.warning("clients may do everything while authentication is off", clients=who)
 
     def admit(self, path: str, certificate: bytes, metadata: Metadata) -> Identity | None:
-        """Return for whom the call is; None in plaintext. `certificate` is the other side's, in PEM.
-
-        Raises Status.
-        """
+        """Check a call, and return the identity that it is made for; None in plaintext. `certificate` is the
+        caller's, in PEM. Raises Status."""
         claimed, user = None, ""
-        for key, value in metadata:  # a generator would take a microsecond more
+        for key, value in metadata:  # a generator would take a microsecond longer
             if key == IDENTITY_METADATA:
                 claimed = value
             elif key == USER_METADATA:
@@ -107,49 +105,50 @@ class Guard:
                 raise self._refuse(path, "an identity is claimed without a certificate", claimed=claimed)
             return None
         subject = _ANY_CLIENT
-        # Otherwise a proxy cannot show its certificate either, and is a client like all others.
+        # Without client certificates, a proxy cannot identify itself either, and is an ordinary client.
         if self._needs_certificates:
-            caller = self._known(path, certificate, self.certificates)
-            subject = caller if claimed is None else self._believed(path, caller, claimed, user)
+            caller = self._verified_identity(path, certificate, self.certificates)
+            subject = caller if claimed is None else self._forwarded_identity(path, caller, claimed, user)
         if subject.role not in RIGHTS.get(path, ()):
             refusal = self._refuse(path, "the role has no right to this method", subject)
             raise admin_needed(subject.role) if Role.ADMIN in RIGHTS.get(path, ()) else refusal
         return subject
 
     def why_not(self, certificate: bytes) -> str:
-        """Return why the holder of a certificate that was let in no longer is, or nothing."""
+        """Return why a certificate that was admitted is no longer valid; empty if it still is."""
         if self.certificates is None or not self._needs_certificates:
             return ""
         return self._objection(self._read(certificate), self.certificates)
 
     def expires_soon(self, certificate: bytes) -> bool:
-        """True if a certificate that was let in is still valid, but only for a few more seconds."""
+        """True if an admitted certificate is still valid, but only for a few more seconds."""
         if self.certificates is None or not self._needs_certificates:
             return False
         now = min(datetime.now(UTC), self.certificates.steady_time.now())
         return 0 <= (self._read(certificate).not_after - now).total_seconds() < RECONNECT_BEFORE_EXPIRY_S
 
     def _objection(self, held: _Certificate, own: Certificates) -> str:
-        reason = held.problem or why_untimely(held.not_before, held.not_after, datetime.now(UTC))
+        reason = held.problem or validity_error(held.not_before, held.not_after, datetime.now(UTC))
         if reason and not held.problem:
-            reason = why_untimely(held.not_before, held.not_after, own.steady_time.now())
+            reason = validity_error(held.not_before, held.not_after, own.steady_time.now())
         if not reason and held.serial in own.material.revocations.serials:
             reason = "it is revoked"
         return reason
 
     def expelled(self, path: str, certificate: bytes, reason: str) -> Status:
-        """Return the end of a stream whose caller was let in and is now refused."""
+        """Log the refusal of a stream's certificate, which was valid earlier, and return the status to end it
+        with."""
         return self._refuse(path, f"certificate: {reason}", self._read(certificate).identity)
 
     def refused_connection(self, reason: str, peer: str) -> None:
-        """Count and log a connection on which nothing can be called, from the address `peer`."""
+        """Count and log a connection from `peer` that cannot be served."""
         self._refusals.tell("connection refused", listener=self._listener, peer=peer, reason=reason)
 
     def handshake_failed(self, reason: str, peer: str) -> None:
-        """Count and log a client at `peer` whose certificate, or whose TLS, is not accepted."""
+        """Count and log a client at `peer` whose certificate or TLS handshake was rejected."""
         self._refusals.tell("TLS handshake failed", listener=self._listener, peer=peer, reason=reason)
 
-    def _known(self, path: str, certificate: bytes, own: Certificates) -> Identity:
+    def _verified_identity(self, path: str, certificate: bytes, own: Certificates) -> Identity:
         held = self._read(certificate)
         identity = held.identity
         if reason := self._objection(held, own):
@@ -164,7 +163,7 @@ class Guard:
             raise self._refuse(path, f"certificate: wrong role, let in here: {wanted}", identity)
         return identity
 
-    def _believed(self, path: str, caller: Identity, claimed: str | bytes, user: str) -> Identity:
+    def _forwarded_identity(self, path: str, caller: Identity, claimed: str | bytes, user: str) -> Identity:
         if caller.role is not Role.PROXY:
             raise self._refuse(path, "only a proxy may name whom it calls for", caller, claimed=claimed)
         try:
@@ -187,7 +186,7 @@ class Guard:
 
 
 def _read(pem: bytes, *, needs_identity: bool, names_users: bool) -> _Certificate:
-    # TLS has verified it: it can be parsed, unless its issuer is careless.
+    # TLS has verified the certificate, so it can be parsed unless its issuer was careless.
     certificate = parse_certificate(pem)
     identity, problem = None, ""
     try:
@@ -197,7 +196,7 @@ def _read(pem: bytes, *, needs_identity: bool, names_users: bool) -> _Certificat
             problem = str(error)
         else:
             identity = Identity("", Role.ETCD_CLIENT, common_name_of(certificate))
-    # A proxy or a node is no user, whatever its common name.
+    # A proxy or a node is never a user, whatever its common name.
     if identity is not None and identity.role in CLIENT_ROLES and names_users:
         identity = replace(identity, user=common_name_of(certificate))
     return _Certificate(

@@ -1,4 +1,4 @@
-"""Contexts of Python's TLS, for servers and clients of HTTP/2."""
+"""Builds Python's SSL contexts for HTTP/2 servers and clients."""
 
 import os
 import ssl
@@ -12,17 +12,17 @@ from raftd.shared.transport.tls.credentials import TlsCredentials
 
 @lru_cache(maxsize=16)
 def server_context(credentials: TlsCredentials) -> ssl.SSLContext:
-    """A certificate is demanded of the client if there are authorities to check it by."""
+    """Return a server's context. It requires a client certificate if the credentials have authorities."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.verify_mode = ssl.CERT_NONE if credentials.authorities is None else ssl.CERT_REQUIRED
-    # Balancers offer both and carry gRPC; for JSON either will do.
+    # Load balancers offer both protocols and need h2 for gRPC; either works for JSON.
     context.set_alpn_protocols(["h2", "http/1.1"])
     return _with(context, credentials)
 
 
 @lru_cache(maxsize=16)
 def client_context(credentials: TlsCredentials) -> ssl.SSLContext:
-    """The server's certificate must be for the host that was dialled."""
+    """Return a client's context. It verifies the server's certificate against the dialed host name."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     if credentials.authorities is None:
         context.load_default_certs()
@@ -42,8 +42,8 @@ def _with(context: ssl.SSLContext, credentials: TlsCredentials) -> ssl.SSLContex
 
 @contextmanager
 def _as_file(content: bytes) -> Iterator[str]:
-    """The path of a file for a library that takes nothing else: in memory, or else where nobody else may read
-    it. It is gone afterwards."""
+    """Yield a temporary path with this content, for a library that accepts only files. The file is in memory
+    if possible, and otherwise readable only by its owner."""
     in_memory = hasattr(os, "memfd_create") and os.path.exists("/proc/self/fd")
     with (
         open(os.memfd_create("certificate"), "wb", buffering=0)

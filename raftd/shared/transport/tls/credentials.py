@@ -5,9 +5,11 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class TlsCredentials:
-    """In PEM: a certificate `chain`, its `key`, and the `authorities` that the other side is checked by.
-    Without `chain` and `key` a client shows no certificate. Without `authorities` a client uses those of the
-    system, and a server asks clients for no certificate."""
+    """In PEM: a certificate `chain`, its `key`, and the `authorities` (CAs) that verify the other side.
+
+    Without `chain` and `key`, a client presents no certificate. Without `authorities`, a client uses the
+    system's, and a server requests no client certificate.
+    """
 
     chain: bytes | None = None
     key: bytes | None = None

@@ -7,15 +7,15 @@ from raftd.shared.transport.tls.reloader import Certificates
 
 
 class DaemonCertificates:
-    """Follows the files of the certificates that are given. Each has the name of the counter that tells when
-    it expires. `refusals` is for the guards of the daemon's ports."""
+    """Keeps a daemon's certificates up to date with their files. Each is passed under the name of the counter
+    that reports its expiry. `refusals` is shared by the guards of the daemon's ports."""
 
     def __init__(self, **by_counter: Certificates | None) -> None:
         self._in_use = {counter: it for counter, it in by_counter.items() if it is not None}
         self.refusals = RefusalLog()
 
     async def run(self) -> None:
-        """Follow the files, until cancelled."""
+        """Reload the files when they change, until cancelled."""
         async with trio.open_nursery() as nursery:
             for certificates in self._in_use.values():
                 nursery.start_soon(certificates.run)
@@ -30,5 +30,5 @@ class DaemonCertificates:
         return {"calls_refused": self.refusals.count, **expiries}
 
     def warnings(self) -> list[str]:
-        """Return problems that an operator should see to, for Maintenance.Status."""
+        """Return problems that need an operator's attention, for Maintenance.Status."""
         return [warning for certificates in self._in_use.values() if (warning := certificates.warning)]

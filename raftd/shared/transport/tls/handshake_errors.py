@@ -17,12 +17,12 @@ _WORDS: Final = {
 
 
 def is_refusal(status: Status) -> bool:
-    """True if a call failed for want of a right certificate, on either side."""
+    """True if a call failed because either side rejected the other's certificate."""
     return status.code in (UNAUTHENTICATED, PERMISSION_DENIED) or FAILED in status.text
 
 
 def explained(error: ssl.SSLError) -> str:
-    """Return the reason in Python's error."""
+    """Return a readable reason for an SSL error."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return error.verify_message
     name = error.reason or ""

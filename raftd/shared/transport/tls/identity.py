@@ -1,9 +1,9 @@
-"""The identity in a certificate: a URI among its alternative names.
+"""The identity in a certificate: a URI among its subject alternative names.
 
     raftd://CLUSTER/ROLE/NAME
 
-CLUSTER is --initial-cluster-token; it and NAME are percent-encoded. Clients of a server whose own certificate
-has no such URI need none either: they are known as an etcd knows them, by the common name alone.
+CLUSTER is --initial-cluster-token; it and NAME are percent-encoded. If a server's own certificate has no such
+URI, its clients need none either: as in etcd, they are identified by their common name.
 """
 
 from collections.abc import Iterable, Mapping
@@ -16,10 +16,11 @@ SCHEME: Final = "raftd"
 _WANTED: Final = f"exactly one URI {SCHEME}://CLUSTER/ROLE/NAME is needed"
 
 IDENTITY_METADATA: Final = "raftd-client"
-"""By this key proxyd tells a node for whom it calls; nodes believe it only from a proxy's certificate."""
+"""The metadata key with which proxyd names the client that it calls for. Nodes trust it only with a proxy's
+certificate."""
 
 USER_METADATA: Final = "raftd-user"
-"""By this key, beside the other, proxyd tells a node that client's user name, percent-encoded."""
+"""The accompanying metadata key for that client's user name, percent-encoded."""
 
 
 class Role(StrEnum):
@@ -35,18 +36,19 @@ class Role(StrEnum):
 
 CLIENT_ROLES: Final = frozenset((Role.CLIENT, Role.ADMIN, Role.ETCD_CLIENT))
 ADMIN_ROLES: Final = frozenset((Role.ADMIN, Role.ETCD_CLIENT))
-"""Those that may do everything that a client port offers."""
+"""The roles that may call every method of a client port."""
 _ROLES_IN_URIS: Final = tuple(role for role in Role if role is not Role.ETCD_CLIENT)
 
 
 class NoIdentity(ValueError):
-    """A certificate has no URI that says who its holder is."""
+    """The certificate has no identity URI."""
 
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """`user` is the user of etcd's Auth whom a client's certificate names by its common name, or empty. An
-    `ETCD_CLIENT` has no cluster, and the common name for its `name`, whether or not that is a user's."""
+    """A caller's identity. `user` is the etcd Auth user named by a client certificate's common name, or
+    empty. An `ETCD_CLIENT` has no cluster, and its `name` is the common name, whether or not that is a
+    user."""
 
     cluster: str
     role: Role
@@ -61,7 +63,7 @@ class Identity:
 
     @classmethod
     def parse(cls, uri: str) -> "Identity":
-        """Raises ValueError, with a text for people."""
+        """Parse an identity URI. Raises ValueError with a readable message."""
         scheme, _, rest = uri.partition("://")
         parts = rest.split("/")
         if scheme != SCHEME or len(parts) != 3 or not all(parts):
@@ -70,15 +72,15 @@ class Identity:
         if role not in _ROLES_IN_URIS:
             raise ValueError(f"{uri!r} has none of the roles {', '.join(_ROLES_IN_URIS)}")
         identity = cls(cluster, Role(role), name)
-        if str(identity) != uri:  # one spelling, so that what is compared as text is compared right
+        if str(identity) != uri:  # require the canonical form, so that texts can be compared
             raise ValueError(f"{uri!r} should be written {identity}")
         return identity
 
     @classmethod
     def of(cls, uris: Iterable[str]) -> "Identity":
         """Return the one identity among a certificate's URIs. Raises NoIdentity if there is none, and
-        ValueError if there are several or it is not well written."""
-        # A URI's scheme may be in capitals: misspelt, it must not pass for none.
+        ValueError if there are several or it is malformed."""
+        # Schemes are case-insensitive: an upper-case one must be an error, not a missing identity.
         ours = [uri for uri in uris if uri.partition(":")[0].lower() == SCHEME]
         if not ours:
             raise NoIdentity(f"it has no identity: {_WANTED}")
@@ -88,7 +90,7 @@ class Identity:
 
 
 def forwarded(identity: Identity | None) -> Mapping[str, str] | None:
-    """Return the metadata by which a proxy names the client for whom it calls."""
+    """Return the metadata with which a proxy names the client that it calls for."""
     if identity is None:
         return None
     metadata = {IDENTITY_METADATA: str(identity)}
@@ -96,7 +98,7 @@ def forwarded(identity: Identity | None) -> Mapping[str, str] | None:
 
 
 def claimed_client(identity: str, user: str) -> Identity:
-    """Return the client that a proxy names by these two values of its metadata. Raises ValueError."""
+    """Return the client identified by these two values from a proxy's metadata. Raises ValueError."""
     kind, _, name = identity.partition(":")
     if kind == Role.ETCD_CLIENT:
         return Identity("", Role.ETCD_CLIENT, unquote(name), unquote(user))

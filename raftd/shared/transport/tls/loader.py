@@ -1,7 +1,7 @@
-"""Reads and checks certificate files, and returns them as one value: a program's own certificate and the
-authorities that it trusts.
+"""Loads and validates a program's certificate files: its own certificate and key, and the authorities that it
+trusts.
 
-A mistake becomes a `CertificateRefused`, one line that names the file and says what to do.
+Any problem raises `CertificateRefused`, with one line that names the file and says what to do.
 """
 
 import os
@@ -29,7 +29,7 @@ class CertificateRefused(ConfigurationError):
 
 
 class NotValidYet(CertificateRefused):
-    """This machine's clock is probably behind."""
+    """The certificate is not valid yet; this machine's clock is probably behind."""
 
 
 class Usage(StrEnum):
@@ -47,12 +47,12 @@ _PURPOSES: Mapping[Usage, x509.ObjectIdentifier] = {
 _CRL_BEGIN: Final = b"-----BEGIN X509 CRL-----"
 
 Serial = tuple[bytes, int]
-"""The unique name of a certificate: its issuer's name, in DER, and its number there."""
+"""Identifies a certificate: its issuer's name in DER, and its serial number."""
 
 
 @dataclass(frozen=True, slots=True)
 class Revocations:
-    """All revoked certificates, and the time when the first of the lists is to be replaced."""
+    """All revoked certificates, and the earliest next-update time of the revocation lists."""
 
     serials: frozenset[Serial] = frozenset()
     next_update: datetime | None = None
@@ -60,8 +60,8 @@ class Revocations:
 
 @dataclass(frozen=True, slots=True)
 class Material:
-    """`credentials` are given to TLS; the other fields are read from the program's own certificate. One that
-    was not made for this system has no `identity`."""
+    """Loaded certificate files. `credentials` are passed to TLS; the other fields describe the program's own
+    certificate. `identity` is None if it has no raftd URI."""
 
     credentials: TlsCredentials
     identity: Identity | None
@@ -74,7 +74,7 @@ class Material:
 def load(
     files: CertificateFiles, usages: Iterable[Usage], now: datetime, *, needs_identity: bool = True
 ) -> Material:
-    """Raises CertificateRefused."""
+    """Load and validate the files. Raises CertificateRefused."""
     key = _read_key(files.key)
     chain = _read(files.certificate)
     certificate = _certificates(files.certificate, chain)[0]
@@ -101,10 +101,8 @@ def load(
 
 
 def load_caller(authorities: Path | None, certificate: Path | None, key: Path | None) -> TlsCredentials:
-    """Return a client's credentials for any server that speaks etcd's API: they need no identity of ours.
-
-    Raises CertificateRefused.
-    """
+    """Load a client's credentials for any etcd-compatible server; no raftd identity is required. Raises
+    CertificateRefused."""
     trusted, _ = _read_authorities(authorities)
     if certificate is None or key is None:
         return TlsCredentials(authorities=trusted)
@@ -117,7 +115,7 @@ def load_caller(authorities: Path | None, certificate: Path | None, key: Path | 
 
 
 def identity_of(certificate: x509.Certificate) -> Identity:
-    """Raises NoIdentity, or ValueError if it cannot be understood."""
+    """Return a certificate's identity. Raises NoIdentity, or ValueError if it is malformed."""
     try:
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except x509.ExtensionNotFound:
@@ -126,7 +124,7 @@ def identity_of(certificate: x509.Certificate) -> Identity:
 
 
 def common_name_of(certificate: x509.Certificate) -> str:
-    """Return the last one, which counts for etcd, or nothing."""
+    """Return the last common name, which is the one that etcd uses; empty if there is none."""
     names = certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
     return str(names[-1].value) if names else ""
 
@@ -140,8 +138,8 @@ def parse_certificate(pem: bytes) -> x509.Certificate:
     return x509.load_pem_x509_certificate(pem)
 
 
-def why_untimely(not_before: datetime, not_after: datetime, now: datetime) -> str:
-    """Return why a certificate is not valid now, or nothing."""
+def validity_error(not_before: datetime, not_after: datetime, now: datetime) -> str:
+    """Return why a certificate is not valid at `now`; empty if it is."""
     if now < not_before:
         return f"it is not valid before {as_text(not_before)}"
     if now > not_after:
@@ -171,8 +169,8 @@ def _read_authorities(path: Path | None) -> tuple[bytes | None, list[x509.Certif
 
 
 def _read_key(path: Path) -> bytes:
-    """Read a key. A key that others than its owner may read is no secret, and is refused. If we may not read
-    it at all, systemd may have given us a copy."""
+    """Read a private key, refusing one that anyone but its owner can read. If we cannot read it at all,
+    systemd may have provided a copy."""
     try:
         with path.open("rb") as file:
             owner = os.fstat(file.fileno()).st_uid
@@ -185,7 +183,7 @@ def _read_key(path: Path) -> bytes:
                 )
             return file.read()
     except PermissionError:
-        copy = _handed_over(path)
+        copy = _systemd_copy(path)
         if copy is None:
             raise CertificateRefused(
                 f"cannot read {path}: it is not for us; see its owner and mode"
@@ -195,9 +193,9 @@ def _read_key(path: Path) -> bytes:
         raise CertificateRefused(f"cannot read {path}: {error.strerror}") from None
 
 
-def _handed_over(path: Path) -> bytes | None:
-    """Return the copy that systemd made when it started us, by LoadCredential=tls:/etc/raftd/tls in our
-    units: it joins the names of the credential and of the file."""
+def _systemd_copy(path: Path) -> bytes | None:
+    """Return the copy that systemd made at startup through LoadCredential=tls:/etc/raftd/tls in our units.
+    Its name joins the credential's name and the file's."""
     directory = os.environ.get("CREDENTIALS_DIRECTORY")
     copy = Path(directory or "/nonexistent") / f"{path.parent.name}_{path.name}"
     return copy.read_bytes() if copy.is_file() else None
@@ -223,7 +221,7 @@ def _check_match(path: Path, key_path: Path, certificate: x509.Certificate, key:
 
 
 def _check_time(path: Path, certificate: x509.Certificate, now: datetime) -> None:
-    if why := why_untimely(certificate.not_valid_before_utc, certificate.not_valid_after_utc, now):
+    if why := validity_error(certificate.not_valid_before_utc, certificate.not_valid_after_utc, now):
         if now < certificate.not_valid_before_utc:
             raise NotValidYet(f"{path}: {why}; is this machine's clock behind?")
         raise CertificateRefused(f"{path}: {why}; renew it, by clientctl certs renew if that has made it")
@@ -240,8 +238,8 @@ def _check_usage(path: Path, certificate: x509.Certificate, usage: Usage) -> Non
 
 
 def _revocations(path: Path, authorities: list[x509.Certificate]) -> Revocations:
-    """Read the lists: any number in PEM, or one in DER, as cfssl makes it. Each must be one of the
-    authorities'."""
+    """Read the revocation lists: any number in PEM, or one in DER as cfssl writes it. Each must be signed by
+    one of the authorities."""
     content = _read(path)
     parts = [_CRL_BEGIN + part for part in content.split(_CRL_BEGIN)[1:]]
     serials: set[Serial] = set()

@@ -1,7 +1,7 @@
-"""The methods that each role may call. With TLS nobody may call a method that is not listed.
+"""The methods that each role may call. With TLS, a method that is not listed cannot be called.
 
-Some listeners do not let some roles in at all, whatever is listed here: only nodes on a peer port, no proxies
-on a proxy. A call by a proxy on behalf of a client is checked for that client's role as well.
+Listeners also restrict roles regardless of this table: a peer port admits only nodes, and a proxy admits no
+proxies. A proxy's call on behalf of a client is also checked against that client's role.
 """
 
 from collections.abc import Mapping
@@ -16,9 +16,9 @@ _NODES: Final = frozenset((Role.NODE,))
 
 
 def admin_needed(role: Role) -> Status:
-    """Return the refusal for a certificate of this role at a method for administrators.
+    """Return the error for a certificate of this role calling an administrators' method.
 
-    etcd has no such roles, so its clients never get this error there; it still starts with etcd's text.
+    etcd has no such roles and never returns this error, but the text still starts with etcd's.
     """
     code, text = PERMISSION_DENIED_ERROR
     how = "issue one under a new name: clientctl certs issue --admin NAME"
@@ -42,7 +42,7 @@ RIGHTS: Final[Mapping[str, frozenset[Role]]] = {
     ),
     **_rows("v3lockpb.Lock", _ALL, "Lock", "Unlock"),
     **_rows("v3electionpb.Election", _ALL, "Campaign", "Proclaim", "Leader", "Observe", "Resign"),
-    # Users manage users if they are root, and the certificate is an administrator's.
+    # Managing users requires both the root user and an administrator's certificate.
     **_rows("etcdserverpb.Auth", _ALL, "Authenticate", "UserGet", "RoleGet"),
     **_rows(
         "etcdserverpb.Auth",
@@ -60,7 +60,7 @@ RIGHTS: Final[Mapping[str, frozenset[Role]]] = {
     **_rows("etcdserverpb.Cluster", _ADMINS, "MemberAdd", "MemberRemove", "MemberUpdate", "MemberPromote"),
     # `etcdctl endpoint health` asks for alarms; the handler lets only administrators raise or clear them.
     **_rows("etcdserverpb.Maintenance", _ALL, "Status", "Alarm"),
-    # As in etcd, where these are root's: each reads everything, or stops the service.
+    # In etcd these require root, because each reads all data or interrupts the service.
     **_rows(
         "etcdserverpb.Maintenance",
         _ADMINS,

@@ -1,7 +1,7 @@
-"""The flags for a daemon's certificates, under etcd's names, and the rules that combine them.
+"""A daemon's certificate flags, named as in etcd, and the rules for combining them. Shared by raftd and
+proxyd.
 
-With certificates a listener speaks only TLS; plaintext is for loopback only. The options of raftd and proxyd
-use this module.
+A listener with certificates speaks only TLS; plaintext is allowed only on loopback.
 """
 
 from collections.abc import Iterable
@@ -18,8 +18,8 @@ CLIENT_PORT_TLS: Final = ("cert-file", "key-file", "trusted-ca-file")
 
 @dataclass(frozen=True, slots=True)
 class CertificateFiles:
-    """The files of a certificate, its key, the authorities of the other side, and their revocations. `flags`
-    are the names under which the user gave them, in this order. Without `authorities` the other side needs no
+    """The paths of a certificate, its key, the authorities that verify the other side, and their revocation
+    lists. `flags` are the option names of the first three. Without `authorities`, the other side needs no
     certificate."""
 
     certificate: Path
@@ -35,7 +35,7 @@ class CertificateFiles:
 
 
 def file_option(flag: str, about: str) -> Path | None:
-    """Return the field for the name of a file."""
+    """Declare an option whose value is a file name."""
     return option(flag, path, about, "FILE", default=None)
 
 
@@ -72,8 +72,8 @@ def client_port_files(
     *,
     client_cert_auth: bool,
 ) -> CertificateFiles | None:
-    """Return the files of a client port, or None if none is given: the certificate and its key are enough,
-    unless something else is given that is about clients' certificates. Raises ConfigurationError."""
+    """Return the files of a client port, or None if none is given. The certificate and key suffice, unless an
+    option about client certificates is given. Raises ConfigurationError."""
     if certificate and key and not authorities and not revoked and not client_cert_auth:
         return CertificateFiles(certificate, key, None, None, CLIENT_PORT_TLS)
     return certificate_files(
@@ -82,8 +82,8 @@ def client_port_files(
 
 
 def check_required(flag: str, required: bool) -> None:
-    """Raise ConfigurationError for "false": without the others' certificates nobody would know who they
-    are."""
+    """Raise ConfigurationError if the flag is false, because certificates are the only way to identify the
+    other side."""
     if not required:
         raise ConfigurationError(
             f"--{flag} false is not supported: the other side is known by its certificate alone; leave it out"
@@ -93,8 +93,8 @@ def check_required(flag: str, required: bool) -> None:
 def check_urls(
     flag: str, urls: Iterable[str], files: CertificateFiles | None, needed: tuple[str, ...]
 ) -> None:
-    """Require https with certificates, else http and loopback. `needed` are the flags that bring
-    certificates. Raises ConfigurationError."""
+    """Require https if there are certificates, and otherwise http on loopback. `needed` are the flags that
+    supply certificates. Raises ConfigurationError."""
     for url in urls:
         together = ", ".join(f"--{name}" for name in needed)
         if url.startswith("https://"):

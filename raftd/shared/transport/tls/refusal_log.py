@@ -1,4 +1,4 @@
-"""Logs refusals: each with its reason, and each only once in a while, however often a stranger tries."""
+"""A rate-limited log of refused connections and calls."""
 
 import time
 
@@ -9,25 +9,25 @@ log = get_logger()
 
 
 class RefusalLog:
-    """The refusals of one process; `count` is their total. In a window of time no line is logged twice, and
-    only so many different ones; the number of omitted lines is in the next one that is logged."""
+    """The refusals of one process; `count` is their total. Each time window logs a limited number of distinct
+    lines, each once. The next line that is logged reports how many were suppressed."""
 
     def __init__(self) -> None:
         self.count = 0
         self._window_began_s = float("-inf")
-        self._told: set[str] = set()
-        self._untold = 0
+        self._logged: set[str] = set()
+        self._suppressed = 0
 
     def tell(self, event: str, **fields: object) -> None:
         self.count += 1
         now = time.monotonic()
         if now - self._window_began_s >= REFUSAL_WINDOW_S:
             self._window_began_s = now
-            self._told.clear()
+            self._logged.clear()
         line = repr((event, fields))
-        if line in self._told or len(self._told) >= REFUSAL_LINES:
-            self._untold += 1
+        if line in self._logged or len(self._logged) >= REFUSAL_LINES:
+            self._suppressed += 1
             return
-        self._told.add(line)
-        untold, self._untold = self._untold, 0
-        log.warning(event, **fields, **({"not_logged_before": untold} if untold else {}))
+        self._logged.add(line)
+        suppressed, self._suppressed = self._suppressed, 0
+        log.warning(event, **fields, **({"not_logged_before": suppressed} if suppressed else {}))

@@ -1,8 +1,8 @@
-"""The certificate that a program uses now: loaded at the start, again when its files change, and warned of
+"""A program's current certificate: loaded at startup, reloaded when its files change, and with a warning
 before it expires.
 
-If new files are wrong, that is logged and the old certificate stays in use. raftd, proxyd and clientctl use
-this module.
+If the new files are invalid, the error is logged and the old certificate stays in use. Used by raftd, proxyd
+and clientctl.
 """
 
 from collections.abc import Callable, Iterable
@@ -25,10 +25,13 @@ _Stamps = tuple[tuple[int, int, int] | None, ...]
 
 
 class Certificates:
-    """`material` is in use now; `changed` is set, and replaced, when it was exchanged. `objection` returns
-    why an identity cannot be this program's own, or nothing; without `needs_identity` the certificate may
-    have none. The constructor raises CertificateRefused, and reads files, so it must not be called on the
-    Trio thread of a program that serves already."""
+    """`material` is the certificate in use; `changed` is set, and replaced, after a reload. `objection`
+    returns why an identity is wrong for this program, or an empty string. Without `needs_identity`, the
+    certificate need not have one.
+
+    The constructor raises CertificateRefused. It reads files, so do not call it on the Trio thread of a
+    program that is already serving.
+    """
 
     def __init__(
         self,
@@ -57,7 +60,7 @@ class Certificates:
         *,
         needs_identity: bool = True,
     ) -> "Certificates | None":
-        """Return None if no files are given: then everything is plaintext."""
+        """Load the certificates, or return None for plaintext if no files are given."""
         return None if files is None else cls(files, usages, objection, needs_identity=needs_identity)
 
     async def credentials(self) -> TlsCredentials:
@@ -65,7 +68,7 @@ class Certificates:
         return self.material.credentials
 
     async def run(self) -> None:
-        """Follow the files and the time, until cancelled."""
+        """Watch the files for changes and the certificate for expiry, until cancelled."""
         while True:
             self._warn()
             await trio.sleep(CERTIFICATES_POLL_S)
@@ -75,7 +78,7 @@ class Certificates:
                 await self.reload()
 
     async def reload(self) -> None:
-        """Read the files now. Mistakes are logged; nothing is raised."""
+        """Reload the files now. Errors are logged, not raised."""
         self._stamps = await trio.to_thread.run_sync(stamps_of, self._files.all)
         try:
             material = await trio.to_thread.run_sync(self._load_again)
@@ -99,12 +102,12 @@ class Certificates:
 
     @property
     def expires_s(self) -> int:
-        """Return the end of validity, in seconds since 1970."""
+        """The expiry time, in seconds since 1970."""
         return int(self.material.not_after.timestamp())
 
     @property
     def warning(self) -> str:
-        """Return a problem that an operator should see to before long, or nothing."""
+        """A problem that will soon need an operator's attention; empty if there is none."""
         material, now = self.material, datetime.now(UTC)
         left = material.not_after - now
         if left <= RENEWAL_DUE * (material.not_after - material.not_before):
@@ -147,7 +150,7 @@ class Certificates:
 
 
 def stamps_of(files: Iterable[Path]) -> _Stamps:
-    """Return a value that changes when a file is written or replaced. A missing file has none."""
+    """Return a fingerprint that changes when a file is written or replaced, with None for a missing file."""
     stamps: list[tuple[int, int, int] | None] = []
     for file in files:
         try:
