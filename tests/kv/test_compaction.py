@@ -7,7 +7,7 @@ import pytest
 from raftd.core.messages import Entry, EntryKind
 from raftd.kv import TABLES, StateMachine
 from raftd.kv.limits import Limits
-from raftd.kv.mvcc.compaction import _Size
+from raftd.kv.mvcc.compaction import _SizeLimit
 from raftd.kv.schema.key_encoding import HISTORY
 from raftd.kv.schema.log_entry import Kind, encode_payload
 from raftd.kv.schema.version_rows import NO_REVISION_KEY, REVISIONS, key_of, put_row
@@ -237,7 +237,7 @@ def test_an_entry_says_that_a_compaction_is_due() -> None:
 def test_versions_are_counted_by_their_keys_and_values() -> None:
     """All replicas must end a step at the same version, whatever release they run."""
     random = Random(1)
-    size, total = _Size(5_000), 0
+    size, total = _SizeLimit(5_000), 0
     while total < 5_000:
         assert not size.is_reached()
         key, value = random.randbytes(random.randint(1, 40)), random.randbytes(random.randint(0, 300))
