@@ -76,6 +76,7 @@ COLD = (
     "raftd/services/auth/tokens.py",
     "raftd/services/auth/token_renewals.py",
     "raftd/shared/frontend/health.py",
+    "raftd/shared/frontend/range_stream.py",
     "raftd/shared/frontend/reflection.py",
     "raftd/shared/transport/server/asgi.py",
     "raftd/shared/transport/server/http2_asgi.py",

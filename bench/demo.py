@@ -21,7 +21,7 @@ from pathlib import Path
 import click
 import trio
 
-from bench.clusters import process
+from bench.clusters import process, programs
 from bench.clusters.readiness import until_leader_known
 from bench.clusters.records import ClusterRecord, NodeRecord, read_record, record_path, replace_pid
 from bench.flags import first_error
@@ -56,7 +56,7 @@ def say(line: str) -> None:
 async def clientctl(endpoint: str, *arguments: str) -> str:
     """Run clientctl as a user would, echo the command and its output, and return the output."""
     say(click.style("$ clientctl " + " ".join(arguments), fg="cyan"))
-    command = [sys.executable, "-m", "clientctl", "--endpoints", endpoint, *arguments]
+    command = [*programs.command("clientctl", "--endpoints", endpoint, *arguments)]
     with trio.fail_after(STEP_BOUND_S):
         done = await trio.run_process(command, capture_stdout=True, capture_stderr=True, check=False)
     if done.returncode != 0:
@@ -87,7 +87,7 @@ class RunningCluster:
 @asynccontextmanager
 async def running_cluster(directory: Path) -> AsyncIterator[RunningCluster]:
     """Run `bench cluster` in a subprocess for the duration of the block."""
-    command = [sys.executable, "-m", "bench", "cluster", "--nodes", "3", "--proxies", "1"]
+    command = [*programs.command("bench", "cluster", "--nodes", "3", "--proxies", "1")]
     log = directory / "launcher.log"
     launcher = process.start([*command, "--data-dir", str(directory / "cluster")], log)
     restarted: list[subprocess.Popen[bytes]] = []
@@ -232,7 +232,7 @@ async def start_up_ms(endpoint: str) -> float:
     took = []
     for _ in range(5):
         begin = time.monotonic()
-        command = [sys.executable, "-m", "clientctl", "--endpoints", endpoint, "get", "greeting"]
+        command = [*programs.command("clientctl", "--endpoints", endpoint, "get", "greeting")]
         await trio.run_process(command, stdout=subprocess.DEVNULL)
         took.append(time.monotonic() - begin)
     return sorted(took)[2] * 1000

@@ -16,6 +16,7 @@ from raftd.shared.settings.configuration import (
     port_if_any,
     retired,
 )
+from raftd.shared.settings.unix_urls import socket_path
 from raftd.shared.settings.watch_options import notify_option
 from raftd.shared.transport.tls.options import (
     CLIENT_PORT_TLS,
@@ -32,8 +33,9 @@ CLIENT_TLS: Final = ("cert", "key", "cacert")
 
 
 def node_address(value: str) -> str:
-    """Parse HOST:PORT, with an optional http:// or https:// prefix, as etcdctl does."""
-    host_port(address_of_url(value))
+    """Parse HOST:PORT, with an optional http:// or https:// prefix, or a Unix socket's URL."""
+    if not socket_path(value):
+        host_port(address_of_url(value))
     return value.rstrip("/")
 
 

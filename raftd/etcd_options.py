@@ -37,7 +37,6 @@ _ONCE_EXPERIMENTAL: Final = {
     "downgrade-check-time": "no etcd opens raftd's data",
     "max-learners": "any number of learners may join",
     "memory-mlock": "memory is not locked",
-    "peer-skip-client-san-verification": "the names in the certificates are always checked",
     "snapshot-catchup-entries": "--snapshot-count says how much of the log stays",
     "wait-cluster-ready-timeout": "requests wait for a leader",
     "warning-apply-duration": _SLOW,
@@ -57,6 +56,9 @@ ETCD: Final = Foreign(
     renamed={
         "experimental-corrupt-check-time": "corrupt-check-time",
         "experimental-watch-progress-notify-interval": "watch-progress-notify-interval",
+        "experimental-peer-skip-client-san-verification": "peer-skip-client-san-verification",
+        "peer-allowed-cn": "peer-cert-allowed-cn",
+        "peer-allowed-hostname": "peer-cert-allowed-hostname",
         "experimental-initial-corrupt-check": "verify-data",
     },
     sections={"client-transport-security": "", "peer-transport-security": "peer-"},
@@ -144,9 +146,5 @@ ETCD: Final = Foreign(
         "auto-tls": _CERTIFICATES,
         "peer-auto-tls": _CERTIFICATES,
         "client-cert-allowed-hostname": _NAMES_IN_CERTIFICATES,
-        "peer-cert-allowed-cn": _NAMES_IN_CERTIFICATES,
-        "peer-cert-allowed-hostname": _NAMES_IN_CERTIFICATES,
-        "peer-allowed-cn": _NAMES_IN_CERTIFICATES,
-        "peer-allowed-hostname": _NAMES_IN_CERTIFICATES,
     },
 )

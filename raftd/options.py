@@ -16,6 +16,7 @@ from raftd.shared.settings.configuration import (
     ConfigurationError,
     boolean,
     choice,
+    client_url,
     integer,
     listing,
     option,
@@ -26,6 +27,7 @@ from raftd.shared.settings.configuration import (
     text,
     url,
 )
+from raftd.shared.settings.unix_urls import socket_path
 from raftd.shared.settings.watch_options import notify_option
 from raftd.shared.transport.tls.options import (
     CLIENT_PORT_TLS,
@@ -74,13 +76,13 @@ class NodeConfiguration(Configuration):
     )
     listen_client_urls: tuple[str, ...] = option(
         "listen-client-urls",
-        listing(url),
-        "Addresses to serve clients and proxies on.",
+        listing(client_url),
+        "Addresses to serve clients and proxies on; unix://PATH is a Unix socket.",
         default=("http://127.0.0.1:2379",),
     )
     advertise_client_urls: tuple[str, ...] = option(
         "advertise-client-urls",
-        listing(url),
+        listing(client_url),
         "Addresses under which clients and proxies reach this member; those it listens on if not given.",
         default=(),
     )
@@ -256,6 +258,27 @@ class NodeConfiguration(Configuration):
         "peer-crl-file", "Revoked certificates of members, lists signed by their authorities."
     )
 
+    peer_allowed_names: tuple[str, ...] = option(
+        "peer-cert-allowed-cn",
+        listing(text),
+        "With ordinary peer certificates: the common names that members may have; any if not given.",
+        "NAME,…",
+        default=(),
+    )
+    peer_allowed_hostnames: tuple[str, ...] = option(
+        "peer-cert-allowed-hostname",
+        listing(text),
+        "With ordinary peer certificates: a member's certificate must be valid for one of these hosts.",
+        "HOST,…",
+        default=(),
+    )
+    peer_skips_address_check: bool = option(
+        "peer-skip-client-san-verification",
+        boolean,
+        "With ordinary peer certificates: accept a member from an address not in its certificate.",
+        default=False,
+    )
+
     # Derived values.
 
     @property
@@ -388,6 +411,8 @@ class NodeConfiguration(Configuration):
             ("--initial-advertise-peer-urls", self.peer_urls),
         ):
             for address in urls:
+                if socket_path(address):
+                    continue
                 if urlsplit(address).hostname in ("0.0.0.0", "::") or not urlsplit(address).port:
                     raise ConfigurationError(f"{flag}: nobody can reach {address}; give a host and a port")
 
@@ -415,6 +440,10 @@ class NodeConfiguration(Configuration):
 
     def _check_certificates(self) -> None:
         clients, peers = self.client_certificates, self.peer_certificates
+        if peers is None and (self.peer_allowed_names or self.peer_allowed_hostnames):
+            raise ConfigurationError(
+                "--peer-cert-allowed-cn and --peer-cert-allowed-hostname need --peer-cert-file"
+            )
         check_required("peer-client-cert-auth", self.peer_client_cert_auth or peers is None)
         check_urls("listen-client-urls", self.listen_client_urls, clients, CLIENT_TLS)
         check_urls("advertise-client-urls", self.client_urls, clients, CLIENT_TLS)

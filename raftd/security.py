@@ -10,8 +10,9 @@ from raftd.shared.transport.client.channel import Channel, connect
 from raftd.shared.transport.options import CLIENT_OPTIONS, ClientOptions
 from raftd.shared.transport.tls.access_control import Guard
 from raftd.shared.transport.tls.daemon_certificates import DaemonCertificates
+from raftd.shared.transport.tls.etcd_peers import PeerRules
 from raftd.shared.transport.tls.identity import CLIENT_ROLES, Identity, Role
-from raftd.shared.transport.tls.loader import Usage
+from raftd.shared.transport.tls.loader import CertificateRefused, Usage
 from raftd.shared.transport.tls.reloader import Certificates
 
 
@@ -33,7 +34,7 @@ class Security(DaemonCertificates):
             configuration.client_certificates, [Usage.SERVING], objection, needs_identity=False
         )
         self._peer = Certificates.given(
-            configuration.peer_certificates, [Usage.SERVING, Usage.CALLING], objection
+            configuration.peer_certificates, [Usage.SERVING, Usage.CALLING], objection, needs_identity=False
         )
         super().__init__(certificate_expires_s=self._client, peer_certificate_expires_s=self._peer)
         self.clients = Guard(
@@ -44,7 +45,18 @@ class Security(DaemonCertificates):
             cluster=token,
             names_users=configuration.client_cert_auth,
         )
-        self.peers = Guard("peers", self._peer, (Role.NODE,), self.refusals)
+        rules = PeerRules(
+            configuration.peer_allowed_names,
+            configuration.peer_allowed_hostnames,
+            checks_address=not configuration.peer_skips_address_check,
+        )
+        is_named = self._peer is not None and self._peer.material.identity is not None
+        if is_named and (rules.common_names or rules.hostnames):
+            raise CertificateRefused(
+                f"{configuration.peer_cert_file} has a raftd identity, which decides who may connect; remove "
+                "--peer-cert-allowed-cn and --peer-cert-allowed-hostname"
+            )
+        self.peers = Guard("peers", self._peer, (Role.NODE,), self.refusals, cluster=token, peer_rules=rules)
 
     def dial(
         self, address: str, *, options: ClientOptions = CLIENT_OPTIONS, isolated: bool = False

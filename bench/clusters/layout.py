@@ -6,11 +6,11 @@ of its identity.
 
 import json
 import secrets
-import sys
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
+from bench.clusters import programs
 from bench.clusters.certificates import client_tls, make_certificates, node_flags, proxy_flags
 from bench.clusters.records import ClusterRecord, NodeRecord, ProxyRecord, write_json
 from raftd.shared.process.ports import PortGuard
@@ -119,7 +119,7 @@ def plan(directory: Path, layout: Layout, flags: Sequence[str] = ()) -> ClusterR
                 pid=0,
                 client_url=f"{scheme}://127.0.0.1:{proxy.port}",
                 log=str(directory / f"{proxy.name}.log"),
-                argv=_python(
+                argv=programs.command(
                     "proxyd",
                     *("--endpoints", endpoints),
                     *("--listen-addr", f"127.0.0.1:{proxy.port}"),
@@ -135,7 +135,7 @@ def plan(directory: Path, layout: Layout, flags: Sequence[str] = ()) -> ClusterR
 def _node_argv(directory: Path, node: NodeLayout, initial_cluster: str, layout: Layout) -> tuple[str, ...]:
     scheme = "https" if layout.tls else "http"
     client_url, peer_url = (f"{scheme}://127.0.0.1:{port}" for port in (node.client_port, node.peer_port))
-    return _python(
+    return programs.command(
         "raftd",
         *("--name", node.name),
         *("--data-dir", str(directory / node.name)),
@@ -147,7 +147,3 @@ def _node_argv(directory: Path, node: NodeLayout, initial_cluster: str, layout: 
         *("--initial-cluster-token", layout.token),
         *(node_flags(directory, node.name) if layout.tls else ()),
     )
-
-
-def _python(module: str, *arguments: str) -> tuple[str, ...]:
-    return (sys.executable, "-m", module, *arguments)

@@ -10,12 +10,12 @@ import os
 import secrets
 import shutil
 import subprocess
-import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from bench.clusters import programs
 from bench.clusters.certificates import client_tls, make_certificates, node_flags, proxy_flags
 from bench.clusters.cluster_under_test import ClusterFailed, ClusterUnderTest
 from bench.clusters.records import ClusterRecord, NodeRecord, ProxyRecord
@@ -112,7 +112,7 @@ class Network:
                     pid=0,
                     client_url=f"https://127.0.0.1:{PROXY_PORT + i}",
                     log=str(directory / f"p{i + 1}.log"),
-                    argv=_python(
+                    argv=programs.command(
                         *("proxyd", "--endpoints", endpoints),
                         *("--listen-addr", f"127.0.0.1:{PROXY_PORT + i}"),
                         *proxy_flags(directory, f"p{i + 1}"),
@@ -134,7 +134,7 @@ class Network:
             peer_url=peer_url,
             data_dir=str(directory / name),
             log=str(directory / f"{name}.log"),
-            argv=_python(
+            argv=programs.command(
                 *("raftd", "--name", name, "--data-dir", str(directory / name)),
                 *("--listen-client-urls", client_url, "--advertise-client-urls", client_url),
                 *("--listen-peer-urls", peer_url, "--initial-advertise-peer-urls", peer_url),
@@ -201,7 +201,3 @@ def run_tool(*argv: str) -> None:
     done = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=COMMAND_TIMEOUT_S)
     if done.returncode != 0:
         raise ClusterFailed(f"`{' '.join(argv)}` failed: {done.stderr.strip()}")
-
-
-def _python(module: str, *arguments: str) -> tuple[str, ...]:
-    return (sys.executable, "-m", module, *arguments)

@@ -5,7 +5,6 @@ They are spawned and not forked, because Trio does not survive a fork. Each uses
 
 import json
 import subprocess
-import sys
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
@@ -14,6 +13,7 @@ from typing import Any, Generic, TypeVar
 
 import trio
 
+from bench.clusters import programs
 from bench.clusters.process import how_it_ended
 from bench.config import GENERATOR_BUSY_SHARE, READY_TIMEOUT_S, START_DELAY_S, WORKER_GRACE_S
 from bench.generator.json_lines import LineEnd, LineReader
@@ -158,7 +158,7 @@ async def _started(shares: list[Workload]) -> AsyncIterator[list[_Worker]]:
     try:
         for _ in shares:
             process = await trio.lowlevel.open_process(
-                [sys.executable, "-m", "bench", "worker"],
+                [*programs.command("bench", "worker")],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 # Ctrl-C should reach only the parent, which stops them cleanly.

@@ -9,6 +9,8 @@ from importlib import metadata
 from pathlib import Path
 from typing import Any
 
+from raftd.shared.settings.installed_version import installed_version
+
 _DISTRIBUTIONS = ("raftd", "grpcio", "protobuf", "trio", "lmdb", "msgpack")
 
 
@@ -30,7 +32,7 @@ def versions() -> dict[str, str]:
             known[name] = metadata.version(name)
         except metadata.PackageNotFoundError:
             known[name] = "unknown"
-    return known
+    return known | {"raftd": installed_version()} if known["raftd"] != "unknown" else known
 
 
 def commit() -> str | None:

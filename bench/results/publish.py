@@ -63,7 +63,7 @@ def page(document: dict[str, Any], tables: Tables, notes: Sequence[str], disk: s
         f"`{shlex.join(document['command'])}`, finished {document['finished_at']}",
         f"{host['cores']} cores ({host['cpu']}), {host['memory_bytes'] / (1 << 30):.0f} GiB, kernel "
         f"{host['kernel']}, load average before {host['load_average'][0]:.1f}; commit {document['commit']}, "
-        f"Python {versions['python']}{etcd}; {disk}.",
+        f"raftd {versions['raftd']}, Python {versions['python']}{etcd}; {disk}.",
     ]
     for title, table in tables(markdown):
         parts += [f"**{title}**", table]

@@ -3,6 +3,8 @@
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
+from raftd.shared.settings.unix_urls import socket_path
+
 if TYPE_CHECKING:
     from clientctl.config import ClientLimits
 
@@ -15,15 +17,17 @@ def parse_endpoint(text: str) -> str:
     address = text.strip()
     scheme, separator, rest = address.partition("://")
     if separator:
-        if scheme not in ("http", "https", "unix", "unixs"):
-            raise ValueError(f"endpoint {text!r}: unknown scheme {scheme!r}; write http:// or https://")
+        if socket_path(address):
+            return address
         if scheme not in ("http", "https"):
-            raise ValueError(f"endpoint {text!r}: Unix sockets are not supported; write HOST:PORT")
+            raise ValueError(f"endpoint {text!r}: write http://HOST:PORT, https://HOST:PORT or unix://PATH")
         address = rest.rstrip("/")
     if "@" in address:  # the part before it may be a password, which must not be printed
         raise ValueError(
             f"endpoint {address.rpartition('@')[2]!r}: it has no user; give --user NAME:PASSWORD"
         )
+    if address.startswith(":") and address.count(":") == 1:  # as in Go, no host means this machine
+        address = f"127.0.0.1{address}"
     if problem := _problem_of(address):
         raise ValueError(f"endpoint {text!r}: {problem}")
     return address
@@ -49,12 +53,13 @@ def _problem_of(address: str) -> str:
 def scheme_of(text: str) -> str:
     """Return "http" or "https", or "" if the endpoint has no scheme."""
     scheme, separator, _ = text.strip().partition("://")
-    return scheme if separator else ""
+    return {"unix": "http", "unixs": "https"}.get(scheme, scheme) if separator else ""
 
 
 def host_of(text: str) -> str:
     """Return the host of an endpoint, without the brackets of an IPv6 address. Raises ValueError."""
-    return parse_endpoint(text).rpartition(":")[0].strip("[]")
+    address = parse_endpoint(text)
+    return "localhost" if socket_path(address) else address.rpartition(":")[0].strip("[]")
 
 
 def parse_endpoints(endpoints: Sequence[str]) -> list[str]:
@@ -110,6 +115,8 @@ class EndpointSelector:
                 address = parse_endpoint(url)
             except ValueError:
                 continue
+            if socket_path(address) and address not in self._addresses:
+                continue  # the same path on this machine may belong to another server
             self._hints += 1
             if self._hints > self._limits.leader_hints_max:
                 break

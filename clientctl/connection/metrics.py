@@ -10,6 +10,7 @@ from clientctl.connection.endpoints import host_of, parse_endpoint
 from clientctl.errors import NotDone
 from clientctl.tls import Credentials, Tls
 from raftd.shared import errors
+from raftd.shared.settings.unix_urls import socket_path
 from raftd.shared.transport.tls.contexts import client_context
 
 
@@ -32,7 +33,12 @@ async def read_metric(endpoint: str, name: str, tls: Tls) -> float:
 
 
 def _read(endpoint: str, context: ssl.SSLContext | None) -> str:
-    host, port = host_of(endpoint), int(parse_endpoint(endpoint).rpartition(":")[2])
+    address = parse_endpoint(endpoint)
+    if socket_path(address):
+        raise NotDone(
+            errors.INVALID_ARGUMENT, f"metrics are not read from Unix sockets; give HOST:PORT for {endpoint}"
+        )
+    host, port = host_of(endpoint), int(address.rpartition(":")[2])
     if context is None:
         connection = http.client.HTTPConnection(host, port, timeout=METRICS_TIMEOUT_S)
     else:

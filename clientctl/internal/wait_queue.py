@@ -115,8 +115,9 @@ class KeyQueue:
                 # The deadline only limits the wait for other holders, so a timeout of 0 still acquires a free
                 # lock.
                 with trio.move_on_at(deadline + TIMEOUT_S) as waiting:
-                    entry = await self._enter(key, lease.id, value)
-                    await self._wait_for_turn(entry, deadline, waiting)
+                    entry, is_first = await self._enter(key, lease.id, value)
+                    if not is_first:
+                        await self._wait_for_turn(entry, deadline, waiting)
                 if waiting.cancelled_caught:
                     raise WaitTimeout.of(repr(self._name.decode(errors="backslashreplace")), timeout)
                 yield entry, lease
@@ -134,16 +135,17 @@ class KeyQueue:
     async def _transact(self, request: TxnRequest) -> TxnResponse:
         return await retry(lambda: self._client.execute_txn(request), self._limits)
 
-    async def _enter(self, key: bytes, lease_id: int, value: bytes) -> QueueEntry:
-        """Create the key, or update the value of the key that this lease already has in the queue."""
-        reply = await self._transact(lock_recipe.entry(key, lease_id, value))
+    async def _enter(self, key: bytes, lease_id: int, value: bytes) -> tuple[QueueEntry, bool]:
+        """Create the key, or update the value of the key that this lease already has in the queue. Also
+        return whether it is known to be first."""
+        reply = await self._transact(lock_recipe.entry(self._name, lease_id, value))
         if reply.succeeded:
-            return QueueEntry(key, reply.header.revision)
+            return QueueEntry(key, reply.header.revision), lock_recipe.is_first(key, reply)
         found = reply.responses[0].response_range.kvs[0]
         entry = QueueEntry(key, found.create_revision)
         if found.value != value:
             await self._transact(lock_recipe.change(key, entry.revision, lease_id, value))
-        return entry
+        return entry, False
 
     async def _wait_for_turn(self, entry: QueueEntry, deadline: float, waiting: trio.CancelScope) -> None:
         """Wait until every older key is deleted, or cancel `waiting` if one remains at the deadline. Raises

@@ -11,6 +11,7 @@ from typing import Any, Final, Protocol
 from google.protobuf.descriptor import MethodDescriptor
 
 from raftd.shared.pb import rpc_pb2, table_pb2
+from raftd.shared.settings.unix_urls import socket_path
 from raftd.shared.transport.stream import MessageStream
 
 WATCH_TABLE: Final = table_pb2.DESCRIPTOR.services_by_name["LeaderTable"].methods_by_name["Watch"]
@@ -55,4 +56,4 @@ Dial = Callable[[str], AbstractAsyncContextManager[Channel]]
 def address_of_url(url: str) -> str:
     """Convert an advertised "http://host:port" to the "host:port" that is dialed."""
     _, separator, rest = url.partition("://")
-    return (rest if separator else url).rstrip("/")
+    return (rest if separator and not socket_path(url) else url).rstrip("/")

@@ -17,6 +17,7 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
+from raftd.shared.settings.unix_urls import socket_path
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.client.channel import Channel, connect
 from raftd.shared.transport.tls.handshake_errors import is_refusal
@@ -53,8 +54,8 @@ class ClusterExists(FormationRefused):
 
 
 def address_of(url: str) -> str:
-    """Return host:port of an http URL."""
-    return url.split("://", 1)[-1].rstrip("/")
+    """Return host:port of an http URL. A Unix socket's URL is its own address."""
+    return url if socket_path(url) else url.split("://", 1)[-1].rstrip("/")
 
 
 def canonical(initial_cluster: Mapping[str, str]) -> str:

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from bench.clusters import process
+from bench.clusters import process, programs
 
 BOUND_S = 30.0
 
@@ -83,3 +83,9 @@ async def test_a_stranger_is_stopped_only_when_the_pid_still_is_the_same_program
 def test_an_end_is_told_in_words() -> None:
     assert process.how_it_ended(-signal.SIGKILL) == "was killed by SIGKILL"
     assert process.how_it_ended(3) == "ended with status 3"
+
+
+def test_programs_do_not_come_from_the_working_directory(tmp_path, monkeypatch):
+    (tmp_path / "raftd.py").write_text("raise SystemExit(9)")
+    monkeypatch.chdir(tmp_path)
+    assert subprocess.run(programs.command("raftd", "--version"), capture_output=True).returncode == 0

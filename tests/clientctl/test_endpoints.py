@@ -22,6 +22,8 @@ def choice(*addresses: str) -> EndpointSelector:
         ("http://127.0.0.1:2379/", "127.0.0.1:2379"),
         ("https://example.org:2379/", "example.org:2379"),
         ("[::1]:2379", "[::1]:2379"),
+        (":2379", "127.0.0.1:2379"),
+        ("unix:///run/a:1", "unix:///run/a:1"),
         ("http://[::1]:65535", "[::1]:65535"),
     ],
 )
@@ -35,7 +37,6 @@ def test_endpoints(text: str, address: str) -> None:
         ("", "HOST:PORT"),
         ("localhost", "HOST:PORT; the port is missing"),
         ("[::1]", "HOST:PORT; the port is missing"),
-        (":2379", "HOST:PORT; the host is missing"),
         ("a/b:1", "HOST:PORT, without a path"),
         ("http://h:1/v3", "HOST:PORT, without a path"),
         ("a:1 b:1", "separate several by commas"),
@@ -46,8 +47,8 @@ def test_endpoints(text: str, address: str) -> None:
         ("h:x", "not a port"),
         ("h:١", "not a port"),
         ("::1:2379", "IPv6"),
-        ("ftp://h:1", "unknown scheme"),
-        ("unix:///a:1", "not supported"),
+        ("ftp://h:1", "https://HOST:PORT"),
+        ("unix://", "unix://PATH"),
     ],
 )
 def test_not_endpoints(text: str, complaint: str) -> None:

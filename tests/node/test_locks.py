@@ -229,3 +229,13 @@ async def test_what_elections_refuse(tmp_path: Path) -> None:
                 await member.call(ELECTION[method], request)
             assert raised.value.args[:2] == (errors.UNKNOWN, text)
         await member.call(ELECTION["Resign"], election_pb2.ResignRequest(leader=leader))
+
+
+async def test_a_free_lock_or_election_takes_one_transaction(tmp_path: Path) -> None:
+    async with serving(tmp_path, 1) as members:
+        (member,) = members.all
+        lease = await grant(member)
+        reads, index = member.node.reads.served, member.node.answered_index
+        await lock(member, b"lock", lease)
+        await member.call(ELECTION["Campaign"], election_pb2.CampaignRequest(name=b"election", lease=lease))
+        assert (member.node.reads.served, member.node.answered_index) == (reads, index + 2)

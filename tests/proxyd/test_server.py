@@ -140,13 +140,6 @@ async def test_a_relayed_session_stream() -> None:
             assert answered(reply).results[0].code == errors.OK
 
 
-async def test_what_is_not_implemented_says_so() -> None:
-    async with cluster_and_proxy() as (_, proxy), connect(proxy.address) as channel:
-        with pytest.raises(Status, match="RangeStream") as raised:
-            await channel.unary(KV["RangeStream"], rpc_pb2.RangeRequest(), timeout=BOUND_S)
-        assert raised.value.code == errors.UNIMPLEMENTED
-
-
 async def test_a_proxyd_is_no_endpoint_of_a_proxyd() -> None:
     """Hazard 88: it is named in the log, serves nothing, and no request goes in circles."""
     async with cluster_and_proxy() as (cluster, proxy):

@@ -29,7 +29,7 @@ class BlockingStream:
         endpoint = settings.endpoints[0]
         host, address = host_of(endpoint), parse_endpoint(endpoint)
         has_tls = settings.cacert or settings.cert or settings.key or scheme_of(endpoint) == "https"
-        is_unusual = settings.user or settings.debug or not settings.insecure_transport
+        is_unusual = "://" in address or settings.user or settings.debug or not settings.insecure_transport
         if has_tls or is_unusual or not is_loopback(host):
             raise ValueError("the fast start is for plaintext on this machine")
         self.until = time.monotonic() + min(FAST_START_CALL_S, settings.timeout, settings.dial_timeout)

@@ -42,6 +42,8 @@ class QueueEntry:
     header: rpc_pb2.ResponseHeader
     value: bytes
     lease: int
+    is_first: bool = False
+    """True if nobody was ahead when it was entered."""
 
 
 class KeyQueues:
@@ -63,11 +65,12 @@ class KeyQueues:
     async def enter(self, name: bytes, lease: int, value: bytes, call: Call) -> QueueEntry:
         """Join the end of the queue. A caller that is already queued keeps its position and value."""
         key = lock_recipe.key_of(name, lease)
-        reply = await self.execute(lock_recipe.entry(key, lease, value), call.deadline, call.user)
+        reply = await self.execute(lock_recipe.entry(name, lease, value), call.deadline, call.user)
+        is_first = lock_recipe.is_first(key, reply)
         if reply.succeeded:
-            return QueueEntry(key, reply.header.revision, reply.header, value, lease)
+            return QueueEntry(key, reply.header.revision, reply.header, value, lease, is_first)
         found = reply.responses[0].response_range.kvs[0]
-        return QueueEntry(key, found.create_revision, reply.header, found.value, lease)
+        return QueueEntry(key, found.create_revision, reply.header, found.value, lease, is_first)
 
     async def wait_for_turn(
         self, name: bytes, entry: QueueEntry, call: Call
@@ -77,6 +80,8 @@ class KeyQueues:
         Return None as soon as the entry is lost, for example because its lease expired. If cancelled, leave
         the queue, unless the entry is already first.
         """
+        if entry.is_first:
+            return entry.header
         read = partial(self.range, deadline=call.deadline, user=call.user)
         try:
             return await lock_recipe.wait_for_turn(

@@ -15,6 +15,7 @@ from raftd.shared.pb.rpc_pb2 import (
     RequestOp,
     ResponseHeader,
     TxnRequest,
+    TxnResponse,
 )
 
 
@@ -39,11 +40,20 @@ def change(key: bytes, revision: int, lease: int, value: bytes) -> TxnRequest:
     return TxnRequest(compare=[is_held(key, revision)], success=[RequestOp(request_put=put)])
 
 
-def entry(key: bytes, lease: int, value: bytes) -> TxnRequest:
-    """Return a transaction that adds a key to the end of its queue, or reads it if it already exists."""
+def entry(name: bytes, lease: int, value: bytes) -> TxnRequest:
+    """Return a transaction that adds the lease's key to the end of a queue, or reads it if it already exists.
+    Its last response is the head of the queue, for `is_first`."""
+    key = key_of(name, lease)
     request = change(key, 0, lease, value)
     request.failure.add(request_range=RangeRequest(key=key))
+    for branch in (request.success, request.failure):
+        branch.add(request_range=first(name)).request_range.keys_only = True
     return request
+
+
+def is_first(key: bytes, reply: TxnResponse) -> bool:
+    """Return True if the reply to `entry` shows the key at the head of the queue, so it need not wait."""
+    return reply.responses[-1].response_range.kvs[0].key == key
 
 
 def release(key: bytes, revision: int) -> TxnRequest:
@@ -58,10 +68,10 @@ def withdrawal(name: bytes, key: bytes, revision: int) -> TxnRequest:
     A retry of an abandoned call uses the same key. Once that key is first, the retry may be holding the lock.
     """
     prefix, end = keys_of(name)
-    is_first = Compare(
+    is_oldest = Compare(
         target=Compare.CREATE, result=Compare.GREATER, key=prefix, range_end=end, create_revision=revision - 1
     )
-    return TxnRequest(compare=[is_first], failure=[RequestOp(request_txn=release(key, revision))])
+    return TxnRequest(compare=[is_oldest], failure=[RequestOp(request_txn=release(key, revision))])
 
 
 def first(name: bytes) -> RangeRequest:

@@ -6,6 +6,7 @@ from functools import partial
 from raftd.shared.etcd.transactions import is_read_only
 from raftd.shared.frontend.backend import Backend
 from raftd.shared.frontend.parsing import off_trio_if_large, parse
+from raftd.shared.frontend.range_stream import stream_range
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.session_stream.fast_codec import begins_with_write
@@ -15,8 +16,7 @@ from raftd.shared.transport.service import Handler, Service, Start
 
 
 class KV:
-    """Handlers of etcdserverpb.KV. `starts` are fast-path handlers that are tried first. RangeStream is not
-    implemented."""
+    """Handlers of etcdserverpb.KV. `starts` are fast-path handlers that are tried first."""
 
     def __init__(self, backend: Backend, starts: Mapping[str, Start] | None = None) -> None:
         self._backend = backend
@@ -31,7 +31,10 @@ class KV:
             # `physical` is ignored: it waits for old versions to be removed, which no reader can observe.
             "Compact": partial(self._backend.write, Kind.COMPACT),
         }
-        return Service(rpc_pb2.DESCRIPTOR.services_by_name["KV"], handlers, raw=handlers, starts=self._starts)
+        parsed: dict[str, Handler] = {"RangeStream": partial(stream_range, self._backend)}
+        return Service(
+            rpc_pb2.DESCRIPTOR.services_by_name["KV"], handlers | parsed, raw=handlers, starts=self._starts
+        )
 
     async def range(self, request: bytes, call: Call) -> Serialized:
         return await self._backend.read(request, parse(rpc_pb2.RangeRequest, request), call)

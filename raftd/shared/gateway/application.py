@@ -29,6 +29,7 @@ HEALTH_METHOD: Final = "/grpc.health.v1.Health/Check"
 """Permission to call this method also grants access to /health and /version."""
 
 _WRONG_METHOD: Final = (errors.UNIMPLEMENTED, "Method Not Allowed")
+_NO_V2: Final = "etcd's v2 API is not served; use a client for v3\n"
 _STOPPING: Final = (errors.UNAVAILABLE, "the server is stopping")
 
 
@@ -77,6 +78,9 @@ class Gateway:
                     await exchange.respond(*await self._health(exchange.query))
                 case _, "/version" | "/health":
                     raise Status(*_WRONG_METHOD)
+                case _, path if path.split("/")[1:2] == ["v2"]:
+                    # Clients of v2 take a 404 with a JSON body to mean that the key does not exist.
+                    await exchange.respond(404, _NO_V2, b"text/plain; charset=utf-8")
                 case _:
                     await self._call(exchange)
         except ClientLeft:

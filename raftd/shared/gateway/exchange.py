@@ -34,6 +34,7 @@ HTTP_STATUSES: Final = {
     errors.DATA_LOSS: 500,
     errors.UNAUTHENTICATED: 401,
 }
+_JSON: Final = b"application/json"
 _METADATA_PREFIX: Final = "grpc-metadata-"
 
 
@@ -111,8 +112,8 @@ class Exchange:
             pass
         scope.cancel()
 
-    async def respond(self, status: int, text: str) -> None:
-        await self._start(status)
+    async def respond(self, status: int, text: str, content_type: bytes = _JSON) -> None:
+        await self._start(status, content_type)
         await self._send({"type": "http.response.body", "body": text.encode()})
 
     async def send_results(self, replies: Sequence[Message]) -> None:
@@ -145,6 +146,6 @@ class Exchange:
             error = {"error": status.text, "code": status.code, "message": status.text}
             await self.respond(http_status, compact(error))
 
-    async def _start(self, status: int) -> None:
-        headers = [(b"content-type", b"application/json")]
+    async def _start(self, status: int, content_type: bytes = _JSON) -> None:
+        headers = [(b"content-type", content_type)]
         await self._send({"type": "http.response.start", "status": status, "headers": headers})

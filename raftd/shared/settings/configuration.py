@@ -18,6 +18,7 @@ from typing import Any, ClassVar, Final, TypeVar, cast
 from raftd.shared.settings.configuration_files import YAML_ENDINGS, Unquoted, as_written, read_options
 from raftd.shared.settings.configuration_files import ConfigurationError as ConfigurationError
 from raftd.shared.settings.configuration_files import read_toml as read_toml
+from raftd.shared.settings.unix_urls import socket_path
 
 _T = TypeVar("_T")
 _C = TypeVar("_C", bound="Configuration")
@@ -154,6 +155,11 @@ def url(value: str) -> str:
         return f"{choice('http', 'https')(scheme)}://{host_port(rest)}"
     except ValueError:
         raise ValueError("http://HOST:PORT") from None
+
+
+def client_url(value: str) -> str:
+    """Parse a URL as `url` does, or a Unix socket's: unix://PATH, or unixs://PATH with TLS."""
+    return value if socket_path(value) else url(value)
 
 
 def local_url(value: str) -> str:

@@ -39,7 +39,10 @@ def runtime_directory(environment: Mapping[str, str] = os.environ) -> Path:
         if environment.get(name):
             return Path(environment[name].split(":")[0])
     run = Path("/run")
-    return run if os.access(run, os.W_OK) else Path(tempfile.gettempdir())
+    try:
+        return run if os.access(run, os.W_OK) else Path(tempfile.gettempdir())
+    except FileNotFoundError:
+        return run  # a read-only root file system: the mark can only go into the data directory
 
 
 class FenceMark:

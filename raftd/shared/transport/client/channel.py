@@ -12,6 +12,7 @@ import trio
 from google.protobuf.descriptor import MethodDescriptor
 
 from raftd.shared.errors import DEADLINE_EXCEEDED, NOT_DONE_OUTCOME, UNAVAILABLE, Status
+from raftd.shared.settings.unix_urls import server_name, socket_path
 from raftd.shared.transport.call import NOT_CONNECTED_TEXT, NOT_RESOLVED_TEXT
 from raftd.shared.transport.client.connection import DialedConnection, DialedStream, NotTaken
 from raftd.shared.transport.http2_stream import decoded
@@ -109,10 +110,16 @@ class Server:
     async def _open(self, on_progress: Callable[[], None]) -> DialedConnection:
         """Connect and wait for the server's settings, since the kernel accepts connections even for a hung
         server. `on_progress` is called at each sign of life."""
-        host, _, port = self.address.rpartition(":")
-        host = host.strip("[]")
         credentials = await self._credentials() if callable(self._credentials) else self._credentials
-        connected = detach_socket(await trio.open_tcp_stream(host, int(port)), self._options.dead_after_s)
+        if path := socket_path(self.address):
+            authority = host = server_name(path)
+            stream = await trio.open_unix_socket(path)
+        else:
+            authority = self.address
+            host, _, port = authority.rpartition(":")
+            host = host.strip("[]")
+            stream = await trio.open_tcp_stream(host, int(port))
+        connected = detach_socket(stream, self._options.dead_after_s)
         on_progress()
         connection = None
         try:
@@ -124,7 +131,7 @@ class Server:
                 await handshake(connected, on_progress)
             connection = DialedConnection(
                 Socket(connected, lambda: None if connection is None else connection.on_writable()),
-                self.address,
+                authority,
                 "http" if credentials is None else "https",
                 self._options.receive_bytes,
                 self._options.liveness,

@@ -4,6 +4,7 @@ A task accepts each connection and detects its protocol. After that, `raftd.shar
 the connection whenever it is readable. `raftd.shared.transport.call` is the handler's view of a call.
 """
 
+import itertools
 import socket
 import ssl
 from collections.abc import Iterable, Mapping, Sequence
@@ -60,12 +61,13 @@ async def serve(
     `receive_bytes`. Raises `AddressInUse` or `CannotListen`.
     """
     listeners: list[Listener] = []
-    ports = []
+    ports: dict[int, int] = {}
     try:
-        for address in addresses:
+        # 0.0.0.0 goes last: it takes IPv6 only if no other address of the same port does.
+        for number, address in sorted(enumerate(addresses), key=lambda it: it[1].startswith("0.0.0.0:")):
             opened = await listen(address)
             listeners += opened
-            ports.append(opened[0].socket.getsockname()[1])
+            ports[number] = opened[0].port
         server = Server(
             services, application, guard, log_failure or log_unexpected, receive_bytes, traffic or Traffic()
         )
@@ -78,14 +80,14 @@ async def serve(
                     accepting.start_soon(accept, server.welcome, listeners)
                     accepting.start_soon(server.ping_silent_clients)
                     accepting.start_soon(server.close_before_expiry)
-                    task_status.started(ports)
+                    task_status.started([port for _, port in sorted(ports.items())])
                     await server.calls.expel()
             finally:
                 with trio.CancelScope(shield=True):
                     await server.stop(grace_s)
     finally:
         for listener in listeners:
-            listener.socket.close()
+            listener.close()
 
 
 class Route(NamedTuple):
@@ -109,6 +111,7 @@ class Server:
         receive_bytes: int,
         traffic: Traffic,
     ) -> None:
+        self._numbers = itertools.count(1)
         self.traffic = traffic
         self.receive_bytes = receive_bytes
         self.routes = {
@@ -137,11 +140,13 @@ class Server:
     async def welcome(self, accepted: trio.SocketStream) -> None:
         """Serve a new connection. Never raises an Exception."""
         try:
-            host, port = accepted.socket.getpeername()[:2]
+            is_unix = accepted.socket.family == socket.AF_UNIX
+            # A Unix socket's client has no address, so its connection is numbered.
+            host, port = ("localhost", next(self._numbers)) if is_unix else accepted.socket.getpeername()[:2]
             connected = detach_socket(accepted, options.DEAD_CLIENT_S)
         except OSError:
             return  # reset before it was served
-        peer = f"ipv6:[{host}]:{port}" if ":" in host else f"ipv4:{host}:{port}"
+        peer = f"ipv6:[{host}]:{port}" if ":" in host else f"{'unix' if is_unix else 'ipv4'}:{host}:{port}"
         # Shielded, so that requests in flight are still answered when the server stops.
         with trio.CancelScope(shield=True):
             try:
@@ -155,6 +160,9 @@ class Server:
                         )
                         connected = secured  # so that it is closed on any error
                         certificate = await self._accept_tls(secured, peer)
+                        if reason := await self.guard.peer_objection(certificate, host):
+                            self.handshake_failed(f"certificate: {reason}", peer)
+                            raise ConnectionResetError
                     await self._serve_protocol(connected, peer, certificate, opening)
             except ssl.SSLError as error:
                 self.handshake_failed(explained(error), peer)

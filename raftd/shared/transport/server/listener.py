@@ -1,11 +1,15 @@
 """Listening sockets, with clear errors for addresses that cannot be bound."""
 
 import errno
+import os
 import socket
+import stat
 from contextlib import suppress
 from typing import Final
 
 import trio
+
+from raftd.shared.settings.unix_urls import socket_path
 
 ACCEPTS_PER_ROUND: Final = 16
 """Their TLS handshakes take about 20 ms."""
@@ -15,7 +19,9 @@ class Listener(trio.abc.Listener[trio.SocketStream]):
     """Accepts waiting connections in batches. At one per round, a busy server would reach each connection
     only after its client had given up and opened another."""
 
-    def __init__(self, listening: trio.socket.SocketType) -> None:
+    def __init__(self, listening: trio.socket.SocketType, path: str | None = None) -> None:
+        """`path` is the file of a Unix socket."""
+        self._path = path
         self.socket = listening
         self._waiting = trio.SocketListener(listening)
         self._in_this_round = ACCEPTS_PER_ROUND
@@ -30,6 +36,17 @@ class Listener(trio.abc.Listener[trio.SocketStream]):
                 return trio.SocketStream(trio.socket.from_stdlib_socket(accepted))
         self._in_this_round = 1
         return await self._waiting.accept()
+
+    @property
+    def port(self) -> int:
+        """The TCP port; 0 for a Unix socket."""
+        return 0 if self._path else int(self.socket.getsockname()[1])
+
+    def close(self) -> None:
+        self.socket.close()
+        if self._path:
+            with suppress(OSError):
+                os.unlink(self._path)
 
     async def aclose(self) -> None:
         await self._waiting.aclose()
@@ -56,38 +73,58 @@ class CannotListen(OSError):
 async def check_free(address: str) -> None:
     """Check that a server can listen on `address` now. Raises AddressInUse, CannotListen."""
     for listener in await listen(address):
-        listener.socket.close()
+        listener.close()
 
 
 async def listen(address: str) -> list[Listener]:
-    """Listen on "host:port" or "[ipv6]:port", on all the host's addresses with the same port; port 0 picks a
-    free one. Raises AddressInUse or CannotListen."""
-    host, _, port_text = address.rpartition(":")
-    if not host or not port_text.isdecimal() or int(port_text) > 65535:
-        raise CannotListen(errno.EINVAL, f"cannot listen on {address}: not of the form host:port")
-    host, port = host.strip("[]"), int(port_text)
+    """Listen on a Unix socket's URL, or on "host:port" or "[ipv6]:port": on all the host's addresses with the
+    same port, where 0 picks a free one. Raises AddressInUse or CannotListen."""
     listeners: list[Listener] = []
     try:
+        if path := socket_path(address):
+            _remove_stale_socket(path)
+            return [Listener(await _bind(socket.AF_UNIX, path), path)]
+        host, _, port_text = address.rpartition(":")
+        if not host or not port_text.isdecimal() or int(port_text) > 65535:
+            raise OSError(errno.EINVAL, "not of the form host:port")
+        host, port = host.strip("[]"), int(port_text)
         found = await trio.socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
-        for family, kind, protocol, _name, socket_address in found:
-            listener = trio.socket.socket(family, kind, protocol)
-            try:
-                # Do not let recently closed connections block the port.
-                listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-                if family == socket.AF_INET6:
-                    # "[::]" also accepts IPv4, as in etcd.
-                    listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, host != "::")
-                await listener.bind((socket_address[0], port, *socket_address[2:]))
-                listener.listen(socket.SOMAXCONN)
-            except BaseException:
-                listener.close()
-                raise
-            listeners.append(Listener(listener))
-            port = listener.getsockname()[1]
+        for family, _, _, _, (ip, _, *rest) in found:
+            # As in etcd, "[::]" also accepts IPv4, and "0.0.0.0" also IPv6.
+            listeners.append(Listener(await _bind(family, (ip, port, *rest), is_dual_stack=host == "::")))
+            port = listeners[-1].port
+        if host == "0.0.0.0":
+            with suppress(OSError):  # this machine has no IPv6, or another listener has that side
+                listeners.append(Listener(await _bind(socket.AF_INET6, ("::", port))))
     except OSError as error:
         for opened in listeners:
-            opened.socket.close()
+            opened.close()
         if error.errno == errno.EADDRINUSE:
             raise AddressInUse(address) from None
-        raise CannotListen(error.errno, f"cannot listen on {address}: {error.strerror}") from None
+        raise CannotListen(error.errno, f"cannot listen on {address}: {error.strerror or error}") from None
     return listeners
+
+
+async def _bind(family: int, address: object, *, is_dual_stack: bool = False) -> trio.socket.SocketType:
+    listening = trio.socket.socket(family, socket.SOCK_STREAM)
+    try:
+        # Do not let recently closed connections block the port.
+        listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if family == socket.AF_INET6:
+            listening.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, not is_dual_stack)
+        await listening.bind(address)
+        listening.listen(socket.SOMAXCONN)
+    except BaseException:
+        listening.close()
+        raise
+    return listening
+
+
+def _remove_stale_socket(path: str) -> None:
+    """Remove the socket file that a killed server has left. Other files, and sockets in use, stay."""
+    with suppress(FileNotFoundError), socket.socket(socket.AF_UNIX) as probe:
+        if not stat.S_ISSOCK(os.lstat(path).st_mode):
+            raise OSError(errno.EEXIST, "a file that is not a socket has that name")
+        probe.setblocking(False)
+        if probe.connect_ex(path) == errno.ECONNREFUSED:
+            os.unlink(path)

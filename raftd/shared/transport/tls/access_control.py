@@ -15,6 +15,7 @@ from raftd.shared import errors
 from raftd.shared.errors import NOT_DONE_OUTCOME, Status
 from raftd.shared.log import get_logger
 from raftd.shared.transport.options import CERTIFICATE_CACHE_SIZE, RECONNECT_BEFORE_EXPIRY_S
+from raftd.shared.transport.tls.etcd_peers import PeerRules
 from raftd.shared.transport.tls.identity import (
     CLIENT_ROLES,
     IDENTITY_METADATA,
@@ -59,7 +60,8 @@ class Guard:
     the log. `certificates` is None for plaintext, where callers are anonymous and may call everything.
 
     The other arguments apply if the listener's own certificate has no identity: `cluster` is the cluster that
-    callers' identities must name, if known, and with `names_users` the common name is a user name.
+    callers' identities must name, if known, and with `names_users` the common name is a user name. With
+    `peer_rules`, a caller without an identity is a member, if it passes them, instead of a client.
     """
 
     def __init__(
@@ -71,13 +73,16 @@ class Guard:
         *,
         cluster: str = "",
         names_users: bool = False,
+        peer_rules: PeerRules | None = None,
     ) -> None:
         self.certificates = certificates
         own = None if certificates is None else certificates.material
         self._needs_identity = own is not None and own.identity is not None
         self._needs_certificates = own is not None and own.credentials.authorities is not None
         names_users = names_users or self._needs_identity
-        read = partial(_read, needs_identity=self._needs_identity, names_users=names_users)
+        self._peer_rules = None if self._needs_identity else peer_rules
+        unnamed = Role.ETCD_CLIENT if self._peer_rules is None else Role.NODE
+        read = partial(_read, needs_identity=self._needs_identity, names_users=names_users, unnamed=unnamed)
         self._read = lru_cache(CERTIFICATE_CACHE_SIZE)(read)
         self._cluster = cluster
         self._listener = listener
@@ -92,8 +97,8 @@ class Guard:
         log.warning("clients may do everything while authentication is off", clients=who)
 
     def admit(self, path: str, certificate: bytes, metadata: Metadata) -> Identity | None:
-        """Check a call, and return the identity that it is made for; None in plaintext. `certificate` is the
-        caller's, in PEM. Raises Status."""
+        """Check a call, and return the identity that it is made for; None in plaintext and for a member
+        without one. `certificate` is the caller's, in PEM. Raises Status."""
         claimed, user = None, ""
         for key, value in metadata:  # a generator would take a microsecond longer
             if key == IDENTITY_METADATA:
@@ -112,7 +117,12 @@ class Guard:
         if subject.role not in RIGHTS.get(path, ()):
             refusal = self._refuse(path, "the role has no right to this method", subject)
             raise admin_needed(subject.role) if Role.ADMIN in RIGHTS.get(path, ()) else refusal
-        return subject
+        # The common name of an ordinary peer certificate need not be its member's name.
+        return None if subject.role is Role.NODE and not subject.cluster else subject
+
+    async def peer_objection(self, certificate: bytes, host: str) -> str:
+        """Return why a new connection from `host` breaks the `peer_rules`; empty if it does not."""
+        return "" if self._peer_rules is None else await self._peer_rules.objection(certificate, host)
 
     def why_not(self, certificate: bytes) -> str:
         """Return why a certificate that was admitted is no longer valid; empty if it still is."""
@@ -156,7 +166,7 @@ class Guard:
         assert identity is not None, "or it has a problem"
         me = own.material.identity
         cluster = self._cluster if me is None else me.cluster
-        if identity.cluster != cluster and cluster and identity.role is not Role.ETCD_CLIENT:
+        if identity.cluster != cluster and cluster and identity.cluster:
             raise self._refuse(path, f"certificate: it is for another cluster, not {cluster}", identity)
         if identity.role not in self._roles:
             wanted = ", ".join(sorted(self._roles))
@@ -185,7 +195,7 @@ class Guard:
         return Status(*errors.PERMISSION_DENIED_ERROR, outcome=NOT_DONE_OUTCOME)
 
 
-def _read(pem: bytes, *, needs_identity: bool, names_users: bool) -> _Certificate:
+def _read(pem: bytes, *, needs_identity: bool, names_users: bool, unnamed: Role) -> _Certificate:
     # TLS has verified the certificate, so it can be parsed unless its issuer was careless.
     certificate = parse_certificate(pem)
     identity, problem = None, ""
@@ -195,7 +205,7 @@ def _read(pem: bytes, *, needs_identity: bool, names_users: bool) -> _Certificat
         if needs_identity or not isinstance(error, NoIdentity):
             problem = str(error)
         else:
-            identity = Identity("", Role.ETCD_CLIENT, common_name_of(certificate))
+            identity = Identity("", unnamed, common_name_of(certificate))
     # A proxy or a node is never a user, whatever its common name.
     if identity is not None and identity.role in CLIENT_ROLES and names_users:
         identity = replace(identity, user=common_name_of(certificate))

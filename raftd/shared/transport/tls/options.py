@@ -12,6 +12,7 @@ from urllib.parse import urlsplit
 
 from raftd.shared.settings.configuration import ConfigurationError, option, path
 from raftd.shared.settings.loopback import is_loopback as is_loopback
+from raftd.shared.settings.unix_urls import socket_path
 
 CLIENT_PORT_TLS: Final = ("cert-file", "key-file", "trusted-ca-file")
 
@@ -97,14 +98,14 @@ def check_urls(
     supply certificates. Raises ConfigurationError."""
     for url in urls:
         together = ", ".join(f"--{name}" for name in needed)
-        if url.startswith("https://"):
+        if url.startswith(("https://", "unixs://")):
             if files is None:
                 raise ConfigurationError(f"--{flag} has {url}, which needs certificates; give {together}")
         elif files is not None:
             raise ConfigurationError(
-                f"--{flag} has {url}, but --{needed[0]} is given; write https://{url.partition('://')[2]}"
+                f"--{flag} has {url}, but --{needed[0]} is given; write {url.replace('://', 's://', 1)}"
             )
-        elif not is_loopback(urlsplit(url).hostname or ""):
+        elif not socket_path(url) and not is_loopback(urlsplit(url).hostname or ""):
             raise ConfigurationError(
                 f"--{flag} has {url}: plaintext is for loopback addresses only; give {together} and an "
                 "https:// address (clientctl certs init makes the certificates)"

@@ -1,0 +1,108 @@
+"""Members with ordinary peer certificates, as kubeadm makes them, are accepted by etcd's rules."""
+
+from dataclasses import replace
+
+import pytest
+
+from raftd.security import Security
+from raftd.shared.errors import Status
+from raftd.shared.pb import peer_pb2
+from raftd.shared.transport.client.channel import connect
+from raftd.shared.transport.tls.etcd_peers import PeerRules
+from raftd.shared.transport.tls.loader import CertificateRefused, load_caller
+from tests.node.serving import BOUND_S, serving, until
+from tests.shared.certificates import CALLING, SERVING
+from tests.shared.etcd_certificates import TOOLS, EtcdAuthority
+
+IDENTIFY = peer_pb2.DESCRIPTOR.services_by_name["Peer"].methods_by_name["Identify"]
+
+
+@pytest.fixture
+def authority(tmp_path):
+    return EtcdAuthority(tmp_path / "pki", TOOLS["cfssl"])
+
+
+def with_peer_certificate(configuration, authority, uris=(), **options):
+    name = configuration.name
+    authority.issue(name, {"CN": "etcd-peer"}, hosts=["127.0.0.1"], uris=uris, purposes=(SERVING, CALLING))
+    return replace(
+        configuration,
+        listen_peer_urls=tuple(url.replace("http:", "https:") for url in configuration.listen_peer_urls),
+        initial_cluster=tuple(
+            (it, url.replace("http:", "https:")) for it, url in configuration.initial_cluster
+        ),
+        peer_cert_file=authority.directory / f"{name}.crt",
+        peer_key_file=authority.directory / f"{name}.key",
+        peer_trusted_ca_file=authority.path,
+        **options,
+    )
+
+
+async def test_three_members_form_a_cluster_and_refuse_other_certificates(tmp_path, authority):
+    async with serving(tmp_path, 3, started=0) as members:
+        for member in members.all:
+            member.configuration = with_peer_certificate(
+                member.configuration, authority, peer_allowed_names=("etcd-peer",)
+            )
+            members.start(member)
+        await until(lambda: all(member.process.is_ready.is_set() for member in members.all))
+        for member in members.all:
+            await member.put(b"k", member.configuration.name.encode())
+        assert await members.all[0].get(b"k") == b"n3"
+        address = members.all[0].configuration.listen_peer_urls[0].removeprefix("https://")
+        for common_name, hosts, uris, text in (
+            ("kube-apiserver-etcd-client", [], [], "failed to connect"),
+            ("etcd-peer", ["10.0.0.1"], [], "failed to connect"),
+            ("etcd-peer", [], ["raftd://raftd-cluster/admin/a"], "wrong role|permission denied"),
+            ("etcd-peer", [], ["raftd://other/node/n2"], "another cluster"),
+        ):
+            authority.issue("other", {"CN": common_name}, hosts=hosts, uris=uris)
+            files = (authority.directory / name for name in ("other.crt", "other.key"))
+            async with connect(
+                address, credentials=load_caller(authority.path, *files), isolated=True
+            ) as channel:
+                with pytest.raises(Status, match=text):
+                    await channel.unary(IDENTIFY, peer_pb2.IdentifyRequest(name="n2"), timeout=BOUND_S)
+        for member in members.all:
+            member.process.shutdown_requested.set()
+
+
+@pytest.mark.parametrize(
+    ("rules", "hosts", "address", "objection"),
+    [
+        (PeerRules(), [], "10.0.0.1", ""),
+        (PeerRules(), ["10.0.0.1"], "::ffff:10.0.0.1", ""),
+        (PeerRules(), ["10.0.0.1", "localhost"], "127.0.0.1", ""),
+        (PeerRules(), ["10.0.0.1", "localhost"], "10.0.0.2", "does not name the address"),
+        (PeerRules(checks_address=False), ["10.0.0.1"], "10.0.0.2", ""),
+        (PeerRules(common_names=("a", "m1")), [], "10.0.0.1", ""),
+        (PeerRules(common_names=("m",)), [], "10.0.0.1", "--peer-cert-allowed-cn"),
+        (PeerRules(hostnames=("a.etcd.test",), checks_address=False), ["*.etcd.test"], "10.0.0.1", ""),
+        (
+            PeerRules(hostnames=("a.b.etcd.test",)),
+            ["*.etcd.test"],
+            "10.0.0.1",
+            "--peer-cert-allowed-hostname",
+        ),
+        (PeerRules(hostnames=("10.0.0.1",)), ["10.0.0.1"], "10.0.0.1", ""),
+    ],
+)
+async def test_the_rules(authority, rules, hosts, address, objection):
+    authority.issue("peer", {"CN": "m1"}, hosts=hosts)
+    found = await rules.objection((authority.directory / "peer.crt").read_bytes(), address)
+    assert objection in found
+    assert bool(objection) == bool(found)
+
+
+async def test_a_named_member_stays_strict(tmp_path, authority):
+    async with serving(tmp_path, 1, started=0) as members:
+        named = with_peer_certificate(
+            members.all[0].configuration, authority, ["raftd://raftd-cluster/node/n1"]
+        )
+    authority.issue("other", {"CN": "n2"}, hosts=["127.0.0.1"])
+    with pytest.raises(Status, match="no identity"):
+        Security(named).peers.admit(
+            "/raftd.peer.Peer/Identify", (authority.directory / "other.crt").read_bytes(), ()
+        )
+    with pytest.raises(CertificateRefused, match="remove --peer-cert-allowed-cn"):
+        Security(replace(named, peer_allowed_names=("n2",)))
