@@ -323,7 +323,7 @@ EDITS = (
         0,
         "an abandoned Lock call releases what its retry holds",
         "raftd/shared/etcd/lock_recipe.py",
-        "compare=[is_first], failure=",
+        "compare=[is_oldest], failure=",
         "success=",
         "tests/node/test_locks.py",
     ),
