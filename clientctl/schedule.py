@@ -22,6 +22,15 @@ from raftd.shared.pb.rpc_pb2 import Compare
 if TYPE_CHECKING:
     from clientctl.client import Client
 
+_MACROS: Final = {
+    "@hourly": "0 * * * *",
+    "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
+    "@weekly": "0 0 * * 0",
+    "@monthly": "0 0 1 * *",
+    "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
+}
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
 
 
@@ -56,7 +65,7 @@ class Times:
         if not isinstance(timezone, tzinfo):
             raise TypeError('timezone must be a tzinfo, such as zoneinfo.ZoneInfo("Europe/Berlin")')
         self._period = timedelta(seconds=seconds or 0)
-        self._cron, self._timezone = cron, timezone
+        self._cron, self._timezone = cron and _MACROS.get(cron.strip().lower(), cron), timezone
         self.after(now())
 
     def after(self, moment: datetime) -> datetime:

@@ -178,3 +178,10 @@ def test_an_asyncio_schedule_survives_a_timeout(endpoint_of_either, name, set_cl
 
     set_clock(NOON)
     assert asyncio.run(next_due()) > NOON
+
+
+@pytest.mark.parametrize(
+    ("macro", "due"), [("@daily", (2026, 3, 5)), ("@Weekly", (2026, 3, 8)), ("@yearly", (2027, 1, 1))]
+)
+def test_the_macros_of_cron(macro, due):
+    assert Times(None, macro, UTC).after(datetime(2026, 3, 4, 12, tzinfo=UTC)) == datetime(*due, tzinfo=UTC)

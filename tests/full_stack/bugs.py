@@ -130,7 +130,9 @@ BUGS = {
     "node-reports-health-without-asking-the-leader": Bug(
         "raftd.shared.process", 'checks = self._checks["readyz"]', 'checks = self._checks["livez"]'
     ),
-    "abandoned-lock-call-releases-its-retry": Bug("raftd.shared", "compare=[is_oldest], failure=", "success="),
+    "abandoned-lock-call-releases-its-retry": Bug(
+        "raftd.shared", "compare=[is_oldest], failure=", "success="
+    ),
     "lock-is-granted-to-the-second-in-line": Bug("raftd.shared", "if not before.kvs:", "if not before.more:"),
     "journal-is-not-synced": Bug(
         "raftd.store", "sync_data(self._descriptor)\n        self.used_bytes", "\n        self.used_bytes"
