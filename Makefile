@@ -8,11 +8,12 @@ READY := $(VENV)/.ready
 UV := build/uv/bin/uv
 PACKAGES := proto raftd proxyd clientctl bench
 
-.PHONY: help venv demo test test-processes test-oldest campaign torture lint wheel proto requirements clean
+.PHONY: help venv demo test test-slow test-processes test-oldest campaign torture lint wheel proto requirements clean
 
 help:
 	@echo 'make demo    a cluster on this machine, its leader killed under load'
-	@echo 'make test    the tests in process, simulated clusters and one real one: under five minutes'
+	@echo 'make test    the tests in process, a sample of each simulation and one real cluster: under three minutes'
+	@echo 'make test-slow   the seeds, matrices and seeded bugs that make test only samples: some three minutes'
 	@echo 'make test-processes   the tests of real programs, installations and stock clients: some 25 minutes'
 	@echo 'make test-oldest   some of them with the oldest versions of all dependencies that setup.cfg allows'
 	@echo 'make campaign MINUTES=30   new random simulations and examples, exhaustive searches, comparisons with etcd'
@@ -51,8 +52,12 @@ demo: $(READY)
 
 PYTEST = $(BIN)/python -m pytest --quiet --dist loadgroup
 test: $(READY)
-	@echo 'make test: in process, with simulated clusters and one real one; the others: make test-processes'
-	@$(PYTEST) --numprocesses auto -m 'not processes and not campaign' $(ARGS)
+	@echo 'make test: in process, with simulated clusters and one real one; the others: make test-slow test-processes'
+	@$(PYTEST) --numprocesses auto --durations=5 -m 'not slow and not processes and not campaign' $(ARGS)
+
+test-slow: $(READY)
+	@echo 'make test-slow: the seeds, matrices and seeded bugs that make test only samples'
+	@$(PYTEST) --numprocesses auto -m 'slow and not processes and not campaign' $(ARGS)
 
 # One test starts up to eight programs.
 # They run from an installation, compiled if possible, which takes minutes after each change. `INSTALL=--pure` skips

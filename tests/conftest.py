@@ -80,8 +80,10 @@ def pytest_xdist_auto_num_workers() -> int:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Apply the marker `needs`. This comes before the selection by `-m`."""
+    """Apply the markers `needs` and `sample`. This comes before the selection by `-m`."""
     for item in items:
+        if not is_in_sample(item):
+            item.add_marker(pytest.mark.slow)
         names = [name for marker in item.iter_markers("needs") for name in marker.args]
         if names:
             item.add_marker(pytest.mark.processes)
@@ -89,6 +91,25 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item.add_marker(pytest.mark.skip(reason=reason))
         if item.config.getoption("--minutes"):
             item.add_marker(pytest.mark.timeout(0))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Iterator[None]:
+    """Collect without the garbage collector: importing the tests creates many objects and little garbage."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.enable()
+
+
+def is_in_sample(item: pytest.Item) -> bool:
+    """Return False for the cases of a parametrized test that its marker `sample` leaves out."""
+    marker = item.get_closest_marker("sample")
+    if marker is None:
+        return True
+    case = item.callspec
+    return case.id in marker.args or max(case.indices.values()) < marker.kwargs.get("first", 0)
 
 
 def pytest_collection_finish() -> None:

@@ -99,6 +99,7 @@ async def test_ghsa_xg4h_6gfc_h4m8_a_right_to_one_key_is_none_to_a_range(tmp_pat
             assert last.events[0].kv.key == OWN
 
 
+@pytest.mark.sample("proxy")
 @ways
 async def test_cve_2021_28235_passwords_are_kept_nowhere(tmp_path, way, capfd):
     async with with_users(tmp_path, way) as (call, _, _):

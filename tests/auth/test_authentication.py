@@ -39,8 +39,7 @@ OF_ONE_CLUSTER = re.compile(r"[0-9a-f]{8,16}|^\||^\+--|http://|^{|Revision|RaftT
 
 
 @pytest.fixture(autouse=True)
-def cheap_hashes(monkeypatch):
-    monkeypatch.setattr(passwords, "HASH_ROUNDS", 4)
+def no_pause_after_failure(monkeypatch):
     monkeypatch.setattr(passwords, "PAUSE_AFTER_FAILURE_S", 0.0)
 
 
@@ -282,6 +281,7 @@ async def run(tool, address, *arguments):
     return ended.returncode, [line for line in lines if not OF_ONE_CLUSTER.search(line)]
 
 
+@pytest.mark.sample("keys2-yes-no")
 @pytest.mark.parametrize(
     ("keys", "read", "write"),
     [

@@ -87,6 +87,7 @@ async def may_do_everything(port: Port, name: str) -> None:
     assert json.loads((await port.ask(name, "/health")).text)["health"] == "true"
 
 
+@pytest.mark.sample("kubeadm-raftd", "cfssl-proxyd")
 @programs
 @pytest.mark.parametrize("tool", TOOLS)
 async def test_a_client_by_the_same_authority_may_do_everything(

@@ -17,7 +17,13 @@ from raftd.shared.pb import auth_pb2 as auth
 from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.pb import table_pb2
 from tests.auth.authentication import METHODS
-from tests.auth.test_authentication import WATCH, cheap_hashes, error_of, responses_until, with_users  # noqa: F401
+from tests.auth.test_authentication import (
+    WATCH,
+    error_of,
+    no_pause_after_failure,  # noqa: F401
+    responses_until,
+    with_users,
+)
 from tests.node.serving import BOUND_S, KV, until
 from tests.shared.http import get
 
@@ -105,6 +111,7 @@ async def test_a_proxy_passes_on_the_refusal_of_a_token_that_it_had_accepted(tmp
         assert await error_of(call("ann", first)) == errors.INVALID_AUTH_TOKEN
 
 
+@pytest.mark.sample("proxy")
 @ways
 async def test_enabling_and_disabling_count_at_once_and_revoke_tokens(tmp_path, way):
     async with with_users(tmp_path, way, 3) as (call, channel, tokens):
@@ -140,6 +147,7 @@ async def test_only_who_may_write_the_keys_of_a_lease_renews_it(tmp_path, way):
                 assert [(it.ID, it.TTL) for it in await other.receive_all()] == [(3, 600)]
 
 
+@pytest.mark.sample("proxy")
 @ways
 async def test_a_survivor_signs_users_in_and_serves_what_recovery_needs(tmp_path, way):
     async with with_users(tmp_path, way, 3) as (call, channel, tokens):
@@ -260,6 +268,7 @@ async def test_a_client_signs_in_once_authentication_is_enabled(tmp_path, way, f
                     assert (await client.put(PUT.key, b"")).header.revision == 2
 
 
+@pytest.mark.sample("node")
 @ways
 async def test_a_node_that_has_missed_a_grant_refuses_no_watch_for_good(tmp_path, way):
     async with with_users(tmp_path, way, 3) as (_, channel, tokens):
@@ -291,6 +300,7 @@ async def test_a_node_that_has_missed_a_grant_refuses_no_watch_for_good(tmp_path
                 await trio.lowlevel.checkpoint()
 
 
+@pytest.mark.sample("node")
 @ways
 async def test_alarms_are_known_without_a_user_and_without_a_quorum(tmp_path, way):
     async with with_users(tmp_path, way, 3) as (call, channel, _), Client([channel.address]) as nobody:

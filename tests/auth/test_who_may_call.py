@@ -10,7 +10,6 @@ import trio
 from google.protobuf import json_format
 from google.protobuf.message_factory import GetMessageClass
 
-from raftd.services.auth import passwords
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.gateway.routes import routes
@@ -72,7 +71,6 @@ LEAST_CALLER = {
 NOT_LET_IN = ("no certificate", "other authority", "expired")
 HELD = b"a/held"
 """An election that has a leader."""
-CHEAPEST_HASH = 4
 REFUSALS = (errors.UNAUTHENTICATED, errors.PERMISSION_DENIED)
 
 
@@ -240,10 +238,10 @@ async def by_json(port, caller):
         yield served
 
 
+@pytest.mark.sample("by_grpc-raftd", "by_json-proxyd")
 @programs
 @pytest.mark.parametrize("way", [by_grpc, by_json])
-async def test_who_may_call(tmp_path, program, way, monkeypatch):
-    monkeypatch.setattr(passwords, "HASH_ROUNDS", CHEAPEST_HASH)
+async def test_who_may_call(tmp_path, program, way):
     made = EtcdAuthority(tmp_path, TOOLS["openssl"])
     other = EtcdAuthority(tmp_path / "other", TOOLS["openssl"])
     other.issue("other authority", {"CN": "root"})

@@ -62,6 +62,7 @@ def restored(path, bump_revision=0):
     return replica
 
 
+@pytest.mark.sample(first=2)
 @pytest.mark.parametrize("seed", range(6))
 def test_a_store_begun_with_a_snapshot_is_the_same(tmp_path, seed):
     original = a_history(seed)

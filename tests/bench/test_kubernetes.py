@@ -3,6 +3,7 @@
 import json
 from pathlib import Path
 
+import pytest
 from click.testing import CliRunner
 
 from bench.main import main
@@ -24,6 +25,7 @@ SIZE = (
 )
 
 
+@pytest.mark.slow
 def test_everybody_sees_every_change(etcd: Cluster, tmp_path: Path) -> None:
     """A second run goes on with the objects of the first one."""
     for _ in range(2):

@@ -40,6 +40,7 @@ class Server:
         return cast(Channel, self)
 
 
+@pytest.mark.slow
 async def test_a_database_is_loaded_read_in_every_way_and_deleted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

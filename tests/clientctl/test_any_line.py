@@ -48,6 +48,7 @@ def flags(verb: tuple[str, ...], context: click.Context) -> list[str]:
     return [flag for flag in known if "endpoints" not in flag and "timeout" not in flag]
 
 
+@pytest.mark.sample("sessions-0", "etcd-0")
 @pytest.mark.parametrize("seed", seeds(4, 400))
 def test_random_lines(
     clientctl: CommandLine, seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -56,6 +56,7 @@ def running(program: str, *arguments: object) -> Iterator[subprocess.Popen[str]]
             process.kill()
 
 
+@pytest.mark.sample("gevent")
 @pytest.mark.parametrize("kind", PATCHES)
 def test_others_run_while_the_client_waits(kind: str, endpoint: str, tmp_path: object) -> None:
     with running(PATCHES[kind] + USE, endpoint, tmp_path) as process:
@@ -63,6 +64,7 @@ def test_others_run_while_the_client_waits(kind: str, endpoint: str, tmp_path: o
         assert process.returncode == 0, complaints
 
 
+@pytest.mark.sample("gevent")
 @pytest.mark.parametrize("kind", PATCHES)
 def test_ctrl_c_ends_the_program(kind: str, endpoint: str, tmp_path: object) -> None:
     """Whichever greenlet runs gets the interrupt, so one may be lost, as without this client."""

@@ -68,6 +68,7 @@ def some_keys(dice: random.Random) -> Iterator[bytes]:
                 yield prefix + b"\0"
 
 
+@pytest.mark.sample(first=10)
 @pytest.mark.parametrize("seed", range(40))
 async def test_pages_together_are_the_range(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     dice = random.Random(seed)

@@ -83,6 +83,7 @@ async def test_many_watches_share_one_stream(autojump_clock: MockClock, server: 
     assert server.opened == 1
 
 
+@pytest.mark.sample(first=2)
 @pytest.mark.parametrize("seed", seeds(10, campaign=300))
 async def test_whatever_servers_do_the_events_equal_the_history(autojump_clock: MockClock, seed: int) -> None:
     """Streams end in the middle of revisions, servers lag, die and repeat themselves (hazards 40, 41)."""

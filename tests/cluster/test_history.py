@@ -86,6 +86,7 @@ async def test_only_some_etcds_are_waited_for(tmp_path, monkeypatch, version, wa
         assert trio.current_time() >= began + (0.05 if waits else 0)
 
 
+@pytest.mark.sample("node")
 @ways
 async def test_the_way_back(tmp_path, way):
     async with a_client(tmp_path, way) as client:

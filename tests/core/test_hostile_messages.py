@@ -147,6 +147,7 @@ def test_no_message_trips_an_assertion(seed: int) -> None:
         cluster.wire.clear()
 
 
+@pytest.mark.sample(first=5)
 @pytest.mark.parametrize("seed", range(30))
 def test_duplicates_delays_and_reordering_do_no_harm(seed: int) -> None:
     """ "Raft RPCs are idempotent, so this causes no harm." (§5.5) Honest messages, but each may come

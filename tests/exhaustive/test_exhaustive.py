@@ -92,6 +92,7 @@ def test_replies_that_are_left_out_change_nothing() -> None:
     assert tried > 500
 
 
+@pytest.mark.sample("VotesTwiceInATerm-")
 @pytest.mark.parametrize(
     ("mutant", "scope"),
     [

@@ -32,6 +32,7 @@ def simulate(*arguments: object, status: int = 0, hash_seed: str = "random") -> 
     return done.stdout
 
 
+@pytest.mark.slow
 def test_a_story_is_replayed_to_the_byte_under_another_hash_seed(tmp_path: Path) -> None:
     story = simulate("--replay", STORIES / "tour.txt", hash_seed="1")
     assert [event for event in TOLD_EVENTS if event not in story] == []

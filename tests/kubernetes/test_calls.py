@@ -81,6 +81,7 @@ async def test_a_list_that_a_compaction_has_overtaken(server: ApiServer) -> None
     assert (raised.value.code, raised.value.text) == errors.COMPACTED
 
 
+@pytest.mark.sample("nodes")
 async def test_consistent_lists_from_the_cache(server: ApiServer, etcd_cluster: Cluster) -> None:
     """While objects change, and the leader is killed and comes back: each list is what the store had at its
     revision, and has all that had been written before it was asked for."""

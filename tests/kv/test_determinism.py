@@ -122,6 +122,7 @@ def digest_on_lmdb(seed: int, directory: Path, entries_per_commit: int) -> str:
     return digest(tables, results)
 
 
+@pytest.mark.sample("1")
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_memory_and_lmdb_hold_the_same(seed: int, tmp_path: Path) -> None:
     """Whatever the commits: an entry sees what earlier ones wrote, committed or not."""
@@ -131,6 +132,7 @@ def test_memory_and_lmdb_hold_the_same(seed: int, tmp_path: Path) -> None:
         assert digest_on_lmdb(seed, directory, entries_per_commit) == expected
 
 
+@pytest.mark.sample("4711")
 @pytest.mark.parametrize("hash_seed", ["0", "1", "4711"])
 def test_another_process_with_another_hash_seed_holds_the_same(hash_seed: str) -> None:
     """Hazard 33: neither the order of sets nor anything else of a process leaks into the state."""
@@ -187,6 +189,7 @@ def data_of(replica: Replica) -> dict[str, dict[bytes, Any]]:
     }
 
 
+@pytest.mark.sample("0")
 @pytest.mark.parametrize("seed", range(5))
 def test_a_plain_put_in_the_log_is_a_put(seed: int) -> None:
     """Parsed by the leader, and executed together or one by one: the same tables and the same results."""

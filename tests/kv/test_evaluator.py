@@ -275,6 +275,7 @@ def comparable(transaction: MemoryTransaction) -> dict[str, dict[bytes, Any]]:
     return tables
 
 
+@pytest.mark.sample("0-decided in the log", "1-commands in the log")
 @pytest.mark.parametrize("logs_write_sets", [True, False], ids=["decided in the log", "commands in the log"])
 @pytest.mark.parametrize("seed", range(8))
 def test_what_is_decided_is_what_executing_comes_to(seed: int, logs_write_sets: bool) -> None:

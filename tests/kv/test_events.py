@@ -157,6 +157,7 @@ def is_wanted(change: Change, wanted: EventFilter) -> bool:
     return is_in and (change.is_delete or not wanted.deletes)
 
 
+@pytest.mark.sample(first=5)
 @pytest.mark.parametrize("seed", seeds(20, 1000))
 def test_wanted_changes_are_found(seed: int) -> None:
     """Those of one key, and deletes of a range, as a look through the whole history finds them."""

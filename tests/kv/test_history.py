@@ -33,6 +33,7 @@ def read(
     return found
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize("seed", range(4))
 def test_every_revision_reads_as_it_was(seed: int) -> None:
     random = Random(seed)

@@ -9,11 +9,13 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
+import pytest
 import trio
 from google.protobuf.descriptor import MethodDescriptor
 
 from proxyd import server as proxyd
 from proxyd.options import ProxyConfiguration
+from raftd import config
 from raftd.core.messages import Envelope
 from raftd.lifecycle import startup
 from raftd.node.node import Node
@@ -27,6 +29,8 @@ from raftd.shared.transport.client.channel import Channel, connect
 from raftd.store import StoreRefused
 
 BOUND_S = 60.0
+SHORT_PAUSES = {"IDENTIFY_RETRY_S": 0.02, "JOIN_RETRY_S": 0.1, "PROMOTION_CHECK_S": 0.05}
+"""Pauses of `raftd.config` between retries, shortened so that members join sooner."""
 KV = rpc_pb2.DESCRIPTOR.services_by_name["KV"].methods_by_name
 
 
@@ -196,8 +200,11 @@ async def serving(
     """A cluster of `count`, of which the first `started` run (all, if not said), serve and know a leader."""
     ports = PortGuard()
     members = [Member(configuration) for configuration in configurations(directory, ports, count, **options)]
-    original, _Watched.members = startup.Server, {it.configuration.name: it for it in members}
-    startup.Server = _Watched
+    _Watched.members = {it.configuration.name: it for it in members}
+    patch = pytest.MonkeyPatch()
+    patch.setattr(startup, "Server", _Watched)
+    for name, seconds in SHORT_PAUSES.items():
+        patch.setattr(config, name, seconds)
     try:
         async with trio.open_nursery() as nursery:
             made = Members(nursery, members)
@@ -209,11 +216,14 @@ async def serving(
                         await member.process.is_ready.wait()
                     await made.leader()
             yield made
+            # All members stop at once, so the leader would wait in vain for a successor.
+            patch.setattr(config, "SHUTDOWN_TRANSFER_S", 0.0)
+            patch.setattr(config, "SHUTDOWN_SETTLE_S", 0.0)
             for member in members[:started]:
                 member.kept_back.clear()
                 member.process.shutdown_requested.set()
     finally:
-        startup.Server = original
+        patch.undo()
         ports.close()
 
 

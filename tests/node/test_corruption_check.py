@@ -97,6 +97,7 @@ async def alarms(member: Member, **request: Any) -> set[int]:
     return {it.memberID for it in reply.alarms}
 
 
+@pytest.mark.sample("False-damaged", "True-wrong")
 @pytest.mark.parametrize("change", [wrong, damaged])
 @pytest.mark.parametrize("leads", [False, True])
 async def test_a_member_in_the_minority_gets_the_others_data(

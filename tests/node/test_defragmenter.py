@@ -30,6 +30,7 @@ async def until_started_anew(member: Member, server: object) -> None:
         await until(lambda: member.server is not server and member.node.runs)
 
 
+@pytest.mark.sample("1")
 @pytest.mark.parametrize("count", [1, 3])
 async def test_the_file_shrinks_and_nothing_is_lost(tmp_path: Path, count: int) -> None:
     async with serving(tmp_path, count) as members:

@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from unittest import mock
 
+import pytest
 import trio
 from trio.testing import MockClock
 
@@ -165,12 +166,15 @@ async def test_a_leader_that_is_cut_off_revokes_nothing(tmp_path: Path, autojump
         assert await cluster.ask(1, renew=True) == TTL_S
 
 
-async def test_many_leases_end_in_batches(tmp_path: Path, autojump_clock: MockClock) -> None:
+@pytest.mark.parametrize(("count", "ttl_s"), [(600, 6), pytest.param(1200, 60, marks=pytest.mark.slow)])
+async def test_many_leases_end_in_batches(
+    tmp_path: Path, autojump_clock: MockClock, count: int, ttl_s: int
+) -> None:
     async with cluster_of(tmp_path) as cluster:
         async with trio.open_nursery() as nursery:
-            for lease_id in range(1, 1201):
-                nursery.start_soon(cluster.grant, lease_id, 60)
-        await trio.sleep(70)
+            for lease_id in range(1, count + 1):
+                nursery.start_soon(cluster.grant, lease_id, ttl_s)
+        await trio.sleep(ttl_s + 1 + ttl_s // 7)
         assert await cluster.granted_ids() == []
 
 

@@ -134,6 +134,7 @@ async def test_a_member_without_its_data_is_replaced(tmp_path: Path) -> None:
         assert await third.get(b"key", serializable=True) == b"value"
 
 
+@pytest.mark.sample("3")
 @pytest.mark.parametrize("endpoints", [1, 3])
 async def test_a_member_that_runs_is_replaced_at_its_own_address(tmp_path: Path, endpoints: int) -> None:
     """It stops once it is removed, and another one has to add the new one, given or not."""

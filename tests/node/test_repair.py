@@ -51,6 +51,7 @@ async def read_until_served(member: Member, key: bytes) -> bytes | None:
                 await trio.sleep(0.01)
 
 
+@pytest.mark.sample("damage")
 @pytest.mark.parametrize("harm", [damage, lose])
 async def test_a_node_mends_itself(tmp_path: Path, harm: Callable[[bytes], bytes | None]) -> None:
     """Also when a record is missing, which only the next start notices."""
@@ -211,6 +212,7 @@ def remove(*files: str) -> Harm:
     return change
 
 
+@pytest.mark.sample("an entry", "no log at all")
 @pytest.mark.parametrize(
     "harm",
     [

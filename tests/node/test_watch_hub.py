@@ -446,6 +446,7 @@ def test_a_stream_that_leaves_leaves_nothing() -> None:
     assert bench.hub.prev_kv_count == 0
 
 
+@pytest.mark.sample(first=5)
 @pytest.mark.parametrize("seed", range(40))
 def test_nothing_is_lost_doubled_or_out_of_order(seed: int) -> None:
     """Hazard 41: watchers that come, lag, catch up and leave at any moment, also in the midst of a delivery;

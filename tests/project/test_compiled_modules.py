@@ -12,6 +12,8 @@ from functools import cache
 from pathlib import Path
 from unittest.mock import Mock, patch
 
+import pytest
+
 from clientctl.requests import put_request, range_request
 from raftd.shared.transport.client.channel import connect
 from tests.node.serving import BOUND_S, KV, proxy_of, serving
@@ -36,6 +38,7 @@ def compiled_modules():
     return [ROOT / name for name in setup_script()["hot_modules"]()]
 
 
+@pytest.mark.slow
 async def test_every_module_on_the_hot_path_is_compiled(tmp_path):
     """Profiles real calls, so a new file or folder cannot stay interpreted unnoticed."""
     calls = Counter()
@@ -73,7 +76,8 @@ async def test_every_module_on_the_hot_path_is_compiled(tmp_path):
 def lazy_expressions(tree):
     """Yield the generator expressions that are not read to their end where they stand."""
     read_at_once = set()
-    for node in ast.walk(tree):
+    nodes = list(ast.walk(tree))
+    for node in nodes:
         if isinstance(node, ast.Call):
             function = node.func
             is_consumer = isinstance(function, ast.Name) and function.id in CONSUMERS
@@ -86,7 +90,7 @@ def lazy_expressions(tree):
             or isinstance(node, ast.AugAssign)
         ):
             read_at_once.add(id(node.value))
-    for node in ast.walk(tree):
+    for node in nodes:
         if isinstance(node, ast.GeneratorExp) and id(node) not in read_at_once:
             yield node.lineno
 

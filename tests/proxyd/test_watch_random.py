@@ -107,6 +107,7 @@ class Story:
         ]
 
 
+@pytest.mark.sample(first=3)
 @pytest.mark.parametrize("seed", seeds(10, campaign=300))
 async def test_each_client_sees_its_history(
     autojump_clock: MockClock, setting: Setting, monkeypatch: pytest.MonkeyPatch, seed: int

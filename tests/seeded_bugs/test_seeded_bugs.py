@@ -7,7 +7,6 @@ import pytest
 
 from tests.seeded_bugs.edits import EDITS, Edit
 from tests.seeded_bugs.suite import ROOT, copy_of_project, try_edit
-from tests.simulation.mutants import MUTANTS
 
 SLICE = [edit for edit in EDITS if edit.hazard == 95]
 
@@ -18,15 +17,13 @@ def test_each_bug_has_its_place(edit: Edit) -> None:
     assert (ROOT / edit.tests.partition("::")[0]).exists()
 
 
+@pytest.mark.slow
 def test_a_test_that_fails_anyway_catches_nothing(tmp_path: Path) -> None:
     (tmp_path / "test_it.py").write_text("def test_it(): assert 1 == 2")
     assert try_edit(tmp_path, Edit(0, "", "test_it.py", "2", "3", "test_it.py")).caught_by is None
 
 
-def test_there_are_enough() -> None:
-    assert len(EDITS) + len(MUTANTS) >= 40
-
-
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "edit",
     [*SLICE, *(pytest.param(edit, marks=pytest.mark.campaign) for edit in EDITS if edit not in SLICE)],

@@ -82,6 +82,7 @@ class Listener:
                 nursery.cancel_scope.cancel()
 
 
+@pytest.mark.sample("bytes")
 @pytest.mark.parametrize("message", [SMALL, LARGE], ids=["messages", "bytes"])
 async def test_a_client_that_does_not_read_holds_back_the_handler(message: peer_pb2.Batch) -> None:
     pusher = Pusher(message)
@@ -102,6 +103,7 @@ async def test_a_client_that_does_not_read_holds_back_the_handler(message: peer_
     await listener.run(client)
 
 
+@pytest.mark.sample("bytes")
 @pytest.mark.parametrize("message", [SMALL, LARGE], ids=["messages", "bytes"])
 async def test_a_handler_that_does_not_read_holds_back_the_client(message: peer_pb2.Batch) -> None:
     pusher = Pusher(message)
@@ -178,14 +180,15 @@ async def test_a_handler_that_ends_frees_a_client_that_waits_for_room() -> None:
     await Listener(end).run(client)
 
 
-async def test_a_refusal_keeps_its_status_while_the_client_writes() -> None:
+@pytest.mark.parametrize("attempts", [20, pytest.param(300, marks=pytest.mark.slow)])
+async def test_a_refusal_keeps_its_status_while_the_client_writes(attempts: int) -> None:
     """The failure of the client's own writing does not hide the refusal."""
 
     async def refuse(call: Call) -> None:
         raise Status(9, "no")
 
     async def client(channel: Channel) -> None:
-        for _ in range(300):
+        for _ in range(attempts):
             async with channel.stream(BIDIRECTIONAL) as stream:
                 with pytest.raises(Status, match="FAILED_PRECONDITION: no"):
                     await Pusher(SMALL).push(stream)

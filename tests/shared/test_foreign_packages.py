@@ -55,6 +55,7 @@ def run(folder: Path, program: str, **environment: str) -> None:
     assert done.returncode == 0, done.stderr
 
 
+@pytest.mark.sample("True-aetcd", "False-etcd3 in Python")
 @pytest.mark.parametrize(
     ("theirs", "environment"),
     [
@@ -72,6 +73,7 @@ def test_other_clients(tmp_path: Path, theirs: str, environment: dict[str, str],
     run(tmp_path, "\n".join([*program, OLD_PATHS]), **environment)
 
 
+@pytest.mark.sample("False-proto/rpc_pb2.py")
 @pytest.mark.parametrize("file", ["proto/rpc_pb2.py", "proto/errors.py", "proto/__init__.py", "proto.py"])
 @pytest.mark.parametrize("are_we_first", [True, False])
 def test_a_proto_of_ones_own(tmp_path: Path, file: str, are_we_first: bool) -> None:

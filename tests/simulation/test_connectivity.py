@@ -104,13 +104,16 @@ CHUNKS = 4
 """Lets several workers share the graphs."""
 
 
-def test_three_nodes_in_every_directed_graph() -> None:
+@pytest.mark.sample(first=1)
+@pytest.mark.parametrize("chunk", range(CHUNKS))
+def test_three_nodes_in_every_directed_graph(chunk: int) -> None:
     graphs = graphs_of(ONE_WAY, 3)
     assert len(graphs) == 21
-    for seed, graph in enumerate(graphs):
+    for seed, graph in list(enumerate(graphs))[chunk::CHUNKS]:
         require_stable_leader(graph, 1, 3, seed)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("chunk", range(CHUNKS))
 def test_five_nodes_in_every_undirected_graph(chunk: int) -> None:
     graphs = graphs_of(BOTH_WAYS, 5)
@@ -119,6 +122,7 @@ def test_five_nodes_in_every_undirected_graph(chunk: int) -> None:
         require_stable_leader(graph, 1, 5, seed)
 
 
+@pytest.mark.sample("1-1-3", "2-1-3")
 @pytest.mark.parametrize("node_count", [3, 5])
 @pytest.mark.parametrize("leader", [1, 2, 3])
 @pytest.mark.parametrize("victim", [1, 2, 3])
@@ -134,6 +138,7 @@ def test_one_hung_disk_stops_nobody(node_count: int, leader: int, victim: int) -
     assert simulation.nodes[victim].core.role is not Role.LEADER, simulation.state()
 
 
+@pytest.mark.sample("1")
 @pytest.mark.parametrize("leader", [1, 2, 3])
 def test_disks_that_are_slow_everywhere_depose_nobody(leader: int) -> None:
     """A sync of an election timeout and more, but the same for all."""

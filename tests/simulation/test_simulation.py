@@ -25,6 +25,7 @@ with new seeds."""
 ROOT = Path(__file__).parents[2]
 
 
+@pytest.mark.sample("0")
 @pytest.mark.parametrize("chunk", CHUNKS)
 def test_histories(chunk: int, record_property: Callable[[str, object], None]) -> None:
     """Each chunk sees every kind of fault (T1, T11)."""
@@ -36,17 +37,18 @@ def test_histories(chunk: int, record_property: Callable[[str, object], None]) -
     assert not tally.missing(), "these never occurred, so they were not tested"
 
 
-def test_same_seed_same_history() -> None:
+@pytest.mark.parametrize("seeds", [2, pytest.param(12, marks=pytest.mark.slow)])
+def test_same_seed_same_history(seeds: int) -> None:
     """One seed, one history, whatever order Python's hashes give to sets (hazard 33)."""
     digests = []
     for hash_seed in ("0", "1", "4242"):
-        command = [sys.executable, "-m", "tests.simulation", "--seeds", "0:12", "--digest"]
+        command = [sys.executable, "-m", "tests.simulation", "--seeds", f"0:{seeds}", "--digest"]
         environment = {**os.environ, "PYTHONHASHSEED": hash_seed}
         done = subprocess.run(
             command, cwd=ROOT, env=environment, capture_output=True, text=True, check=True, timeout=120
         )
         digests.append(done.stdout)
-    assert len(digests[0].splitlines()) == 12
+    assert len(digests[0].splitlines()) == seeds
     assert digests[0] == digests[1] == digests[2]
 
 
@@ -93,6 +95,7 @@ def test_a_failure_says_how_to_replay_it() -> None:
     assert lines[-1].startswith("> ")
 
 
+@pytest.mark.sample("VotesForAStaleLog", "CountsLearnersForCommits", "NeverRepeatsALostAppend")
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.__name__)
 def test_a_broken_core_is_caught(mutant: type[Mutant]) -> None:
     """Each mutant re-introduces one bug of hazards.md; the simulation must not pass it (T10)."""

@@ -10,9 +10,17 @@ import tempfile
 from dataclasses import dataclass, field
 from pathlib import Path
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
+from hypothesis.stateful import (
+    RuleBasedStateMachine,
+    initialize,
+    invariant,
+    precondition,
+    rule,
+    run_state_machine_as_test,
+)
 
 from raftd.core.messages import Entry, HardState
 from raftd.store import WriteTransaction, verify
@@ -150,4 +158,8 @@ class StoreMachine(RuleBasedStateMachine):
 StoreMachine.TestCase.settings = settings(
     max_examples=settings.default.max_examples // 4, stateful_step_count=25
 )
-TestStoreMachine = StoreMachine.TestCase
+TestStoreMachine = pytest.mark.slow(StoreMachine.TestCase)
+
+
+def test_a_sample_of_histories() -> None:
+    run_state_machine_as_test(StoreMachine, settings=settings(max_examples=4, stateful_step_count=25))
