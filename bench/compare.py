@@ -125,7 +125,9 @@ def compare(
     publish(document, partial(tables, document), notes(document), json_path, markdown_path)
     if plot_path is not None:
         plot_compare(document, plot_path)
-    if failed or any(its["problems"] for ways in document["failover"].values() for its in ways.values()):
+    if failed or any(
+        its["problems"] for access_paths in document["failover"].values() for its in access_paths.values()
+    ):
         sys.exit(1)
 
 
@@ -172,8 +174,8 @@ async def _run(
 def _length_s(chosen: list[Task], peer_load: PeerLoad | None, flags: dict[str, Any]) -> float:
     """Estimate the total duration."""
     loads = sum(
-        run_length_s(way, flags["seconds"], flags["warmup"], peer_load)
-        for _, _, way in order(flags["rounds"], chosen)
+        run_length_s(access_path, flags["seconds"], flags["warmup"], peer_load)
+        for _, _, access_path in order(flags["rounds"], chosen)
     )
     trials = len(FAULTS) * len(FAILOVER_PATHS) * int(flags["trials"])
     return loads + trials * config.COMPARE_TRIAL_S
@@ -204,9 +206,9 @@ async def _failovers(
             )
             runs[name] = (await stack.enter_async_context(run), [])
         for number in range(1, trials + 1):
-            for name, (run_of_way, done) in runs.items():
+            for name, (path_run, done) in runs.items():
                 if stop.is_set():
                     return
                 progress.step(f"{fault_name} {number}/{trials}: {titles()[name]}", config.COMPARE_TRIAL_S)
-                done.append(await run_of_way.trial(number))
+                done.append(await path_run.trial(number))
                 found[name] = {"title": titles()[name], **failover_figures(done)}

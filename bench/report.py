@@ -69,10 +69,10 @@ def _failover_rows(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[
 
 
 def _cell_rows(
-    before: Mapping[str, Any], after: Mapping[str, Any], task: str, way: str, title: str
+    before: Mapping[str, Any], after: Mapping[str, Any], task: str, access_path: str, title: str
 ) -> list[tuple[str, str, str, str]]:
     """Return the rows for one task and access path, or none if either run lacks them."""
-    one, other = cell(before["runs"], task, way), cell(after["runs"], task, way)
+    one, other = cell(before["runs"], task, access_path), cell(after["runs"], task, access_path)
     if one is None or other is None:
         return []
     figures = {"ops/s": rate_of, "p99 ms": p99_of}
@@ -85,13 +85,13 @@ def _cell_rows(
 def _compare_rows(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[tuple[str, str, str, str]]:
     rows = []
     for task in task_names(before["runs"]):
-        for way, title in before["ways"].items():
-            rows += _cell_rows(before, after, task, way, title)
-    for fault, ways in before["failover"].items():
-        for way, its in ways.items():
-            if way in after["failover"].get(fault, {}):
+        for access_path, title in before["ways"].items():
+            rows += _cell_rows(before, after, task, access_path, title)
+    for fault, access_paths in before["failover"].items():
+        for access_path, its in access_paths.items():
+            if access_path in after["failover"].get(fault, {}):
                 one_ms, other_ms = (
-                    document["failover"][fault][way]["summary_ms"]["unavailable"]["p50"]
+                    document["failover"][fault][access_path]["summary_ms"]["unavailable"]["p50"]
                     for document in (before, after)
                 )
                 rows.append(_row(f"{fault}: {its['title']}, without a write p50 ms", one_ms, other_ms))

@@ -92,7 +92,7 @@ class OutcomeUnknown(KeyValueError):
 
 def error_of_result(result: Result) -> KeyValueError | None:
     """Return the exception for a command's result, or None if the command was done."""
-    if result.outcome == Outcome.DECIDED and result.code == errors.OK:
+    if result.outcome == Outcome.DEFINITE and result.code == errors.OK:
         return None
     if result.outcome == Outcome.UNKNOWN:
         return OutcomeUnknown(result.code, result.text)

@@ -109,7 +109,7 @@ build_wheel() {
         pip "$1/venv" wheel --no-deps --no-build-isolation --wheel-dir "$1/dist" "$1/tree"
 }
 
-# Tells whether this machine has a C compiler and Python's headers.
+# Checks whether this machine has a C compiler and Python's headers.
 can_compile() {
     "$found" - <<'END'
 import os, shutil, sys, sysconfig

@@ -36,12 +36,12 @@ MAX_OWN_SESSIONS: Final = 16
 SESSION_OPERATIONS: Final = 512
 """Unary writes in flight in one of proxyd's own sessions before the next session is used; half a window."""
 SESSION_CLOSE_S: Final = 0.2
-WRITES_GATHERED: Final = 256
+WRITE_BATCH_MAX: Final = 256
 """A batch of this many unary writes is sent without waiting for more."""
 
 # Batching of unary calls (proxyd.routing.batching).
-CALLS_GATHER_S: Final = 0.02
-BUSY_CALLS_GATHER_S: Final = 0.04
+BATCH_WAIT_S: Final = 0.02
+BUSY_BATCH_WAIT_S: Final = 0.04
 """A batch is sent after a node's average response time, clamped to this range, even if more calls are
 arriving."""
 CALL_AWAITED_S: Final = 0.001
@@ -49,7 +49,7 @@ BUSY_CALL_AWAITED_S: Final = 0.01
 CALL_AWAITED_PART: Final = 0.25
 """A batch that is smaller than earlier ones waits for more calls, for this fraction of a node's response
 time, clamped to this range. A busy cluster then gets fewer messages, and its cost is mostly per message."""
-CALLS_OF_A_CROWD: Final = 4
+CALLS_PER_BURST: Final = 4
 """If this many calls arrive during that wait, it is repeated."""
 LATEST_ANSWER_PART: Final = 0.125
 """The weight of the latest sample in the moving average of response times."""
@@ -63,8 +63,8 @@ MAX_WAITING_READS: Final = 16_384
 READ_MESSAGES_UNANSWERED: Final = 2
 """Messages with unary reads that may be in flight, one for each follower. Further reads are batched until one
 is answered."""
-READS_GATHERED_MIN: Final = 12
-READS_GATHERED_MAX: Final = 48
+READ_BATCH_MIN: Final = 12
+READ_BATCH_MAX: Final = 48
 """If at least the minimum number of reads was in flight, the next reads are batched, up to the maximum."""
 READS_OF_A_BUSY_CLIENT: Final = 16
 """A client with more reads in flight is scheduled round robin with other clients at the nodes."""

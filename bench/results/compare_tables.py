@@ -75,10 +75,10 @@ def median_of(runs: Any, figure: Figure) -> float | None:
     return median(known) if known else None
 
 
-def cell(runs: Sequence[Run], task: str, way: str, generator: str | None = None) -> Cell | None:
+def cell(runs: Sequence[Run], task: str, access_path: str, generator: str | None = None) -> Cell | None:
     """Return the cell for `generator`, by default the one with the better results. None if there are no such
     runs."""
-    mine = [run for run in runs if run["task"] == task and run["way"] == way]
+    mine = [run for run in runs if run["task"] == task and run["way"] == access_path]
     by_generator: dict[str, list[Run]] = {}
     for run in mine:
         if generator in (None, run["generator"]):
@@ -134,16 +134,16 @@ def task_names(runs: Sequence[Run]) -> list[str]:
     return list(dict.fromkeys(run["task"] for run in runs))
 
 
-def headline(runs: Sequence[Run], task: str, way: str) -> dict[str, Any]:
+def headline(runs: Sequence[Run], task: str, access_path: str) -> dict[str, Any]:
     """Return a document's headline figures: the medians of one task and access path, and the errors of all
     runs."""
-    its = cell(runs, task, way)
+    its = cell(runs, task, access_path)
     names = ("p50", "p90", "p99", "p999", "max")
     errors: Counter[str] = Counter()
     for run in runs:
         errors.update(run["errors"])
     return {
-        "headline": f"{task}: {way}",
+        "headline": f"{task}: {access_path}",
         "ops_per_s": its.median(rate_of) if its else None,
         "latency_ms": {name: its.median(latency_of(name)) if its else None for name in names},
         "errors": dict(errors.most_common()),
@@ -167,10 +167,10 @@ def tables(document: Mapping[str, Any], draw: Draw) -> list[tuple[str, str]]:
     found += [
         (
             f"{title} : {titles[PEER]}, within each round: median (least–greatest)",
-            draw(_RATIO_HEADER, _ratio_rows(runs, way)),
+            draw(_RATIO_HEADER, _ratio_rows(runs, access_path)),
         )
-        for way, title in titles.items()
-        if way != PEER
+        for access_path, title in titles.items()
+        if access_path != PEER
     ]
     if rows := _generator_rows(runs):
         found.append(("etcd by both load generators: Python, compiled", draw(_GENERATOR_HEADER, rows)))
@@ -185,9 +185,9 @@ def tables(document: Mapping[str, Any], draw: Draw) -> list[tuple[str, str]]:
         )
     )
     found += [
-        (FAULT_TITLES[fault], draw(*_failover_table(ways)))
-        for fault, ways in document["failover"].items()
-        if ways
+        (FAULT_TITLES[fault], draw(*_failover_table(access_paths)))
+        for fault, access_paths in document["failover"].items()
+        if access_paths
     ]
     return found
 
@@ -213,9 +213,14 @@ _GENERATOR_HEADER = (
 )
 
 
-def _rows(runs: Sequence[Run], ways: Mapping[str, str], show: Callable[[Cell], str]) -> list[list[str]]:
+def _rows(
+    runs: Sequence[Run], access_paths: Mapping[str, str], show: Callable[[Cell], str]
+) -> list[list[str]]:
     return [
-        [task, *(show(its) if (its := cell(runs, task, way)) else "–" for way in ways)]
+        [
+            task,
+            *(show(its) if (its := cell(runs, task, access_path)) else "–" for access_path in access_paths),
+        ]
         for task in task_names(runs)
     ]
 
@@ -228,13 +233,13 @@ def _latency_text(its: Cell) -> str:
     return f"{number(its.median(p50_of))} / {number(its.median(p99_of))}"
 
 
-def _ratio_rows(runs: Sequence[Run], way: str) -> list[list[str]]:
+def _ratio_rows(runs: Sequence[Run], access_path: str) -> list[list[str]]:
     rows = []
     for task in task_names(runs):
-        ours, peer = cell(runs, task, way), cell(runs, task, PEER)
+        ours, peer = cell(runs, task, access_path), cell(runs, task, PEER)
         if ours is None:
             continue
-        by_python = cell(runs, task, way, PYTHON), cell(runs, task, PEER, PYTHON)
+        by_python = cell(runs, task, access_path, PYTHON), cell(runs, task, PEER, PYTHON)
         mark = limits(ours, peer)
         rows.append(
             [
@@ -272,18 +277,18 @@ def _generator_rows(runs: Sequence[Run]) -> list[list[str]]:
     return rows
 
 
-def _memory(runs: Sequence[Run], ways: Mapping[str, str], name: str) -> list[str]:
+def _memory(runs: Sequence[Run], access_paths: Mapping[str, str], name: str) -> list[str]:
     row = []
-    for way in ways:
-        seen = [run[name] for run in runs if run["way"] == way]
+    for access_path in access_paths:
+        seen = [run[name] for run in runs if run["way"] == access_path]
         row.append(f"{max(seen) / (1 << 20):,.0f}" if seen else "–")
     return row
 
 
-def _failover_table(ways: Mapping[str, Any]) -> tuple[list[str], list[list[str]]]:
+def _failover_table(access_paths: Mapping[str, Any]) -> tuple[list[str], list[list[str]]]:
     header = ["", "without a write p50", "p95", "max", "first success p50", "p95", "max", "errors", "trials"]
     rows = []
-    for its in ways.values():
+    for its in access_paths.values():
         gap, first = its["summary_ms"]["unavailable"], its["summary_ms"]["first_success"]
         columns = ("p50", "p95", "max")
         rows.append(
@@ -302,10 +307,10 @@ def notes(document: Mapping[str, Any]) -> list[str]:
     """Return the notes to print below the tables."""
     runs, titles = document["runs"], document["ways"]
     marks = "".join(
-        limits(cell(runs, task, way), cell(runs, task, PEER))
+        limits(cell(runs, task, access_path), cell(runs, task, PEER))
         for task in task_names(runs)
-        for way in titles
-        if way != PEER
+        for access_path in titles
+        if access_path != PEER
     )
     lines = [
         note
@@ -320,8 +325,8 @@ def notes(document: Mapping[str, Any]) -> list[str]:
             f"etcd's {peer:.1%}."
         )
     lines += error_lines(runs, titles)
-    for fault, ways in document["failover"].items():
-        for its in ways.values():
+    for fault, access_paths in document["failover"].items():
+        for its in access_paths.values():
             lines += [f"{fault}, {its['title']}: {problem}" for problem in its["problems"][:PROBLEMS_SHOWN]]
     return lines
 
@@ -334,8 +339,8 @@ def _open_loop_lines(runs: Sequence[Run], titles: Mapping[str, str]) -> list[str
         if not rates:
             continue
         lines.append(f"{task}: {min(rates):,.0f} to {max(rates):,.0f}/s in an open loop, round by round.")
-        for way, title in titles.items():
-            its = cell(runs, task, way)
+        for access_path, title in titles.items():
+            its = cell(runs, task, access_path)
             unsent = sum(run.get("unsent", 0) for run in its.by_round.values()) if its else 0
             if unsent:
                 lines.append(f"{task}, {title}: {unsent:,} were due and never sent: no client was free.")

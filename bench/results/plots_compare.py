@@ -17,8 +17,8 @@ def plot_compare(document: dict[str, Any], path: Path) -> None:
     _draw_reads(reads, document)
     _draw_percentiles(percentiles, document, CLOSED)
     _draw_percentiles(open_loop, document, EQUAL_RATE.name)
-    for axes, (fault, ways) in zip(failovers, document["failover"].items(), strict=True):
-        _draw_failovers(axes, FAULT_TITLES[fault], ways)
+    for axes, (fault, access_paths) in zip(failovers, document["failover"].items(), strict=True):
+        _draw_failovers(axes, FAULT_TITLES[fault], access_paths)
     save_figure(figure, path)
 
 
@@ -27,15 +27,20 @@ def _draw_rates(axes: Any, document: dict[str, Any]) -> None:
     runs = document["runs"]
     puts = [task for task in task_names(runs) if task.startswith("put,")]
     clients = {run["task"]: run["clients"] for run in runs}
-    for way, title in document["ways"].items():
-        found = [(clients[task], its) for task in puts if (its := cell(runs, task, way)) is not None]
+    for access_path, title in document["ways"].items():
+        found = [(clients[task], its) for task in puts if (its := cell(runs, task, access_path)) is not None]
         for style, figure in (("-", p50_of), (":", p99_of)):
             points = [(its.median(rate_of), its.median(figure)) for _, its in found if its.median(figure)]
             if not points:
                 continue
             label = title if style == "-" else None
             axes.plot(
-                *zip(*points, strict=True), style, marker="o", markersize=3, color=COLOURS[way], label=label
+                *zip(*points, strict=True),
+                style,
+                marker="o",
+                markersize=3,
+                color=COLOURS[access_path],
+                label=label,
             )
         for count, its in found:
             axes.annotate(
@@ -57,16 +62,16 @@ def _draw_percentiles(axes: Any, document: dict[str, Any], task: str) -> None:
     """Plot the percentiles of the median round by throughput. Uses our own generator's runs, which keep every
     sample."""
     curves, colours = {}, []
-    for way, title in document["ways"].items():
+    for access_path, title in document["ways"].items():
         mine = [
             run
             for run in document["runs"]
-            if run["task"] == task and run["way"] == way and run["generator"] == "python"
+            if run["task"] == task and run["way"] == access_path and run["generator"] == "python"
         ]
         if mine:
             mine.sort(key=lambda run: float(run["ops_per_s"]))
             curves[title] = mine[len(mine) // 2]["percentile_curve"]
-            colours.append(COLOURS[way])
+            colours.append(COLOURS[access_path])
     draw_percentiles(axes, curves, colours)
     axes.set_title(f"{task}, Python generator", fontsize=9)
 
@@ -75,20 +80,20 @@ def _draw_reads(axes: Any, document: dict[str, Any]) -> None:
     """Plot the median reads per second as bars, and each round as a point."""
     runs = document["runs"]
     reads = [task for task in task_names(runs) if "get" in task]
-    ways = list(document["ways"])
-    width = 0.8 / len(ways)
-    for position, way in enumerate(ways):
+    access_paths = list(document["ways"])
+    width = 0.8 / len(access_paths)
+    for position, access_path in enumerate(access_paths):
         for row, task in enumerate(reads):
-            its = cell(runs, task, way)
+            its = cell(runs, task, access_path)
             if its is None:
                 continue
-            x = row + (position - (len(ways) - 1) / 2) * width
+            x = row + (position - (len(access_paths) - 1) / 2) * width
             axes.bar(
                 x,
                 its.median(rate_of),
                 width,
-                color=COLOURS[way],
-                label=document["ways"][way] if row == 0 else None,
+                color=COLOURS[access_path],
+                label=document["ways"][access_path] if row == 0 else None,
             )
             rounds = [rate_of(run) for run in its.by_round.values()]
             axes.plot([x] * len(rounds), rounds, ".", color="black", markersize=3)
@@ -100,16 +105,16 @@ def _draw_reads(axes: Any, document: dict[str, Any]) -> None:
         axes.legend(fontsize=8)
 
 
-def _draw_failovers(axes: Any, title: str, ways: dict[str, Any]) -> None:
+def _draw_failovers(axes: Any, title: str, access_paths: dict[str, Any]) -> None:
     """Draw one row per trial, each ending shortly after writes resume."""
     row = 0
     last_ms = 0.0
     ticks = []
-    for way, its in ways.items():
+    for access_path, its in access_paths.items():
         first = row
         for trial in its["trials"]:
             moments = trial["acknowledged_at_ms"]
-            axes.plot(moments, [row] * len(moments), "|", color=COLOURS[way], markersize=4)
+            axes.plot(moments, [row] * len(moments), "|", color=COLOURS[access_path], markersize=4)
             last_ms = max(last_ms, trial["first_success_ms"] or 0.0)
             row += 1
         ticks.append(((first + row - 1) / 2, its["title"]))

@@ -55,49 +55,51 @@ def notes(document: Mapping[str, Any]) -> list[str]:
     return refusals + [f"{what}: elections of a leader meanwhile: {n}" for what, n in elections.items() if n]
 
 
-def time_ms(runs: Runs, operation: str, server: str, way: str) -> float | None:
+def time_ms(runs: Runs, operation: str, server: str, access_path: str) -> float | None:
     """Return the median over the rounds; None if there is none."""
-    times = _times(runs, operation, server, way)
+    times = _times(runs, operation, server, access_path)
     return median(list(times.values())) if times else None
 
 
-def _times(runs: Runs, operation: str, server: str, way: str) -> dict[int, float]:
+def _times(runs: Runs, operation: str, server: str, access_path: str) -> dict[int, float]:
     """Return the times in ms by round."""
-    mine = _cell(runs, operation, server, way)
+    mine = _cell(runs, operation, server, access_path)
     return {run["round"]: run["ms"] for run in mine if run["ms"] is not None}
 
 
-def _cell(runs: Runs, operation: str, server: str, way: str) -> Runs:
-    wanted = (operation, server, way)
+def _cell(runs: Runs, operation: str, server: str, access_path: str) -> Runs:
+    wanted = (operation, server, access_path)
     return [run for run in runs if (run["operation"], run["server"], run["way"]) == wanted]
 
 
 def _row(runs: Runs, operation: str, servers: Sequence[str]) -> list[str]:
     cells = []
-    for way in (FEW, MANY):
+    for access_path in (FEW, MANY):
         for server in servers:
-            time = time_ms(runs, operation, server, way)
-            is_refused = time is None and _cell(runs, operation, server, way)
+            time = time_ms(runs, operation, server, access_path)
+            is_refused = time is None and _cell(runs, operation, server, access_path)
             cells.append("refused" if is_refused else number(time))
         if PEER in servers:
-            cells.append(_ratio(runs, operation, way))
+            cells.append(_ratio(runs, operation, access_path))
     for server in servers:
-        few, many = (time_ms(runs, operation, server, way) for way in (FEW, MANY))
+        few, many = (time_ms(runs, operation, server, access_path) for access_path in (FEW, MANY))
         cells.append(number(many / few if few and many else None))
     return [TITLES[operation], *cells]
 
 
-def _ratio(runs: Runs, operation: str, way: str) -> str:
+def _ratio(runs: Runs, operation: str, access_path: str) -> str:
     """Return the median of the per-round ratios, so that a temporary slowdown of the machine affects both
     sides."""
-    ours, peer = (_times(runs, operation, server, way) for server in (OURS, PEER))
+    ours, peer = (_times(runs, operation, server, access_path) for server in (OURS, PEER))
     ratios = [ours[each] / peer[each] for each in ours.keys() & peer.keys() if peer[each]]
     return number(median(ratios) if ratios else None)
 
 
 def _memory_row(memory: Runs, name: str, servers: Sequence[str]) -> list[str]:
     cells = {
-        (server, way): _mebibytes(memory, name, server, way) for way in (FEW, MANY) for server in servers
+        (server, access_path): _mebibytes(memory, name, server, access_path)
+        for access_path in (FEW, MANY)
+        for server in servers
     }
     row = [number(cell) for cell in cells.values()]
     for server in servers:
@@ -108,7 +110,9 @@ def _memory_row(memory: Runs, name: str, servers: Sequence[str]) -> list[str]:
     return [_MEMORY[name], *row]
 
 
-def _mebibytes(memory: Runs, name: str, server: str, way: str) -> float | None:
+def _mebibytes(memory: Runs, name: str, server: str, access_path: str) -> float | None:
     """Return the median memory use of the nodes, or None if there is no measurement."""
-    mine = [each[name] for each in memory if (each["server"], each["way"]) == (server, way) and each[name]]
+    mine = [
+        each[name] for each in memory if (each["server"], each["way"]) == (server, access_path) and each[name]
+    ]
     return median(mine) / (1 << 20) if mine else None

@@ -69,12 +69,12 @@ class Task:
             return STOCK_OPERATIONS[self.stock_operation]
         return "put" if self.operation == "put" else f"{self.consistency} get"
 
-    def runs_on(self, way: AccessPath) -> bool:
-        """True if this task runs on `way`. The open loop skips our unary path, which cannot sustain half of
-        etcd's rate."""
+    def runs_on(self, access_path: AccessPath) -> bool:
+        """True if this task runs on `access_path`. The open loop skips our unary path, which cannot sustain
+        half of etcd's rate."""
         if self.stock_operation:
-            return way.stock
-        return self.share_of_peer is None or way.name != "stock"
+            return access_path.stock
+        return self.share_of_peer is None or access_path.name != "stock"
 
 
 STOCK_OPERATIONS: Final = {
@@ -117,8 +117,8 @@ class Comparison:
 
     async def prepare(self) -> None:
         """Write the keys that are read later. Raises NoServer."""
-        for way in (ACCESS_PATHS[0], ACCESS_PATHS[-1]):
-            workload = await self._workload(way, Task("get", "linearizable", 1))
+        for access_path in (ACCESS_PATHS[0], ACCESS_PATHS[-1]):
+            workload = await self._workload(access_path, Task("get", "linearizable", 1))
             await check_endpoints(workload)
             await fill(workload)
 
@@ -137,21 +137,21 @@ class Comparison:
     ) -> None:
         """Run all rounds, and append the results to `runs` in order. `stop` ends them after the current run.
         Raises LoadFailed, ClusterFailed."""
-        for number, task, way in order(rounds, chosen):
+        for number, task, access_path in order(rounds, chosen):
             if stop.is_set():
                 break
-            length_s = run_length_s(way, self.seconds, self.warmup_s, self.peer_load)
-            self.progress.step(f"round {number}/{rounds}: {task.name}: {way.title}", length_s)
-            for figures in await self._run(way, task, rate_for(task, number, runs)):
+            length_s = run_length_s(access_path, self.seconds, self.warmup_s, self.peer_load)
+            self.progress.step(f"round {number}/{rounds}: {task.name}: {access_path.title}", length_s)
+            for figures in await self._run(access_path, task, rate_for(task, number, runs)):
                 runs.append(
                     {"round": number, "task": task.name, "what": task.what, "clients": task.clients}
-                    | {"way": way.name, **figures}
+                    | {"way": access_path.name, **figures}
                 )
 
-    async def _run(self, way: AccessPath, task: Task, rate: float | None) -> list[dict[str, Any]]:
+    async def _run(self, access_path: AccessPath, task: Task, rate: float | None) -> list[dict[str, Any]]:
         """Run with our generator, and for stock clients with the compiled one too."""
-        workload = await self._workload(way, task, rate)
-        cluster = self._cluster(way)
+        workload = await self._workload(access_path, task, rate)
+        cluster = self._cluster(access_path)
 
         def sample() -> Usage:
             return usage(cluster.pids)
@@ -170,7 +170,7 @@ class Comparison:
                 {"generator": "python", "limited": result.limited_by_generator, "rate": rate, **figures}
             )
             expected_ops_per_s = figures["ops_per_s"]
-        if way.stock and self.peer_load is not None and self.peer_load.can(workload):
+        if access_path.stock and self.peer_load is not None and self.peer_load.can(workload):
             await trio.sleep(config.COMPARE_PAUSE_S)
             before = sample()
             compiled = await self.peer_load.run(
@@ -190,24 +190,24 @@ class Comparison:
             )
         return outcomes
 
-    def _cluster(self, way: AccessPath) -> ClusterUnderTest:
-        return self.peer if way.name == "etcd" else self.ours
+    def _cluster(self, access_path: AccessPath) -> ClusterUnderTest:
+        return self.peer if access_path.name == "etcd" else self.ours
 
-    async def _workload(self, way: AccessPath, task: Task, rate: float | None = None) -> Workload:
-        cluster = self._cluster(way)
+    async def _workload(self, access_path: AccessPath, task: Task, rate: float | None = None) -> Workload:
+        cluster = self._cluster(access_path)
         endpoints = cluster.endpoints
-        if way.name == "leader" or (way.name == "etcd" and task.operation == "put"):
+        if access_path.name == "leader" or (access_path.name == "etcd" and task.operation == "put"):
             # Give etcd its best case by writing to the leader, since a follower would forward each write.
             leader = await cluster.until_steady(config.FAILOVER_STEADY_S, config.FAILOVER_ENTRIES_BEHIND)
             endpoints = (address(cluster.record.node(leader)),)
         processes = min(self.processes, task.clients)
         connections = processes
-        if way.stock:
+        if access_path.stock:
             connections = min(task.clients, max(processes, config.COMPARE_CONNECTIONS_MAX))
         return Workload(
             task.operation,
             endpoints,
-            protocol=way.protocol,
+            protocol=access_path.protocol,
             clients=task.clients,
             connections=connections,
             seconds=self.seconds,
@@ -226,15 +226,17 @@ def order(rounds: int, chosen: list[Task]) -> Iterator[tuple[int, Task, AccessPa
         for task in chosen:
             # Rotate the order, so that no access path always runs first.
             shift = number % len(ACCESS_PATHS)
-            for way in ACCESS_PATHS[shift:] + ACCESS_PATHS[:shift]:
-                if task.runs_on(way):
-                    yield number, task, way
+            for access_path in ACCESS_PATHS[shift:] + ACCESS_PATHS[:shift]:
+                if task.runs_on(access_path):
+                    yield number, task, access_path
 
 
-def run_length_s(way: AccessPath, seconds: float, warmup_s: float, peer_load: PeerLoad | None) -> float:
+def run_length_s(
+    access_path: AccessPath, seconds: float, warmup_s: float, peer_load: PeerLoad | None
+) -> float:
     """Estimate the duration of one run, for the progress display."""
     length = warmup_s + seconds + config.COMPARE_RUN_EXTRA_S
-    return length + (seconds + config.COMPARE_PAUSE_S if way.stock and peer_load is not None else 0.0)
+    return length + (seconds + config.COMPARE_PAUSE_S if access_path.stock and peer_load is not None else 0.0)
 
 
 def rate_for(task: Task, round_number: int, runs: list[dict[str, Any]]) -> float | None:
@@ -267,4 +269,4 @@ def _used(before: Usage, after: Usage, operations: int) -> dict[str, Any]:
 
 
 def titles() -> Mapping[str, str]:
-    return {way.name: way.title for way in ACCESS_PATHS}
+    return {access_path.name: access_path.title for access_path in ACCESS_PATHS}

@@ -60,7 +60,7 @@ class Operations:
             self._driver.wake()
             serialized = request.SerializeToString()
             result = await self._session.execute(kind, serialized, deadline)
-            if result.outcome == Outcome.DECIDED and (result.code, result.text) == errors.INVALID_AUTH_TOKEN:
+            if result.outcome == Outcome.DEFINITE and (result.code, result.text) == errors.INVALID_AUTH_TOKEN:
                 # The command was logged after a password change, and the client has signed in again since.
                 result = await self._session.execute(kind, serialized, deadline)
             if result.code != errors.UNIMPLEMENTED:
@@ -159,7 +159,7 @@ class Operations:
 
     def _finish_write(self, callback: Callback, result: Result) -> None:
         _, _, code, _, body, outcome = result
-        if code == errors.OK and outcome == Outcome.DECIDED:
+        if code == errors.OK and outcome == Outcome.DEFINITE:
             callback(body)
         else:
             error = error_of_result(result)

@@ -38,7 +38,7 @@ Ended = tuple[Finish, Results]
 """A callback and its results. Delivery is deferred until the state is consistent, because the callback may
 add commands."""
 
-_DECIDED: Final = int(Outcome.DECIDED)
+_DEFINITE: Final = int(Outcome.DEFINITE)
 _SESSION: Final = attrgetter("session")
 # The fields of `PendingCommand`.
 _NUMBER: Final = itemgetter(0)
@@ -248,7 +248,7 @@ class PendingCommands:
             if command is None:
                 continue
             _, _, request, _ = command
-            if outcome == _DECIDED:
+            if outcome == _DEFINITE:
                 summary.served = True
             elif (final := _final_result(session, command, result, now)) is None:
                 summary.send_again(text, is_unavailable=code == errors.UNAVAILABLE)
@@ -349,7 +349,7 @@ def each_of(results: Results) -> Sequence[Result]:
 
 
 def _final_result(session: _Session, command: PendingCommand, result: Result, now: float) -> Result | None:
-    """For a response other than DECIDED, return the result to report to the caller, or None to retry."""
+    """For a response other than DEFINITE, return the result to report to the caller, or None to retry."""
     _, number, code, text, body, outcome = result
     uncertain_attempts = session.uncertain_attempts.get(number, 0)
     if outcome == Outcome.UNKNOWN and code == errors.UNAVAILABLE:

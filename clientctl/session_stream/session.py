@@ -155,8 +155,8 @@ class Session:
     async def execute(self, kind: Kind, request: bytes, deadline: float) -> Result:
         """Execute one command, with a `deadline` on Trio's clock. `request` is the serialized etcd request.
 
-        The result's outcome is DECIDED (its code is the server's response), NOT_DONE (certainly no effect) or
-        UNKNOWN. Ignore its session and sequence fields. Raises only `trio.Cancelled`; an unsent command is
+        The result's outcome is DEFINITE (its code is the server's response), NOT_DONE (certainly no effect)
+        or UNKNOWN. Ignore its session and sequence fields. Raises only `trio.Cancelled`; an unsent command is
         then never sent, and the outcome of a sent one is unknown.
         """
         if len(request) > REQUEST_BYTES_MAX:
@@ -312,7 +312,7 @@ class Session:
     def _finish_registration(self, result: Result) -> None:
         attempt, self._attempt = self._attempt, None
         assert attempt is not None, "no registration is in flight"
-        if result.outcome == Outcome.DECIDED and result.code == errors.OK:
+        if result.outcome == Outcome.DEFINITE and result.code == errors.OK:
             self._registration = _Registration(Registered.FromString(result.body).session, self._finish)
         else:
             # Even if the registration's own outcome is unknown, the commands that need it were never sent.

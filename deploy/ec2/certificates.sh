@@ -15,7 +15,7 @@ fetch() {
         base64 --decode | tar --extract --gzip --no-same-owner --directory "$new"
     chmod 755 "$new"
     chmod 644 "$new"/*.cr?
-    # Services can read the keys, and so take up new ones without a restart.
+    # Services can read the keys, and so load new ones without a restart.
     chgrp raftd "$new"/*.key
     chmod 640 "$new"/*.key
     if diff --recursive --brief "$new" "$tls" >/dev/null 2>&1; then

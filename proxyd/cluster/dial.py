@@ -33,9 +33,9 @@ class Channel(Protocol):
         timeout: float | None = None,
         metadata: Mapping[str, str] | None = None,
         raw: bool = False,
-        keeps_parts: bool = False,
+        as_chunks: bool = False,
     ) -> Any:
-        """Make one call. With `keeps_parts`, a large reply to a raw call is returned as `Chunks`. Raises
+        """Make one call. With `as_chunks`, a large reply to a raw call is returned as `Chunks`. Raises
         Status."""
 
     def stream(

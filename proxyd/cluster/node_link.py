@@ -71,14 +71,14 @@ class NodeLink:
         deadline: float,
         metadata: Mapping[str, str] | None,
         *,
-        keeps_parts: bool = False,
+        as_chunks: bool = False,
     ) -> Any:
         """Make one call and return its serialized reply. Raises Status, UNAVAILABLE without a connection."""
         if self._channel is None:
             raise Status(*MOVED)
         timeout = None if deadline == math.inf else max(0.001, deadline - trio.current_time())
         return await self._channel.unary(
-            method, request, timeout=timeout, raw=True, metadata=metadata, keeps_parts=keeps_parts
+            method, request, timeout=timeout, raw=True, metadata=metadata, as_chunks=as_chunks
         )
 
     def stream(

@@ -52,10 +52,10 @@ class UserLink(NodeLink):
         deadline: float,
         metadata: Mapping[str, str] | None,
         *,
-        keeps_parts: bool = False,
+        as_chunks: bool = False,
     ) -> Any:
         merged = {**(metadata or {}), **self._credentials}
-        return await self._link().unary(method, request, deadline, merged, keeps_parts=keeps_parts)
+        return await self._link().unary(method, request, deadline, merged, as_chunks=as_chunks)
 
     def stream(
         self, method: MethodDescriptor, request: Any = None, *, metadata: Mapping[str, str] | None = None

@@ -33,13 +33,13 @@ class BatchWindow:
         if count >= self.expected:
             self._is_complete = True
             self._poller.call_soon(self._end)
-        elif count % config.CALLS_OF_A_CROWD == 1:
+        elif count % config.CALLS_PER_BURST == 1:
             # Clients that were just answered return in a burst, so wait for the rest of it. The upper limit
             # is for independent calls, like those of Kubernetes' nodes, which would trickle in forever.
             now = trio.current_time()
             if count == 1:
                 self._latest_at = now + max(
-                    config.CALLS_GATHER_S, min(self._answer_s, config.BUSY_CALLS_GATHER_S)
+                    config.BATCH_WAIT_S, min(self._answer_s, config.BUSY_BATCH_WAIT_S)
                 )
             step_s = min(self._answer_s * config.CALL_AWAITED_PART, config.BUSY_CALL_AWAITED_S)
             self._timer.deadline = self._due_at = min(

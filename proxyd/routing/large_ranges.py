@@ -124,7 +124,7 @@ class LargeRanges:
             link = self._endpoints.links[view.address]
             try:
                 reply: Serialized = await link.unary(
-                    _TXN if txn else _RANGE, request, caller_deadline, metadata, keeps_parts=True
+                    _TXN if txn else _RANGE, request, caller_deadline, metadata, as_chunks=True
                 )
             except Status as status:
                 self._counters.retried += status.code == errors.UNAVAILABLE

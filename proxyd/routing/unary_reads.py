@@ -135,7 +135,7 @@ class UnaryReads:
             return True
         self._batch.append((call, request, txn))
         if len(self._batch) == 1:
-            self._is_window_open = self._batch_window.expected >= config.READS_GATHERED_MIN
+            self._is_window_open = self._batch_window.expected >= config.READ_BATCH_MIN
             if not self._is_window_open:
                 self._poller.call_soon(self._send_if_few)
         if self._is_window_open:
@@ -194,5 +194,5 @@ class UnaryReads:
         callers = _Callers(calls, connections, partial(self._answered, len(calls), now))
         self._unanswered += 1
         self._unanswered_reads += len(calls)
-        self._batch_window.expected = min(self._unanswered_reads, config.READS_GATHERED_MAX)
+        self._batch_window.expected = min(self._unanswered_reads, config.READ_BATCH_MAX)
         self._reads.start(callers, reads, serializable=False)

@@ -65,7 +65,7 @@ class Writes:
             return False
         self._batch[call] = (kind, request)
         call.withdraw = partial(self._batch.__delitem__, call)
-        if self._batch_window.expected <= 1 or len(self._batch) >= config.WRITES_GATHERED:
+        if self._batch_window.expected <= 1 or len(self._batch) >= config.WRITE_BATCH_MAX:
             self._send_batch()
         else:
             self._batch_window.arrived(len(self._batch))
@@ -169,7 +169,7 @@ class Writes:
         return self._windows[-1]
 
     def _answer_of(self, result: Result, call: Call) -> bytes | Status:
-        if result.outcome == Outcome.DECIDED and result.code == errors.OK:
+        if result.outcome == Outcome.DEFINITE and result.code == errors.OK:
             self.executed += 1
             # From now on the client's serializable reads see its write, as at a single etcd node.
             connection = self._connections.of(call.peer)

@@ -253,7 +253,7 @@ class Leader:
                 next_index = own_last + 1
         return min(next_index, message.rejected_index)
 
-    def is_old_news(self, sender: int, message: Message) -> bool:
+    def can_defer(self, sender: int, message: Message) -> bool:
         """True for a reply that has no immediate effect: an acknowledgement of committed entries that would
         trigger no further message, or a heartbeat reply that no read is waiting for. It still counts as
         contact once it is stepped."""

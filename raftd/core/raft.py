@@ -155,10 +155,10 @@ class Raft:
         """True if the completion of this node's own write could have an immediate effect."""
         return not isinstance(self._role, Leader) or self._role.awaits_own_disk
 
-    def is_old_news(self, sender: int, message: Message) -> bool:
+    def can_defer(self, sender: int, message: Message) -> bool:
         """True if stepping this message can be deferred until the next event, at the latest until the next
         heartbeat."""
-        return isinstance(self._role, Leader) and self._role.is_old_news(sender, message)
+        return isinstance(self._role, Leader) and self._role.can_defer(sender, message)
 
     # Requests from the node
 

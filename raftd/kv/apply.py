@@ -166,7 +166,7 @@ class EntryApplier:
         session_id = self._position
         self._sessions.register(session_id, self.policy.owner_of(self._user))
         body = session_pb2.Registered(session=session_id).SerializeToString()
-        return Result(0, sequence, OK, "", body, Outcome.DECIDED)
+        return Result(0, sequence, OK, "", body, Outcome.DEFINITE)
 
     def _in_session(self, group: Group) -> GroupResults:
         sessions, session_id = self._sessions, group.session
@@ -239,7 +239,7 @@ class EntryApplier:
             return Result(session, sequence, UNKNOWN, f"{INTERNAL_ERROR_TEXT} ({type(bug).__name__})")
         self._transaction.keep()
         self._store.end()
-        return session, sequence, OK, "", body, _DECIDED
+        return session, sequence, OK, "", body, _DEFINITE
 
     def _refused(self, result: Result) -> ResultFields:
         assert not self._store.has_changes, f"{result.text}, after a write"
@@ -331,7 +331,7 @@ def _expired(session: int, sequence: int) -> ResultFields:
 
 _REGISTER: Final = int(Kind.REGISTER)
 _CLOSE: Final = int(Kind.CLOSE)
-_DECIDED: Final = int(Outcome.DECIDED)
+_DEFINITE: Final = int(Outcome.DEFINITE)
 _EXECUTORS: Final[dict[int, Callable[[EntryApplier, bytes], bytes]]] = {
     Kind.PUT: EntryApplier._put,
     Kind.DELETE_RANGE: EntryApplier._delete_range,

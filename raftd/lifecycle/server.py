@@ -216,7 +216,7 @@ class Server:
                 log.info("serving", name=self._config.name, clients=addresses)
                 daemon.ready()
                 await any_of(daemon.shutdown_requested, self._fetcher.is_ready, self._links.is_removed)
-                if daemon.hurried:
+                if daemon.shutdown_forced:
                     log.info("stopping without handing over", name=self._config.name)
                 elif daemon.shutdown_requested.is_set():
                     await self._hand_over("stopping")

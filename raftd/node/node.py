@@ -159,7 +159,7 @@ class Node:
     def receive(self, sender: int, messages: Sequence[Message]) -> None:
         """Receive messages from a peer, in the order of their stream."""
         self._arrived.extend(partial(self.raft.step, sender, message) for message in messages)
-        if self.leaving or not all(self.raft.is_old_news(sender, message) for message in messages):
+        if self.leaving or not all(self.raft.can_defer(sender, message) for message in messages):
             self._turn_now()
 
     def stream_broken(self, peer: int) -> None:

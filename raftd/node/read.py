@@ -17,7 +17,7 @@ R = TypeVar("R", bytes, list[bytes], Serialized)
 
 
 class Cost(Enum):
-    """How much work a read may be, as far as its request tells."""
+    """How much work a read may be, judging by its request."""
 
     POINT = "a few keys"
     PAGE = "a range with a small limit"

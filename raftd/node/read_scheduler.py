@@ -69,7 +69,7 @@ class ReadScheduler:
         """Submitted index, applied revision and flushed index when `_waiting` was last examined."""
         self._is_flush_awaited = False
         self._idle_at = math.inf
-        self._hurried_index = 0
+        self._expedited_index = 0
 
     def __len__(self) -> int:
         return self.pending
@@ -197,9 +197,9 @@ class ReadScheduler:
         if read.min_applied_index > tables.submitted_index:
             return False
         if read.min_revision > tables.applied_revision:
-            if self._hurried_index < tables.submitted_index:
+            if self._expedited_index < tables.submitted_index:
                 # The apply thread defers entries that nobody waited for; any job ends that pause.
-                self._hurried_index = tables.submitted_index
+                self._expedited_index = tables.submitted_index
                 self._on_apply_thread(_ignore)
             return False
         if read.needs_flush and not self._is_flushed(read):

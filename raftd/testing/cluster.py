@@ -111,7 +111,7 @@ class Member:
     def _break(self) -> None:
         """Called on the cluster's thread."""
         assert self._daemon is not None
-        self._daemon.hurried = True
+        self._daemon.shutdown_forced = True
         self._daemon.shutdown_requested.set()
         if self._node is not None:
             for connection in self._node.reads.send_buffers.connections:

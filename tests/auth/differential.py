@@ -30,7 +30,7 @@ USERS = ("root", "ann", "bob", "joe")
 ROLES = ("root", "r", "s", "t")
 NOBODY, STRANGER = "", "a stranger"
 """Callers without a token, and with one that nobody has given out."""
-RIGHTS = auth.Permission.Type.values()
+PERMISSION_TYPES = auth.Permission.Type.values()
 
 
 class Differential:
@@ -80,7 +80,7 @@ class Differential:
         user, role, key = random.choice(USERS[1:]), random.choice(ROLES), random.choice(KEYS)
         # etcd 3.4 takes permissions for ranges that are empty.
         range_end = random.choice((b"", b"", b"\0", *(it for it in KEYS if it > key)))
-        permission = auth.Permission(permType=random.choice(RIGHTS), key=key, range_end=range_end)
+        permission = auth.Permission(permType=random.choice(PERMISSION_TYPES), key=key, range_end=range_end)
         return random.choice(
             (
                 auth.AuthUserGrantRoleRequest(user=user, role=role),

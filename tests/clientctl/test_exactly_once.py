@@ -167,7 +167,7 @@ class ExactlyOnce(RuleBasedStateMachine):
             assert len(write.told) == (0 if write.withdrawn or not write.settled else 1)
             for result in write.told:
                 assert result.sequence == write.number
-                if result.outcome == Outcome.DECIDED:
+                if result.outcome == Outcome.DEFINITE:
                     assert write.request in executed
                 elif result.outcome in (Outcome.NOT_DONE, Outcome.SESSION_EXPIRED):
                     assert write.request not in executed

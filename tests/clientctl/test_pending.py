@@ -19,7 +19,7 @@ def test_decided_is_passed_on(code: int) -> None:
     pending, results = operations(), list[Result]()
     add(pending, 1, results)
     pending.next_request(0.0)
-    digest = pending.receive(answer(Outcome.DECIDED, code), 0.0)
+    digest = pending.receive(answer(Outcome.DEFINITE, code), 0.0)
     assert digest.served
     assert results[0].code == code
     assert pending.totals.operations == 0
@@ -54,7 +54,7 @@ def test_a_number_repeated_with_another_request_leaves_the_size_right(sent: bool
     add(pending, 1, results, deadline=2.0, request=bytes(request_bytes))
     assert pending.totals.size == 10 + COMMAND_BYTES_OVERHEAD
     pending.next_request(0.0)
-    pending.receive(answer(Outcome.DECIDED, errors.OK), 0.0)
+    pending.receive(answer(Outcome.DEFINITE, errors.OK), 0.0)
     assert pending.totals.size == 0
 
 
@@ -62,8 +62,8 @@ def test_answers_to_the_unknown_are_ignored() -> None:
     pending, results = operations(), list[Result]()
     add(pending, 1, results)
     pending.next_request(0.0)
-    pending.receive(answer(Outcome.DECIDED, errors.OK), 0.0)
-    pending.receive(answer(Outcome.DECIDED, errors.OK), 0.0)
+    pending.receive(answer(Outcome.DEFINITE, errors.OK), 0.0)
+    pending.receive(answer(Outcome.DEFINITE, errors.OK), 0.0)
     pending.receive(encode_reply(read_results=[ReadResult(id=99)]), 0.0)
     assert len(results) == 1
 
@@ -137,7 +137,7 @@ def test_pauses_double_up_to_a_bound_and_start_afresh_after_an_answer() -> None:
         now = pending.paused_until
     assert pauses == pytest.approx([0.02, 0.04, 0.08, 0.16, 0.32, 0.32, 0.32])
     pending.next_request(now)
-    pending.receive(answer(Outcome.DECIDED, errors.OK, sequence=2), now)
+    pending.receive(answer(Outcome.DEFINITE, errors.OK, sequence=2), now)
     pending.receive(answer(Outcome.NOT_DONE, errors.UNAVAILABLE), now)
     assert pending.paused_until - now == pytest.approx(0.02)
 
@@ -220,7 +220,7 @@ def test_not_leader_comes_after_the_results_beside_it() -> None:
     add(pending, 1, results)
     add(pending, 2, results)
     pending.next_request(0.0)
-    reply = answer(Outcome.DECIDED, errors.OK)
+    reply = answer(Outcome.DEFINITE, errors.OK)
     reply.not_leader.CopyFrom(NotLeader(leader=2, term=3))
     assert pending.receive(reply, 0.0).not_leader == NotLeader(leader=2, term=3)
     pending.stream_ended()
@@ -278,7 +278,7 @@ def test_finished_operations_leave_no_deadline_behind() -> None:
     for sequence in range(1, 1001):
         add(pending, sequence, results, deadline=sequence / 100)
         pending.next_request(0.0)
-        pending.receive(answer(Outcome.DECIDED, errors.OK, sequence), 0.0)
+        pending.receive(answer(Outcome.DEFINITE, errors.OK, sequence), 0.0)
     pending.expire(0.01)
     assert pending.nearest_deadline() == INF
     assert len(results) == 1000

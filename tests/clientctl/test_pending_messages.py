@@ -162,7 +162,7 @@ def test_a_number_that_waits_is_not_sent_twice() -> None:
     assert sequences(pending.next_request(0.0)) == [(8, [1])]
     pending.expire(1.5)
     assert not second
-    pending.receive(answer(Outcome.DECIDED, errors.OK), 1.5)
+    pending.receive(answer(Outcome.DEFINITE, errors.OK), 1.5)
     assert not first
     assert len(second) == 1
 

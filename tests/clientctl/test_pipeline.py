@@ -148,7 +148,7 @@ async def test_answers_that_came_before_the_failure_count(autojump_clock: MockCl
         theirs.offer(encode_reply(results=[Result(session=7, sequence=1)]))
         theirs.close(Status(errors.UNAVAILABLE, "reset"))
         await trio.testing.wait_all_tasks_blocked()
-        assert [result.outcome for result in results] == [Outcome.DECIDED]
+        assert [result.outcome for result in results] == [Outcome.DEFINITE]
 
 
 async def test_deadline_without_upstream_is_not_done(autojump_clock: MockClock) -> None:

@@ -54,7 +54,7 @@ async def test_registers_once_for_all(autojump_clock: MockClock) -> None:
         assert len(cluster.sessions) == 1
         assert session.id in cluster.sessions
     assert sorted(cluster.executed) == sorted(b"write %d" % n for n in range(100))
-    assert {result.outcome for result in results} == {Outcome.DECIDED}
+    assert {result.outcome for result in results} == {Outcome.DEFINITE}
 
 
 async def test_an_expired_session_is_replaced_without_the_caller_noticing(autojump_clock: MockClock) -> None:
@@ -67,7 +67,7 @@ async def test_an_expired_session_is_replaced_without_the_caller_noticing(autoju
         first = session.id
         cluster.sessions.clear()
         result = await session.execute(Kind.PUT, b"b", 5.0)
-        assert result.outcome == Outcome.DECIDED
+        assert result.outcome == Outcome.DEFINITE
         assert session.id != first
     assert cluster.executed == [b"a", b"b"]
 
@@ -124,7 +124,7 @@ async def test_an_abandoned_registration_goes_on_for_the_next_caller(autojump_cl
         with trio.move_on_after(0.001):
             await session.execute(Kind.PUT, b"cancelled", 5.0)
         result = await session.execute(Kind.PUT, b"b", 5.0)
-        assert result.outcome == Outcome.DECIDED
+        assert result.outcome == Outcome.DEFINITE
         nursery.cancel_scope.cancel()
     assert cluster.executed == [b"b"]
     assert registered == 1
@@ -159,7 +159,7 @@ async def test_a_patient_caller_outlasts_a_registration(autojump_clock: MockCloc
 
     async with running(answer) as (session, _):
         result = await session.execute(Kind.PUT, b"a", 12.0)
-        assert result.outcome == Outcome.DECIDED
+        assert result.outcome == Outcome.DEFINITE
     assert cluster.executed == [b"a"]
 
 

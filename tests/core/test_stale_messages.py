@@ -18,7 +18,7 @@ def test_an_acknowledgement_is_news_as_long_as_it_lets_more_be_sent() -> None:
     cluster[1].stream_restored(3)
     answers = []
     while cluster[3].last_index < cluster[1].last_index or cluster.wire:
-        answers += [cluster[1].is_old_news(3, reply) for reply in cluster.sent(AppendEntriesReply, 3)]
+        answers += [cluster[1].can_defer(3, reply) for reply in cluster.sent(AppendEntriesReply, 3)]
         cluster.deliver()
         cluster.gather()
     assert len(answers) > 2
@@ -42,4 +42,4 @@ def test_an_acknowledgement_is_news_if_somebody_waits_there_for_the_commit(is_aw
     cluster.wire += of_third
     cluster.deliver()
     [reply] = cluster.sent(AppendEntriesReply, 3)
-    assert cluster[1].is_old_news(3, reply) is not is_awaited
+    assert cluster[1].can_defer(3, reply) is not is_awaited

@@ -38,7 +38,7 @@ def test_large_messages_may_stay_in_parts(messages, cuts) -> None:
     with mock.patch.object(grpc, "PARTS_FROM_BYTES", grpc._PART_BYTES + 30):
         whole = b"".join(map(message, messages))
         places = [0, *sorted(min(cut, len(whole)) for cut in cuts), len(whole)]
-        reader = grpc.MessageReader(60, keeps_parts=True)
+        reader = grpc.MessageReader(60, as_chunks=True)
         found = []
         for begin, end in pairwise(places):
             found += reader.feed(whole[begin:end])

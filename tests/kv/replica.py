@@ -138,7 +138,7 @@ class Replica:
 
     def _execute(self, kind: Kind, request: Message) -> bytes:
         (result,) = self.apply((kind, 0, 0, request.SerializeToString()))
-        assert result.outcome is Outcome.DECIDED
+        assert result.outcome is Outcome.DEFINITE
         if result.code:
             assert not result.body
             raise Status(result.code, result.text)

@@ -51,7 +51,7 @@ def test_the_numbers_of_kinds_and_outcomes_are_fixed() -> None:
         "RENEW_TOKENS": 13,
     }
     assert {outcome.name: int(outcome) for outcome in Outcome} == {
-        "DECIDED": 0,
+        "DEFINITE": 0,
         "NOT_DONE": 1,
         "UNKNOWN": 2,
         "SESSION_EXPIRED": 3,
@@ -167,10 +167,10 @@ def test_bytes_that_are_no_request_are_refused_by_their_result() -> None:
         (Kind.TXN, session, 1, b"\x0a"),
     )
     assert [(result.code, result.outcome) for result in results] == [
-        (3, Outcome.DECIDED),
-        (3, Outcome.DECIDED),
-        (0, Outcome.DECIDED),
-        (3, Outcome.DECIDED),
+        (3, Outcome.DEFINITE),
+        (3, Outcome.DEFINITE),
+        (0, Outcome.DEFINITE),
+        (3, Outcome.DEFINITE),
     ]
     assert rpc_pb2.PutResponse.FromString(results[2].body).header.revision == 2
 

@@ -59,7 +59,7 @@ def expire(replica: Replica, leases: list[Lease], term: int = TERM) -> None:
     expiry = session_pb2.LeaseExpiry(term=term)
     expiry.leases.extend(session_pb2.LeaseExpiry.Lease(id=lease.id, grant=lease.grant) for lease in leases)
     (result,) = replica.apply((Kind.LEASE_EXPIRE, 0, 0, expiry.SerializeToString()))
-    assert (result.code, result.outcome) == (0, Outcome.DECIDED)
+    assert (result.code, result.outcome) == (0, Outcome.DEFINITE)
 
 
 @pytest.mark.parametrize(

@@ -12,11 +12,11 @@ from raftd.shared.pb import rpc_pb2, session_pb2
 from tests.kv.invariants import check_sessions
 from tests.kv.replica import Replica, Sent, put, replay
 
-DECIDED, UNKNOWN, EXPIRED = Outcome.DECIDED, Outcome.UNKNOWN, Outcome.SESSION_EXPIRED
+DEFINITE, UNKNOWN, EXPIRED = Outcome.DEFINITE, Outcome.UNKNOWN, Outcome.SESSION_EXPIRED
 
 
 def revision_of(result: Result) -> int:
-    assert (result.code, result.outcome) == (0, DECIDED)
+    assert (result.code, result.outcome) == (0, DEFINITE)
     return rpc_pb2.PutResponse.FromString(result.body).header.revision
 
 
@@ -44,13 +44,13 @@ class Model:
             return EXPIRED, None
         if kind is Kind.CLOSE:
             self.is_open = False
-            return DECIDED, None
+            return DEFINITE, None
         if number < self.first_outstanding:
             return UNKNOWN, None
         if number not in self.revision_of_number:
             self.revision += 1
             self.revision_of_number[number] = self.revision
-        return DECIDED, self.revision_of_number[number]
+        return DEFINITE, self.revision_of_number[number]
 
 
 def test_what_is_repeated_in_one_entry_is_looked_up_once(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -85,9 +85,9 @@ def command(session: int, event: tuple[Kind | None, int]) -> Sent:
 
 
 def summary(result: Result) -> tuple[Outcome, int | None]:
-    if result.outcome is not DECIDED or not result.body:
+    if result.outcome is not DEFINITE or not result.body:
         return Outcome(result.outcome), None
-    return DECIDED, revision_of(result)
+    return DEFINITE, revision_of(result)
 
 
 @pytest.mark.parametrize("length_max", [4, pytest.param(6, marks=pytest.mark.campaign)])
@@ -117,7 +117,7 @@ def test_a_registered_session_has_an_id_of_its_own_for_ever() -> None:
     ids = [session_pb2.Registered.FromString(result.body).session for result in (first, second)]
     assert ids == [2 << 16, 2 << 16 | 1]
     (closed,) = replica.apply((Kind.CLOSE, ids[0], 0, b""))
-    assert closed.outcome is DECIDED
+    assert closed.outcome is DEFINITE
     assert replica.register() == 4 << 16
     (late,) = replica.apply((Kind.PUT, ids[0], 1, put(b"k")))
     assert (late.outcome, late.code) == (EXPIRED, FAILED_PRECONDITION)
@@ -149,7 +149,7 @@ def test_sessions_do_not_see_one_another() -> None:
     assert [revision_of(result) for result in results] == [2, 3, 4]
     replica.apply((None, sessions[1], 2, b""), (Kind.CLOSE, sessions[2], 0, b""))
     results = replica.apply(*((Kind.PUT, session, 1, put(b"k")) for session in sessions))
-    assert [result.outcome for result in results] == [DECIDED, UNKNOWN, EXPIRED]
+    assert [result.outcome for result in results] == [DEFINITE, UNKNOWN, EXPIRED]
     assert revision_of(results[0]) == 2
     check_sessions(replica.transaction)
 
@@ -235,7 +235,7 @@ def test_idle_sessions_expire_by_cluster_time() -> None:
     replica.apply((None, busy, 0, b""))
     replica.time_ms = 1000
     results = replica.apply((Kind.PUT, idle, 1, put(b"k")), (Kind.PUT, busy, 999, put(b"k")))
-    assert [result.outcome for result in results] == [EXPIRED, DECIDED]
+    assert [result.outcome for result in results] == [EXPIRED, DEFINITE]
     assert revision_of(results[1]) == 3, "the stored result of a session that lives"
     check_sessions(replica.transaction)
 
@@ -250,7 +250,7 @@ def test_cluster_time_never_goes_back() -> None:
     assert replica.machine.cluster_time_ms(replica.transaction) == 5000
     replica.time_ms = 5999
     (alive,) = replica.apply((Kind.PUT, session, 1, put(b"k")))
-    assert alive.outcome is DECIDED
+    assert alive.outcome is DEFINITE
     check_sessions(replica.transaction)
 
 
@@ -277,7 +277,7 @@ def test_a_session_too_many_ends_the_one_idle_for_longest() -> None:
         (Kind.PUT, sessions[1], 1, put(b"k")), (Kind.REGISTER, 0, 0, b""), (Kind.REGISTER, 0, 0, b"")
     )
     results = replica.apply(*((Kind.CLOSE, session, 1, b"") for session in sessions))
-    assert [result.outcome for result in results] == [EXPIRED, DECIDED, EXPIRED]
+    assert [result.outcome for result in results] == [EXPIRED, DEFINITE, EXPIRED]
     check_sessions(replica.transaction)
 
 

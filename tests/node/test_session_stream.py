@@ -144,7 +144,7 @@ async def test_a_repeated_number_is_answered_and_not_executed_again(
                 await other.send(session, 1, put(1, b"k", b"v"))
                 again = await other.result(session, 1)
         assert again.body == first.body
-        assert again.outcome == Outcome.DECIDED
+        assert again.outcome == Outcome.DEFINITE
 
 
 async def test_an_acknowledged_number_is_never_executed(tmp_path: Path, autojump_clock: MockClock) -> None:
@@ -172,7 +172,7 @@ async def test_a_mistake_is_refused_alone(tmp_path: Path, autojump_clock: MockCl
         assert (await client.result(session, 2)).code == errors.OK
         refused = await client.result(session, 1)
         assert (refused.code, refused.text) == errors.KEY_NOT_PROVIDED
-        assert refused.outcome == Outcome.DECIDED
+        assert refused.outcome == Outcome.DEFINITE
 
 
 async def test_a_follower_names_the_leader(tmp_path: Path, autojump_clock: MockClock) -> None:
@@ -387,7 +387,7 @@ async def test_session_0_only_registers(tmp_path: Path, autojump_clock: MockCloc
         session = await client.register()
         await client.send(0, 0, put(1, b"k", b"v"))
         refused = await client.result(0, 1)
-        assert (refused.code, refused.outcome) == (errors.INVALID_ARGUMENT, Outcome.DECIDED)
+        assert (refused.code, refused.outcome) == (errors.INVALID_ARGUMENT, Outcome.DEFINITE)
         await client.send(session, 1, Command(sequence=1, kind=Kind.REGISTER))
         assert (await client.result(session, 1)).code == errors.INVALID_ARGUMENT
 

@@ -30,7 +30,7 @@ from raftd.shared.transport.service import path_of
 from raftd.shared.transport.stream import StreamEnded
 from raftd.shared.transport.tls.credentials import TlsCredentials
 from raftd.shared.transport.tls.identity import IDENTITY_METADATA, Identity, Role
-from raftd.shared.transport.tls.method_roles import RIGHTS
+from raftd.shared.transport.tls.method_roles import ALLOWED_ROLES
 from tests.processes.cluster import BOUND_S, LocalCluster, lasting_cluster
 from tests.shared.certificates import CALLING, SERVING, Issued, issue, period, self_signed, without_identity
 
@@ -144,7 +144,7 @@ def expected(caller: Caller, method: MethodDescriptor, *, through_proxy: bool) -
         return ABSENT
     if through_proxy and (caller.role is Role.PROXY or caller.metadata):
         return REFUSED
-    return SERVED if caller.rights in RIGHTS[path_of(method)] else REFUSED
+    return SERVED if caller.rights in ALLOWED_ROLES[path_of(method)] else REFUSED
 
 
 def expected_of_peers(caller: Caller, method: MethodDescriptor) -> str:

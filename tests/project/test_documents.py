@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from raftd.shared.pb import auth_pb2, election_pb2, lock_pb2, rpc_pb2
-from raftd.shared.transport.tls.method_roles import RIGHTS
+from raftd.shared.transport.tls.method_roles import ALLOWED_ROLES
 
 ROOT = Path(__file__).parents[2]
 PAGES = sorted([ROOT / "README.md", ROOT / "CHANGELOG.md", *(ROOT / "docs").glob("*.md")])
@@ -73,4 +73,4 @@ def test_the_page_of_the_api_names_each_method():
 @pytest.mark.parametrize("path", ["docs/operations.md", "deploy/container/compose.yaml"])
 def test_the_operators_certificate_may_take_a_backup(path):
     (role,) = re.findall(r"--(\w+) operator\b", (ROOT / path).read_text())
-    assert role in RIGHTS["/etcdserverpb.Maintenance/Snapshot"]
+    assert role in ALLOWED_ROLES["/etcdserverpb.Maintenance/Snapshot"]

@@ -356,7 +356,7 @@ class FakeChannel:
         timeout: float | None = None,
         metadata: Mapping[str, str] | None = None,
         raw: bool = False,
-        keeps_parts: bool = False,
+        as_chunks: bool = False,
     ) -> Any:
         await trio.lowlevel.checkpoint()
         if self._node is None or not self._node.up:

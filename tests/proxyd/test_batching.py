@@ -7,7 +7,7 @@ from trio.testing import wait_all_tasks_blocked
 from proxyd import config
 from proxyd.routing.batching import BatchWindow
 
-CROWD_GAP_S = config.CALL_AWAITED_S / (config.CALLS_OF_A_CROWD + 1)
+CROWD_GAP_S = config.CALL_AWAITED_S / (config.CALLS_PER_BURST + 1)
 
 
 class Steps(trio.abc.Instrument):
@@ -56,4 +56,4 @@ async def test_calls_that_trickle_in_do_not_hold_each_other_up(autojump_clock):
 
 async def test_a_crowd_without_end_is_sent_in_time(autojump_clock):
     (first_s, _), *_ = (await messages(10_000, 300, CROWD_GAP_S))[0]
-    assert first_s == pytest.approx(config.CALLS_GATHER_S)
+    assert first_s == pytest.approx(config.BATCH_WAIT_S)

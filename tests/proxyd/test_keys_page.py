@@ -270,7 +270,7 @@ async def test_a_key_that_is_deleted_during_an_edit(tmp_path):
         await client.lease_revoke(lease)
         await browser.click("Save")
         await browser.until(says("this key was deleted meanwhile"))
-        assert await browser.evaluate(says("Saving it now creates it anew, without its lease."))
+        assert await browser.evaluate(says("Saving it now creates it again, without its lease."))
         await browser.click("Save")
         await browser.until(says("Saved."))
         (pair,) = (await client.get("k")).kvs

@@ -66,7 +66,7 @@ async def test_only_the_reads_of_many_clients_wait_for_each_other(
         return trio.current_time() - began
 
     waited_s = [await it.wait() for it in [setting.start(read_on, number) for number in range(clients)]]
-    assert (max(waited_s) > 0) == (clients >= config.READS_GATHERED_MIN)
+    assert (max(waited_s) > 0) == (clients >= config.READ_BATCH_MIN)
     assert max(waited_s) <= 2 * config.CALL_AWAITED_S + 1e-9  # until the crowd has ended
     await setting.get(b"k")
     alone = setting.start(setting.get, b"k")

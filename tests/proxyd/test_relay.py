@@ -59,7 +59,7 @@ async def test_pending_commands_go_to_the_new_leader(autojump_clock: MockClock, 
     cluster.elect(3, term=2, told=(2, 3))
     await client.until(lambda: len(client.results) == 3)
     assert [entry[:2] for entry in cluster.executed] == [(session, 1), (session, 2), (session, 3)]
-    assert all(result.outcome == Outcome.DECIDED for result in client.results)
+    assert all(result.outcome == Outcome.DEFINITE for result in client.results)
 
 
 async def test_a_command_that_another_proxy_had_sent_is_not_executed_again(

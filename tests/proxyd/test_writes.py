@@ -118,9 +118,9 @@ async def test_writes_that_come_at_a_steady_rate_hardly_wait(
 async def test_more_writes_than_are_worth_a_message_wait_for_nobody(
     autojump_clock: MockClock, setting: Setting, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(config, "WRITES_GATHERED", 4)
+    monkeypatch.setattr(config, "WRITE_BATCH_MAX", 4)
     monkeypatch.setattr(config, "CALL_AWAITED_S", 1.0)
-    monkeypatch.setattr(config, "CALLS_GATHER_S", 1.0)
+    monkeypatch.setattr(config, "BATCH_WAIT_S", 1.0)
     await setting.put(b"first")
     node = setting.cluster.nodes[1]
     before = trio.current_time()

@@ -275,7 +275,7 @@ EDITS = (
         0,
         "a refusal does not name the role that is needed",
         "raftd/shared/transport/tls/access_control.py",
-        "if Role.ADMIN in RIGHTS.get(path, ()) else",
+        "if Role.ADMIN in ALLOWED_ROLES.get(path, ()) else",
         "if False else",
         "tests/cluster/test_client_port.py",
     ),

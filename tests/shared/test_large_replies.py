@@ -38,7 +38,7 @@ async def test_a_large_reply_arrives_in_parts_or_whole():
             unsent = SendBuffers()
             [port] = await nursery.start(lambda **it: serve(["127.0.0.1:0"], [SERVICE], unsent=unsent, **it))
             async with connect(f"127.0.0.1:{port}", isolated=True) as channel:
-                parts = await channel.unary(RANGE, b"", raw=True, keeps_parts=True)
+                parts = await channel.unary(RANGE, b"", raw=True, as_chunks=True)
                 assert isinstance(parts, Chunks)
                 assert bytes(parts) == b"".join(PIECES) == await channel.unary(RANGE, b"", raw=True)
                 assert unsent.size_bytes() == 0
@@ -89,7 +89,7 @@ async def test_a_reply_is_not_kept_after_it_has_been_sent():
                 [port] = await nursery.start(lambda **it: serve(["127.0.0.1:0"], services, **it))
                 async with connect(f"127.0.0.1:{port}", isolated=True) as channel:
                     for _ in range(3):
-                        received = await channel.unary(RANGE, b"", raw=True, keeps_parts=True)
+                        received = await channel.unary(RANGE, b"", raw=True, as_chunks=True)
                         arrived = weakref.ref(received)
                         del received
                         assert arrived() is None

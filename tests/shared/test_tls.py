@@ -41,7 +41,7 @@ from raftd.shared.transport.tls.contexts import client_context
 from raftd.shared.transport.tls.credentials import TlsCredentials
 from raftd.shared.transport.tls.identity import CLIENT_ROLES, IDENTITY_METADATA, Identity, Role
 from raftd.shared.transport.tls.loader import Usage
-from raftd.shared.transport.tls.method_roles import RIGHTS
+from raftd.shared.transport.tls.method_roles import ALLOWED_ROLES
 from raftd.shared.transport.tls.refusal_log import RefusalLog
 from raftd.shared.transport.tls.reloader import Certificates
 from tests.shared.certificates import (
@@ -431,7 +431,7 @@ def test_every_method_has_a_row() -> None:
         )
         for service in module.DESCRIPTOR.services_by_name.values()
     ]
-    assert {path_of(method) for service in services for method in service.methods} == set(RIGHTS)
+    assert {path_of(method) for service in services for method in service.methods} == set(ALLOWED_ROLES)
 
 
 def test_refusals_are_logged_in_bounded_number(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -440,11 +440,11 @@ def test_refusals_are_logged_in_bounded_number(monkeypatch: pytest.MonkeyPatch) 
     refusals = RefusalLog()
     with structlog.testing.capture_logs() as logs:
         for number in range(REFUSAL_LINES + 5):
-            refusals.tell("call refused", number=number)
+            refusals.report("call refused", number=number)
         assert len(logs) == REFUSAL_LINES
         now += REFUSAL_WINDOW_S
-        refusals.tell("call refused", number=0)
-        refusals.tell("call refused", number=0)
+        refusals.report("call refused", number=0)
+        refusals.report("call refused", number=0)
     assert logs[-1]["not_logged_before"] == 5
     assert len(logs) == REFUSAL_LINES + 1
     assert refusals.count == REFUSAL_LINES + 7

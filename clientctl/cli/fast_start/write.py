@@ -118,7 +118,7 @@ def _result(stream: BlockingStream, session: int, number: int, kind: Kind, reque
             if (its_session, its_number) == (session, number):
                 if outcome == Outcome.NOT_DONE:
                     raise _NotDone
-                return bytes(body) if code == 0 and outcome == Outcome.DECIDED else None
+                return bytes(body) if code == 0 and outcome == Outcome.DEFINITE else None
         for its_session, its_numbers, first_revision, header in _rows(reply.get(4)):
             if its_session == session and number in its_numbers:
                 revision = first_revision + its_numbers.index(number)

@@ -97,7 +97,7 @@ class WriteSet(NamedTuple):
         counts = map(bool, self.counts) if self.counts else repeat(True, len(self.sequences))
         revisions = accumulate(counts, initial=first_revision - 1)
         next(revisions)
-        session, ok, write_sets = self.session, int(OK), int(Outcome.DECIDED)
+        session, ok, write_sets = self.session, int(OK), int(Outcome.DEFINITE)
         return [
             (session, sequence, ok, "", reply or header_only(revision), write_sets)
             for sequence, revision, reply in zip(

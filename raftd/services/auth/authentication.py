@@ -37,7 +37,7 @@ class Need(Enum):
     """What a method requires of its caller while authentication is enabled."""
 
     NOTHING = "nothing"
-    KEYS = "rights to the keys it names"
+    KEYS = "permissions for the keys it names"
     """The method may be called without a user, but each request is then refused."""
     USER = "a user"
     """Any further checks are up to the handler."""

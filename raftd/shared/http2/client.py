@@ -83,7 +83,7 @@ class ClientConnection(Connection[Response]):
 
     def expect_large_reply(self, stream: Stream) -> None:
         """Receive a call's reply as `Chunks`, and grant it a larger window."""
-        stream.keeps_parts = True
+        stream.as_chunks = True
         stream.ungranted_bytes -= LARGE_REPLY_WINDOW
         self._send_window(stream.id, LARGE_REPLY_WINDOW)
 

@@ -198,7 +198,7 @@ class Connection(Generic[T]):
     def _take_parts(self, stream: Stream, payload: bytes, ended: bool) -> None:
         """Handle a DATA frame that is not exactly one message."""
         if stream.reader is NOTHING_READ:
-            stream.reader = MessageReader(self.message_bytes_max, keeps_parts=stream.keeps_parts)
+            stream.reader = MessageReader(self.message_bytes_max, as_chunks=stream.as_chunks)
         held = stream.reader.held_bytes
         try:
             messages = stream.reader.feed(payload)

@@ -9,7 +9,7 @@ from raftd.shared.http2.frames import ErrorCode
 
 class Received:
     """Messages of a stream; `ended` is True if they are the last. Each is bytes, or `Chunks` on a stream with
-    `keeps_parts`."""
+    `as_chunks`."""
 
     __slots__ = ("ended", "messages", "stream")
 

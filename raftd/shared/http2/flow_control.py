@@ -27,7 +27,7 @@ class Stream:
     """Received bytes for which no window update has been sent yet."""
     untaken_bytes = 0
     """The part of those in messages that the reader has not consumed."""
-    keeps_parts = False
+    as_chunks = False
     """True if large messages are received as `Chunks`."""
     is_answered = False
     """True if headers have been sent (by a server) or received (by a client)."""

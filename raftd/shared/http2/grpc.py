@@ -48,12 +48,12 @@ class MessageReader:
     does.
     """
 
-    __slots__ = ("_bytes_max", "_keeps_parts", "_missing", "_parts", "held_bytes")
+    __slots__ = ("_as_chunks", "_bytes_max", "_missing", "_parts", "held_bytes")
 
-    def __init__(self, bytes_max: int, *, keeps_parts: bool = False) -> None:
-        """With `keeps_parts`, large messages are returned as `Chunks`."""
+    def __init__(self, bytes_max: int, *, as_chunks: bool = False) -> None:
+        """With `as_chunks`, large messages are returned as `Chunks`."""
         self._bytes_max = bytes_max
-        self._keeps_parts = keeps_parts
+        self._as_chunks = as_chunks
         self._parts: list[bytes] = []
         self._missing = 0
         self.held_bytes = 0
@@ -67,7 +67,7 @@ class MessageReader:
             self.held_bytes += len(data) + _PART_BYTES
             if self._missing > 0:
                 return []
-            if self._keeps_parts and self.held_bytes > PARTS_FROM_BYTES:
+            if self._as_chunks and self.held_bytes > PARTS_FROM_BYTES:
                 head = self._parts[0]
                 if len(head) >= 5 and not head[0]:  # it is not compressed
                     return self._in_parts()

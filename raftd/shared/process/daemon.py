@@ -36,7 +36,7 @@ EXIT_FENCED: Final = 4
 SHUTDOWN_S: Final = 5.0
 """The grace period after the first stop signal. After it, the program is cancelled."""
 
-HURRY_S: Final = 1.0
+FORCED_SHUTDOWN_S: Final = 1.0
 """The grace period after a second signal, enough for a program that has almost shut down."""
 
 SWITCH_INTERVAL_S: Final = 0.00005
@@ -63,8 +63,8 @@ class Daemon(ServiceManager):
         self.shutdown_requested = trio.Event()
         """Set by the first SIGTERM or SIGINT. The program should hand over, drain, and return within
         `SHUTDOWN_S`."""
-        self.hurried = False
-        """Set by the second signal, after which `HURRY_S` seconds remain."""
+        self.shutdown_forced = False
+        """Set by the second signal, after which `FORCED_SHUTDOWN_S` seconds remain."""
         self.on_reload: list[Callable[[], Awaitable[None]]] = []
         """Callbacks awaited in order at each SIGHUP, to reload settings that can change at runtime. They must
         log errors instead of raising them."""
@@ -159,7 +159,9 @@ async def _supervise(
             status = await main(configuration, daemon)
         nursery.cancel_scope.cancel()
     if scope.cancelled_caught:
-        after, bound_s = ("a second signal", HURRY_S) if daemon.hurried else ("a signal", SHUTDOWN_S)
+        after, bound_s = (
+            ("a second signal", FORCED_SHUTDOWN_S) if daemon.shutdown_forced else ("a signal", SHUTDOWN_S)
+        )
         structlog.get_logger().error("shutdown timed out with work in flight", after=after, bound_s=bound_s)
     return status
 
@@ -178,10 +180,10 @@ async def _handle_stop_signals(
                 daemon.stopping()
                 scope.deadline = trio.current_time() + SHUTDOWN_S
                 daemon.shutdown_requested.set()
-            elif not daemon.hurried:
-                structlog.get_logger().warning("second stop signal", signal=name, bound_s=HURRY_S)
-                daemon.hurried = True
-                scope.deadline = min(scope.deadline, trio.current_time() + HURRY_S)
+            elif not daemon.shutdown_forced:
+                structlog.get_logger().warning("second stop signal", signal=name, bound_s=FORCED_SHUTDOWN_S)
+                daemon.shutdown_forced = True
+                scope.deadline = min(scope.deadline, trio.current_time() + FORCED_SHUTDOWN_S)
             else:
                 structlog.get_logger().error("killed by a third signal", signal=name, status=EXIT_FAILURE)
                 os._exit(EXIT_FAILURE)

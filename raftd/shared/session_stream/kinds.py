@@ -31,7 +31,7 @@ class Kind(IntEnum):
 class Outcome(IntEnum):
     """What is known about whether a command was executed."""
 
-    DECIDED = 0
+    DEFINITE = 0
     """The result is final: the code OK means done, and any other code means that nothing changed."""
     NOT_DONE = 1
     """The command was not executed and will not be: it never entered the log."""

@@ -96,7 +96,7 @@ class Result(NamedTuple):
     code: Number = 0
     text: str = ""
     body: bytes = b""
-    outcome: Number = Outcome.DECIDED
+    outcome: Number = Outcome.DEFINITE
 
 
 class Written(NamedTuple):
@@ -122,9 +122,9 @@ class Written(NamedTuple):
     def results(self) -> list[Result]:
         """Expand into individual results."""
         bodies = headers_only(self.first_revision, len(self.sequences))
-        session, header, ok, decided = self.session, self.header, int(OK), int(Outcome.DECIDED)
+        session, header, ok, definite = self.session, self.header, int(OK), int(Outcome.DEFINITE)
         results = [
-            (session, sequence, ok, "", header + body, decided)
+            (session, sequence, ok, "", header + body, definite)
             for sequence, body in zip(self.sequences, bodies, strict=True)
         ]
         return named(Result, results)

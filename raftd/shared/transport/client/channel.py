@@ -172,18 +172,18 @@ class Channel:
         metadata: Mapping[str, str] | None = None,
         raw: bool = False,
         wait_for_ready: bool = False,
-        keeps_parts: bool = False,
+        as_chunks: bool = False,
     ) -> Any:
         """Call a unary method and return its reply.
 
-        With `wait_for_ready`, wait for a connection instead of failing. With `keeps_parts`, a large reply to
+        With `wait_for_ready`, wait for a connection instead of failing. With `as_chunks`, a large reply to
         a raw call is returned as `Chunks`.
         """
         known = self._method(method, raw)
         encoded = known.encode_request(request)
         deadline = _deadline(timeout)
         reply = await self._attempt(
-            lambda connection: connection.unary(known.path, encoded, deadline, metadata, keeps_parts),
+            lambda connection: connection.unary(known.path, encoded, deadline, metadata, as_chunks),
             deadline,
             wait_for_ready,
         )

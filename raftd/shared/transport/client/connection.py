@@ -139,13 +139,13 @@ class DialedConnection:
         request: bytes,
         deadline: float,
         metadata: Mapping[str, str] | None,
-        keeps_parts: bool = False,
+        as_chunks: bool = False,
     ) -> Serialized:
         """Call a unary method. Raises Status or NotTaken. Cancelling this cancels the call."""
         waiting = _Unary()
         stream = await self._open(path, deadline, metadata)
         stream.call = waiting
-        if keeps_parts:
+        if as_chunks:
             self._http2.expect_large_reply(stream)
         self._http2.send(stream, request)
         self.end_stream(stream)

@@ -33,7 +33,7 @@ from raftd.shared.transport.tls.loader import (
     serial_of,
     validity_error,
 )
-from raftd.shared.transport.tls.method_roles import RIGHTS, admin_needed
+from raftd.shared.transport.tls.method_roles import ALLOWED_ROLES, admin_needed
 from raftd.shared.transport.tls.refusal_log import RefusalLog
 from raftd.shared.transport.tls.reloader import Certificates
 
@@ -114,9 +114,9 @@ class Guard:
         if self._needs_certificates:
             caller = self._verified_identity(path, certificate, self.certificates)
             subject = caller if claimed is None else self._forwarded_identity(path, caller, claimed, user)
-        if subject.role not in RIGHTS.get(path, ()):
+        if subject.role not in ALLOWED_ROLES.get(path, ()):
             refusal = self._refuse(path, "the role has no right to this method", subject)
-            raise admin_needed(subject.role) if Role.ADMIN in RIGHTS.get(path, ()) else refusal
+            raise admin_needed(subject.role) if Role.ADMIN in ALLOWED_ROLES.get(path, ()) else refusal
         # The common name of an ordinary peer certificate need not be its member's name.
         return None if subject.role is Role.NODE and not subject.cluster else subject
 
@@ -152,11 +152,11 @@ class Guard:
 
     def refused_connection(self, reason: str, peer: str) -> None:
         """Count and log a connection from `peer` that cannot be served."""
-        self._refusals.tell("connection refused", listener=self._listener, peer=peer, reason=reason)
+        self._refusals.report("connection refused", listener=self._listener, peer=peer, reason=reason)
 
     def handshake_failed(self, reason: str, peer: str) -> None:
         """Count and log a client at `peer` whose certificate or TLS handshake was rejected."""
-        self._refusals.tell("TLS handshake failed", listener=self._listener, peer=peer, reason=reason)
+        self._refusals.report("TLS handshake failed", listener=self._listener, peer=peer, reason=reason)
 
     def _verified_identity(self, path: str, certificate: bytes, own: Certificates) -> Identity:
         held = self._read(certificate)
@@ -189,7 +189,7 @@ class Guard:
         fields = {**more, "listener": self._listener, "method": path, "reason": reason}
         if identity is not None:
             fields["identity"] = str(identity)
-        self._refusals.tell("call refused", **fields)
+        self._refusals.report("call refused", **fields)
         if reason.startswith("certificate: "):
             return Status(errors.UNAUTHENTICATED, f"the {reason}", NOT_DONE_OUTCOME)
         return Status(*errors.PERMISSION_DENIED_ERROR, outcome=NOT_DONE_OUTCOME)

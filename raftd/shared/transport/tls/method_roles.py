@@ -31,7 +31,7 @@ def _rows(service: str, roles: frozenset[Role], *methods: str) -> dict[str, froz
     return {f"/{service}/{method}": roles for method in methods}
 
 
-RIGHTS: Final[Mapping[str, frozenset[Role]]] = {
+ALLOWED_ROLES: Final[Mapping[str, frozenset[Role]]] = {
     **_rows("etcdserverpb.KV", _ALL, "Range", "RangeStream", "Put", "DeleteRange", "Txn", "Compact"),
     **_rows("raftd.keys.Keys", _ALL, "Folders", "Changed", "TakeBack"),
     **_rows("etcdserverpb.Watch", _ALL, "Watch"),

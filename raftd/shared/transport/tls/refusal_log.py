@@ -18,7 +18,7 @@ class RefusalLog:
         self._logged: set[str] = set()
         self._suppressed = 0
 
-    def tell(self, event: str, **fields: object) -> None:
+    def report(self, event: str, **fields: object) -> None:
         self.count += 1
         now = time.monotonic()
         if now - self._window_began_s >= REFUSAL_WINDOW_S:
