@@ -36,7 +36,7 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 
 steady_clock.use()
 
-# Tests start many processes, and each would compile all modules anew.
+# Tests start many processes, and each would recompile all modules.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
 
@@ -45,7 +45,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--rewrite",
         action="store_true",
-        help="write the traces of tests/scripts/*.txt anew, for you to review",
+        help="rewrite the traces of tests/scripts/*.txt, for you to review",
     )
     parser.addoption(
         "--kills",

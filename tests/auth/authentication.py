@@ -1,4 +1,4 @@
-"""Calls of every kind by callers with and without rights, and what they were answered.
+"""Calls of every kind by callers with and without permissions, and their answers.
 
     python -m tests.auth.authentication ADDRESS
 

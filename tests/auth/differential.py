@@ -1,5 +1,5 @@
-"""Random calls by random users, while their rights change, at a node and at an etcd: every answer must be the
-same.
+"""Random calls by random users, while their permissions change, at a node and at an etcd: every answer must
+be the same.
 
     python -m tests.auth.differential --operations 10000 --seed 1
 
@@ -58,7 +58,7 @@ class Differential:
             elif self._random.random() < 0.003:
                 self._is_enabled = await self._compare("root", auth.AuthDisableRequest()) is None
             elif self._random.random() < 0.1:
-                await self._compare("root", self._change_of_rights())
+                await self._compare("root", self._permission_change())
             else:
                 caller = self._random.choice((*USERS[1:], *USERS, NOBODY, STRANGER))
                 request = random_request(self._random, self._revision)
@@ -75,7 +75,7 @@ class Differential:
             request = auth.AuthenticateRequest(name=name, password="pw")
             self._tokens[name] = [(await answer(server, request)).token for server in self._servers]
 
-    def _change_of_rights(self):
+    def _permission_change(self):
         random = self._random
         user, role, key = random.choice(USERS[1:]), random.choice(ROLES), random.choice(KEYS)
         # etcd 3.4 takes permissions for ranges that are empty.

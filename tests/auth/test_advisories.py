@@ -1,5 +1,4 @@
-"""What etcd's published advisories on authorisation describe does not happen here: at a node, and through a
-proxy."""
+"""The authorization flaws in etcd's published advisories do not exist here, at a node or through a proxy."""
 
 import base64
 import json
@@ -16,7 +15,7 @@ from tests.auth.test_authentication import WATCH, responses_until, with_users
 from tests.auth.test_etcd_certificates import KEY, programs, serving
 from tests.shared.etcd_certificates import TOOLS, EtcdAuthority
 
-ways = pytest.mark.parametrize("way", ["node", "proxy"])
+each_path = pytest.mark.parametrize("via", ["node", "proxy"])
 NOBODY = ""
 OWN = b"a/1"
 """A key that ann may read and write. She may only write "w", and "b" is root's alone."""
@@ -58,10 +57,10 @@ REFUSED = {
 }
 
 
-@ways
+@each_path
 @pytest.mark.parametrize("advisory", REFUSED)
-async def test_what_is_refused(tmp_path, way, advisory):
-    async with with_users(tmp_path, way) as (call, _, _):
+async def test_what_is_refused(tmp_path, via, advisory):
+    async with with_users(tmp_path, via) as (call, _, _):
         await call("root", rpc.LeaseGrantRequest(ID=9, TTL=1000))
         await call("root", rpc.PutRequest(key=b"b", lease=9))
         write = auth.Permission(permType=auth.Permission.WRITE, key=b"w")
@@ -79,10 +78,10 @@ async def test_what_is_refused(tmp_path, way, advisory):
         assert [*after.kvs][:-1] == [*before.kvs]
 
 
-@ways
+@each_path
 @pytest.mark.parametrize("end", [b"\0", b"a/2", b"b"])
-async def test_ghsa_xg4h_6gfc_h4m8_a_right_to_one_key_is_none_to_a_range(tmp_path, way, end):
-    async with with_users(tmp_path, way) as (call, channel, tokens):
+async def test_ghsa_xg4h_6gfc_h4m8_permission_for_one_key_does_not_cover_a_range(tmp_path, via, end):
+    async with with_users(tmp_path, via) as (call, channel, tokens):
         whole = auth.AuthRoleRevokePermissionRequest(role="a", key=b"a/", range_end=b"a0")
         await call("root", whole)
         one = auth.Permission(permType=auth.Permission.READ, key=OWN)
@@ -100,9 +99,9 @@ async def test_ghsa_xg4h_6gfc_h4m8_a_right_to_one_key_is_none_to_a_range(tmp_pat
 
 
 @pytest.mark.sample("proxy")
-@ways
-async def test_cve_2021_28235_passwords_are_kept_nowhere(tmp_path, way, capfd):
-    async with with_users(tmp_path, way) as (call, _, _):
+@each_path
+async def test_cve_2021_28235_passwords_are_kept_nowhere(tmp_path, via, capfd):
+    async with with_users(tmp_path, via) as (call, _, _):
         await call("root", auth.AuthUserChangePasswordRequest(name="ann", password="changed-one"))
         await call(NOBODY, auth.AuthenticateRequest(name="ann", password="changed-one"))
         with pytest.raises(Status):
@@ -141,7 +140,7 @@ async def test_cve_2018_16886_the_servers_own_certificate_signs_nobody_in(tmp_pa
 
 
 @programs
-async def test_ghsa_3wh4_j44w_pg92_who_is_revoked_is_refused_everywhere(tmp_path, program):
+async def test_ghsa_3wh4_j44w_pg92_a_revoked_certificate_is_refused_everywhere(tmp_path, program):
     """By gRPC, see tests/auth/test_who_may_call.py, and by whatever else the port serves."""
     made = EtcdAuthority(tmp_path, TOOLS["openssl"])
     made.issue("client", {"CN": "root"})

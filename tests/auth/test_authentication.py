@@ -44,16 +44,16 @@ def no_pause_after_failure(monkeypatch):
 
 
 @asynccontextmanager
-async def a_server(directory, way, *more):
+async def a_server(directory, via, *more):
     """The address of one node, or of a proxy before it with `more` flags, and the node."""
-    async with serving(directory, 1) as members, address_of(members, way, *more) as address:
+    async with serving(directory, 1) as members, address_of(members, via, *more) as address:
         yield address, members.all[0].node
 
 
 @asynccontextmanager
-async def address_of(members, way, *more):
+async def address_of(members, via, *more):
     """The address of the first member, or of a proxy before all with `more` flags."""
-    if way == "node":
+    if via == "node":
         yield members.all[0].address
         return
     endpoints = ",".join(member.address for member in members.all)
@@ -66,12 +66,12 @@ async def address_of(members, way, *more):
 
 
 @asynccontextmanager
-async def with_users(directory, way, size=1):
+async def with_users(directory, via, size=1):
     """A server with the users root and ann, who may use all keys that begin with "a/". Yields a function for
     calls by one of them, the channel, and their tokens."""
     async with (
         serving(directory, size) as members,
-        address_of(members, way) as address,
+        address_of(members, via) as address,
         connect(address, isolated=True) as channel,
     ):
         tokens = {}
@@ -107,24 +107,24 @@ async def error_of(call):
     return refused.value.code, refused.value.text
 
 
-@pytest.mark.parametrize("way", ["node", "proxy"])
-async def test_every_answer_is_etcds(tmp_path, way):
+@pytest.mark.parametrize("via", ["node", "proxy"])
+async def test_every_answer_matches_etcd(tmp_path, via):
     recorded = ANSWERS.read_text().splitlines()
-    async with a_server(tmp_path, way) as (address, _):
+    async with a_server(tmp_path, via) as (address, _):
         given = [line async for line in answers(address)]
     assert given == recorded
 
 
-def test_every_method_says_what_its_caller_needs():
+def test_every_method_declares_its_required_permission():
     modules = (rpc, auth, lock_pb2, election, session_pb2, table_pb2, health_pb2)
     services = [service for module in modules for service in module.DESCRIPTOR.services_by_name.values()]
     paths = {path_of(method) for service in services for method in service.methods}
     assert paths <= set(NEEDS)
 
 
-@pytest.mark.parametrize("way", ["node", "proxy"])
-async def test_a_lost_role_ends_watches(tmp_path, way):
-    async with with_users(tmp_path, way) as (call, channel, tokens):
+@pytest.mark.parametrize("via", ["node", "proxy"])
+async def test_a_lost_role_ends_watches(tmp_path, via):
+    async with with_users(tmp_path, via) as (call, channel, tokens):
         create = rpc.WatchCreateRequest(key=b"a/", range_end=b"a0")
         async with channel.stream(WATCH, metadata={"token": tokens["ann"]}) as stream:
             await stream.send(rpc.WatchRequest(create_request=create))
@@ -144,9 +144,9 @@ async def test_a_lost_role_ends_watches(tmp_path, way):
             )
 
 
-@pytest.mark.parametrize("way", ["node", "proxy"])
-async def test_another_password_ends_streams(tmp_path, way):
-    async with with_users(tmp_path, way) as (call, channel, tokens):
+@pytest.mark.parametrize("via", ["node", "proxy"])
+async def test_a_password_change_ends_streams(tmp_path, via):
+    async with with_users(tmp_path, via) as (call, channel, tokens):
         async with channel.stream(WATCH, metadata={"token": tokens["ann"]}) as stream:
             await stream.send(rpc.WatchRequest(create_request=rpc.WatchCreateRequest(key=b"a/")))
             await responses_until(stream, lambda response: response.created)
@@ -160,9 +160,9 @@ async def test_another_password_ends_streams(tmp_path, way):
             assert refused.cancel_reason == refusal_text(Status(*errors.INVALID_AUTH_TOKEN))
 
 
-@pytest.mark.parametrize("way", ["node", "proxy"])
-async def test_the_library_signs_in_again_when_a_token_is_old(tmp_path, way):
-    async with with_users(tmp_path, way) as (_, channel, _):
+@pytest.mark.parametrize("via", ["node", "proxy"])
+async def test_the_library_signs_in_again_when_a_token_is_old(tmp_path, via):
+    async with with_users(tmp_path, via) as (_, channel, _):
         async with Client([channel.address], user="ann", password="of ann", timeout=BOUND_S) as client:
             await client.put("a/1", "v")
             async with client.watch("a/", prefix=True) as events:
@@ -181,10 +181,10 @@ async def test_the_library_signs_in_again_when_a_token_is_old(tmp_path, way):
                     await (client.put("a/1", "v") if write else client.get("a/1"))
 
 
-@pytest.mark.parametrize("way", ["node", "proxy"])
-async def test_a_running_client_signs_in_again_when_its_token_ends(tmp_path, way):
+@pytest.mark.parametrize("via", ["node", "proxy"])
+async def test_a_running_client_signs_in_again_when_its_token_ends(tmp_path, via):
     """By another password, which may be the same, and when authentication is enabled under it."""
-    async with with_users(tmp_path, way) as (call, channel, _):
+    async with with_users(tmp_path, via) as (call, channel, _):
         async with (
             Client([channel.address], user="ann", password="of ann", timeout=BOUND_S) as client,
             client.watch("a/", prefix=True) as events,
@@ -220,9 +220,9 @@ async def responses_until(stream, condition):
     return told
 
 
-@pytest.mark.parametrize("way", ["node", "proxy"])
-async def test_locks_and_elections_need_their_keys(tmp_path, way):
-    async with with_users(tmp_path, way) as (_, channel, tokens):
+@pytest.mark.parametrize("via", ["node", "proxy"])
+async def test_locks_and_elections_need_their_keys(tmp_path, via):
+    async with with_users(tmp_path, via) as (_, channel, tokens):
         lock = lock_pb2.DESCRIPTOR.services_by_name["Lock"].methods_by_name["Lock"]
         campaign = election.DESCRIPTOR.services_by_name["Election"].methods_by_name["Campaign"]
         for method, request in ((lock, lock_pb2.LockRequest), (campaign, election.CampaignRequest)):
@@ -246,13 +246,13 @@ async def test_random_calls_by_random_users_are_answered_as_by_an_etcd(tmp_path)
 
 
 @NEEDS_ETCD
-@pytest.mark.parametrize("way", ["node", "proxy"])
-async def test_etcdctl_finds_what_it_finds_at_an_etcd(tmp_path, way):
+@pytest.mark.parametrize("via", ["node", "proxy"])
+async def test_etcdctl_gets_the_same_results_as_from_etcd(tmp_path, via):
     (tmp_path / "etcd").mkdir()
     process, theirs = start_etcd(tmp_path / "etcd")
     try:
         await until_it_serves(theirs)
-        async with a_server(tmp_path / "raftd", way) as (ours, _):
+        async with a_server(tmp_path / "raftd", via) as (ours, _):
             for step in STEPS:
                 at_etcd = await run("etcdctl", theirs, *words(step))
                 assert await run("etcdctl", ours, *words(step)) == at_etcd, step

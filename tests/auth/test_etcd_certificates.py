@@ -1,4 +1,4 @@
-"""A node, and a proxy before one, with certificates as an etcd has them: made without a name of ours."""
+"""A node, and a proxy in front of one, with ordinary etcd certificates that carry no raftd identity."""
 
 import base64
 import json
@@ -100,7 +100,7 @@ async def test_a_client_by_the_same_authority_may_do_everything(
 
 
 @programs
-async def test_who_is_not_let_in(tmp_path: Path, program: str) -> None:
+async def test_invalid_client_certificates_are_refused(tmp_path: Path, program: str) -> None:
     made = EtcdAuthority(tmp_path, TOOLS["openssl"])
     other = EtcdAuthority(tmp_path / "other", TOOLS["openssl"])
     other.issue("stranger", MASTERS)
@@ -131,7 +131,7 @@ async def test_without_certificates_of_clients(tmp_path: Path, program: str) -> 
         await may_do_everything(port, "")
 
 
-async def test_a_proxy_before_a_node_that_asks_for_no_certificate(tmp_path: Path) -> None:
+async def test_a_proxy_in_front_of_a_node_that_asks_for_no_certificate(tmp_path: Path) -> None:
     """The node does not know the proxy, and serves it as any other client."""
     made = EtcdAuthority(tmp_path, TOOLS["openssl"])
     made.issue_server()
@@ -144,7 +144,7 @@ async def test_a_proxy_before_a_node_that_asks_for_no_certificate(tmp_path: Path
 
 
 @programs
-async def test_new_files_count_while_it_runs(tmp_path: Path, program: str) -> None:
+async def test_new_certificate_files_take_effect_without_a_restart(tmp_path: Path, program: str) -> None:
     made = EtcdAuthority(tmp_path, TOOLS["openssl"])
     client = made.issue("client", MASTERS)
     revoked = tmp_path / "revoked.crl"

@@ -27,7 +27,7 @@ from tests.auth.test_authentication import (
 from tests.node.serving import BOUND_S, KV, until
 from tests.shared.http import get
 
-ways = pytest.mark.parametrize("way", ["node", "proxy"])
+each_path = pytest.mark.parametrize("via", ["node", "proxy"])
 GET, PUT = rpc.RangeRequest(key=b"a/k"), rpc.PutRequest(key=b"a/k")
 KEEP_ALIVE = METHODS[rpc.LeaseKeepAliveRequest.DESCRIPTOR.full_name]
 COUNTERS = table_pb2.DESCRIPTOR.services_by_name["LeaderTable"].methods_by_name["Counters"]
@@ -45,7 +45,7 @@ async def pass_time(members, seconds):
 async def until_renewed(member, token):
     with trio.fail_after(BOUND_S):
         while True:
-            await member.commit_tables()
+            await member.flush_tables()
             with member.server._store.read() as reader:
                 if (
                     renewed_until_s(reader, token) * 1000
@@ -76,9 +76,9 @@ async def test_a_token_in_use_lasts_at_every_member_and_an_unused_one_expires(tm
             assert await error_of(unused) == errors.INVALID_AUTH_TOKEN
 
 
-@ways
-async def test_a_token_from_an_idle_cluster_survives_the_next_write(tmp_path, way):
-    async with with_users(tmp_path, way) as (call, channel, tokens):
+@each_path
+async def test_a_token_from_an_idle_cluster_survives_the_next_write(tmp_path, via):
+    async with with_users(tmp_path, via) as (call, channel, tokens):
         await pass_time(channel.members, 3 * TOKEN_S)
         tokens["ann"] = (await call("", auth.AuthenticateRequest(name="ann", password="of ann"))).token
         await call("ann", PUT)
@@ -112,9 +112,9 @@ async def test_a_proxy_passes_on_the_refusal_of_a_token_that_it_had_accepted(tmp
 
 
 @pytest.mark.sample("proxy")
-@ways
-async def test_enabling_and_disabling_count_at_once_and_revoke_tokens(tmp_path, way):
-    async with with_users(tmp_path, way, 3) as (call, channel, tokens):
+@each_path
+async def test_enabling_and_disabling_take_effect_at_once_and_revoke_tokens(tmp_path, via):
+    async with with_users(tmp_path, via, 3) as (call, channel, tokens):
         assert channel.node.policy.version == POLICY_VERSION
         for _ in range(5):
             await call("root", auth.AuthDisableRequest())
@@ -128,9 +128,9 @@ async def test_enabling_and_disabling_count_at_once_and_revoke_tokens(tmp_path, 
             await call("root", PUT)
 
 
-@ways
-async def test_only_who_may_write_the_keys_of_a_lease_renews_it(tmp_path, way):
-    async with with_users(tmp_path, way) as (call, channel, tokens):
+@each_path
+async def test_renewing_a_lease_needs_write_permission_for_its_keys(tmp_path, via):
+    async with with_users(tmp_path, via) as (call, channel, tokens):
         for lease, key in ((1, b"a/own"), (2, b"b/other"), (3, b"a/own too")):
             await call("root", rpc.LeaseGrantRequest(ID=lease, TTL=600))
             await call("root", rpc.PutRequest(key=key, lease=lease))
@@ -148,9 +148,9 @@ async def test_only_who_may_write_the_keys_of_a_lease_renews_it(tmp_path, way):
 
 
 @pytest.mark.sample("proxy")
-@ways
-async def test_a_survivor_signs_users_in_and_serves_what_recovery_needs(tmp_path, way):
-    async with with_users(tmp_path, way, 3) as (call, channel, tokens):
+@each_path
+async def test_a_survivor_signs_users_in_and_serves_what_recovery_needs(tmp_path, via):
+    async with with_users(tmp_path, via, 3) as (call, channel, tokens):
         await call("ann", rpc.PutRequest(key=b"a/k", value=b"the last value"))
         await call("ann", GET)
         survivor, *lost = channel.members.all
@@ -195,9 +195,9 @@ async def test_no_change_of_a_password_lets_the_empty_one_in(tmp_path):
             assert (await error_of(call("root", change)))[0] == errors.INVALID_ARGUMENT
 
 
-@ways
-async def test_a_name_with_nul_has_its_own_rights(tmp_path, way):
-    async with with_users(tmp_path, way) as (call, channel, _):
+@each_path
+async def test_a_name_with_nul_has_its_own_permissions(tmp_path, via):
+    async with with_users(tmp_path, via) as (call, channel, _):
         await call("root", auth.AuthUserAddRequest(name="root\0x", password="pw"))
         await call("root", auth.AuthUserGrantRoleRequest(user="root\0x", role="a"))
         async with Client([channel.address], user="root\0x", password="pw", timeout=BOUND_S) as client:
@@ -231,9 +231,9 @@ async def test_users_share_the_connections_of_a_proxy_and_count_in_its_metrics(t
         assert (await channel.unary(COUNTERS, table_pb2.CountersRequest())).counters["writes"] == before + 20
 
 
-@ways
+@each_path
 @pytest.mark.parametrize("consistency", ["linearizable", "serializable"])
-async def test_a_forbidden_get_fails_alone_in_its_batch(tmp_path, way, consistency):
+async def test_a_forbidden_get_fails_alone_in_its_batch(tmp_path, via, consistency):
     served = {}
 
     async def read(key):
@@ -242,7 +242,7 @@ async def test_a_forbidden_get_fails_alone_in_its_batch(tmp_path, way, consisten
         except InvalidRequest as error:
             served[key] = error.text
 
-    async with with_users(tmp_path, way) as (call, channel, _):
+    async with with_users(tmp_path, via) as (call, channel, _):
         await call("ann", PUT)
         async with Client([channel.address], user="ann", password="of ann", timeout=BOUND_S) as client:
             await client.get(PUT.key)
@@ -252,11 +252,11 @@ async def test_a_forbidden_get_fails_alone_in_its_batch(tmp_path, way, consisten
     assert served == {PUT.key: 1, b"forbidden": errors.PERMISSION_DENIED_ERROR.text, b"a/absent": 0}
 
 
-@ways
+@each_path
 @pytest.mark.parametrize("first", ["put", "get", "watch", "lease"])
-async def test_a_client_signs_in_once_authentication_is_enabled(tmp_path, way, first):
+async def test_a_client_signs_in_once_authentication_is_enabled(tmp_path, via, first):
     """It was told that authentication is off, and has had no stream that the change could have ended."""
-    async with with_users(tmp_path, way) as (call, channel, _):
+    async with with_users(tmp_path, via) as (call, channel, _):
         await call("root", auth.AuthDisableRequest())
         async with Client([channel.address], user="ann", password="of ann", timeout=BOUND_S) as client:
             await client.member_list()
@@ -269,9 +269,9 @@ async def test_a_client_signs_in_once_authentication_is_enabled(tmp_path, way, f
 
 
 @pytest.mark.sample("node")
-@ways
-async def test_a_node_that_has_missed_a_grant_refuses_no_watch_for_good(tmp_path, way):
-    async with with_users(tmp_path, way, 3) as (_, channel, tokens):
+@each_path
+async def test_a_node_that_has_missed_a_grant_does_not_cancel_a_watch_permanently(tmp_path, via):
+    async with with_users(tmp_path, via, 3) as (_, channel, tokens):
         members = channel.members
         lagging, *others = members.all
         await until(lambda: len({it.node.tables.applied_index for it in members.all}) == 1)
@@ -301,9 +301,9 @@ async def test_a_node_that_has_missed_a_grant_refuses_no_watch_for_good(tmp_path
 
 
 @pytest.mark.sample("node")
-@ways
-async def test_alarms_are_known_without_a_user_and_without_a_quorum(tmp_path, way):
-    async with with_users(tmp_path, way, 3) as (call, channel, _), Client([channel.address]) as nobody:
+@each_path
+async def test_alarms_are_known_without_a_user_and_without_a_quorum(tmp_path, via):
+    async with with_users(tmp_path, via, 3) as (call, channel, _), Client([channel.address]) as nobody:
         survivor, *lost = channel.members.all
         await call(
             "root", rpc.AlarmRequest(action="ACTIVATE", alarm="NOSPACE", memberID=survivor.node.raft.node_id)

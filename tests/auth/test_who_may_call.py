@@ -240,8 +240,8 @@ async def by_json(port, caller):
 
 @pytest.mark.sample("by_grpc-raftd", "by_json-proxyd")
 @programs
-@pytest.mark.parametrize("way", [by_grpc, by_json])
-async def test_who_may_call(tmp_path, program, way):
+@pytest.mark.parametrize("via", [by_grpc, by_json])
+async def test_who_may_call(tmp_path, program, via):
     made = EtcdAuthority(tmp_path, TOOLS["openssl"])
     other = EtcdAuthority(tmp_path / "other", TOOLS["openssl"])
     other.issue("other authority", {"CN": "root"})
@@ -255,7 +255,7 @@ async def test_who_may_call(tmp_path, program, way):
     wrong = []
     async with serving(program, made, ["--client-cert-auth", "--client-crl-file", str(revoked)]) as port:
         for name, caller in sorted((await callers(port)).items(), key=lambda it: it[0] == "root"):
-            async with way(port, caller) as served:
+            async with via(port, caller) as served:
                 # The last call of all is that of root to AuthDisable.
                 for path, method in sorted(METHODS.items(), key=lambda it: it[1].name == "AuthDisable"):
                     with trio.fail_after(BOUND_S):

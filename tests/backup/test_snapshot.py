@@ -1,4 +1,4 @@
-"""A snapshot holds what the store held, and a store begun with it goes on as the first one would."""
+"""A snapshot holds all that the store held, and a store restored from it behaves like the original."""
 
 import hashlib
 from random import Random
@@ -64,7 +64,7 @@ def restored(path, bump_revision=0):
 
 @pytest.mark.sample(first=2)
 @pytest.mark.parametrize("seed", range(6))
-def test_a_store_begun_with_a_snapshot_is_the_same(tmp_path, seed):
+def test_a_store_restored_from_a_snapshot_equals_the_original(tmp_path, seed):
     original = a_history(seed)
     saved(original, tmp_path / "snapshot")
     copy = restored(tmp_path / "snapshot")
@@ -193,7 +193,7 @@ def test_users_and_roles_move_with_a_snapshot(tmp_path):
     assert not policy.users["guest"].password
 
 
-def test_what_etcd_3_6_adds_to_the_file_is_passed_over(tmp_path):
+def test_what_etcd_3_6_adds_to_the_file_is_ignored(tmp_path):
     """The version of its storage, beside what 3.5 notes of Raft and of the members."""
     original = a_history(3)
     saved(original, tmp_path / "snapshot")
@@ -237,7 +237,7 @@ def bumped(path, revisions):
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_a_bump_is_etcds(tmp_path, seed):
+def test_a_revision_bump_works_as_in_etcd(tmp_path, seed):
     """Read from a file that etcd has bumped, or made by --bump-revision: the same history. The row without a
     value is no key, and nobody's event."""
     original = a_history(seed)

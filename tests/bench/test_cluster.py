@@ -1,4 +1,4 @@
-"""The launcher's words for processes that do not start, and for those that do not stop."""
+"""The launcher's messages about processes that fail to start or to stop."""
 
 import sys
 from pathlib import Path
@@ -21,7 +21,9 @@ LOGGED = '{"event": "starting"}\n'
         ("", "it wrote nothing"),
     ],
 )
-def test_the_reason_is_the_last_line_for_people_of_this_run(tmp_path: Path, text: str, reason: str) -> None:
+def test_the_failure_reason_is_the_last_readable_log_line_of_this_run(
+    tmp_path: Path, text: str, reason: str
+) -> None:
     log = tmp_path / "log"
     earlier = "raftd: what was wrong the last time\n"
     log.write_text(earlier + text)
@@ -51,7 +53,7 @@ async def test_a_process_that_had_to_be_killed_is_named(
         (f"import signal, sys; signal.signal(15, lambda *_: sys.exit(0)); {SLEEP}", ""),
     ],
 )
-async def test_only_an_end_out_of_order_is_told(
+async def test_only_an_abnormal_exit_is_reported(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], program: str, said: str
 ) -> None:
     child = process.start([sys.executable, "-c", program], tmp_path / "log")

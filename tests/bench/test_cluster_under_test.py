@@ -1,4 +1,4 @@
-"""A cluster that is not what a benchmark needs is described by what is wrong with it."""
+"""A cluster that is unfit for a benchmark is reported with the reason."""
 
 from pathlib import Path
 

@@ -74,7 +74,9 @@ def test_bad_input_is_refused_before_anything_runs(arguments: tuple[str, ...], c
     assert complaint in refused(*arguments)
 
 
-def test_a_missing_etcd_comes_with_how_to_get_it(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_a_missing_etcd_is_reported_with_installation_advice(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
     assert "sudo apt-get install etcd-server" in refused("compare")
 
@@ -186,7 +188,7 @@ async def test_a_run_by_two_processes_is_one_document(tmp_path: Path) -> None:
 
 
 @pytest.mark.processes
-async def test_an_etcd_is_told_from_ours(tmp_path: Path) -> None:
+async def test_etcd_is_distinguished_from_raftd(tmp_path: Path) -> None:
     async with FakeEtcd().serving() as endpoint:
         status, _, complaint = await bench("put", "--endpoints", endpoint, "--seconds", "1")
     assert status == 1
@@ -220,7 +222,7 @@ async def test_an_endpoint_that_does_not_serve_is_named_and_the_run_done_without
 
 @pytest.mark.processes
 @pytest.mark.parametrize("protocol", ["session", "etcd"])
-async def test_no_server_is_said_in_one_line(protocol: str) -> None:
+async def test_a_missing_server_is_reported_in_one_line(protocol: str) -> None:
     status, output, complaint = await bench("put", "--endpoints", "127.0.0.1:1", "--protocol", protocol)
     assert (status, output) == (1, "")
     assert len(complaint.splitlines()) == 1
@@ -265,7 +267,7 @@ async def test_a_run_cut_short_by_ctrl_c_still_reports(tmp_path: Path) -> None:
 
 
 @pytest.mark.processes
-async def test_a_generator_process_that_dies_ends_the_run_with_its_end() -> None:
+async def test_a_generator_process_that_dies_ends_the_run_with_its_exit_status() -> None:
     etcd = FakeEtcd()
     async with etcd.serving() as endpoint:
         process = await trio.lowlevel.open_process(

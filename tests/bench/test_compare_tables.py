@@ -62,14 +62,14 @@ def test_the_peer_gets_the_better_of_two_generators() -> None:
     assert ratio_text(cell(runs, TASK, "proxy"), etcd) == "0.50 (0.50–0.50)"
     shown = dict(tables(document(runs), aligned))
     assert "8,000 c" in shown["Operations per second (median of the rounds; c: by the compiled client)"]
-    # Both are shown, so that whoever distrusts one of them sees what the other says.
+    # Both are shown, so that a reader who distrusts one of them sees what the other says.
     check = shown["etcd by both load generators: Python, compiled"]
     assert "1,000, 8,000" in check
     assert "0.12 (0.12–0.12)" in check
     assert "50%, 10%" in check
 
 
-def test_at_an_equal_rate_the_generator_counts_that_kept_it_with_the_lesser_p99() -> None:
+def test_at_an_equal_rate_the_generator_with_the_lower_p99_is_used() -> None:
     def paced(way: str, rate: float, p99_ms: float, generator: str) -> dict[str, Any]:
         made = run(way, 1, rate, generator=generator) | {"rate": 1000, "unsent": 7}
         made["latency_ms"] = {**made["latency_ms"], "p99": p99_ms}
@@ -90,7 +90,7 @@ def test_at_an_equal_rate_the_generator_counts_that_kept_it_with_the_lesser_p99(
     assert f"{TASK}, raftd via proxyd: 7 were due and never sent: no client was free." in said
 
 
-def test_one_task_and_all_errors_stand_for_the_whole() -> None:
+def test_the_summary_has_one_task_and_all_errors() -> None:
     runs = [
         run("proxy", number, rate) | {"task": "put, 256 clients"} for number, rate in ((1, 640), (2, 1280))
     ]
@@ -120,7 +120,7 @@ def test_what_was_not_run_is_a_dash() -> None:
     assert shown == ["–"] * 4
 
 
-def test_errors_are_named_with_where_they_were_met() -> None:
+def test_errors_are_listed_with_where_they_occurred() -> None:
     failing = run("stock", 1, 100)
     failing["errors"] = {"UNAVAILABLE: gone": 3}
     assert f"{TASK}, stock: 3 × UNAVAILABLE: gone" in notes(document([failing]))

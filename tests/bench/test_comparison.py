@@ -1,4 +1,4 @@
-"""Which runs a comparison consists of, and at which rate an open loop goes."""
+"""Which runs a comparison consists of, and the rate of its open loop."""
 
 from collections import Counter
 from pathlib import Path
@@ -8,7 +8,7 @@ from bench.generator.peer_load import PeerLoad
 from bench.trials.comparison import ACCESS_PATHS, EQUAL_RATE, order, rate_for, tasks
 
 
-def test_every_way_does_every_task_in_each_round_but_stock_clients_the_equal_rate() -> None:
+def test_each_round_runs_every_task_on_every_access_path_that_supports_it() -> None:
     runs = Counter((number, task.name, way.name) for number, task, way in order(3, tasks(quick=False)))
     assert set(runs.values()) == {1}
     closed = [task for task in tasks(quick=False) if task is not EQUAL_RATE]
@@ -16,7 +16,7 @@ def test_every_way_does_every_task_in_each_round_but_stock_clients_the_equal_rat
     assert (1, EQUAL_RATE.name, "stock") not in runs
 
 
-def test_who_comes_first_changes() -> None:
+def test_the_order_of_access_paths_rotates() -> None:
     first = [
         next(way.name for number, _, way in order(4, [tasks(quick=True)[0]]) if number == n)
         for n in (1, 2, 3, 4)
@@ -47,7 +47,7 @@ def test_the_equal_rate_is_half_of_what_etcd_reached_in_the_same_round_by_either
     assert rate_for(tasks(quick=True)[0], 1, runs) is None
 
 
-def test_a_compiled_client_brings_what_programs_send_beside_puts_and_gets(tmp_path: Path) -> None:
+def test_a_compiled_client_adds_workloads_beyond_puts_and_gets(tmp_path: Path) -> None:
     """For stock clients and etcd alone: no other client has them."""
     command = tmp_path / "load"
     command.write_text("#!/bin/sh\n")

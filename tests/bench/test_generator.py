@@ -1,4 +1,4 @@
-"""Closed and open loops on a clock of their own, against servers that are slow in a known way."""
+"""Closed and open loops on a virtual clock, against servers with known delays."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -108,7 +108,7 @@ async def test_a_closed_loop_is_as_fast_as_the_server(autojump_clock: trio.testi
 async def test_a_stall_is_one_slow_operation_to_a_closed_loop_and_many_to_an_open_one(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    """Coordinated omission: a server that stands still for 1 s of 10 must show in the p90 of a load that
+    """Coordinated omission: a server that hangs for 1 s of 10 must show in the p90 of a load that
     comes at its own pace, for every tenth operation fell due during the stall."""
     closed = await measure(SlowServer(0.01, stalls_at=5.0, stalls_until=6.0), clients=1, seconds=10.0)
     assert sum(ns > 20_000_000 for ns in closed.response) == 1
@@ -239,7 +239,9 @@ def test_shares_add_up() -> None:
     assert Workload.from_json(shares[1].to_json()) == shares[1]
 
 
-async def test_what_ends_while_others_begin_goes_on(autojump_clock: trio.testing.MockClock) -> None:
+async def test_a_client_that_finishes_while_others_start_continues(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
     server = HastyServer(0.01)
     workload = Workload("mixed", ("127.0.0.1:1",), clients=8, seconds=1.0, warmup_s=0.0)
     generator = Generator(workload, [server], server.origin)

@@ -1,4 +1,4 @@
-"""The check of a store against what it told its clients: it must find every way of breaking its word."""
+"""The check of a store against its replies to clients finds every violated guarantee."""
 
 import pytest
 
@@ -21,7 +21,7 @@ def history(*numbers_and_revisions: tuple[int, int]) -> dict[bytes, list[Version
     }
 
 
-def test_a_store_that_kept_its_word_has_no_problems() -> None:
+def test_a_correct_history_has_no_problems() -> None:
     """Writes of one key may take effect in another order than they were sent; one of unknown outcome may be
     there or not."""
     writes = [write(0, 5), write(1, 9), write(2), write(3), write(4, not_done=True)]
@@ -43,7 +43,9 @@ def test_a_store_that_kept_its_word_has_no_problems() -> None:
         ([write(0, 5)], [], "k: write 0 was acknowledged and is lost"),
     ],
 )
-def test_each_broken_word_is_named(writes: list[Write], there: list[tuple[int, int]], problem: str) -> None:
+def test_each_violated_guarantee_is_named(
+    writes: list[Write], there: list[tuple[int, int]], problem: str
+) -> None:
     assert problem in check(writes, history(*there)).problems
 
 

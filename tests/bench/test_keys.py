@@ -42,7 +42,7 @@ def test_zipfian_works_on_tiny_key_spaces(key_space: int) -> None:
     assert {choose() for _ in range(1000)} <= set(range(key_space))
 
 
-def test_processes_part_a_sequence_among_them() -> None:
+def test_processes_partition_a_sequence() -> None:
     choosers = [chooser("sequential", 10, random.Random(1), first=first, step=3) for first in range(3)]
     assert [[choose() for _ in range(4)] for choose in choosers] == [[0, 3, 6, 9], [1, 4, 7, 0], [2, 5, 8, 1]]
 

@@ -27,7 +27,7 @@ SIZE = (
 
 @pytest.mark.slow
 def test_everybody_sees_every_change(etcd: Cluster, tmp_path: Path) -> None:
-    """A second run goes on with the objects of the first one."""
+    """A second run continues with the objects of the first one."""
     for _ in range(2):
         flags = ("--endpoints", etcd.endpoint, *SIZE, "--json", str(tmp_path / "figures"))
         ended = CliRunner().invoke(main, ["kubernetes", *flags])

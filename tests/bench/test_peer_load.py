@@ -1,4 +1,4 @@
-"""Figures of load generators that are not ours."""
+"""Parsing the output of third-party load generators."""
 
 import json
 import shlex
@@ -101,7 +101,7 @@ async def test_an_open_loop_is_asked_of_a_generator_that_says_it_can(tmp_path: P
     assert not without.can(OPEN)
 
 
-async def test_etcds_benchmark_is_told_how_many_it_did_per_second_before(tmp_path: Path) -> None:
+async def test_etcds_benchmark_is_sized_by_its_previous_rate(tmp_path: Path) -> None:
     """It takes a number of operations and not a time."""
     peer_load = PeerLoad(program(tmp_path / "benchmark", "", BENCHMARK))
     assert peer_load.can(OPEN)

@@ -1,4 +1,4 @@
-"""Ports are ours from the moment they are chosen."""
+"""Ports stay reserved from the moment they are chosen."""
 
 import socket
 

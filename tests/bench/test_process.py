@@ -1,4 +1,4 @@
-"""Processes are started in the shadow of their parent and ended by pid."""
+"""Child processes die with their parent, and are stopped by pid."""
 
 import os
 import signal
@@ -69,7 +69,7 @@ async def test_a_process_that_obeys_is_not_killed(tmp_path: Path) -> None:
     assert await process.stop(child, timeout_s=BOUND_S) == -signal.SIGTERM
 
 
-async def test_a_stranger_is_stopped_only_when_the_pid_still_is_the_same_program(tmp_path: Path) -> None:
+async def test_a_foreign_process_is_stopped_only_if_its_pid_was_not_reused(tmp_path: Path) -> None:
     argv = [sys.executable, "-c", STUBBORN]
     child = process.start(argv, tmp_path / "log")
     await until_text(tmp_path / "log", "up")
@@ -80,7 +80,7 @@ async def test_a_stranger_is_stopped_only_when_the_pid_still_is_the_same_program
     assert not await process.stop_non_child(child.pid, argv, timeout_s=0.1)
 
 
-def test_an_end_is_told_in_words() -> None:
+def test_an_exit_status_is_described_in_words() -> None:
     assert process.how_it_ended(-signal.SIGKILL) == "was killed by SIGKILL"
     assert process.how_it_ended(3) == "ended with status 3"
 

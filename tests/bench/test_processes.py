@@ -1,4 +1,4 @@
-"""When a figure is called the generator's own."""
+"""When a result is marked as limited by the load generator."""
 
 import time
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""`bench profile` on a real cluster: every part is there, and nothing costs nothing."""
+"""`bench profile` on a real cluster: every component appears, with a cost above zero."""
 
 import re
 

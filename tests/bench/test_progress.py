@@ -67,7 +67,7 @@ def test_the_time_left_of_many_steps_follows_how_long_the_first_ones_took(clock:
     ]
 
 
-def test_a_first_step_that_was_next_to_nothing_says_next_to_nothing(clock: Clock) -> None:
+def test_a_very_short_first_step_hardly_affects_the_estimate(clock: Clock) -> None:
     file = io.StringIO()
     progress = StepProgress(60.005, file)
     progress.step("one", 0.005)

@@ -1,4 +1,4 @@
-"""What is published of a benchmark with tables."""
+"""Publishing the tables of a benchmark."""
 
 import json
 from pathlib import Path

@@ -14,8 +14,8 @@ def run(operation: str, server: str, way: str, *times: float | None, error: str 
     return [{**its, "round": number, "ms": time, "elections": number} for number, time in enumerate(times)]
 
 
-def cells(document: dict[str, Any], place: int = 0) -> list[list[str]]:
-    lines = tables(document, markdown)[place][1].splitlines()
+def cells(document: dict[str, Any], position: int = 0) -> list[list[str]]:
+    lines = tables(document, markdown)[position][1].splitlines()
     return [[cell.strip() for cell in line.strip("|").split("|")] for line in lines[:1] + lines[2:]]
 
 
@@ -50,13 +50,13 @@ def test_times_ratios_and_growth() -> None:
     ]
 
 
-def test_without_an_etcd_there_is_nothing_of_it() -> None:
+def test_without_etcd_its_columns_are_omitted() -> None:
     document = {"flags": FLAGS, "memory": [], "ranges": run("newest", "raftd", "few", 2.0)}
     assert cells(document)[1] == ["newest key, by MOD descending", "2", "–", "–"]
     assert tables({**document, "ranges": []}, aligned) == []
 
 
-def test_the_memory_of_a_node_is_that_of_the_one_in_the_middle() -> None:
+def test_node_memory_is_the_median() -> None:
     memory = [
         {"server": "raftd", "way": way, "keys": keys, "node": f"n{node}"}
         | {"resident_bytes": size << 20, "proportional_bytes": size << 20, "anonymous_bytes": None}
@@ -64,6 +64,6 @@ def test_the_memory_of_a_node_is_that_of_the_one_in_the_middle() -> None:
         for node, size in enumerate(sizes)
     ]
     document = {"flags": FLAGS, "memory": memory, "ranges": run("load", "raftd", "few", 2.0)}
-    rows = cells(document, place=1)
+    rows = cells(document, position=1)
     assert rows[1][1:] == ["51", "53", "2,020"]
     assert rows[3][1:] == ["–", "–", "–"]

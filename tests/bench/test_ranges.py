@@ -41,7 +41,7 @@ class Server:
 
 
 @pytest.mark.slow
-async def test_a_database_is_loaded_read_in_every_way_and_deleted(
+async def test_a_database_is_loaded_read_by_every_operation_and_deleted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(reads, "RANGES_PAGE_KEYS", 200)
@@ -67,7 +67,7 @@ async def test_a_database_is_loaded_read_in_every_way_and_deleted(
         assert [pair.key for pair in left.kvs] == [b"bench/other"]
 
 
-async def test_a_load_goes_on_after_an_election(autojump_clock: trio.testing.MockClock) -> None:
+async def test_a_load_continues_after_an_election(autojump_clock: trio.testing.MockClock) -> None:
     async def answer(method: str) -> TxnResponse:
         if len(server.calls) in (2, 3, 5):
             raise Status(errors.UNAVAILABLE, "etcdserver: leader changed")
@@ -83,7 +83,7 @@ async def test_a_load_goes_on_after_an_election(autojump_clock: trio.testing.Moc
 @pytest.mark.parametrize(
     ("code", "calls"), [(errors.RESOURCE_EXHAUSTED, 1), (errors.UNAVAILABLE, config.RANGES_LOAD_ATTEMPTS)]
 )
-async def test_a_load_ends_with_what_the_server_says(
+async def test_a_load_fails_with_the_servers_error(
     code: int, calls: int, autojump_clock: trio.testing.MockClock
 ) -> None:
     async def answer(method: str) -> TxnResponse:

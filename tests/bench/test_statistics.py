@@ -20,7 +20,7 @@ def test_a_percentile_is_a_sample_and_never_between_two() -> None:
     ]
 
 
-def test_the_share_means_at_most_so_many_samples_lie_above() -> None:
+def test_a_percentile_bounds_the_share_of_samples_above_it() -> None:
     """For the numbers 1 to 10,000 the percentile is exactly p hundredths of them, whatever floats do to 0.9 *
     10000."""
     ordered = list(range(1, 10_001))

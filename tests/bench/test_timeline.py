@@ -1,4 +1,4 @@
-"""When what happened, from log lines and writes."""
+"""The timeline of a failover, built from log lines and writes."""
 
 import json
 from datetime import UTC, datetime

@@ -10,7 +10,7 @@ from tests.clientctl.servers import Node
 
 
 class CommandLine:
-    """Runs verbs against one node."""
+    """Runs commands against one node."""
 
     def __init__(
         self, node: Node, monkeypatch: pytest.MonkeyPatch, capture: pytest.CaptureFixture[bytes]

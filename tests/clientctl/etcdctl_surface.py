@@ -1,8 +1,8 @@
-"""Makes `surface-etcdctl.json`: the verbs of etcdctl and their flags, from its help texts.
+"""Makes `surface-etcdctl.json`: the commands of etcdctl and their flags, from its help texts.
 
     python -m tests.clientctl.etcdctl_surface /usr/bin/etcdctl OTHER_RELEASE_OF_ETCDCTL
 
-writes the verbs and flags that any of these releases has, and those of `NEWER`.
+writes the commands and flags that any of these releases has, and those of `NEWER`.
 """
 
 import json
@@ -23,9 +23,9 @@ NEWER = {
 _FLAG = re.compile(r"^\s+(?:(-\w), )?(--[\w-]+)(\[=\w+\])?", re.MULTILINE)
 
 
-def help_of(program: str, *verb: str) -> str:
-    """Return the help text of a verb, or of the program itself."""
-    words = [program, *verb, "--help"]
+def help_of(program: str, *subcommand: str) -> str:
+    """Return the help text of a command, or of the program itself."""
+    words = [program, *subcommand, "--help"]
     return subprocess.run(
         words, capture_output=True, text=True, check=True, env={**os.environ, "ETCDCTL_API": "3"}
     ).stdout
@@ -43,23 +43,23 @@ def flags(text: str) -> dict[str, str]:
 
 
 def surface(program: str) -> dict[str, dict[str, str]]:
-    """Return the flags of each verb and each group of verbs. The empty name has the global flags."""
+    """Return the flags of each command and each group of commands. The empty name has the global flags."""
     text = help_of(program)
     names = re.findall(r"^\t(\S+(?: \S+)*)\t", text.partition("COMMANDS:")[2], re.MULTILINE)
     groups = {name.partition(" ")[0] for name in names if " " in name}
-    verbs = {
+    subcommands = {
         name: flags(help_of(program, *name.split()).partition("GLOBAL OPTIONS:")[0])
         for name in sorted({*names, *groups})
     }
-    return {"": flags(text), **verbs}
+    return {"": flags(text), **subcommands}
 
 
 def main(programs: list[str]) -> None:
     """Write what any of the programs has."""
-    together = {verb: dict(found) for verb, found in NEWER.items()}
+    together = {subcommand: dict(found) for subcommand, found in NEWER.items()}
     for program in programs:
-        for verb, found in surface(program).items():
-            together.setdefault(verb, {}).update(found)
+        for subcommand, found in surface(program).items():
+            together.setdefault(subcommand, {}).update(found)
     SURFACE.write_text(json.dumps(together, indent=1, sort_keys=True) + "\n")
 
 

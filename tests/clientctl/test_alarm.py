@@ -1,4 +1,4 @@
-"""The verb alarm, on servers in memory and beside etcdctl."""
+"""The command alarm, on servers in memory and beside etcdctl."""
 
 from urllib.request import urlopen
 

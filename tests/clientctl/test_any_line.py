@@ -1,4 +1,4 @@
-"""No command line ends with a traceback, whatever stands in it."""
+"""No command line ends with a traceback, whatever it contains."""
 
 import random
 from collections.abc import Iterator
@@ -17,29 +17,29 @@ VALUES = (
 )
 STDIN = (b"", b"x", b"\n\n\n", b"\xff\xfe\x00")
 WAITING = {"check", "elect", "keep-alive", "lock", "make-mirror", "save", "watch"}
-"""Verbs that may run until they are interrupted."""
+"""Commands that may run until they are interrupted."""
 WATCHING = {"history", "undelete"}
-"""Verbs that watch the past, which the nodes of these tests do not serve."""
+"""Commands that watch the past, which the nodes of these tests do not serve."""
 ELSEWHERE = {"certs", "restore"}
-"""Verbs that write files."""
+"""Commands that write files."""
 STATUSES = {0, 1, 2, 3, 4, 128}
 
 
-def verbs(command: click.Command, context: click.Context, *path: str) -> Iterator[tuple[str, ...]]:
-    """Yield the words of each verb."""
+def subcommands(command: click.Command, context: click.Context, *path: str) -> Iterator[tuple[str, ...]]:
+    """Yield the words of each command."""
     if not isinstance(command, click.Group):
         yield path
         return
     for name in command.list_commands(context):
         found = command.get_command(context, name)
         if found is not None and name not in WAITING | WATCHING | ELSEWHERE:
-            yield from verbs(found, context, *path, name)
+            yield from subcommands(found, context, *path, name)
 
 
-def flags(verb: tuple[str, ...], context: click.Context) -> list[str]:
-    """Return the flags of a verb that do not name servers or times."""
+def flags(subcommand: tuple[str, ...], context: click.Context) -> list[str]:
+    """Return the flags of a command that do not name servers or times."""
     command: click.Command = root
-    for word in verb:
+    for word in subcommand:
         assert isinstance(command, click.Group)
         found = command.get_command(context, word)
         assert found is not None
@@ -56,14 +56,14 @@ def test_random_lines(
     monkeypatch.chdir(tmp_path)
     chosen = random.Random(seed)
     context = click.Context(root, info_name="clientctl")
-    known = list(verbs(root, context))
+    known = list(subcommands(root, context))
     for _ in range(150):
-        verb = chosen.choice(known)
+        subcommand = chosen.choice(known)
         words = [chosen.choice(VALUES) for _ in range(chosen.randrange(4))]
         for _ in range(chosen.randrange(3)):
             value = chosen.choice(("", *(f"={value}" for value in VALUES)))
-            words.insert(chosen.randrange(len(words) + 1), chosen.choice(flags(verb, context)) + value)
+            words.insert(chosen.randrange(len(words) + 1), chosen.choice(flags(subcommand, context)) + value)
         name = chosen.choice(([], ["etcdctl"]))
-        line = [*name, *verb, "--timeout=100ms", "--dial-timeout=50ms", *words]
+        line = [*name, *subcommand, "--timeout=100ms", "--dial-timeout=50ms", *words]
         status, _ = clientctl(*line, stdin=chosen.choice(STDIN))
         assert status in STATUSES, line

@@ -1,4 +1,5 @@
-"""What etcdctl's users type works: its variables, flags and formats; and under its name its exit statuses."""
+"""clientctl accepts etcdctl's variables, flags and formats, and uses its exit statuses when run as
+`etcdctl`."""
 
 import json
 import subprocess
@@ -69,7 +70,7 @@ def test_keys_are_chosen_by_their_revisions(clientctl: CommandLine) -> None:
         assert clientctl("get", "", "--prefix", "--keys-only", flag) == (0, keys)
 
 
-def test_the_beginning_of_a_verb_is_enough(clientctl: CommandLine) -> None:
+def test_a_prefix_of_a_command_name_is_enough(clientctl: CommandLine) -> None:
     """etcd's documentation itself has `etcdctl compact`."""
     clientctl("put", "k", "v")
     assert clientctl("compact", "2") == (0, b"compacted revision 2\n")
@@ -189,7 +190,7 @@ def test_etcdctl_adds_the_endpoints_of_all_flags(clientctl: CommandLine) -> None
     assert clientctl(flags[0], flags[1], "endpoint", "status", flags[2])[1].count(b"\n") == 1
 
 
-def test_the_word_etcdctl_stands_first(clientctl: CommandLine) -> None:
+def test_the_word_etcdctl_must_come_first(clientctl: CommandLine) -> None:
     assert clientctl("--hex", "etcdctl", "get", "k", "--prefix") == (2, b"")
     assert "must come before all flags" in clientctl.stderr
 

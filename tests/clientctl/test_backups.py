@@ -1,4 +1,4 @@
-"""`snapshot save`: from whichever server answers, into whatever the user names."""
+"""`snapshot save`: failing over between servers, and writing to files, pipes and FIFOs."""
 
 import os
 from collections.abc import AsyncIterator, Iterator
@@ -66,7 +66,7 @@ def test_a_backup_goes_into_a_fifo(endpoints: str, tmp_path: Path) -> None:
     assert run(["snapshot", "status", str(tmp_path / "backup.db")]) == 0
 
 
-def test_what_cannot_be_written_is_told(
+def test_what_cannot_be_written_is_reported(
     endpoints: str, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     assert run(["--endpoints", endpoints, "snapshot", "save", str(tmp_path / "none" / "file")]) == 3
@@ -109,7 +109,7 @@ async def test_a_server_that_is_lost_halfway_is_followed_by_the_next(tmp_path: P
     assert (tmp_path / "backup.db").read_bytes() == b"".join(WHOLE)
 
 
-async def test_what_a_reader_has_seen_is_not_followed_by_another_beginning(tmp_path: Path) -> None:
+async def test_a_partly_piped_backup_is_not_restarted(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "fifo")
     read = reading(tmp_path / "fifo")
     servers = Servers(n1=(SNAPSHOT[:3000], Status(UNAVAILABLE, "lost")), n2=WHOLE)
@@ -120,7 +120,7 @@ async def test_what_a_reader_has_seen_is_not_followed_by_another_beginning(tmp_p
 
 
 @pytest.mark.parametrize("parts", [(SNAPSHOT,), (Status(UNAVAILABLE, "lost"),)])
-async def test_what_is_not_whole_leaves_the_old_backup(
+async def test_an_incomplete_download_keeps_the_old_backup(
     tmp_path: Path, parts: tuple[bytes | Status, ...]
 ) -> None:
     (tmp_path / "backup.db").write_bytes(b"old")

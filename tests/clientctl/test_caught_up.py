@@ -62,14 +62,14 @@ def test_it_waits_for_the_commit_index_of_the_beginning(
     for member in members:
         member.reaches = 10_000
     assert caught_up() == 0
-    # The leader's goes on growing, and is not chased.
+    # The leader's keeps growing, and is not chased.
     assert capsys.readouterr().out.splitlines() == [
         "127.0.0.1:1 has caught up: applied 110, wanted 110",
         "127.0.0.2:1 has caught up: applied 110, wanted 110",
     ]
 
 
-def test_who_stays_behind_is_named(members: list[Member], capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_lagging_member_is_named(members: list[Member], capsys: pytest.CaptureFixture[str]) -> None:
     members[0].applied, members[1].reaches, members[2].up = 200, 105, False
     assert caught_up("--cluster", timeout="500ms") == 3
     written = capsys.readouterr()

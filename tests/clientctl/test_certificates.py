@@ -25,8 +25,8 @@ FILES = {
 }
 
 
-def certs(directory: Path, verb: str, *arguments: str) -> int:
-    return run(["certs", verb, "--dir", str(directory), *arguments])
+def certs(directory: Path, subcommand: str, *arguments: str) -> int:
+    return run(["certs", subcommand, "--dir", str(directory), *arguments])
 
 
 @pytest.fixture
@@ -57,7 +57,7 @@ def test_each_holder_has_what_it_needs_and_no_more(directory: Path) -> None:
         assert sorted(it.name for it in (directory / name).iterdir()) == files.split()
 
 
-def test_keys_are_their_owners_alone_whatever_the_umask(tmp_path: Path) -> None:
+def test_only_the_owner_can_read_keys_whatever_the_umask(tmp_path: Path) -> None:
     before = os.umask(0)
     try:
         assert certs(tmp_path / "c", "init", "--client", "alice") == 0
@@ -73,7 +73,7 @@ def test_keys_are_their_owners_alone_whatever_the_umask(tmp_path: Path) -> None:
             assert mode == 0o644, path
 
 
-def test_what_is_made_is_what_daemons_take(directory: Path) -> None:
+def test_daemons_accept_the_generated_files(directory: Path) -> None:
     node = read(directory / "n1", "server", "client", Usage.SERVING, "client.crl")
     assert node.identity == Identity(CLUSTER, Role.NODE, "n1")
     for usage in Usage:
@@ -84,7 +84,7 @@ def test_what_is_made_is_what_daemons_take(directory: Path) -> None:
     assert 30 <= lifetime.days <= 31, "short by default"
 
 
-def test_hosts_stand_in_what_is_dialled(directory: Path) -> None:
+def test_server_certificates_name_their_hosts(directory: Path) -> None:
     certificate = x509.load_pem_x509_certificate((directory / "n1" / "server.crt").read_bytes())
     names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     assert [str(it) for it in names.get_values_for_type(x509.IPAddress)] == ["10.0.0.1"]
@@ -162,7 +162,7 @@ def test_show(directory: Path, capfd: pytest.CaptureFixture[str]) -> None:
         (("revoke", "nobody"), 3, "there is no holder nobody"),
     ],
 )
-def test_what_cannot_be_is_said(
+def test_impossible_requests_are_reported(
     directory: Path, capfd: pytest.CaptureFixture[str], arguments: tuple[str, ...], status: int, line: str
 ) -> None:
     capfd.readouterr()

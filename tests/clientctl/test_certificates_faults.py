@@ -27,15 +27,15 @@ INIT = (
 
 
 class Certs:
-    """Runs the verbs on one directory."""
+    """Runs the commands on one directory."""
 
     def __init__(self, directory: Path, capture: pytest.CaptureFixture[str]) -> None:
         self.directory = directory
         self._capture = capture
         self.stderr = ""
 
-    def __call__(self, verb: str, *arguments: str) -> tuple[int, str]:
-        status = run(["certs", verb, "--dir", str(self.directory), *arguments])
+    def __call__(self, subcommand: str, *arguments: str) -> tuple[int, str]:
+        status = run(["certs", subcommand, "--dir", str(self.directory), *arguments])
         captured = self._capture.readouterr()
         self.stderr = captured.err
         return status, captured.out
@@ -100,7 +100,7 @@ def calling(folder: Path, kind: str = "client", trusted: str = "server") -> ssl.
     return context(folder, kind, trusted, ssl.PROTOCOL_TLS_CLIENT)
 
 
-def test_openssl_lets_in_whom_it_should(made: Certs) -> None:
+def test_openssl_accepts_valid_certificates(made: Certs) -> None:
     n1, n2, p1, alice = (made.directory / name for name in ("n1", "n2", "p1", "alice"))
     for host in (HOST, "127.0.0.1", "::1"):
         shake_hands(serving(n1), calling(alice), host)
@@ -109,7 +109,7 @@ def test_openssl_lets_in_whom_it_should(made: Certs) -> None:
     shake_hands(serving(n2, "peer", "peer"), calling(n1, "peer", "peer"), "127.0.0.1")
 
 
-def test_openssl_keeps_out_whom_it_should(made: Certs) -> None:
+def test_openssl_refuses_invalid_certificates(made: Certs) -> None:
     n1, n2, alice = (made.directory / name for name in ("n1", "n2", "alice"))
     with pytest.raises(ssl.SSLCertVerificationError, match="Hostname mismatch"):
         shake_hands(serving(n1), calling(alice), "n2.example")
@@ -236,7 +236,7 @@ def test_two_at_once_do_not_forget_each_others_serials(made: Certs) -> None:
         (("--node", "n1=host:2379"), 3, "without port"),
     ],
 )
-def test_what_is_refused_makes_nothing(
+def test_a_refused_command_creates_no_files(
     certs: Certs, arguments: tuple[str, ...], status: int, complaint: str
 ) -> None:
     assert certs("init", *arguments)[0] == status
@@ -263,13 +263,13 @@ def test_damage_is_named(made: Certs) -> None:
 
 
 def test_an_absent_directory_is_named(certs: Certs) -> None:
-    for verb in (("show",), ("renew",), ("revoke", "alice"), ("issue", "--client", "alice")):
-        assert certs(*verb)[0] == 3
+    for subcommand in (("show",), ("renew",), ("revoke", "alice"), ("issue", "--client", "alice")):
+        assert certs(*subcommand)[0] == 3
         assert "certs init" in certs.stderr
     assert not certs.directory.exists()
 
 
-def test_a_missing_certificate_is_named_and_can_be_had_again(made: Certs) -> None:
+def test_a_missing_certificate_is_named_and_can_be_reissued(made: Certs) -> None:
     (made.directory / "alice" / "client.crt").unlink()
     assert made("show")[0] == 3
     assert "certs renew alice" in made.stderr

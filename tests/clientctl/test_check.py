@@ -1,4 +1,4 @@
-"""The verbs check perf and check datascale, on a clock that jumps."""
+"""The commands check perf and check datascale, on a clock that jumps."""
 
 import signal
 from dataclasses import replace
@@ -93,7 +93,7 @@ def small(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def fast(small: None, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Verbs run on a clock that jumps."""
+    """Commands run on a clock that jumps."""
     clock = partial(MockClock, autojump_threshold=0)
     run = trio.run
     monkeypatch.setattr(trio, "run", lambda *args, **options: run(*args, clock=clock(), **options))

@@ -208,7 +208,7 @@ async def test_not_an_endpoint() -> None:
 # What goes wrong
 
 
-async def test_nobody_there_is_not_done_and_says_why(autojump_clock: MockClock) -> None:
+async def test_an_unreachable_server_means_not_done_with_a_reason(autojump_clock: MockClock) -> None:
     async with Client(["n9:1"], dial=Network({}).dial, timeout=2) as client:
         with pytest.raises(NotDone, match="n9:1 refused"):
             await client.put("k", "v")
@@ -217,7 +217,7 @@ async def test_nobody_there_is_not_done_and_says_why(autojump_clock: MockClock) 
     assert trio.current_time() == pytest.approx(4.0, abs=0.02)
 
 
-async def test_questions_and_changes_wait_for_a_server_too(autojump_clock: MockClock) -> None:
+async def test_status_and_admin_calls_wait_for_a_server_too(autojump_clock: MockClock) -> None:
     """As reads and writes do: a busy server may need a second for its first words."""
     node = Node(Store(), up=False)
     async with client_of(node) as client, trio.open_nursery() as nursery:
@@ -228,7 +228,7 @@ async def test_questions_and_changes_wait_for_a_server_too(autojump_clock: MockC
     assert trio.current_time() < 4
 
 
-async def test_they_give_up_after_the_dial_timeout(autojump_clock: MockClock) -> None:
+async def test_status_and_admin_calls_give_up_after_the_dial_timeout(autojump_clock: MockClock) -> None:
     async with Client(["n9:1"], dial=Network({}).dial, timeout=60, dial_timeout=2) as client:
         with pytest.raises(NotDone, match="n9:1 refused"):
             await client.member_list()

@@ -239,7 +239,7 @@ def test_a_put_whose_answer_is_lost_is_status_5_and_is_done(
     assert clientctl("get", "k") == (0, b"k\nv\n")
 
 
-def test_global_flags_stand_anywhere(clientctl: CommandLine) -> None:
+def test_global_flags_may_appear_anywhere(clientctl: CommandLine) -> None:
     assert clientctl("endpoint", "--endpoints", "127.0.1.1:1", "status")[1].startswith(b"127.0.1.1:1, 1, ")
     order = (
         "--endpoints=127.0.1.2:1",
@@ -324,7 +324,7 @@ def test_member_list_and_version(clientctl: CommandLine) -> None:
 def test_settings_come_from_flag_environment_file_default(
     clientctl: CommandLine, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """In this order of precedence. A flag after the verb takes precedence over one before it."""
+    """In this order of precedence. A flag after the command takes precedence over one before it."""
     file = tmp_path / "settings.toml"
     file.write_text(
         'write-out = "json"\nendpoints = ["127.0.1.1:1", "127.0.1.2:1"]\n'
@@ -399,7 +399,7 @@ def test_a_password_that_others_may_read_is_named(clientctl: CommandLine, tmp_pa
     ],
 )
 @pytest.mark.parametrize("is_first", [True, False])
-def test_a_password_is_of_the_user_beside_it(
+def test_a_password_applies_only_to_the_user_from_the_same_source(
     clientctl: CommandLine,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
@@ -437,7 +437,7 @@ def test_one_clear_line_if_no_server_is_reached(clientctl: CommandLine) -> None:
     assert clientctl.stderr == "Error: failed to connect to 127.0.1.2:1 refused\n"
 
 
-def test_why_no_server_was_reached_is_told_once() -> None:
+def test_why_no_server_was_reached_is_reported_once() -> None:
     refused = "no connection: h:1: failed to connect to all addresses; last error: h:1: Connection refused"
     assert plain_reason(refused) == "failed to connect to h:1: Connection refused"
     unknown = "no connection: h:1: failed to connect to all addresses: TLS handshake failed: unknown ca"
@@ -473,8 +473,8 @@ def test_an_interrupt_leaves_no_connection_open(
             return await self._context.__aexit__(*error)
 
     monkeypatch.setattr(link, "dial", InterruptedDial)
-    for verb in (["get", "k"], ["lease", "keep-alive", "1"], ["watch", "k"], ["lock", "k"]):
-        assert clientctl(*verb) == (130, b"")
+    for subcommand in (["get", "k"], ["lease", "keep-alive", "1"], ["watch", "k"], ["lock", "k"]):
+        assert clientctl(*subcommand) == (130, b"")
         assert "interrupted" in clientctl.stderr
     assert clientctl("etcdctl", "watch", "k") == (130, b"")
     assert clientctl.stderr == "", "it is the usual end of a watch"

@@ -1,4 +1,4 @@
-"""The verb defrag, on servers in memory and beside etcdctl."""
+"""The command defrag, on servers in memory and beside etcdctl."""
 
 from tests.clientctl.command_line import CommandLine
 from tests.clientctl.real_etcd import NEEDS_ETCD, Etcd

@@ -56,7 +56,7 @@ def test_not_endpoints(text: str, complaint: str) -> None:
         parse_endpoint(text)
 
 
-def test_failures_go_round_at_once_and_pause_after_a_round() -> None:
+def test_failures_try_the_next_endpoint_at_once_and_pause_after_a_round() -> None:
     """Hazard 95: pauses double up to a bound."""
     endpoints = choice("a:1", "b:1")
     seen = []

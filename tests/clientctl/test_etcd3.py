@@ -123,7 +123,7 @@ def test_what_is_refused_has_the_code_that_grpc_gives(client: etcd3.Etcd3Client)
     assert isinstance(refused.value, etcd3.Etcd3Exception)
 
 
-def test_mistakes_in_the_arguments() -> None:
+def test_invalid_arguments() -> None:
     with pytest.raises(etcd3.Etcd3Exception, match="give both or none"):
         etcd3.client(user="root")
     with pytest.raises(ValueError, match="cert_key and cert_cert"):
@@ -140,15 +140,13 @@ def test_no_server(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
             client.get("k")
 
 
-def test_events_that_nobody_takes_wait_at_the_server(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_unread_events_wait_at_the_server(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """A slow callback must not fill the memory, and misses nothing."""
     monkeypatch.setattr("clientctl.client.WatchLimits", lambda: WatchLimits(waiting_events_max=2))
-    may_go_on, values = threading.Event(), queue.SimpleQueue[bytes]()
+    may_resume, values = threading.Event(), queue.SimpleQueue[bytes]()
 
     def slow(response: WatchResponse) -> None:
-        may_go_on.wait()
+        may_resume.wait()
         for event in response.events:
             values.put(event.value)
 
@@ -159,5 +157,5 @@ def test_events_that_nobody_takes_wait_at_the_server(
             client.put("k", str(number))
         while watch._watch.stage is not Stage.RESTING:
             client.get("k")
-        may_go_on.set()
+        may_resume.set()
         assert [values.get(timeout=60) for _ in range(20)] == [b"%d" % number for number in range(20)]

@@ -176,7 +176,7 @@ def test_a_command_that_fails_ends_the_watch(both: Both, level: int) -> None:
 
 @pytest.mark.parametrize("write_out", ["simple", "json"])
 def test_lock_and_elect(both: Both, level: int, write_out: str) -> None:
-    """An interrupted command releases its place; otherwise the second one would wait for the first."""
+    """An interrupted command leaves the queue; otherwise the second one would wait for the first."""
     one = write_out == "json"
     for _ in range(2):
         both_show(both, write_out, 1 if one else 2, "lock", "L")

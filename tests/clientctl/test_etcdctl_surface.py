@@ -1,4 +1,4 @@
-"""clientctl has each verb and each flag of etcdctl.
+"""clientctl has each command and each flag of etcdctl.
 
 `tests/clientctl/etcdctl_surface.py` makes the table from the help texts of etcdctl.
 """
@@ -11,17 +11,17 @@ import pytest
 from clientctl.main import root
 from tests.clientctl.etcdctl_surface import SURFACE, flags, surface
 
-VERBS: dict[str, dict[str, str]] = json.loads(SURFACE.read_text())
+SUBCOMMANDS: dict[str, dict[str, str]] = json.loads(SURFACE.read_text())
 
 
-def command_of(verb: str) -> click.Command:
+def command_of(subcommand: str) -> click.Command:
     """Return the command; the last word may also be an argument, such as a shell's name."""
     context = click.Context(root, info_name="clientctl")
     command: click.Command = root
-    for word in verb.split():
+    for word in subcommand.split():
         if isinstance(command, click.Group):
             found = command.get_command(context, word)
-            assert found is not None, f"there is no {verb}"
+            assert found is not None, f"there is no {subcommand}"
             command = found
         else:
             (argument,) = (parameter for parameter in command.params if isinstance(parameter, click.Argument))
@@ -29,26 +29,26 @@ def command_of(verb: str) -> click.Command:
     return command
 
 
-@pytest.mark.parametrize("verb", VERBS)
-def test_each_verb_has_all_flags(verb: str) -> None:
-    command = command_of(verb)
+@pytest.mark.parametrize("subcommand", SUBCOMMANDS)
+def test_each_command_has_all_flags(subcommand: str) -> None:
+    command = command_of(subcommand)
     # click keeps the help flag that it made for the first context.
-    context = click.Context(command, info_name=verb, help_option_names=["-h", "--help"])
+    context = click.Context(command, info_name=subcommand, help_option_names=["-h", "--help"])
     known = {
         spelling: "switch" if option.is_flag else "value"
         for option in command.get_params(context)
         if isinstance(option, click.Option)
         for spelling in option.opts
     }
-    assert VERBS[verb].items() <= known.items()
+    assert SUBCOMMANDS[subcommand].items() <= known.items()
 
 
 def test_the_table_has_what_people_use() -> None:
     """The help texts were understood."""
-    assert len(VERBS) > 60
-    assert VERBS["get"]["--prefix"] == "switch"
-    assert VERBS["get"]["--limit"] == "value"
-    assert VERBS[""]["-w"] == "value"
+    assert len(SUBCOMMANDS) > 60
+    assert SUBCOMMANDS["get"]["--prefix"] == "switch"
+    assert SUBCOMMANDS["get"]["--limit"] == "value"
+    assert SUBCOMMANDS[""]["-w"] == "value"
 
 
 def test_flags_are_read_from_a_help_text() -> None:
@@ -58,5 +58,5 @@ def test_flags_are_read_from_a_help_text() -> None:
 
 @pytest.mark.needs("etcdctl")
 def test_the_table_is_that_of_the_installed_etcdctl() -> None:
-    for verb, found in surface("etcdctl").items():
-        assert found.items() <= VERBS[verb].items(), "run tests/clientctl/etcdctl_surface.py"
+    for subcommand, found in surface("etcdctl").items():
+        assert found.items() <= SUBCOMMANDS[subcommand].items(), "run tests/clientctl/etcdctl_surface.py"

@@ -1,6 +1,6 @@
-"""`PendingOperations` and `Numbering` against the model of the replicated sessions, under random misfortune.
+"""`PendingOperations` and `Numbering` against the model of the replicated sessions, under random faults.
 
-Streams break with sendings under way that execute much later or never, answers are lost, doubled and
+Streams break with sendings in flight that execute much later or never, answers are lost, doubled and
 reordered, nodes refuse, sessions are forgotten, callers give up. Whatever happens (hazards 82, 87):
 
 - no request is executed twice;
@@ -161,7 +161,7 @@ class ExactlyOnce(RuleBasedStateMachine):
         assert len(self.cluster.executed) == len(set(self.cluster.executed))
 
     @invariant()
-    def everybody_was_told_the_truth_once(self) -> None:
+    def every_result_is_true_and_unique(self) -> None:
         executed = set(self.cluster.executed)
         for write in self.writes:
             assert len(write.told) == (0 if write.withdrawn or not write.settled else 1)
@@ -174,12 +174,12 @@ class ExactlyOnce(RuleBasedStateMachine):
 
     @invariant()
     def what_was_given_up_comes_first_or_never(self) -> None:
-        places = {request: place for place, request in enumerate(self.cluster.executed)}
-        executed = [write for write in self.writes if write.request in places]
+        positions = {request: position for position, request in enumerate(self.cluster.executed)}
+        executed = [write for write in self.writes if write.request in positions]
         for late in executed:
             for early in executed:
                 if early.number < late.first_outstanding:
-                    assert places[early.request] < places[late.request]
+                    assert positions[early.request] < positions[late.request]
 
     @invariant()
     def bounds_are_counted_right(self) -> None:
@@ -202,7 +202,7 @@ class ExactlyOnce(RuleBasedStateMachine):
             while lingering.waiting:
                 lingering.execute(0)
         self.nothing_is_executed_twice()
-        self.everybody_was_told_the_truth_once()
+        self.every_result_is_true_and_unique()
         self.what_was_given_up_comes_first_or_never()
 
 

@@ -139,7 +139,7 @@ def test_the_request_is_the_same_as_the_applications(line: str) -> None:
         ("get k", {"_CLIENTCTL_COMPLETE": "bash_complete"}),
     ],
 )
-def test_what_click_has_to_judge_is_left_to_it(
+def test_unusual_arguments_are_left_to_click(
     monkeypatch: pytest.MonkeyPatch, line: str, variables: Mapping[str, str]
 ) -> None:
     def fail(*_: object) -> None:

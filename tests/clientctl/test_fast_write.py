@@ -83,7 +83,7 @@ async def test_status_and_output(capfdbinary: pytest.CaptureFixture[bytes]) -> N
     assert [(pair.key, pair.version) for pair in pairs(node)] == [(b"c", 2)]
 
 
-async def test_a_lost_answer_is_asked_for_again(capfdbinary: pytest.CaptureFixture[bytes]) -> None:
+async def test_a_lost_answer_is_retried(capfdbinary: pytest.CaptureFixture[bytes]) -> None:
     """Hazard 87: the put is done, and is not done again."""
     node = Forgetful(Store())
     async with served(node) as address:
@@ -117,7 +117,7 @@ class Full(Node):
         return encode_reply(refused) if refused else super().answer(request)
 
 
-async def test_a_refused_write_is_surely_not_done(capfdbinary: pytest.CaptureFixture[bytes]) -> None:
+async def test_a_refused_write_is_certainly_not_done(capfdbinary: pytest.CaptureFixture[bytes]) -> None:
     async with served(Full(Store())) as address:
         arguments = ["put", "k", "v", "--endpoints", address]
         assert await trio.to_thread.run_sync(run, arguments) == 3

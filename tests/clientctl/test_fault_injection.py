@@ -19,7 +19,7 @@ WRITERS, WRITES = 8, 40
 ADDRESSES = ("n1:1", "n2:1", "n3:1")
 
 
-async def misfortune(nodes: list[Node], rng: random.Random) -> None:
+async def inject_faults(nodes: list[Node], rng: random.Random) -> None:
     """One node leads. Leadership moves, streams break, and nodes die, fall silent and come back."""
     while True:
         await trio.sleep(rng.uniform(0, 0.05))
@@ -76,7 +76,7 @@ async def test_every_answer_is_true(autojump_clock: MockClock, seed: int) -> Non
         session_limits=SessionLimits(window_operations_max=4),
     ) as client:
         async with trio.open_nursery() as chaos:
-            chaos.start_soon(misfortune, nodes, rng)
+            chaos.start_soon(inject_faults, nodes, rng)
             async with trio.open_nursery() as nursery:
                 for writer in range(WRITERS):
                     nursery.start_soon(write, client, writer, told)

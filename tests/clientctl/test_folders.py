@@ -89,7 +89,7 @@ async def test_large_folders_cost_little(mock_clock):
 
 
 async def test_a_slow_server_is_asked_for_no_more(autojump_clock):
-    """Then the page is short, and the next one goes on there."""
+    """Then the page is short, and the next one continues there."""
     server = Server([b"%02d/%03d" % (folder, number) for folder in range(20) for number in range(100)])
     server.answers_after_s = FOLDER_S
     page = await folders(server, b"")

@@ -86,7 +86,9 @@ def test_ctrl_c_ends_the_program(kind: str, endpoint: str, tmp_path: object) -> 
         (f"{PATCHES['gevent']}; from raftd.testing import Cluster; Cluster(1)", "servers need real threads"),
     ],
 )
-def test_what_cannot_work_is_told_at_once(program: str, reason: str, endpoint: str, tmp_path: object) -> None:
+def test_what_cannot_work_is_reported_at_once(
+    program: str, reason: str, endpoint: str, tmp_path: object
+) -> None:
     with running(program, endpoint, tmp_path) as process:
         _, complaints = process.communicate(timeout=BOUND_S)
         assert process.returncode == 1

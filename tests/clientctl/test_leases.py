@@ -21,9 +21,7 @@ def server() -> WatchServer:
     return WatchServer(History())
 
 
-async def test_a_lease_is_renewed_three_times_in_its_time(
-    autojump_clock: MockClock, server: WatchServer
-) -> None:
+async def test_a_lease_is_renewed_three_times_per_ttl(autojump_clock: MockClock, server: WatchServer) -> None:
     async with client_of(server) as client, client.keep_lease(7, 9) as lease:
         await trio.sleep(60.5)
         assert not lease.lost
@@ -53,7 +51,7 @@ async def test_a_lease_that_the_server_has_ended(autojump_clock: MockClock, serv
                     await trio.sleep_forever()
 
 
-async def test_a_lease_that_nobody_renews_is_lost_when_its_time_is_over(
+async def test_an_unrenewed_lease_is_lost_after_its_ttl(
     autojump_clock: MockClock, server: WatchServer
 ) -> None:
     """The time counts from before the last successful renewal, because the server may have ended the lease
@@ -102,7 +100,9 @@ async def test_a_server_that_refuses_leases_loses_them(
                 await trio.sleep_forever()
 
 
-async def test_the_blocks_own_error_leaves_as_it_is(autojump_clock: MockClock, server: WatchServer) -> None:
+async def test_an_error_in_the_block_propagates_unchanged(
+    autojump_clock: MockClock, server: WatchServer
+) -> None:
     async with client_of(server) as client:
         with pytest.raises(ZeroDivisionError):
             async with client.keep_lease(7, 9):

@@ -9,7 +9,7 @@ import trio
 from trio.testing import MockClock
 
 from clientctl.cli.command import race
-from clientctl.cli.keys import mirror as verb
+from clientctl.cli.keys import mirror as mirror_command
 from clientctl.client import Client
 from clientctl.config import MirrorLimits
 from clientctl.errors import Compacted, InvalidRequest, NotDone
@@ -213,7 +213,7 @@ async def test_the_count_is_shown_every_half_minute(
     mirror = Mirror(None, None)
     mirror.count = 5
     with trio.move_on_after(61):
-        await verb._report(mirror)
+        await mirror_command._report(mirror)
     assert capfdbinary.readouterr().out == b"5\n5\n"
 
 

@@ -19,7 +19,7 @@ def test_first_outstanding_waits_for_the_lowest() -> None:
 
 
 @pytest.mark.parametrize("number", [0, 1, 3])
-def test_numbers_not_out_cannot_be_settled(number: int) -> None:
+def test_numbers_that_are_not_outstanding_cannot_be_settled(number: int) -> None:
     numbering = Numbering[str]()
     numbering.take("ab")
     numbering.settle([1])
@@ -28,7 +28,7 @@ def test_numbers_not_out_cannot_be_settled(number: int) -> None:
 
 
 @given(st.lists(st.integers(0, 5)))
-def test_is_the_minimum_of_what_is_out(choices: list[int]) -> None:
+def test_first_outstanding_is_the_lowest_unsettled_number(choices: list[int]) -> None:
     numbering, out, highest = Numbering[None](), set[int](), 0
     for choice in choices:
         if choice == 0 or not out:

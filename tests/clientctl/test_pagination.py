@@ -118,7 +118,7 @@ async def test_large_values_make_small_pages(monkeypatch: pytest.MonkeyPatch) ->
     assert max(sizes[1:]) < 10
 
 
-async def test_a_page_that_is_too_much_gets_smaller() -> None:
+async def test_a_page_that_is_too_large_is_retried_smaller() -> None:
     class Modest(Reader):
         async def __call__(
             self, request: RangeRequest, *, min_revision: int = 0, timeout: float | None = None
@@ -157,7 +157,9 @@ def test_key_beyond() -> None:
     assert key_beyond(b"\x01", b"\xff", 1, b"\0") == b"\0"
 
 
-async def test_of_a_client(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_pagination_through_a_client(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(pagination, "PAGE_KEYS_FIRST", 2)
     reader = Reader([b"a", b"b", b"c"])
     async with Client(["n1:1"], dial=Network({"n1:1": reader.node}).dial) as client:
@@ -221,7 +223,7 @@ def test_pages_look_as_one_reply(
             assert shown == replies.simple_range(reply, show, count_only=request.count_only)
 
 
-def test_an_overtaking_compaction_is_told(
+def test_an_overtaking_compaction_is_reported(
     node: Node, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     read = node.store.read

@@ -8,7 +8,7 @@ from clientctl.cli.auth import user
 from clientctl.config import PASSWORD_BYTES_MAX
 from tests.clientctl.command_line import CommandLine
 
-pytestmark = pytest.mark.parametrize("verb", ["add", "passwd"])
+pytestmark = pytest.mark.parametrize("subcommand", ["add", "passwd"])
 
 
 @pytest.fixture
@@ -29,8 +29,10 @@ def sent(monkeypatch: pytest.MonkeyPatch) -> list[str]:
         "grün\n".encode("utf-16-be"),
     ],
 )
-def test_a_file_as_people_save_it(clientctl: CommandLine, sent: list[str], verb: str, saved: bytes) -> None:
-    assert clientctl("user", verb, "joe", "--interactive=false", stdin=saved) == (0, b"")
+def test_a_file_as_people_save_it(
+    clientctl: CommandLine, sent: list[str], subcommand: str, saved: bytes
+) -> None:
+    assert clientctl("user", subcommand, "joe", "--interactive=false", stdin=saved) == (0, b"")
     assert sent == ["grün"]
 
 
@@ -44,8 +46,10 @@ def test_a_file_as_people_save_it(clientctl: CommandLine, sent: list[str], verb:
     ],
     ids=["latin-1", "utf-16 that does not show it", "long", "empty"],
 )
-def test_a_refusal_names_the_cause(clientctl: CommandLine, sent: list[str], verb: str, saved, cause) -> None:
-    status, _ = clientctl("user", verb, "joe", "--interactive=false", stdin=saved)
+def test_a_refusal_names_the_cause(
+    clientctl: CommandLine, sent: list[str], subcommand: str, saved, cause
+) -> None:
+    status, _ = clientctl("user", subcommand, "joe", "--interactive=false", stdin=saved)
     assert status != 0
     assert cause in clientctl.stderr
     assert not sent

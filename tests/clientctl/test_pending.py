@@ -15,7 +15,7 @@ from tests.support.session_messages import asked
 
 
 @pytest.mark.parametrize("code", [errors.OK, errors.INVALID_ARGUMENT])
-def test_decided_is_passed_on(code: int) -> None:
+def test_a_definite_result_is_passed_on(code: int) -> None:
     pending, results = operations(), list[Result]()
     add(pending, 1, results)
     pending.next_request(0.0)
@@ -26,7 +26,7 @@ def test_decided_is_passed_on(code: int) -> None:
 
 
 @pytest.mark.parametrize("withdrawn", [0, 2])
-def test_puts_done_together_are_told_one_by_one(withdrawn: int) -> None:
+def test_batched_puts_get_one_result_each(withdrawn: int) -> None:
     """Also when one caller has left, and when the answer comes twice."""
     pending, results = operations(), list[Result]()
     for number in (1, 2, 3):
@@ -46,7 +46,7 @@ def test_puts_done_together_are_told_one_by_one(withdrawn: int) -> None:
 @pytest.mark.parametrize("sent", [False, True])
 @pytest.mark.parametrize("request_bytes", [1, 100])
 def test_a_number_repeated_with_another_request_leaves_the_size_right(sent: bool, request_bytes: int) -> None:
-    """Otherwise one client could use up the room of all others, or evade the bound."""
+    """Otherwise one client could use up the capacity of all others, or evade the bound."""
     pending, results = operations(), list[Result]()
     add(pending, 1, results, deadline=1.0, request=bytes(10))
     if sent:
@@ -58,7 +58,7 @@ def test_a_number_repeated_with_another_request_leaves_the_size_right(sent: bool
     assert pending.totals.size == 0
 
 
-def test_answers_to_the_unknown_are_ignored() -> None:
+def test_answers_to_unknown_numbers_are_ignored() -> None:
     pending, results = operations(), list[Result]()
     add(pending, 1, results)
     pending.next_request(0.0)
@@ -90,7 +90,7 @@ def test_unavailable_is_sent_again_after_a_pause(outcome: Outcome) -> None:
     assert not results
 
 
-def test_not_now_is_the_last_word_near_the_deadline() -> None:
+def test_unavailable_is_final_near_the_deadline() -> None:
     """Servers answer UNAVAILABLE 20 ms before the deadline. Sending again would turn "not done" into
     "unknown".
     """
@@ -112,7 +112,7 @@ def test_not_now_is_the_last_word_near_the_deadline() -> None:
     assert (digest.unavailable, digest.served, pending.totals.operations) == (True, False, 0)
 
 
-def test_not_now_is_not_the_last_word_on_what_may_have_been_done() -> None:
+def test_unavailable_is_not_final_for_a_write_that_may_have_been_done() -> None:
     pending, results = operations(), list[Result]()
     add(pending, 1, results, deadline=1.0)
     pending.next_request(0.0)
@@ -151,7 +151,7 @@ def test_pauses_double_up_to_a_bound_and_start_afresh_after_an_answer() -> None:
         (Outcome.SESSION_EXPIRED, errors.FAILED_PRECONDITION, Outcome.SESSION_EXPIRED),
     ],
 )
-def test_verdicts_on_the_only_sending(outcome: Outcome, code: int, told: Outcome) -> None:
+def test_outcomes_after_a_single_attempt(outcome: Outcome, code: int, told: Outcome) -> None:
     pending, results = operations(), list[Result]()
     add(pending, 1, results)
     pending.next_request(0.0)
@@ -169,7 +169,7 @@ def test_verdicts_on_the_only_sending(outcome: Outcome, code: int, told: Outcome
         (Outcome.SESSION_EXPIRED, errors.FAILED_PRECONDITION, Outcome.UNKNOWN),
     ],
 )
-def test_verdicts_on_a_second_sending(outcome: Outcome, code: int, told: Outcome | None) -> None:
+def test_outcomes_after_a_retry(outcome: Outcome, code: int, told: Outcome | None) -> None:
     """Hazard 87: a "not done" is about one sending, and an earlier one may have been executed."""
     pending, results = operations(), list[Result]()
     add(pending, 1, results)
@@ -192,7 +192,7 @@ def test_a_retry_that_the_leader_rejects_is_no_reason_to_leave_it(error: errors.
     assert (summary.again, summary.unavailable) == (True, False)
 
 
-def test_a_refused_sending_does_not_count() -> None:
+def test_a_refused_attempt_does_not_count() -> None:
     pending, results = operations(), list[Result]()
     add(pending, 1, results, deadline=1.0)
     pending.next_request(0.0)
@@ -287,7 +287,7 @@ def test_finished_operations_leave_no_deadline_behind() -> None:
 # The second, in grains, is a whole number once rounded, and that many grains are less than it: whoever looked
 # then would find nothing due, and look again at once.
 @pytest.mark.parametrize("deadline", [1.0001, 15.975000000000001])
-def test_deadlines_are_not_early_and_late_by_a_grain_at_most(deadline: float) -> None:
+def test_deadlines_are_never_early_and_at_most_one_granule_late(deadline: float) -> None:
     pending, results = operations(), list[Result]()
     add(pending, 1, results, deadline=deadline)
     due = pending.nearest_deadline()
@@ -306,7 +306,7 @@ def test_withdrawn_before_sending_is_never_sent() -> None:
     assert (pending.totals.operations, pending.totals.size) == (0, 0)
 
 
-def test_ending_all_tells_who_may_have_been_served() -> None:
+def test_ending_all_reports_which_operations_may_have_been_executed() -> None:
     pending, results, reads = operations(), list[Result](), list[ReadResult]()
     add(pending, 1, results)
     pending.next_request(0.0)
@@ -317,7 +317,7 @@ def test_ending_all_tells_who_may_have_been_served() -> None:
     assert [(read.code, read.text) for read in reads] == [(errors.UNAVAILABLE, "stopping")]
 
 
-def test_room_counts_operations_and_bytes() -> None:
+def test_capacity_counts_operations_and_bytes() -> None:
     pending, results = operations(PipelineLimits(operations_max=2, bytes_max=1000)), list[Result]()
     assert pending.has_capacity(10_000), "a large one is taken when nothing else is there"
     add(pending, 1, results, request=b"x" * 500)
@@ -327,7 +327,7 @@ def test_room_counts_operations_and_bytes() -> None:
     assert not pending.has_capacity(0)
 
 
-def test_results_come_once_though_who_hears_them_adds_and_ends_within() -> None:
+def test_results_come_once_even_if_callbacks_add_and_end_operations() -> None:
     pending, told = operations(), list[Result]()
 
     def retry(results: Results) -> None:

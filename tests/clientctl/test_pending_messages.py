@@ -120,7 +120,7 @@ def test_command_overhead_is_never_more_than_counted() -> None:
     assert sizes[1] - sizes[0] <= COMMAND_BYTES_OVERHEAD
 
 
-def test_remaining_time_is_that_of_each_sending() -> None:
+def test_remaining_time_is_computed_for_each_attempt() -> None:
     """Hazard 92: the server learns how long the caller will wait."""
     pending, results = operations(), list[Result]()
     add(pending, 1, results, deadline=10.0)
@@ -180,7 +180,7 @@ def test_sessions_take_turns() -> None:
     assert sent == [[(7, 10)], [(8, 1), (9, 1), (7, 8)], [(7, 7)]]
 
 
-def test_commands_gather_while_more_are_under_way() -> None:
+def test_commands_are_batched_while_more_are_in_flight() -> None:
     pending, results = operations(), list[Result]()
     add(pending, 1, results)
     assert pending.should_send()

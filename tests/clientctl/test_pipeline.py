@@ -53,7 +53,7 @@ async def drive(pipeline: Pipeline, stream: InMemoryStream, ends: list[DriveResu
 
 
 async def test_a_result_that_is_there_at_once_is_not_withdrawn() -> None:
-    """The deadline may pass between the wait for room and the sending."""
+    """The deadline may pass between the wait for capacity and the sending."""
 
     def begin(finish: Callable[[str], None]) -> Callable[[], None]:
         finish("too late")
@@ -83,7 +83,7 @@ async def test_commands_and_reads_are_answered(autojump_clock: MockClock) -> Non
     assert asked(seen[0]).batches[0].commands[0].remaining_ms == 5000
 
 
-async def test_what_gathers_without_an_upstream_goes_out_as_one_message(autojump_clock: MockClock) -> None:
+async def test_operations_queued_without_an_upstream_go_out_as_one_message(autojump_clock: MockClock) -> None:
     cluster = Cluster(sessions={7: StoredSession()})
     seen, results = list[Request](), list[Result]()
     async with running() as (pipeline, nursery):
@@ -185,7 +185,7 @@ async def test_nearer_deadline_wakes_earlier(autojump_clock: MockClock) -> None:
         assert (len(late), len(early)) == (0, 1)
 
 
-async def test_a_deadline_holds_after_an_earlier_one_that_came_to_nothing(autojump_clock: MockClock) -> None:
+async def test_a_deadline_fires_after_an_earlier_one_was_withdrawn(autojump_clock: MockClock) -> None:
     results: list[Result] = []
     async with running() as (pipeline, _):
         take(pipeline, 1, results, deadline=1.0)
@@ -280,7 +280,7 @@ async def test_withdrawn_after_sending_is_not_sent_again(autojump_clock: MockClo
     assert not results
 
 
-async def test_registrations_of_many_are_told_apart(autojump_clock: MockClock) -> None:
+async def test_concurrent_registrations_are_kept_apart(autojump_clock: MockClock) -> None:
     cluster = Cluster()
     results: list[Result] = []
     async with running() as (pipeline, nursery):

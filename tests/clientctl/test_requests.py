@@ -29,7 +29,7 @@ def test_prefix_end(prefix: bytes, end: bytes) -> None:
 
 
 @given(st.binary(min_size=1), st.binary())
-def test_prefix_range_holds_what_starts_so_and_nothing_else(prefix: bytes, key: bytes) -> None:
+def test_a_prefix_range_holds_exactly_the_keys_with_the_prefix(prefix: bytes, key: bytes) -> None:
     end = prefix_end(prefix)
     inside = key >= prefix and (end == b"\0" or key < end)
     assert inside == key.startswith(prefix)
@@ -46,7 +46,7 @@ def test_key_ranges() -> None:
         key_range("k", "m", prefix=True, from_key=False)
 
 
-def test_text_stands_for_its_bytes() -> None:
+def test_text_is_encoded_as_bytes() -> None:
     assert to_bytes("é") == b"\xc3\xa9"
     assert to_bytes(b"\xff".decode("utf-8", "surrogateescape")) == b"\xff"
 
@@ -100,7 +100,7 @@ def test_read_only_transactions_are_recognised() -> None:
     assert not is_read_only(txn_request([], [txn_request([], [], [write])]))
 
 
-def test_what_makes_no_sense_is_said_clearly() -> None:
+def test_invalid_arguments_get_clear_errors() -> None:
     with pytest.raises(ValueError, match="order: 'foo' is none of none, ascend, descend"):
         range_request("k", order="foo")
     with pytest.raises(ValueError, match="sort_by: 'foo' is none of key, version"):
@@ -120,7 +120,7 @@ def test_what_makes_no_sense_is_said_clearly() -> None:
         txn_request([], [Compare()])
 
 
-def test_transactions_within_one_another() -> None:
+def test_nested_transactions() -> None:
     """The reply to the deepest transaction that is accepted can be decoded too."""
     request = txn_request([], [put_request("k", prev_kv=True)])
     for _ in range(TXN_NESTING_MAX):

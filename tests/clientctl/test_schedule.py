@@ -158,7 +158,7 @@ def test_a_change_of_summer_time_neither_repeats_nor_skips(day, cron, hours):
     assert hours[0] <= min(gaps) <= max(gaps) <= hours[1]
 
 
-def test_a_worker_is_told_that_no_server_is_there():
+def test_a_worker_learns_that_no_server_is_there():
     with Cluster() as cluster:
         cluster.members[0].kill()
         with pytest.raises(NotDone):

@@ -95,7 +95,7 @@ async def test_failed_registration_means_not_done(autojump_clock: MockClock) -> 
         assert {result.code for result in results} == {errors.UNAVAILABLE}
 
 
-async def test_an_abandoned_registration_goes_on_for_the_next_caller(autojump_clock: MockClock) -> None:
+async def test_an_abandoned_registration_continues_for_the_next_caller(autojump_clock: MockClock) -> None:
     """Hazard 82: callers with short timeouts get a session in the end, and leave no unused ones behind."""
     cluster, registered = Cluster(), 0
 
@@ -131,7 +131,7 @@ async def test_an_abandoned_registration_goes_on_for_the_next_caller(autojump_cl
 
 
 @pytest.mark.parametrize(("deadline", "remaining_ms"), [(0.2, 1000), (2.0, 2000), (60.0, 5000)])
-async def test_a_registration_is_as_patient_as_its_caller(
+async def test_a_registration_waits_as_long_as_its_caller(
     autojump_clock: MockClock, deadline: float, remaining_ms: int
 ) -> None:
     """So the server says that it has no leader before the caller's deadline. Callers with short timeouts
@@ -191,7 +191,7 @@ async def test_closing_waits_for_the_registration_to_end_it(autojump_clock: Mock
     assert session.id == 0
 
 
-async def test_a_shut_pipeline_is_said_to_every_caller(autojump_clock: MockClock) -> None:
+async def test_a_closed_pipeline_is_reported_to_every_caller(autojump_clock: MockClock) -> None:
     """Then the callers use unary calls instead."""
     async with trio.open_nursery() as nursery:
         pipeline = Pipeline(jitter=lambda: 1.0)

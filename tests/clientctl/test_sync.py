@@ -79,14 +79,14 @@ def test_one_holder_at_a_time(cluster: Cluster, client: Client) -> None:
         second = threading.Thread(target=hold_second)
         second.start()
         while client.get("name/", prefix=True).count < 2:
-            pass  # it stands in the queue
+            pass  # it is in the queue
         order.append("first")
         assert client.txn([lock.held], [put_request("guarded", "1")]).succeeded
     second.join()
     assert order == ["first", "second"]
 
 
-def test_a_lost_lease_is_told_when_its_block_ends(client: Client) -> None:
+def test_a_lost_lease_is_reported_when_its_block_ends(client: Client) -> None:
     def lose() -> None:
         with client.lease(2) as lease:
             client.put("alive", "1", lease=lease.id)
@@ -163,7 +163,7 @@ def test_a_watch_says_that_no_server_is_there():
                 next(client.watch("k"))
 
 
-def test_a_lease_stands_for_its_id(client):
+def test_a_lease_can_be_passed_as_its_id(client):
     with client.lease(60) as lease:
         client.put("a", "", lease=lease)
         client.txn([], [put_request("b", "", lease=lease)])

@@ -1,4 +1,4 @@
-"""Tests of verbs without a server, and of the way that requests for leases and compaction take."""
+"""Tests of commands without a server, and of the path of lease and compaction requests."""
 
 import os
 import subprocess

@@ -233,7 +233,7 @@ async def test_servers_without_watches(autojump_clock: MockClock, server: WatchS
                 pass
 
 
-async def test_no_leader_is_elsewhere(autojump_clock: MockClock) -> None:
+async def test_a_watch_moves_on_from_a_server_without_a_leader(autojump_clock: MockClock) -> None:
     history = History()
     history.add("k")
     lost = WatchServer(history, refusal=Status(*errors.NO_LEADER))

@@ -21,7 +21,7 @@ def revisions(response: WatchResponse | None) -> list[int]:
     return [] if response is None else [one.kv.mod_revision for one in response.events]
 
 
-def test_from_now_on_is_what_the_first_server_says() -> None:
+def test_the_first_server_fixes_the_start_revision() -> None:
     position = WatchPosition(WatchCreateRequest(key=b"k"))
     assert position.create_request(3).start_revision == 0
     position.created(41)
@@ -69,7 +69,7 @@ def test_progress_never_goes_back() -> None:
     assert position.create_request(1).start_revision == 10
 
 
-def test_progress_of_a_whole_stream_is_shown_and_not_built_on() -> None:
+def test_stream_wide_progress_is_delivered_but_does_not_move_the_position() -> None:
     """It may be ahead of events that were not sent yet (hazard 41)."""
     position = WatchPosition(WatchCreateRequest(start_revision=5))
     assert position.take(answer(revision=20, watch_id=-1)) is not None

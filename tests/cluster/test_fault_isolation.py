@@ -1,6 +1,5 @@
-"""A mistake in any function that serves one call ends that call, with INTERNAL and a line in the log, and
-nothing else: generated over all functions that the calls of all services pass, in nodes and proxies.
-"""
+"""A bug in any function that serves a call ends only that call, with INTERNAL and a log line. The bug is
+injected into each function that the calls of all services run, in nodes and proxies."""
 
 import importlib
 import inspect
@@ -349,7 +348,9 @@ async def made(call: Callable[[Channel], Awaitable[None]], channel: Channel) -> 
 
 
 @pytest.mark.parametrize("program", ["raftd", "proxyd"])
-async def test_a_mistake_ends_one_call(tmp_path: Path, program: str, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_bug_ends_only_one_call(
+    tmp_path: Path, program: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(limits, "TASK_PAUSE_S", 0.01)
     put = rpc_pb2.PutRequest(key=b"other")
     ended_calls = 0

@@ -1,4 +1,4 @@
-"""What an operator is told about health is true on every port, with authentication on or off."""
+"""Health is reported correctly on every port, with authentication on or off."""
 
 import json
 import sys

@@ -1,4 +1,4 @@
-"""The past of keys, and the way back, at a node, at a proxy and at an etcd."""
+"""The history of keys, and rolling them back, at a node, a proxy and an etcd."""
 
 import math
 from contextlib import asynccontextmanager
@@ -15,15 +15,15 @@ from tests.auth.test_authentication import a_server, run
 from tests.clientctl.real_etcd import start_etcd, until_it_serves
 from tests.node.serving import BOUND_S
 
-ways = pytest.mark.parametrize(
-    "way", ["node", "proxy", pytest.param("etcd", marks=pytest.mark.needs("etcd"))]
+each_path = pytest.mark.parametrize(
+    "via", ["node", "proxy", pytest.param("etcd", marks=pytest.mark.needs("etcd"))]
 )
 
 
 @asynccontextmanager
-async def a_client(directory, way):
-    if way != "etcd":
-        async with a_server(directory, way) as (address, _), Client([address], timeout=BOUND_S) as client:
+async def a_client(directory, via):
+    if via != "etcd":
+        async with a_server(directory, via) as (address, _), Client([address], timeout=BOUND_S) as client:
             yield client
         return
     process, address = start_etcd(directory)
@@ -40,9 +40,9 @@ async def values(client):
     return {pair.key: pair.value for pair in (await client.get("", from_key=True)).kvs}
 
 
-@ways
-async def test_the_changes_of_keys(tmp_path, way):
-    async with a_client(tmp_path, way) as client:
+@each_path
+async def test_the_changes_of_keys(tmp_path, via):
+    async with a_client(tmp_path, via) as client:
         lease = (await client.lease_grant(1000)).ID
         await client.put("a/1", "one")
         await client.put("a/2", "two", lease=lease)
@@ -87,9 +87,9 @@ async def test_only_some_etcds_are_waited_for(tmp_path, monkeypatch, version, wa
 
 
 @pytest.mark.sample("node")
-@ways
-async def test_the_way_back(tmp_path, way):
-    async with a_client(tmp_path, way) as client:
+@each_path
+async def test_rollback(tmp_path, via):
+    async with a_client(tmp_path, via) as client:
         for number in range(300):  # more than one transaction's operations
             await client.put(f"a/{number}", str(number))
         before = await values(client)
@@ -110,7 +110,7 @@ async def test_the_way_back(tmp_path, way):
         assert not (await differences(client, "a/", prefix=True, revision=301)).keys
 
 
-async def test_what_is_compacted_cannot_come_back(tmp_path):
+async def test_compacted_revisions_cannot_be_rolled_back_to(tmp_path):
     async with a_client(tmp_path, "node") as client:
         for value in ("1", "2", "3"):
             await client.put("a", value)

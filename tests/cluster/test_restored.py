@@ -1,5 +1,5 @@
-"""A cluster that goes back to a backup, on the same addresses, while clients watch: directly and through a
-proxy. They have seen what the backup lacks."""
+"""A cluster is restored from a backup, on the same addresses, while clients watch it directly and through
+a proxy. They have seen revisions that the backup lacks."""
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
@@ -45,8 +45,8 @@ async def save(address: str, path: Path) -> None:
                         remaining = part.remaining_bytes
 
 
-async def until_told(address: str, start_revision: int) -> rpc_pb2.WatchResponse:
-    """As a stock client does: ask until somebody answers, and go on where the last watch broke off."""
+async def until_notified(address: str, start_revision: int) -> rpc_pb2.WatchResponse:
+    """As a stock client does: ask until somebody answers, and continue where the last watch broke off."""
     with trio.fail_after(BOUND_S):
         while True:
             try:
@@ -81,7 +81,7 @@ async def node(flags: Sequence[str]) -> AsyncIterator[None]:
 
 
 @pytest.mark.parametrize("bump", [[], ["--bump-revision", "1000", "--mark-compacted"]])
-async def test_who_watches_over_a_restore_is_told(tmp_path: Path, bump: list[str]) -> None:
+async def test_a_watcher_is_notified_of_a_restore(tmp_path: Path, bump: list[str]) -> None:
     """With a bump also once there are as many new revisions as there were before."""
     ports = PortGuard()
     client, peer = (f"http://127.0.0.1:{ports.take_free()}" for _ in range(2))
@@ -100,16 +100,16 @@ async def test_who_watches_over_a_restore_is_told(tmp_path: Path, bump: list[str
                 seen = [await put(proxy, b"lost") for _ in range(5)][-1]
             async with node([*flags, str(tmp_path / "after"), "--restore", str(tmp_path / "backup"), *bump]):
                 for address in (direct, proxy):
-                    told = await until_told(address, seen + 1)
+                    told = await until_notified(address, seen + 1)
                     assert told.canceled
                     assert told.compact_revision == (1002 if bump else 3)
                 revisions = [await put(address, b"new") for address in (proxy, direct) * 5]
                 assert revisions == list(range(told.compact_revision + bool(bump), revisions[-1] + 1))
                 for address in (direct, proxy):
-                    told = await until_told(address, seen + 1)
+                    told = await until_notified(address, seen + 1)
                     assert told.canceled == bool(bump)
                     # Who watches from now on is served.
-                    assert (await until_told(address, revisions[-1])).events
+                    assert (await until_notified(address, revisions[-1])).events
             daemon.shutdown_requested.set()
     finally:
         ports.close()

@@ -84,11 +84,11 @@ def test_only_a_large_range_is_divided():
 
 
 @pytest.mark.parametrize("kvs", [[], [{"key": b"a", "mod_revision": 1}]])
-def test_an_ordinary_reply_names_no_borders(kvs):
+def test_an_ordinary_reply_has_no_split_points(kvs):
     assert split_points_of(RangeResponse(count=len(kvs), kvs=kvs).SerializeToString()) is None
 
 
-def test_the_longest_borders_are_known_as_such():
+def test_the_longest_split_points_are_recognised():
     """Otherwise a client would take them for the reply."""
     kvs = [{"key": b"k" * CHUNK_BYTES}] * (PARTS_MAX - 1)
     named = RangeResponse(

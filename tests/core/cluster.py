@@ -31,7 +31,7 @@ def log_of(*terms: int) -> list[Entry]:
 
 @dataclass
 class Disk:
-    """The state that survives a crash, and the writes under way."""
+    """The state that survives a crash, and the writes in flight."""
 
     hard_state: HardState
     entries: list[Entry] = field(default_factory=list)
@@ -105,7 +105,7 @@ class Node:
             self.raft.log_loaded(load.follower, disk.term_at(first - 1), entries)
 
     def sync(self) -> list[Envelope]:
-        """Finish the writes under way, in order, unless the disk is held."""
+        """Finish the writes in flight, in order, unless the disk is held."""
         outgoing: list[Envelope] = []
         while self.disk.queue and not self.disk.is_held:
             ready = self.disk.queue.pop(0)
@@ -189,14 +189,14 @@ class Cluster:
     def snapshots_wanted(self, node_id: int) -> list[int]:
         """Return the nodes from which this one has asked for a snapshot, one for each time, since its
         start."""
-        self.gather([node_id])
+        self.collect_messages([node_id])
         readys = self.nodes[node_id].readys
         return [ready.snapshot_from for ready in readys if ready.snapshot_from is not None]
 
     # Progress.
 
-    def gather(self, node_ids: Iterable[int] | None = None) -> None:
-        """Let nodes take turns until they have nothing to say; what they say goes on the wire."""
+    def collect_messages(self, node_ids: Iterable[int] | None = None) -> None:
+        """Let nodes take turns until they have nothing to say; their messages enter the network."""
         for node_id in node_ids or self.voters:
             node = self.nodes[node_id]
             while node.raft.has_ready() or (node.disk.queue and not node.disk.is_held):
@@ -204,7 +204,7 @@ class Cluster:
 
     def deliver(self) -> None:
         """Deliver what is on the wire now, and nothing that follows from it."""
-        self.gather()
+        self.collect_messages()
         wire, self.wire = self.wire, []
         for sender, envelope in wire:
             lost = (sender, envelope.to) in self.cut or self.lose(sender, envelope.to, envelope.message)
@@ -215,7 +215,7 @@ class Cluster:
         """Deliver until nobody has anything to say."""
         for _ in range(rounds):
             self.deliver()
-            self.gather()
+            self.collect_messages()
             if not self.wire:
                 return
         raise AssertionError("the nodes do not fall silent")
@@ -231,7 +231,7 @@ class Cluster:
     def ask(self, node_id: int, sender: int, message: Message) -> list[Message]:
         """Step one message, and take what the node then sends to its sender."""
         self[node_id].step(sender, message)
-        self.gather([node_id])
+        self.collect_messages([node_id])
         answers = [e.message for s, e in self.wire if (s, e.to) == (node_id, sender)]
         self.wire = [(s, e) for s, e in self.wire if (s, e.to) != (node_id, sender)]
         return answers
@@ -289,7 +289,7 @@ class Cluster:
 
     def sent(self, message_type: type[M], sender: int | None = None) -> list[M]:
         """Return the messages of one type that are in flight."""
-        self.gather()
+        self.collect_messages()
         return [
             e.message for s, e in self.wire if isinstance(e.message, message_type) and sender in (None, s)
         ]

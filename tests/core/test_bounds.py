@@ -57,7 +57,7 @@ def test_small_entries_that_wait_are_bounded_in_number() -> None:
 
 
 def test_no_more_is_handed_out_than_may_wait_to_be_applied() -> None:
-    """A follower that catches up has far more to apply than a leader lets gather."""
+    """A follower that catches up has far more to apply than a leader lets accumulate."""
     log = Log(0, 0, [entry(index, 1) for index in range(1, 11)], 0)
     log.commit_to(9)
     assert [each.index for each in log.take_committed(10_000, 4)] == [1, 2, 3, 4]
@@ -69,7 +69,7 @@ def test_no_more_is_handed_out_than_may_wait_to_be_applied() -> None:
 
 
 def test_a_follower_that_applies_too_slowly_takes_no_more() -> None:
-    """Hazard 35: the log would pile up in its memory. The others go on without it."""
+    """Hazard 35: the log would pile up in its memory. The others continue without it."""
     config = RaftConfig(1, (1, 2, 3), max_uncommitted_bytes=1000, max_unapplied_entries=2)
     raft = Raft(config, Random(0), HardState(1, None), 0, 0, [], 0)
 
@@ -96,13 +96,13 @@ def test_a_follower_that_lags_is_not_sent_the_same_without_pause() -> None:
     assert follower.last_index < cluster[1].last_index
     sent = []
     for _ in range(100):
-        cluster.gather()
+        cluster.collect_messages()
         sent += [each for _, each in cluster.wire if each.to == 3 and isinstance(each.message, AppendEntries)]
         cluster.deliver()
     assert len(sent) < 5
 
 
-def test_a_follower_takes_what_lets_it_apply() -> None:
+def test_a_follower_accepts_the_entries_that_it_needs_to_apply() -> None:
     """Entries that wait for a majority are no reason to refuse: the next one may commit them."""
     config = RaftConfig(1, (1, 2, 3), max_uncommitted_bytes=10)
     raft = Raft(config, Random(0), HardState(1, None), 0, 0, [], 0)
@@ -148,7 +148,7 @@ def test_a_log_read_names_where_to_begin_and_how_much() -> None:
     cluster.heal()
     cluster.nodes[1].loads_log = False
     cluster[1].stream_restored(3)
-    cluster.gather()
+    cluster.collect_messages()
     assert cluster.nodes[1].readys[-1].log_reads == [LogRead(3, 2, 150)]
     cluster.tick(10 * ELECTION_TIMEOUT_TICKS)
     assert sum(len(ready.log_reads) for ready in cluster.nodes[1].readys) == 1
@@ -164,7 +164,7 @@ def test_what_was_loaded_for_a_position_that_moved_is_dropped() -> None:
     cluster.heal()
     cluster.nodes[1].loads_log = False
     cluster[1].stream_restored(3)
-    cluster.gather()
+    cluster.collect_messages()
     cluster.wire.clear()
     cluster[1].log_loaded(3, 1, [entry(5, 1)])
     assert cluster.sent(AppendEntries) == []
@@ -183,7 +183,7 @@ def test_only_committed_entries_are_taken_from_the_store() -> None:
     cluster.heal()
     cluster.nodes[1].loads_log = False
     cluster[1].stream_restored(3)
-    cluster.gather()
+    cluster.collect_messages()
     cluster.wire.clear()
     (read,) = cluster.nodes[1].readys[-1].log_reads
     stale = [entry(index, 1, b"stale") for index in range(read.first_index, 40)]
@@ -200,7 +200,7 @@ def test_an_idle_node_sleeps_until_something_is_due() -> None:
     cluster.tick(3)
     assert cluster[1].ticks_until_due() <= 10
     cluster.read(2, 1)
-    cluster.gather([2])
+    cluster.collect_messages([2])
     assert cluster[2].ticks_until_due() == 10
 
 

@@ -131,7 +131,7 @@ def test_of_two_equal_pre_candidates_the_lower_id_waits() -> None:
     for node in (1, 2):
         cluster[node].tick(max(SHORT))
         assert cluster.role(node) is Role.PRE_CANDIDATE
-        cluster.gather()
+        cluster.collect_messages()
     answers = cluster.ask(2, 1, pre_vote(cluster, 1))
     assert RequestVoteReply(1, False, True) in answers
     assert pre_vote(cluster, 2) in answers

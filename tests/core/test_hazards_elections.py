@@ -48,7 +48,7 @@ def test_a_candidacy_leaves_after_its_write() -> None:
     assert [e.message for e in ready.messages_after_write] == [RequestVote(1, 0, 0, False, False)] * 2
 
 
-def test_nothing_tells_of_a_term_that_is_not_on_disk() -> None:
+def test_no_message_carries_a_term_that_is_not_on_disk() -> None:
     """Hazard 4: neither heartbeat answers nor questions may speak of a term that a crash would take back."""
     cluster = Cluster(3)
     cluster[1].step(2, Heartbeat(6, 0, 3))
@@ -65,7 +65,7 @@ def test_nothing_tells_of_a_term_that_is_not_on_disk() -> None:
 
 
 def test_an_earlier_write_does_not_cover_a_later_term() -> None:
-    """Hazard 4: the term rose again while the write of the one before was under way."""
+    """Hazard 4: the term rose again while the write of the one before was in flight."""
     cluster = Cluster(3)
     cluster[1].step(2, Heartbeat(5, 0, 1))
     cluster[1].ready()
@@ -101,7 +101,7 @@ def test_a_vote_is_kept_when_the_candidate_loses_the_term() -> None:
     cluster.expire_election_timer(1)
     cluster[1].step(2, RequestVoteReply(1, True, True))
     cluster[1].step(3, Heartbeat(1, 0, 1))
-    cluster.gather([1])
+    cluster.collect_messages([1])
     assert cluster.nodes[1].disk.hard_state == HardState(1, 1)
     cluster.wire.clear()
     assert cluster.ask(1, 2, RequestVote(1, 0, 0, False, False)) == [RequestVoteReply(1, False, False)]

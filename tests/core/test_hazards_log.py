@@ -62,7 +62,7 @@ def test_heartbeats_say_nothing_of_the_log() -> None:
     assert cluster[2].commit_index == 0
 
 
-def test_match_index_starts_anew_with_each_term() -> None:
+def test_match_index_is_reset_with_each_term() -> None:
     """Hazard 24: it was kept across terms."""
     cluster = leader_with_five_entries()
     cluster.elect(2)
@@ -117,7 +117,7 @@ def test_a_refusal_moves_a_probe_only_once() -> None:
     [(5, 5, 0), (5, 99, 0), (5, 0, 0), (5, 0, 1), (5, 7, 2), (5, 1, 1)],
 )
 def test_every_refusal_makes_progress(rejected: int, conflict_index: int, conflict_term: int) -> None:
-    """The next probe is below the rejected place, whatever the follower says, or the search never ends."""
+    """The next probe is below the rejected index, whatever the follower says, or the search never ends."""
     cluster = Cluster(3, logs={1: log_of(1, 1, 1, 1, 1)}, terms={2: 1, 3: 1})
     cluster.cut = {(2, 1)}
     cluster.elect(1)
@@ -133,10 +133,10 @@ def test_the_next_probe_follows_the_leaders_last_entry_of_the_conflicting_term()
     cluster.elect(1)
     cluster[1].step(2, AppendEntriesReply(5, False, 0, 5, 2, 2))
     assert progress(cluster, 2) == (0, 5, ProgressState.PROBE)
-    cluster.gather()
+    cluster.collect_messages()
     cluster[1].step(2, AppendEntriesReply(5, False, 0, 4, 2, 1))
     assert progress(cluster, 2) == (0, 3, ProgressState.PROBE)
-    cluster.gather()
+    cluster.collect_messages()
     cluster[1].step(2, AppendEntriesReply(5, False, 0, 2, 2, 0))
     assert progress(cluster, 2) == (0, 2, ProgressState.PROBE)
 
@@ -203,7 +203,7 @@ def test_one_report_may_stand_for_several_writes() -> None:
     assert raft.status().durable_index == 4
 
 
-def test_a_report_of_an_unknown_write_is_the_nodes_mistake() -> None:
+def test_a_report_of_an_unknown_write_is_a_bug_of_the_node() -> None:
     raft = follower()
     with pytest.raises(AssertionError, match="no pending write ends with entry 7 of term 1"):
         raft.written(7, 1)

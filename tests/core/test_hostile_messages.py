@@ -64,7 +64,7 @@ def test_malformed_messages_are_counted_and_change_nothing(message: Message) -> 
 
 
 @pytest.mark.parametrize("sender", [0, 1, 9])
-def test_strangers_are_not_heard(sender: int) -> None:
+def test_messages_from_non_members_are_ignored(sender: int) -> None:
     """Nor is a message that claims to come from this node itself."""
     cluster = Cluster(3)
     cluster[1].step(sender, Heartbeat(7, 0, 1))
@@ -122,8 +122,8 @@ def random_message(random: Random) -> Message:
 
 @pytest.mark.parametrize("seed", range(40))
 def test_no_message_trips_an_assertion(seed: int) -> None:
-    """Assertions are for this program's own mistakes: whatever comes from outside, the node goes on.
-    Safety is not asked for here, for such peers are traitors, which Raft does not stand."""
+    """Assertions are for this program's own bugs: whatever comes from outside, the node continues.
+    Safety is not asked for here, for such peers are traitors, which Raft does not tolerate."""
     random = Random(seed)
     cluster = Cluster(3, seed)
     node = cluster.nodes[1]
@@ -143,7 +143,7 @@ def test_no_message_trips_an_assertion(seed: int) -> None:
             case 4:
                 cluster[1].stream_broken(random.choice([2, 3]))
                 cluster[1].stream_restored(random.choice([2, 3]))
-        cluster.gather([1])
+        cluster.collect_messages([1])
         cluster.wire.clear()
 
 
@@ -161,7 +161,7 @@ def test_duplicates_delays_and_reordering_do_no_harm(seed: int) -> None:
             cluster[node_id].propose(b"%d" % turn)
             cluster[node_id].read_index(turn)
             cluster.nodes[node_id].disk.is_held = random.random() < 0.3
-        cluster.gather()
+        cluster.collect_messages()
         past = (past + cluster.wire)[-60:]
         cluster.wire = random.choices(past, k=random.randrange(12)) if past else []
         if random.random() < 0.7:
@@ -186,7 +186,7 @@ def test_duplicates_delays_and_reordering_do_no_harm(seed: int) -> None:
     assert applied[0][-1].payload == b"end"
 
 
-def test_an_empty_turn_has_nothing_to_say() -> None:
+def test_an_empty_turn_sends_nothing() -> None:
     """`has_ready` is exact: a node that asks it may sleep."""
     cluster = Cluster(3)
     cluster.elect(1)

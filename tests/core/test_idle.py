@@ -1,4 +1,4 @@
-"""A leader that no client asks sends fewer heartbeats."""
+"""An idle leader sends fewer heartbeats."""
 
 import pytest
 
@@ -33,7 +33,7 @@ def heartbeats(cluster: Cluster, ticks: int) -> int:
     return len(rounds)
 
 
-def test_an_idle_leader_sends_half_as_many_and_stays(cluster: Cluster) -> None:
+def test_an_idle_leader_sends_half_as_many_heartbeats_and_stays(cluster: Cluster) -> None:
     term = cluster[1].term
     assert heartbeats(cluster, 100 * HEARTBEAT) == 50
     assert (cluster.leaders(), cluster[1].term) == ([1], term)
@@ -44,7 +44,7 @@ def test_an_idle_leader_sends_half_as_many_and_stays(cluster: Cluster) -> None:
     [lambda it: it.put(1), lambda it: it.read(1, 7), lambda it: it.read(3, 7)],
     ids=["a write", "a read", "a read at a follower"],
 )
-def test_a_client_ends_that_for_an_election_timeout(cluster: Cluster, ask) -> None:
+def test_a_request_restores_the_heartbeat_rate_for_an_election_timeout(cluster: Cluster, ask) -> None:
     ask(cluster)
     cluster.tick(2 * HEARTBEAT)
     assert heartbeats(cluster, 4 * HEARTBEAT) == 4
@@ -55,7 +55,7 @@ def test_a_client_ends_that_for_an_election_timeout(cluster: Cluster, ask) -> No
 @pytest.mark.parametrize(
     ("heartbeat", "timeout", "idle"), [(10, 60, 20), (10, 50, 16), (20, 200, 40), (3, 4, 3)]
 )
-def test_three_fit_into_an_election_timeout_unless_fewer_do_anyway(heartbeat, timeout, idle) -> None:
+def test_three_idle_heartbeats_fit_into_an_election_timeout(heartbeat, timeout, idle) -> None:
     config = RaftConfig(
         1, (1,), heartbeat_ticks=heartbeat, election_timeout_ticks=timeout, fast_election_ticks=(1, 1)
     )

@@ -8,7 +8,7 @@ from tests.core.cluster import ELECTION_TIMEOUT_TICKS, Cluster, entry, log_of
 
 
 def put_back(cluster: Cluster, node_id: int, entries: int) -> None:
-    """Start a node anew with as many entries as its log had earlier."""
+    """Restart a node with as many entries as its log had earlier."""
     disk = cluster.nodes[node_id].disk
     disk.entries = disk.entries[:entries]
     disk.applied_index = min(disk.applied_index, entries)
@@ -27,7 +27,7 @@ def cluster_of(size: int) -> Cluster:
 
 
 @pytest.mark.parametrize("older", [1, 3])
-def test_the_next_leader_knows_it(older: int) -> None:
+def test_the_next_leader_detects_an_older_copy(older: int) -> None:
     """That of the former leader too."""
     cluster = cluster_of(3)
     cluster.isolate(older)
@@ -39,7 +39,7 @@ def test_the_next_leader_knows_it(older: int) -> None:
     assert not cluster[2].has_lost_entries
 
 
-def test_it_elects_nobody_who_lacks_what_it_had() -> None:
+def test_an_older_copy_elects_no_node_that_lacks_its_lost_entries() -> None:
     """Entry 6 is committed by 1 and 3. Then 1 is cut off, and 3 forgets the entry: neither 2 nor 3 may lead
     until 1 is back."""
     cluster = cluster_of(3)
@@ -77,7 +77,7 @@ def test_a_log_with_other_entries_has_lost_some_too() -> None:
     ],
 )
 def test_a_member_with_committed_entries_that_the_others_have_lost_knows_it(message: Message) -> None:
-    """Two of three came back with older copies, and went on. Only this one has what was acknowledged, so it
+    """Two of three came back with older copies, and continued. Only this one has what was acknowledged, so it
     must not be taken for the one that has lost entries: its data would be deleted."""
     cluster = cluster_of(3)
     assert cluster.ask(2, 3, message) == []

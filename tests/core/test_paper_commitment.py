@@ -13,12 +13,12 @@ def leader_with_log(size: int, *terms: int) -> Cluster:
     cluster.expire_election_timer(1)
     term = cluster[1].term + 1
     for pre_vote in (True, False):
-        cluster.gather([1])
+        cluster.collect_messages([1])
         for voter in cluster.voters[1:]:
             if cluster.role(1) is not Role.LEADER:
                 cluster[1].step(voter, RequestVoteReply(term, True, pre_vote))
     assert cluster.role(1) is Role.LEADER
-    cluster.gather([1])
+    cluster.collect_messages([1])
     cluster.wire.clear()
     return cluster
 

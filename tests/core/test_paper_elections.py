@@ -51,7 +51,7 @@ def test_adopts_a_newer_term(role: Role, message: Message) -> None:
     become(cluster, role)
     cluster[1].step(2, message)
     assert (cluster.role(1), cluster[1].term) == (Role.FOLLOWER, 9)
-    cluster.gather([1])
+    cluster.collect_messages([1])
     assert cluster.nodes[1].disk.hard_state == HardState(9, None)
 
 
@@ -62,7 +62,7 @@ def become(cluster: Cluster, role: Role) -> None:
             cluster.elect(1)
         case Role.CANDIDATE:
             cluster.expire_election_timer(1)
-            cluster.gather([1])
+            cluster.collect_messages([1])
             cluster[1].step(2, RequestVoteReply(1, True, True))
         case Role.PRE_CANDIDATE:
             cluster.expire_election_timer(1)
@@ -83,10 +83,10 @@ def test_ignores_replies_of_an_older_term() -> None:
     """Replies of a former term say nothing about this one: neither votes nor acknowledgements (§5.1)."""
     cluster = Cluster(3, terms={1: 4})
     cluster.expire_election_timer(1)
-    cluster.gather([1])
+    cluster.collect_messages([1])
     cluster[1].step(2, RequestVoteReply(5, True, True))
     assert (cluster.role(1), cluster[1].term) == (Role.CANDIDATE, 5)
-    cluster.gather([1])
+    cluster.collect_messages([1])
     cluster[1].step(2, RequestVoteReply(4, True, False))
     assert cluster.role(1) is Role.CANDIDATE
     assert cluster.ignored(1) == {"stale term": 1}
@@ -117,7 +117,7 @@ def test_candidate_raises_its_term_votes_for_itself_and_asks_all() -> None:
     timer, send RequestVote RPCs to all other servers." (Figure 2, candidates)"""
     cluster = Cluster(5, logs={1: log_of(1, 1, 2)})
     cluster.expire_election_timer(1)
-    cluster.gather([1])
+    cluster.collect_messages([1])
     cluster.wire.clear()
     for voter in (2, 3):
         cluster[1].step(voter, RequestVoteReply(3, True, True))
@@ -218,12 +218,12 @@ def test_candidate_rejects_a_leader_of_an_older_term() -> None:
     cluster = Cluster(3, terms={1: 4})
     cluster.expire_election_timer(1)
     cluster[1].step(2, RequestVoteReply(5, True, True))
-    cluster.gather([1])
+    cluster.collect_messages([1])
     assert cluster.ask(1, 3, AppendEntries(4, 0, 0, 0, ()))[-1] == AppendEntriesReply(5, False, 0, 0, 0, 0)
     assert cluster.role(1) is Role.CANDIDATE
 
 
-def test_candidate_starts_anew_when_nobody_wins() -> None:
+def test_candidate_starts_a_new_election_when_nobody_wins() -> None:
     """ "If election timeout elapses: start new election." (Figure 2, candidates)"""
     cluster = Cluster(3)
     become(cluster, Role.CANDIDATE)
@@ -259,7 +259,7 @@ def test_leader_announces_itself_and_keeps_announcing() -> None:
     periods to prevent election timeouts." (Figure 2, leaders)"""
     cluster = Cluster(3)
     become(cluster, Role.CANDIDATE)
-    cluster.gather([1])
+    cluster.collect_messages([1])
     cluster.wire.clear()
     cluster[1].step(2, RequestVoteReply(1, True, False))
     assert cluster.sent(Heartbeat) == [Heartbeat(1, 0, 1)] * 2

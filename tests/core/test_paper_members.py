@@ -110,7 +110,7 @@ def test_a_learner_seeks_no_election_and_takes_no_leadership() -> None:
     assert not cluster[1].transfer_leadership(3)
 
 
-def test_a_learners_vote_is_none() -> None:
+def test_a_learners_vote_does_not_count() -> None:
     cluster = growing([1, 2], 3)
     cluster.elect(1)
     change(cluster, 1, [1, 2], [3])
@@ -162,7 +162,7 @@ def test_a_change_that_is_cut_counts_no_more() -> None:
     assert cluster[1].members_changed_at == 0
 
 
-def test_a_member_leads_although_its_removal_stands_in_a_log() -> None:
+def test_a_member_leads_although_a_log_contains_its_removal() -> None:
     """Until the removal is committed, a new leader may cut it, and that may be the very member."""
     cluster = Cluster(3, read_members=read_members)
     cluster.elect(2)
@@ -227,6 +227,6 @@ def test_members_are_those_of_the_log_after_a_restart() -> None:
     cluster = growing([1, 2, 3], 3)
     cluster.elect(1)
     change(cluster, 1, [1, 2])
-    cluster.gather()
+    cluster.collect_messages()
     cluster.crash(1)
     assert cluster[1].voters == (1, 2)

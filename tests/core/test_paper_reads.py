@@ -37,7 +37,7 @@ def test_a_read_waits_for_a_round_of_heartbeats() -> None:
     number = last_round(cluster)
     assert cluster.nodes[1].reads == []
     cluster[1].step(2, HeartbeatReply(1, number))
-    cluster.gather([1])
+    cluster.collect_messages([1])
     assert cluster.nodes[1].reads == [ReadState(7, 1)]
 
 
@@ -55,15 +55,15 @@ def test_a_follower_asks_the_leader() -> None:
     assert question.term == 1
 
 
-def test_a_question_is_its_senders_answer_to_a_round() -> None:
+def test_a_read_index_request_acknowledges_the_current_round() -> None:
     """It says that a follower was still of the leader's term after its reads had arrived. With the leader
     that is a majority of three, but not of five."""
     three, five = leader(3), leader(5)
     for cluster in (three, five):
         cluster[3].read_index(7)
-        cluster.gather([3])
+        cluster.collect_messages([3])
         cluster.deliver()
-        cluster.gather([1])
+        cluster.collect_messages([1])
     assert (len(three.sent(ReadIndexReply, 1)), three.sent(Heartbeat, 1)) == (1, [])
     assert (len(five.sent(ReadIndexReply, 1)), len(five.sent(Heartbeat, 1))) == (0, 4)
     for cluster in (three, five):
@@ -71,11 +71,11 @@ def test_a_question_is_its_senders_answer_to_a_round() -> None:
         assert cluster.nodes[3].reads == [ReadState(7, 1)]
 
 
-def test_a_question_of_an_older_term_is_no_answer() -> None:
+def test_a_read_index_request_of_an_older_term_acknowledges_nothing() -> None:
     """Its sender may have made another node leader since, and that one committed a write."""
     cluster = leader()
     cluster[3].read_index(7)
-    cluster.gather([3])
+    cluster.collect_messages([3])
     late = [envelope for _, envelope in cluster.wire if isinstance(envelope.message, ReadIndex)]
     cluster.wire.clear()
     cluster.elect(2)
@@ -83,7 +83,7 @@ def test_a_question_of_an_older_term_is_no_answer() -> None:
     cluster.elect(1)
     cluster.stabilize()
     cluster[1].step(3, late[0].message)
-    cluster.gather([1])
+    cluster.collect_messages([1])
     assert [reply.refused for reply in cluster.sent(ReadIndexReply, 1)] == [True]
 
 
@@ -100,8 +100,8 @@ def test_the_read_index_covers_every_write_acknowledged_before() -> None:
             assert cluster.nodes[node].reads[-1] == ReadState(number, number)
 
 
-def test_a_read_does_not_join_a_round_under_way_at_the_leader() -> None:
-    """A round under way has fixed its index already, perhaps before a write that the reader has seen."""
+def test_a_read_does_not_join_a_round_in_flight_at_the_leader() -> None:
+    """A round in flight has fixed its index already, perhaps before a write that the reader has seen."""
     cluster = leader(max_read_rounds=1)
     cluster.read(1, 7)
     first = last_round(cluster)
@@ -112,19 +112,19 @@ def test_a_read_does_not_join_a_round_under_way_at_the_leader() -> None:
     assert cluster[1].commit_index == 2
     cluster.read(1, 8)
     cluster[1].step(2, HeartbeatReply(1, first))
-    cluster.gather([1])
+    cluster.collect_messages([1])
     assert cluster.nodes[1].reads == [ReadState(7, 1)]
     second = last_round(cluster)
     assert second > first
     cluster[1].step(3, HeartbeatReply(1, first))
-    cluster.gather([1])
+    cluster.collect_messages([1])
     assert cluster.nodes[1].reads == [ReadState(7, 1)]
     cluster[1].step(3, HeartbeatReply(1, second))
-    cluster.gather([1])
+    cluster.collect_messages([1])
     assert cluster.nodes[1].reads == [ReadState(7, 1), ReadState(8, 2)]
 
 
-def test_a_read_does_not_join_a_question_under_way_at_a_follower() -> None:
+def test_a_read_does_not_join_a_request_in_flight_at_a_follower() -> None:
     """The same rule at the follower's batcher: the answer may be older than the read."""
     cluster = leader(max_read_rounds=1)
     cluster.read(3, 7)
@@ -137,7 +137,7 @@ def test_a_read_does_not_join_a_question_under_way_at_a_follower() -> None:
     assert cluster.nodes[3].reads == [ReadState(7, 1)]
     assert second.nonce != first.nonce
     cluster[3].step(1, ReadIndexReply(1, second.nonce, 4, False))
-    cluster.gather([3])
+    cluster.collect_messages([3])
     assert cluster.nodes[3].reads == [ReadState(7, 1), ReadState(8, 4)]
 
 
@@ -153,12 +153,12 @@ def test_many_reads_share_a_round() -> None:
     assert len(cluster.nodes[1].reads) == len(cluster.nodes[2].reads) == 100
 
 
-def test_rounds_under_way_are_bounded() -> None:
+def test_rounds_in_flight_are_bounded() -> None:
     """However fast reads arrive: those that find no round share the next one."""
     cluster = leader(max_read_rounds=2)
     for token in range(10):
         cluster.read(1, token)
-        cluster.gather([1])
+        cluster.collect_messages([1])
     assert len(cluster.sent(Heartbeat, 1)) == 2 * 2
     cluster.stabilize()
     assert len(cluster.nodes[1].reads) == 10
@@ -177,12 +177,12 @@ def test_a_new_leader_serves_no_read_before_its_no_op_is_committed() -> None:
     for number in range(1, 5):
         cluster[1].step(2, HeartbeatReply(2, number))
         cluster[1].tick(10)
-        cluster.gather([1])
+        cluster.collect_messages([1])
     assert cluster.nodes[1].reads == []
     assert cluster.sent(ReadIndexReply) == []
     cluster.wire.clear()
     cluster[1].step(2, AppendEntriesReply(2, True, 3, 0, 0, 0))
-    cluster.gather([1])
+    cluster.collect_messages([1])
     cluster[1].step(2, HeartbeatReply(2, last_round(cluster)))
     assert [reply.index for reply in cluster.sent(ReadIndexReply)] == [3]
     assert cluster.nodes[1].reads == [ReadState(7, 3)]
@@ -195,7 +195,7 @@ def test_a_deposed_leader_fails_its_reads() -> None:
     cluster[2].read_index(8)
     cluster.deliver()
     cluster[1].step(3, Heartbeat(2, 0, 1))
-    cluster.gather([1])
+    cluster.collect_messages([1])
     assert cluster.nodes[1].reads == [ReadState(7, None)]
     (refusal,) = cluster.sent(ReadIndexReply, 1)
     assert (refusal.refused, refusal.term) == (True, 2)
@@ -220,7 +220,7 @@ def test_late_answers_confirm_nothing() -> None:
     number = last_round(cluster)
     for late in (HeartbeatReply(1, number - 1), HeartbeatReply(1, 1), HeartbeatReply(1, number + 1)):
         cluster[1].step(2, late)
-    cluster.gather([1])
+    cluster.collect_messages([1])
     assert cluster.nodes[1].reads == []
     assert cluster.ignored(1)["answer to a round that never was"] == 1
 
@@ -237,7 +237,7 @@ def test_rounds_are_not_carried_over_to_the_next_term() -> None:
     number = last_round(cluster)
     cluster[1].step(2, HeartbeatReply(1, number))
     cluster[1].step(3, HeartbeatReply(2, number))
-    cluster.gather([1])
+    cluster.collect_messages([1])
     assert ReadState(7, 3) not in cluster.nodes[1].reads
     assert cluster.ignored(1)["stale term"] == 2
 
@@ -255,12 +255,12 @@ def test_nonces_are_not_reused_after_a_restart() -> None:
     (repeated,) = cluster.sent(ReadIndex, 3)
     assert (repeated.term, repeated.nonce != question.nonce) == (question.term, True)
     cluster[3].step(1, ReadIndexReply(1, question.nonce, 1, False))
-    cluster.gather([3])
+    cluster.collect_messages([3])
     assert cluster.nodes[3].reads == []
     assert cluster.ignored(3)["stale read index"] == 1
 
 
-def test_a_lost_question_is_repeated_under_a_fresh_nonce() -> None:
+def test_a_lost_read_index_request_is_retried_with_a_fresh_nonce() -> None:
     cluster = leader()
     cluster.read(3, 7)
     (lost,) = cluster.sent(ReadIndex, 3)
@@ -272,7 +272,7 @@ def test_a_lost_question_is_repeated_under_a_fresh_nonce() -> None:
     assert cluster.nodes[3].reads == [ReadState(7, 1)]
 
 
-def test_a_question_without_an_answer_fails_in_time() -> None:
+def test_an_unanswered_read_index_request_times_out() -> None:
     """Reads end: the node must be able to say that nothing is known."""
     cluster = leader()
     cluster.lose = lambda sender, to, message: isinstance(message, ReadIndex)
@@ -286,7 +286,7 @@ def test_a_question_without_an_answer_fails_in_time() -> None:
 
 
 def test_a_leader_that_cannot_commit_fails_reads_in_time() -> None:
-    """Contact alone is not enough to serve; those who asked stop waiting, and their places become free."""
+    """Contact alone is not enough to serve; those who asked stop waiting, and their slots become free."""
     cluster = Cluster(3, max_pending_reads=2)
     cluster.lose = lambda sender, to, message: isinstance(message, AppendEntriesReply)
     cluster.elect(1)
@@ -307,7 +307,7 @@ def test_a_follower_fails_its_reads_when_the_leader_changes() -> None:
     cluster.read(3, 7)
     cluster.sent(ReadIndex, 3)
     cluster[3].step(2, Heartbeat(2, 0, 1))
-    cluster.gather([3])
+    cluster.collect_messages([3])
     assert cluster.nodes[3].reads == [ReadState(7, None)]
 
 
@@ -316,7 +316,7 @@ def test_without_a_leader_a_read_fails_at_once() -> None:
     cluster.read(1, 7)
     cluster.expire_election_timer(1)
     cluster.read(1, 8)
-    cluster.gather([1])
+    cluster.collect_messages([1])
     assert cluster.nodes[1].reads == [ReadState(7, None), ReadState(8, None)]
 
 
@@ -325,7 +325,7 @@ def test_pending_reads_are_bounded() -> None:
     for token in range(5):
         cluster.read(1, token)
         cluster.read(3, token)
-    cluster.gather()
+    cluster.collect_messages()
     for node in (1, 3):
         assert cluster.nodes[node].reads == [ReadState(3, None), ReadState(4, None)]
     cluster.stabilize()
@@ -352,7 +352,7 @@ def test_the_answer_commits_nothing_that_is_not_verified() -> None:
     cluster.read(1, 7)
     (question,) = cluster.sent(ReadIndex, 1)
     cluster[1].step(2, ReadIndexReply(2, question.nonce, 3, False))
-    cluster.gather([1])
+    cluster.collect_messages([1])
     assert cluster.nodes[1].reads == [ReadState(7, 3)]
     assert cluster[1].commit_index == 0
 

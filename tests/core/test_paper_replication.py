@@ -71,7 +71,7 @@ def test_refuses_when_the_previous_entry_is_missing_or_another() -> None:
     assert terms_of(cluster, 1) == [1, 1, 2, 2, 2]
 
 
-def test_conflicting_entries_and_all_after_them_give_way() -> None:
+def test_conflicting_entries_and_all_after_them_are_truncated() -> None:
     """ "If an existing entry conflicts with a new one (same index but different terms), delete the existing
     entry and all that follow it." (Figure 2, AppendEntries 3)"""
     cluster = Cluster(3, logs={1: log_of(1, 1, 1, 1)})
@@ -147,7 +147,7 @@ def test_figure_7(follower: tuple[int, ...], probes: int) -> None:
     cluster[1].stream_restored(2)
     refused = 0
     for _ in range(50):
-        cluster.gather()
+        cluster.collect_messages()
         refused += sum(not reply.success for reply in cluster.sent(AppendEntriesReply, 2))
         cluster.deliver()
     assert terms_of(cluster, 2) == terms_of(cluster, 1) == [1, 1, 1, 4, 4, 5, 5, 6, 6, 6, 8]
@@ -211,7 +211,7 @@ def test_entries_are_applied_once_and_in_order() -> None:
 
 
 def test_appends_are_sent_ahead_of_their_acknowledgements_up_to_a_bound() -> None:
-    """Pipelining (thesis §10.2.1): bounded for each follower, and resumed as room returns."""
+    """Pipelining (thesis §10.2.1): bounded for each follower, and resumed as capacity returns."""
     cluster = Cluster(3, max_inflight_appends=4, max_append_bytes=1)
     cluster.elect(1)
     for _ in range(10):
@@ -236,7 +236,7 @@ def test_appends_in_flight_are_bounded_in_bytes_too() -> None:
 
 
 def test_a_probe_is_sent_one_at_a_time() -> None:
-    """Until the place where the logs part is known, more than one append would mostly be wasted (§5.3)."""
+    """Until the index where the logs diverge is known, more than one append would mostly be wasted (§5.3)."""
     cluster = Cluster(3, logs={1: log_of(1)}, terms={2: 1, 3: 1})
     cluster.lose = lambda sender, to, message: isinstance(message, AppendEntries)
     cluster.elect(1)
@@ -256,7 +256,7 @@ def test_messages_are_bounded_but_a_large_entry_travels_alone() -> None:
     assert sizes == [[400, 400], [400], [5000], [10]]
 
 
-def test_commit_is_told_at_once() -> None:
+def test_a_commit_is_announced_at_once() -> None:
     """A follower learns of a commit with the next message, not with the next heartbeat tick."""
     cluster = Cluster(3)
     cluster.elect(1)
@@ -265,7 +265,7 @@ def test_commit_is_told_at_once() -> None:
     assert {cluster[node].commit_index for node in cluster.voters} == {2}
 
 
-def test_while_entries_follow_each_other_the_next_one_tells_of_a_commit() -> None:
+def test_under_load_the_next_append_carries_the_commit_index() -> None:
     """A message of its own would cost each follower a turn more; one that no entry follows has it at once."""
     cluster = Cluster(3, batch_ticks=2)
     cluster.elect(1)
@@ -330,7 +330,7 @@ def test_a_leader_never_cuts_its_own_log() -> None:
     assert terms_of(cluster, 1) == [1, 1, 2, 3]
     cluster[1].step(2, AppendEntries(3, 1, 1, 0, (entry(2, 3),)))
     assert cluster.ignored(1)["second leader in one term"] == 1
-    cluster.gather([1])
+    cluster.collect_messages([1])
     assert terms_of(cluster, 1) == [1, 1, 2, 3]
 
 

@@ -43,7 +43,7 @@ def follower_with(*terms: int, term: int) -> Cluster:
 # The leader.
 
 
-def test_a_follower_behind_the_log_is_told_so_and_asks_for_a_snapshot() -> None:
+def test_a_follower_behind_the_log_is_notified_and_asks_for_a_snapshot() -> None:
     """ "The leader must occasionally send snapshots to followers that lag behind. This happens when the
     leader has already discarded the next log entry that it needs to send to a follower." (§7)"""
     cluster = lagging_follower()
@@ -238,7 +238,7 @@ def test_the_request_for_a_snapshot_is_handed_out_once() -> None:
 
 
 def test_a_log_start_of_an_older_term_is_answered_with_the_newer_one() -> None:
-    """Otherwise the old leader would go on to ask."""
+    """Otherwise the old leader would keep asking."""
     cluster = follower_with(1, term=5)
     assert cluster.ask(2, 1, LogStart(4, 9, 4)) == [AppendEntriesReply(5, False, 0, 9, 0, 0)]
     assert cluster.snapshots_wanted(2) == []

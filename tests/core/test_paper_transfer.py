@@ -121,7 +121,7 @@ def test_races_with_writes_without_losing_one() -> None:
         assert node.committed_payloads() == accepted
 
 
-def test_word_from_another_than_the_leader_is_ignored() -> None:
+def test_timeout_now_from_a_non_leader_is_ignored() -> None:
     cluster = leader()
     cluster[2].step(3, TimeoutNow(1))
     cluster[2].step(3, TimeoutNow(5))

@@ -1,4 +1,4 @@
-"""A follower's question to the leader may take longer than the interval after which it is repeated."""
+"""A follower's ReadIndex request may be answered after it has already been retried."""
 
 from raftd.core.read_index import ForwardedReads
 
@@ -19,7 +19,7 @@ def test_a_late_answer_still_answers() -> None:
     assert forwarded.ask(term=3, now=11, retry_ticks=10, expiry_ticks=60) is not None
 
 
-def test_an_expired_question_is_forgotten_under_all_its_nonces() -> None:
+def test_an_expired_request_is_forgotten_under_all_its_nonces() -> None:
     forwarded = ForwardedReads(max_pending=10, max_rounds=1, first_nonce=100)
     assert forwarded.add(7)
     first = forwarded.ask(term=3, now=0, retry_ticks=10, expiry_ticks=60)

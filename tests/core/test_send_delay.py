@@ -1,4 +1,4 @@
-"""Entries that follow each other go to a quorum first, and to the others together."""
+"""Under load, entries go to a quorum at once, and to the other followers in batches."""
 
 import pytest
 
@@ -36,7 +36,7 @@ def last_indexes(cluster: Cluster) -> list[int]:
     return [cluster[node_id].last_index for node_id in cluster.voters]
 
 
-def test_the_follower_that_helped_to_commit_has_entries_at_once_the_other_together(cluster: Cluster) -> None:
+def test_the_quorum_follower_gets_entries_at_once_and_the_other_in_batches(cluster: Cluster) -> None:
     put_in_turn(cluster, 3)
     assert last_indexes(cluster) == [5, 5, 2]
     assert cluster[1].commit_index == 5
@@ -68,7 +68,7 @@ def test_a_follower_that_is_gone_is_replaced_at_once(cluster: Cluster) -> None:
     assert cluster[1].commit_index == 3
 
 
-def test_whoever_reads_at_a_follower_does_not_wait(cluster: Cluster) -> None:
+def test_a_read_at_a_follower_is_not_delayed(cluster: Cluster) -> None:
     cluster.put(1)
     cluster.stabilize()
     assert cluster[3].last_index == 2

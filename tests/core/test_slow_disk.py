@@ -1,4 +1,4 @@
-"""A disk that hangs decides leadership, with hazards 18 and 78."""
+"""A leader with a hung disk steps down (hazards 18 and 78)."""
 
 from raftd.core.messages import AppendEntries, RequestVote, RequestVoteReply, TimeoutNow
 from raftd.core.ready import Role
@@ -10,7 +10,7 @@ def hung(cluster: Cluster, *node_ids: int) -> None:
         cluster.nodes[node_id].disk.is_held = True
 
 
-def test_a_leader_with_a_hung_disk_gives_way() -> None:
+def test_a_leader_with_a_hung_disk_steps_down() -> None:
     """Hazard 18: it kept up its heartbeats, and the cluster stood still for ever. It steps down when a
     majority has acknowledged entries that came after its sync began, and that sync is as old as the
     election timeout."""
@@ -31,7 +31,7 @@ def test_a_leader_with_a_hung_disk_gives_way() -> None:
     assert cluster.nodes[leader].committed_payloads() == [b"a", b"b", b"c"]
 
 
-def test_a_leader_whose_lone_entry_hangs_gives_way_later() -> None:
+def test_a_leader_whose_lone_entry_hangs_steps_down_later() -> None:
     """The others hold what its sync is to bring: they may just have begun before it. It gets more time."""
     cluster = Cluster(3)
     cluster.elect(1)
@@ -56,7 +56,7 @@ def test_it_does_not_come_back_before_its_disk_does() -> None:
     pre_vote = RequestVote(2, 9, 1, pre_vote=True, leadership_transfer=False)
     assert cluster.ask(1, 2, pre_vote) == [RequestVoteReply(1, False, True)]
     cluster.nodes[1].disk.is_held = False
-    cluster.gather([1])
+    cluster.collect_messages([1])
     assert cluster.ask(1, 2, pre_vote) == [RequestVoteReply(2, True, True)]
     cluster.expire_election_timer(1)
     assert cluster.role(1) is Role.PRE_CANDIDATE

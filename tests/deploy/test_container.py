@@ -1,4 +1,4 @@
-"""The files for containers name what the programs know. No image is built: that needs a registry."""
+"""The container files use only options that the programs know. No image is built: that needs a registry."""
 
 import re
 from pathlib import Path

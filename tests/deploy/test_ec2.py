@@ -110,7 +110,7 @@ def pids(cluster: Cluster) -> dict[str, str]:
     return {unit: cluster.machines[name].run(*show, unit) for name, units in UNITS.items() for unit in units}
 
 
-def test_every_instance_tells_that_it_is_set_up(cluster: Cluster) -> None:
+def test_every_instance_signals_that_it_is_set_up(cluster: Cluster) -> None:
     for name, machine in cluster.machines.items():
         (signal,) = machine.run("cat", "/aws/signals").splitlines()
         assert f'"Status": "SUCCESS", "UniqueId": "{name}"' in signal

@@ -36,7 +36,7 @@ METRIC = re.compile(r"\b(?:etcd|raftd|proxyd|process)_[a-z0-9_]+\b|\bup\b")
         ("check", "config", "--agent", "agent.yml"),
     ],
 )
-def test_promtool_is_content(command: tuple[str, ...]) -> None:
+def test_promtool_accepts_the_files(command: tuple[str, ...]) -> None:
     done = subprocess.run(["promtool", *command], cwd=PROMETHEUS, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     assert "SUCCESS" in done.stdout

@@ -84,7 +84,7 @@ def test_the_units_are_sound_and_sandboxed(machine: Machine) -> None:
     machine.run("systemd-analyze", "security", "--no-pager", "--threshold=20", *units)
 
 
-def test_ready_comes_before_the_others(machine: Machine) -> None:
+def test_a_node_is_ready_before_its_peers_start(machine: Machine) -> None:
     """`systemctl start` of a cluster's first node returns before the others are started."""
     machine.run("systemctl", "start", "raftd@n1")
     assert shown(machine, "raftd@n1", "ActiveState") == "active"
@@ -179,7 +179,7 @@ def test_a_node_that_was_killed_comes_back_and_one_whose_disk_failed_does_not(ma
     until_led(machine)
 
 
-def test_the_watchdog_ends_a_node_that_stands_still(machine: Machine) -> None:
+def test_the_watchdog_kills_a_node_that_hangs(machine: Machine) -> None:
     drop_in = "/run/systemd/system/raftd@n2.service.d/watchdog.conf"
     machine.write(drop_in, b"[Service]\nWatchdogSec=4s\nRestartSec=0\n")
     machine.run("systemctl", "daemon-reload")

@@ -1,4 +1,4 @@
-"""Tells when two cores are in the same state: when they answer every further call alike.
+"""Canonical images of cores: two are in the same state if they answer every further call alike.
 
 The image of a core is everything in it, as a value that can be compared. Fields are left out only for a
 reason that stands here, so a field that is added to the core can split states, but never merge two that
@@ -27,9 +27,9 @@ LEFT_OUT = CONSTANT | TOLD | READS | TWICE
 
 WAITS = {"deadline", "_lost_elections"}
 """How long a node that does not lead waits. A search lets any time pass before any step, so this matters only
-to the age of a write under way."""
+to the age of a write in flight."""
 SYNC = {"_sync_started_tick", "syncing_index"}
-"""Without a meaning unless a write is under way."""
+"""Without a meaning unless a write is in flight."""
 TICKS = {
     *("deadline", "last_contact", "last_progress_tick", "due_tick"),
     *("_heartbeat_tick", "_proposed_tick", "_sync_started_tick"),

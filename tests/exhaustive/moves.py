@@ -1,4 +1,4 @@
-"""What each node can do with the messages that it may get, and the way that leads through such steps."""
+"""The steps that each node can take with the messages available to it, and paths through these steps."""
 
 from collections.abc import Sequence
 from typing import NamedTuple

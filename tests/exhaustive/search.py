@@ -49,7 +49,7 @@ class Search:
             for voter in scope.voters
         ]
         self._states_max = states_max
-        self._shifts = [NODE_BITS * place for place in range(len(self.nodes))]
+        self._shifts = [NODE_BITS * position for position in range(len(self.nodes))]
         self._largest: dict[int, list[int]] = {}
         """For each combination of nodes' states the sets of messages with which it was visited, without those
         that are part of another."""
@@ -102,16 +102,16 @@ class Search:
         """Add the states that one step leads to, and that are new, to `following`."""
         taken: list[ClusterStep] = []
         try:
-            for place, shift in enumerate(self._shifts):
+            for position, shift in enumerate(self._shifts):
                 own = (state >> shift) & NODE_MASK
                 taken.clear()
-                moves = self.nodes[place].moves(own, sent).changes
+                moves = self.nodes[position].moves(own, sent).changes
                 self.steps += len(moves)
                 for step, after, newly_sent in moves:
                     successor = state + ((after - own) << shift)
                     if self._is_known(successor, (sent | newly_sent) & ~self._spent(successor)):
                         continue
-                    taken[:] = [ClusterStep(place + 1, step)]
+                    taken[:] = [ClusterStep(position + 1, step)]
                     all_sent = self._answered(successor, sent | newly_sent) & ~self._spent(successor)
                     if self._is_known(successor, all_sent):
                         continue
@@ -119,12 +119,12 @@ class Search:
                     following.append((successor, all_sent, self.states))
                     self._found_from.append(number)
                     self._found_by += taken
-                    broken = self._broken_in(successor, place)
+                    broken = self._broken_in(successor, position)
                     broken = broken or self.messages.broken_by(all_sent, all_sent & ~sent)
                     if broken is not None:
-                        return Found(broken, self._way_to(self.states - 1))
+                        return Found(broken, self._path_to(self.states - 1))
         except Broken as error:
-            return Found(str(error), self._way_to(number, *taken, ClusterStep(error.node_id, error.step)))
+            return Found(str(error), self._path_to(number, *taken, ClusterStep(error.node_id, error.step)))
         return None
 
     def _spent(self, state: int) -> int:
@@ -155,22 +155,22 @@ class Search:
         return sent
 
     def _broken_in(self, state: int, moved: int) -> str | None:
-        """Return the property that no longer holds after a step of the node at place `moved`."""
+        """Return the property that no longer holds after a step of the node at position `moved`."""
         own = (state >> self._shifts[moved]) & NODE_MASK
-        for place, shift in enumerate(self._shifts):
-            if place == moved:
+        for position, shift in enumerate(self._shifts):
+            if position == moved:
                 continue
             other = (state >> shift) & NODE_MASK
-            pair = ((own << NODE_BITS | other) << 8) | moved << 4 | place
+            pair = ((own << NODE_BITS | other) << 8) | moved << 4 | position
             if pair in self._sound:
                 continue
-            broken = broken_by(self.nodes[moved].states.views[own], self.nodes[place].states.views[other])
+            broken = broken_by(self.nodes[moved].states.views[own], self.nodes[position].states.views[other])
             if broken is not None:
                 return broken
             self._sound.add(pair)
         return None
 
-    def _way_to(self, number: int, *last: ClusterStep) -> list[ClusterStep]:
+    def _path_to(self, number: int, *last: ClusterStep) -> list[ClusterStep]:
         """Return the steps to a state that was visited, and those after them."""
         changes = [*last]
         while number:

@@ -1,4 +1,4 @@
-"""Tells the way to a state as a golden script, with the trace of what each step causes."""
+"""Prints the path to a state as a golden script, with the trace of each step."""
 
 from collections.abc import Callable
 

@@ -67,10 +67,10 @@ def test_nothing_is_lost_by_leaving_states_out() -> None:
     open_states = [*known]
     while open_states:
         states, sent = open_states.pop()
-        for place, node in enumerate(search.nodes):
-            moves = node.moves(states[place], sent)
+        for position, node in enumerate(search.nodes):
+            moves = node.moves(states[position], sent)
             for move in (*moves.changes, *moves.repeats):
-                after = (*states[:place], move.state, *states[place + 1 :]), sent | move.sent
+                after = (*states[:position], move.state, *states[position + 1 :]), sent | move.sent
                 if after not in known:
                     known.add(after)
                     open_states.append(after)

@@ -1,4 +1,4 @@
-"""What a client knows about its user. It is told each new password as soon as the change is requested."""
+"""What a client knows about its user. It learns each new password as soon as the change is requested."""
 
 import random
 

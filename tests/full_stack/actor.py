@@ -19,7 +19,7 @@ class Actor:
     ) -> None:
         self.name, self.cluster, self.story = name, cluster, cluster.story
         self.unfinished = 0
-        """The number of steps under way."""
+        """The number of steps in flight."""
         self._connect = connect
         self._steps, self._next_steps = trio.open_memory_channel(float("inf"))
         self._process = Process(cluster.world, host_of(name), 1, self._main, self._ended)

@@ -9,7 +9,7 @@ GRPC_CLIENTS = tuple(f"{kind}-at-{first}" for kind in ("clientctl", "plain") for
 JSON_CLIENTS = tuple(f"json-at-{first}" for first in _FIRST_SERVERS)
 ROOT_CLIENT = "root-at-p1"
 CLIENTS = (*GRPC_CLIENTS, *JSON_CLIENTS, ROOT_CLIENT)
-"""A client begins at the server in its name, and goes on to the others of that kind."""
+"""A client begins at the server in its name, and moves on to the others of that kind."""
 ADMINISTRATOR, USER_ADMIN, OPERATOR = "administrator", "user-admin", "operator"
 MACHINES = (
     *NODE_NAMES,

@@ -1,4 +1,4 @@
-"""Small values for the product's bounds, so that a history of seconds meets them."""
+"""Small values for the product's limits, so that a history of a few seconds reaches them."""
 
 from functools import partialmethod
 

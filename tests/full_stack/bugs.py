@@ -12,7 +12,7 @@ from tests.full_stack.system.seams import product_modules
 class Bug(NamedTuple):
     package: str
     before: str
-    """Stands once in the package, in a function."""
+    """Occurs once in the package, in a function."""
     after: str
     """Has as many lines."""
 

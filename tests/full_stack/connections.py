@@ -1,4 +1,4 @@
-"""The two ways to the cluster: by clientctl's library, and by etcd's plain calls over gRPC or JSON.
+"""The two access paths to the cluster: clientctl's library, and etcd's plain calls over gRPC or JSON.
 
 All methods raise `KeyValueError`. `credentials` signs in if necessary. `follow` passes on the responses of a
 watch, that of its creation first, and resumes it after failures.

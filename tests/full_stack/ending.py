@@ -1,4 +1,5 @@
-"""The end of a history: a bare majority must serve; then all is healed, must come to rest, and is judged."""
+"""The end of a history: a bare majority must serve; then all faults are healed, the cluster must settle,
+and the history is checked."""
 
 import math
 import re

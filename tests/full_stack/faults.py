@@ -1,4 +1,4 @@
-"""What can befall a machine for some time."""
+"""Temporary faults of a machine."""
 
 from collections.abc import Callable, Iterable
 from functools import partial

@@ -1,4 +1,4 @@
-"""Plays a script in a forked process, which takes all patches, open files and killed programs along."""
+"""Plays a script in a forked process, so that patches, open files and killed programs end with it."""
 
 import os
 import pickle

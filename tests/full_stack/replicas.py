@@ -1,4 +1,5 @@
-"""Looks on while nodes apply entries: all must make the same events and results of the same entries.
+"""Observes nodes as they apply entries: the same entries must yield the same events and results
+everywhere.
 
 Replicas get different cache histories, so that a result that depends on a cache differs between them.
 """

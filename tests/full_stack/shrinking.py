@@ -1,4 +1,4 @@
-"""Leaves out of a script what its failure does not need."""
+"""Shrinks a failing script to the steps that its failure needs."""
 
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,4 +1,4 @@
-"""A cluster with all who act on it, and the passing of time."""
+"""A cluster with all its actors, and the simulated clock."""
 
 import math
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""What has happened in a history: the steps of its script, with all else as comments between them."""
+"""The record of a history: the steps of its script, with all other events as comments between them."""
 
 import re
 import traceback

@@ -103,7 +103,7 @@ def test_random_scripts_are_well_formed() -> None:
         check(script_of(seed))
 
 
-def test_every_bug_can_be_put_back() -> None:
+def test_every_bug_can_be_seeded() -> None:
     assert all(bug.file() for bug in BUGS.values())
 
 
@@ -127,5 +127,5 @@ def test_a_new_seed_is_one_history() -> None:
 
 @pytest.mark.campaign
 @pytest.mark.parametrize("bug", BUGS)
-def test_random_histories_catch(bug: str) -> None:
+def test_random_histories_catch_seeded_bugs(bug: str) -> None:
     simulate("--bugs", bug)

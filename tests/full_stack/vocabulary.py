@@ -1,4 +1,5 @@
-"""The sentences of scripts. A method that `@means` one is called with what stands in its blanks."""
+"""The sentences of scripts. A method decorated with `@means` is called with the values in its sentence's
+blanks."""
 
 import math
 import re
@@ -68,7 +69,7 @@ def sentences(actor: type) -> list[Sentence]:
 
 
 def understand(actor: type, words: str) -> tuple[Sentence, dict[str, object]]:
-    """Return the sentence and what stands in its blanks. Raises ValueError."""
+    """Return the sentence and what fills its blanks. Raises ValueError."""
     for sentence in sentences(actor):
         if found := re.fullmatch(_BLANK.sub(r"(?P<\1>\\S+)", sentence.pattern), words):
             blanks = {name: type(min(BLANKS[name]))(text) for name, text in found.groupdict().items()}

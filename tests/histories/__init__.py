@@ -1,5 +1,5 @@
-"""Checks what clients were told: linearizable, exactly once, leases that last, watches without a gap,
-one holder of a lock, and permissions.
+"""Checks the replies that clients received: linearizability, exactly-once writes, lease durations, gapless
+watches, mutual exclusion of locks, and permissions.
 
     history = History()
     call = history.begin("c1", PutRequest(key=b"a", value=b"c1-1"), now)

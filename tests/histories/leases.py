@@ -1,4 +1,4 @@
-"""A lease lasts as long as was promised unless it is revoked, and takes all its keys along.
+"""A lease lasts as long as promised unless it is revoked, and its keys are deleted with it.
 
 One whose time was over may be renewed after all: a new leader gives each lease its full time again.
 """

@@ -1,4 +1,4 @@
-"""What clients note of their calls and watches, in etcd's messages."""
+"""Clients' records of their calls and watches, in etcd's messages."""
 
 import math
 from collections.abc import Sequence

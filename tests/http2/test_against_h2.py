@@ -1,4 +1,4 @@
-"""Calls between our core and the `h2` package, with the windows, paddings and settings of unkind clients."""
+"""Calls between our HTTP/2 core and the `h2` package, with unusual windows, padding and settings."""
 
 from collections import defaultdict
 
@@ -44,7 +44,7 @@ changes = st.lists(
 
 
 def content(call: int, index: int, size: int) -> bytes:
-    """Bytes that tell their place, so that nothing can be swapped or lost."""
+    """Bytes that encode their position, so that nothing can be swapped or lost."""
     return (b"%d.%d|" % (call, index) * (size // 4 + 1))[:size]
 
 
@@ -97,8 +97,8 @@ class Other:
 
     def send_some(self, stream: int, data: bytes, padding: int | None) -> bytes:
         """Send what the windows of ours allow; return the rest."""
-        room = min(self.h2.local_flow_control_window(stream), self.h2.max_outbound_frame_size)
-        size = min(len(data), room - (0 if padding is None else padding + 1))
+        window = min(self.h2.local_flow_control_window(stream), self.h2.max_outbound_frame_size)
+        size = min(len(data), window - (0 if padding is None else padding + 1))
         if size > 0:
             self.h2.send_data(stream, data[:size], pad_length=padding)
             return data[size:]
@@ -158,7 +158,7 @@ def test_replies_arrive_whole(calls, changes, step) -> None:
     with_extensions=st.booleans(),
 )
 def test_requests_arrive_whole(calls, padding, takes_late, with_extensions) -> None:
-    """Server: ours. Its windows open again as messages are taken, or h2 could not go on."""
+    """Server: ours. Its windows open again as messages are taken, or h2 could not continue."""
     ours = wire.ServerConnection(wire.MESSAGE_BYTES_MAX, CALLS_MAX)
     other = Other(ours, client_side=True)
     other.exchange()

@@ -1,4 +1,4 @@
-"""What a server may answer, rightly and wrongly, and what a call's owner hears of it."""
+"""Valid and invalid server responses, and the events that the caller gets for them."""
 
 import pytest
 
@@ -73,7 +73,7 @@ def test_connection_ends(received: bytes) -> None:
     assert failure(connection, received) == ErrorCode.PROTOCOL_ERROR
 
 
-def test_goodbye_names_no_stream_of_the_client() -> None:
+def test_goaway_names_no_stream_of_the_client() -> None:
     connection, _ = called()
     connection.receive(data(b"", 0))
     assert sent(connection)[-1].payload[:4] == bytes(4)
@@ -131,7 +131,7 @@ def test_refused_message_is_the_last_event() -> None:
     assert resets(connection) == [(stream.id, ErrorCode.CANCEL)]
 
 
-def test_goodbye_and_resets_are_told() -> None:
+def test_goaway_and_resets_are_reported() -> None:
     connection, stream = called()
     goodbye = frames.frame(frames.GOAWAY, 0, 0, frames.number(1) + bytes(4) + b"bye")
     reset = frames.frame(frames.RST_STREAM, 0, 1, frames.number(ErrorCode.REFUSED_STREAM))
@@ -144,7 +144,7 @@ def test_goodbye_and_resets_are_told() -> None:
     assert meaning_of_reset(99)[0] == INTERNAL
 
 
-def test_room_follows_the_setting() -> None:
+def test_stream_capacity_follows_the_setting() -> None:
     connection, stream = called()
     assert connection.can_open_stream
     connection.receive(frames.settings({Setting.MAX_CONCURRENT_STREAMS: 1}))

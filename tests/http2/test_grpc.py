@@ -23,10 +23,10 @@ PSEUDO = [(b":method", b"POST"), (b":scheme", b"http"), (b":path", b"/a/b")]
 @given(st.lists(st.binary(max_size=20), max_size=6), st.lists(st.integers(0, 200)))
 def test_messages_are_cut_anywhere(messages, cuts) -> None:
     whole = b"".join(map(message, messages))
-    places = [0, *sorted(min(cut, len(whole)) for cut in cuts), len(whole)]
+    positions = [0, *sorted(min(cut, len(whole)) for cut in cuts), len(whole)]
     reader = grpc.MessageReader(20)
     found = []
-    for begin, end in pairwise(places):
+    for begin, end in pairwise(positions):
         found += reader.feed(whole[begin:end])
     assert found == messages
     assert reader.held_bytes == 0
@@ -37,10 +37,10 @@ def test_large_messages_may_stay_in_parts(messages, cuts) -> None:
     """Whatever has come with them, and however they were cut."""
     with mock.patch.object(grpc, "PARTS_FROM_BYTES", grpc._PART_BYTES + 30):
         whole = b"".join(map(message, messages))
-        places = [0, *sorted(min(cut, len(whole)) for cut in cuts), len(whole)]
+        positions = [0, *sorted(min(cut, len(whole)) for cut in cuts), len(whole)]
         reader = grpc.MessageReader(60, as_chunks=True)
         found = []
-        for begin, end in pairwise(places):
+        for begin, end in pairwise(positions):
             found += reader.feed(whole[begin:end])
         assert [bytes(it) for it in found] == messages
         assert [len(it) for it in found] == list(map(len, messages))
@@ -58,7 +58,7 @@ def test_a_message_in_parts_is_sent_as_if_it_were_whole() -> None:
         assert len(content) == min(frames.INITIAL_WINDOW, 5 + sum(map(len, pieces)))
 
 
-def test_messages_in_parts_keep_their_place_in_a_stream() -> None:
+def test_chunked_messages_keep_their_order_in_a_stream() -> None:
     connection = server()
     (requested, _) = connection.receive(headers(flags=ENDED))
     connection.start(requested.stream)

@@ -1,4 +1,5 @@
-"""Header blocks against the `hpack` package: the known ones mean what they say, and malformed ones end."""
+"""Header blocks against the `hpack` package: cached ones decode correctly, and malformed ones end the
+connection."""
 
 import hpack
 import pytest
@@ -60,7 +61,7 @@ blocks = st.lists(st.tuples(st.lists(fields, max_size=5), st.booleans()), min_si
 
 
 @given(blocks, st.integers(0, 8))
-def test_known_blocks_never_change_a_meaning(blocks, acknowledged_at) -> None:
+def test_cached_blocks_decode_like_uncached_ones(blocks, acknowledged_at) -> None:
     """Each block is read twice on a connection that uses the dynamic table, and once on one that does not.
     Blocks that differ in the timeout only are frequent: the second time its value is another."""
     known = KnownBlocks(tuple)
@@ -100,7 +101,7 @@ def test_any_bytes_are_read_or_malformed(data) -> None:
 
 
 @pytest.mark.parametrize("name", [PLAIN_NAME, HUFFMAN_NAME])
-def test_blocks_are_known_whatever_their_timeout(name: bytes) -> None:
+def test_blocks_are_cached_whatever_their_timeout(name: bytes) -> None:
     parsed = []
     known = KnownBlocks(parsed.append)
     after = encoded(((b"a", b"b"),))
@@ -110,8 +111,8 @@ def test_blocks_are_known_whatever_their_timeout(name: bytes) -> None:
     assert len(parsed) == 1
 
 
-def test_blocks_for_a_table_without_room_are_known() -> None:
-    """As grpcio sends them. Where the table has room they are decoded: the next block may refer to them."""
+def test_blocks_for_a_zero_size_table_are_cached() -> None:
+    """As grpcio sends them. Where the table has space they are decoded: the next block may refer to them."""
     parsed = []
     known = KnownBlocks(parsed.append)
     block = b"\x40\x01a\x01b" + b"\x40" + PLAIN_NAME + b"\x021S" + b"\x44\x02/p"
@@ -125,7 +126,7 @@ def test_blocks_for_a_table_without_room_are_known() -> None:
 
 
 @pytest.mark.parametrize("name", [PLAIN_NAME, HUFFMAN_NAME])
-def test_known_block_cut_short_is_malformed(name: bytes) -> None:
+def test_a_truncated_cached_block_is_malformed(name: bytes) -> None:
     known = KnownBlocks(tuple)
     block = REQUEST + b"\0" + name + b"\x021S"
     BlockReader(known).read(block)
@@ -134,7 +135,7 @@ def test_known_block_cut_short_is_malformed(name: bytes) -> None:
             BlockReader(known).read(block[:size])
 
 
-def test_known_blocks_are_bounded() -> None:
+def test_the_block_cache_is_bounded() -> None:
     known = KnownBlocks(tuple)
     reader = BlockReader(known)
     for number in range(header_blocks.BLOCK_CACHE_SIZE + 10):

@@ -37,7 +37,7 @@ FLOODS = {
 
 
 @pytest.mark.parametrize("frame", FLOODS.values(), ids=FLOODS)
-def test_floods_overdraw_the_interval(frame: bytes) -> None:
+def test_floods_exceed_the_rate_limit(frame: bytes) -> None:
     connection = server()
     connection.receive(headers(1) + headers(3) + frames.frame(frames.RST_STREAM, 0, 3, CANCEL))
     connection.new_interval()
@@ -58,7 +58,7 @@ def test_floods_overdraw_the_interval(frame: bytes) -> None:
     ],
     ids=["the client resets", "a window of 0 makes us reset", "a malformed priority makes us reset"],
 )
-def test_streams_opened_and_reset_overdraw_the_interval(offence: bytes) -> None:
+def test_streams_opened_and_reset_exceed_the_rate_limit(offence: bytes) -> None:
     connection = server()
     for index in range(core.RESETS_PER_INTERVAL + 1):
         assert not connection.is_over_rate_limit

@@ -183,7 +183,7 @@ def test_connection_ends_without_preface_and_settings(received: bytes, code: Err
     assert failure(wire.ServerConnection(1000, 10), received) == code
 
 
-def test_last_stream_of_goodbye_never_grows() -> None:
+def test_last_stream_of_goaway_never_grows() -> None:
     """6.8: a stream that was refused was not looked at."""
     connection = server()
     connection.receive(headers())
@@ -282,7 +282,7 @@ IGNORED = {
 
 
 @pytest.mark.parametrize("received", IGNORED.values(), ids=IGNORED)
-def test_connection_goes_on_after(received: bytes) -> None:
+def test_connection_survives(received: bytes) -> None:
     connection = server()
     assert not any(type(event) is Broken for event in connection.receive(received))
     assert is_well(connection)

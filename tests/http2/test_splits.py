@@ -1,4 +1,4 @@
-"""However the bytes are cut on their way, they bring the same events and the same answers."""
+"""However TCP splits the bytes, they yield the same events and the same answers."""
 
 from hypothesis import given
 from hypothesis import strategies as st

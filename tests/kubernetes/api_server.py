@@ -1,6 +1,6 @@
 """The calls that Kubernetes' API server makes, and the cache that it keeps by watches.
 
-Each object is one key. Whoever changes it names the revision of what is to be replaced. Objects are listed at
+Each object is one key. An update names the revision of what is to be replaced. Objects are listed at
 one revision, in pages, and watched from the next revision on; all watches share a stream.
 """
 
@@ -115,7 +115,7 @@ class Cached:
 
 
 class WatchCache:
-    """Caches of several prefixes, filled by one stream; if it breaks, they go on at the next endpoint."""
+    """Caches of several prefixes, filled by one stream; if it breaks, they continue at the next endpoint."""
 
     def __init__(self, server: ApiServer, prefixes: Sequence[str]) -> None:
         self._server = server

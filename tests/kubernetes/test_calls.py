@@ -1,4 +1,4 @@
-"""What Kubernetes' API server asks of its etcd: of three nodes, and of a proxy before them."""
+"""The calls of Kubernetes' API server, against three nodes and against a proxy in front of them."""
 
 from collections.abc import AsyncIterator
 from itertools import count
@@ -32,7 +32,7 @@ async def server(etcd_cluster: Cluster, request: pytest.FixtureRequest) -> Async
         process.shutdown_requested.set()
 
 
-async def test_who_changes_an_object_must_know_it(server: ApiServer) -> None:
+async def test_an_update_needs_the_current_revision(server: ApiServer) -> None:
     created = await server.write(PODS + "a", "1")
     assert created.succeeded
     again = await server.write(PODS + "a", "other")
@@ -67,7 +67,7 @@ async def test_pages_show_one_revision(server: ApiServer) -> None:
 
 
 async def test_a_list_that_a_compaction_has_overtaken(server: ApiServer) -> None:
-    """The client is told, and begins anew. Of several API servers one compacts in each round."""
+    """The client is told, and starts over. Of several API servers one compacts in each round."""
     for number in range(4):
         await server.write(f"{PODS}{number}", "1")
     page = await server.page(PODS, limit=2)

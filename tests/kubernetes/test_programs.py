@@ -63,7 +63,7 @@ async def restored(cluster: LocalCluster, directory: Path) -> dict[str, Any]:
 
 
 async def passed(seconds: float) -> None:
-    """Wait so long by a clock that goes on while this process gets no processor time."""
+    """Wait so long by a clock that continues while this process gets no processor time."""
     end = time.monotonic() + seconds
     while (left := end - time.monotonic()) > 0:  # noqa: ASYNC110 - not Trio's clock here
         await trio.sleep(min(left, 1.0))

@@ -1,4 +1,4 @@
-"""A control plane at work while members of its cluster fail: what it was asked for must be there in the end.
+"""A control plane at work while cluster members fail: all requested objects must exist in the end.
 
 Deployments are made, scaled and deleted, whole namespaces too; custom resources and leases change.
 """

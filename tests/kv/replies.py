@@ -1,4 +1,4 @@
-"""Replies of two servers made comparable: without what belongs to the server that answered."""
+"""Makes the replies of two servers comparable, by removing the fields that identify the server."""
 
 import itertools
 

@@ -1,4 +1,4 @@
-"""Who may do what: permissions side by side are one, and every member refuses the same commands."""
+"""Authorization: adjacent permissions are merged, and every member refuses the same commands."""
 
 from dataclasses import fields, replace
 from typing import cast
@@ -138,12 +138,12 @@ def test_a_session_and_its_results_are_its_users():
 
 
 @pytest.mark.parametrize("user", ["", "stranger"])
-def test_who_is_no_user_takes_no_session_from_others(user):
+def test_an_unknown_user_cannot_evict_sessions(user):
     (refused,) = Cluster().of(user, Command(Kind.REGISTER, 1, b""))
     assert refused.code
 
 
-def test_an_entry_that_takes_a_right_away_counts_for_the_next_command():
+def test_a_revoked_permission_applies_to_the_next_command():
     cluster = Cluster()
     disable = encode_change("RoleDelete", auth_pb2.AuthRoleDeleteRequest(role="r").SerializeToString())
     payload = encode_payload(
@@ -193,8 +193,8 @@ def test_a_changed_policy_inherits_no_cache():
     assert not any(getattr(replace(old, revision=9), name) for name in caches)
 
 
-def test_a_leader_decides_nothing_for_those_who_may_not():
-    """It leaves the refusal to whoever executes the command."""
+def test_a_leader_does_not_evaluate_forbidden_commands():
+    """It leaves the refusal to the replicas that execute the command."""
     decisions = Evaluator(LIMITS, cast(LeaderCache, None), policy(Permission(WRITE, b"a", b"")))
     decisions.revision = 5
     group = Group.of(0, 0, [put(0, b"b")])
@@ -203,7 +203,7 @@ def test_a_leader_decides_nothing_for_those_who_may_not():
     assert decisions.revision == 5
 
 
-def test_a_password_is_looked_at_once_for_many_keys(monkeypatch):
+def test_a_password_is_checked_once_for_many_keys(monkeypatch):
     marked = []
     mark = policies._fingerprint
     monkeypatch.setattr(policies, "_fingerprint", lambda user: marked.append(user) or mark(user))

@@ -95,7 +95,7 @@ def test_the_other_commands_of_the_entry_are_executed(monkeypatch):
 
 
 def test_errors_of_one_node_alone_end_it(monkeypatch):
-    """Replicas would differ if a node that lacks memory went on without the command."""
+    """Replicas would differ if a node that lacks memory continued without the command."""
     replica, _ = filled()
 
     def fail(execution, data):

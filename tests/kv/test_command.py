@@ -35,7 +35,7 @@ U64 = (1 << 64) - 1
 
 
 def test_the_numbers_of_kinds_and_outcomes_are_fixed() -> None:
-    """They stand on disk and on the wire."""
+    """They are used on disk and on the wire."""
     assert {kind.name: int(kind) for kind in Kind} == {
         "PUT": 1,
         "DELETE_RANGE": 2,
@@ -74,18 +74,18 @@ def test_a_payload_survives_its_encoding(number: int) -> None:
     assert decode_payload(encode_payload(number, groups)) == (number, groups, 0, (), ())
 
 
-def test_decided_groups_survive_their_encoding() -> None:
+def test_evaluated_groups_survive_their_encoding() -> None:
     groups = [Group.of(0, 0, [Command(Kind.COMPACT, 0, b"request")])]
-    decided = [
+    evaluated = [
         WriteSet(7, 300, (301, 302), (b"k", b"l"), (b"v", b"")),
         WriteSet(
             0, 0, (0, 0, 0), (b"k", b"l", b"m"), (None, b"v", b""), (0, 9, -7), (0, 2, 1), (b"r", b"", b"")
         ),
     ]
-    payload = encode_payload(5, groups, 12, decided)
-    assert decode_payload(payload) == (5, groups, 12, decided, ())
+    payload = encode_payload(5, groups, 12, evaluated)
+    assert decode_payload(payload) == (5, groups, 12, evaluated, ())
     assert compacts(payload)
-    assert not compacts(encode_payload(5, (), 12, decided))
+    assert not compacts(encode_payload(5, (), 12, evaluated))
 
 
 def test_the_bytes_on_disk_are_fixed() -> None:
@@ -96,9 +96,9 @@ def test_the_bytes_on_disk_are_fixed() -> None:
     assert payload.hex() == "9404c205" + "91" + "9607cd012c" + numbers + kinds + keys + requests
     assert not compacts(payload)
     assert compacts(encode_payload(5, [single(Kind.COMPACT, b"")]))
-    decided = WriteSet(7, 300, (301,), (b"k",), (b"v",))
+    evaluated = WriteSet(7, 300, (301,), (b"k",), (b"v",))
     rest = "909090"  # neither leases nor counts nor replies
-    assert encode_payload(5, (), 12, [decided]).hex() == "9605c205" + "90" + "0c" + "91" + (
+    assert encode_payload(5, (), 12, [evaluated]).hex() == "9605c205" + "90" + "0c" + "91" + (
         "9807cd012c" + "91cd012d" + "91c4016b" + "91c40176" + rest
     )
 
@@ -196,7 +196,7 @@ def test_a_plain_put_is_read_as_protobuf_reads_it(
 
 
 @given(request=st.binary(max_size=40))
-def test_no_bytes_are_taken_for_a_plain_put_that_are_none(request: bytes) -> None:
+def test_other_bytes_are_never_parsed_as_a_plain_put(request: bytes) -> None:
     found = plain_put(request)
     if found is not None:
         assert rpc_pb2.PutRequest(key=found[0], value=found[1]).SerializeToString() == request

@@ -1,4 +1,5 @@
-"""Compaction: refused reads at once, old versions gone in bounded steps, nothing else different meanwhile."""
+"""Compaction: old revisions are refused at once, their versions are removed in bounded steps, and nothing
+else changes."""
 
 from random import Random
 
@@ -194,7 +195,7 @@ def test_what_one_compaction_costs_does_not_depend_on_what_is_stored() -> None:
     assert finish(replica) == 0
 
 
-def test_an_interrupted_compaction_goes_on_where_the_disk_has_it() -> None:
+def test_an_interrupted_compaction_resumes_from_its_stored_position() -> None:
     """Hazard 31: what was not committed is applied again, from the state that was."""
     limits = SMALL_STEPS
     replica = filled(limits)

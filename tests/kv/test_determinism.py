@@ -46,7 +46,7 @@ ENTRIES = 500
 
 
 def random_write(random: Random, index: int, grants: list[session_pb2.LeaseExpiry.Lease]) -> Message:
-    """Commands that may stand in a log, also those that only a leader writes."""
+    """Commands that may appear in a log, also those that only a leader writes."""
     kind = random.random()
     if kind < 0.03:
         return random_compaction(random, index, index // 2)
@@ -206,14 +206,15 @@ def test_a_plain_put_in_the_log_is_a_put(seed: int) -> None:
             else Command(Kind.PUT, number, put.value, put.key)
             for number, put in puts
         ]
-        in_three_ways = (
+        three_encodings = (
             [Group.of(session, first_outstanding, serialized)],
             [Group.of(session, first_outstanding, logged)],
             [Group.of(session, first_outstanding, [command]) for command in logged],
         )
         for _ in ("executed", "answered from what was kept"):
             results = [
-                replica.apply_groups(groups) for replica, groups in zip(replicas, in_three_ways, strict=True)
+                replica.apply_groups(groups)
+                for replica, groups in zip(replicas, three_encodings, strict=True)
             ]
             assert results[0] == results[1] == results[2]
         assert data_of(replicas[0]) == data_of(replicas[1]) == data_of(replicas[2])

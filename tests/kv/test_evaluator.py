@@ -1,5 +1,5 @@
-"""What a leader decides beforehand is what executing the commands comes to, over random histories
-(hazards 33, 87)."""
+"""Evaluating commands on the leader gives the same result as executing them at apply time, over random
+histories (hazards 33, 87)."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
@@ -98,7 +98,7 @@ class Leader:
         self.next_number: dict[int, int] = {}
         self.answers: dict[int, GroupResults] = {}
         """By the identity of their groups."""
-        self.decided = self.executed = 0
+        self.evaluated = self.executed = 0
 
     @contextmanager
     def _read(self) -> Iterator[View]:
@@ -133,7 +133,7 @@ class Leader:
             kind, message = Kind.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=random.choice(LEASES), TTL=100)
         elif chosen < 0.57:
             kind, message = Kind.PUT, random_put(random)
-        elif random.random() < 0.05:  # what nobody can decide beforehand
+        elif random.random() < 0.05:  # what cannot be evaluated ahead
             kind, message = random.choice(
                 (
                     (Kind.DELETE_RANGE, random_delete_range(random)),
@@ -202,7 +202,7 @@ class Leader:
         for entry in self.log.entries[before:]:
             proposed = self.proposals._in_log[entry.index][TERM]
             self.groups[entry.index] = [it.group for it in proposed.submissions]
-            self.decided += len(proposed.evaluated)
+            self.evaluated += len(proposed.evaluated)
             self.executed += len(proposed.deferred)
 
     def commit(self) -> None:
@@ -264,7 +264,7 @@ class Leader:
 
 
 def comparable(transaction: MemoryTransaction) -> dict[str, dict[bytes, Any]]:
-    """The tables, with each result for itself: those that are decided together may be stored together."""
+    """The tables, with each result for itself: those that are evaluated together may be stored together."""
     tables = transaction.snapshot()
     tables[RESULTS] = {
         key[:8] + number.to_bytes(8): result
@@ -275,12 +275,14 @@ def comparable(transaction: MemoryTransaction) -> dict[str, dict[bytes, Any]]:
     return tables
 
 
-@pytest.mark.sample("0-decided in the log", "1-commands in the log")
-@pytest.mark.parametrize("logs_write_sets", [True, False], ids=["decided in the log", "commands in the log"])
+@pytest.mark.sample("0-write sets in the log", "1-commands in the log")
+@pytest.mark.parametrize(
+    "logs_write_sets", [True, False], ids=["write sets in the log", "commands in the log"]
+)
 @pytest.mark.parametrize("seed", range(8))
-def test_what_is_decided_is_what_executing_comes_to(seed: int, logs_write_sets: bool) -> None:
+def test_evaluating_ahead_equals_executing_at_apply_time(seed: int, logs_write_sets: bool) -> None:
     """With sessions that expire, are closed, evicted or unknown, numbers that come again or late, and
-    commands that nobody can decide beforehand."""
+    commands that cannot be evaluated ahead."""
     leader = Leader(seed, logs_write_sets=logs_write_sets)
     steps = [leader.submit] * 8 + [leader.propose] * 5 + [leader.commit, leader.apply] * 9
     steps += [leader.write_to_disk, leader.run_deletion_step, partial(leader.append, EntryKind.MEMBERSHIP)]
@@ -290,7 +292,7 @@ def test_what_is_decided_is_what_executing_comes_to(seed: int, logs_write_sets: 
         leader.time_ms += leader.random.choice((0, 0, 0, 0, 0, 0, 1, 1, 2, leader.random.randrange(20)))
         leader.random.choice(steps)()
     leader.check()
-    assert leader.decided > 100
+    assert leader.evaluated > 100
     assert leader.executed > 100
 
 
@@ -304,7 +306,7 @@ def test_an_outcome_is_written_once() -> None:
 
 
 def test_nothing_is_looked_up_in_tables_that_may_be_on_disk() -> None:
-    """The leader's Trio thread would wait for it. Puts that need no look are decided all the same."""
+    """The leader's Trio thread would wait for it. Puts that need no look are evaluated all the same."""
     cache = LeaderCache(nullcontext)
     decisions = Evaluator(LIMITS, cache)
     decisions.on_elected(0)
@@ -325,10 +327,10 @@ def test_the_log_does_not_carry_earlier_values_without_bound() -> None:
         cache._versions[b"k"] = Version(2, 2, 1, large)
         decisions.revision = 2
         put = rpc_pb2.PutRequest(key=b"k", **fields).SerializeToString()
-        decided = decisions.evaluate(Group.of(0, 0, [Command(Kind.PUT, 0, put)] * 9))
-        assert decided is not None
-        assert decided.size_bytes <= COPIED_BYTES_MAX + 1000
-        assert len(decided.sequences) in (3, 9)
+        evaluated = decisions.evaluate(Group.of(0, 0, [Command(Kind.PUT, 0, put)] * 9))
+        assert evaluated is not None
+        assert evaluated.size_bytes <= COPIED_BYTES_MAX + 1000
+        assert len(evaluated.sequences) in (3, 9)
 
 
 @pytest.mark.parametrize(
@@ -339,7 +341,7 @@ def test_the_log_does_not_carry_earlier_values_without_bound() -> None:
 def test_an_entry_that_does_not_fit_the_tables_is_reported_and_applied(revision, value, is_ahead):
     replica = Replica()
     replica.call(rpc_pb2.PutRequest(key=b"old"))
-    decided = WriteSet(0, 0, (0, 0), (b"absent", b"new"), (value, b"v"))
-    entry = Entry(9, 1, EntryKind.COMMANDS, encode_payload(0, [], revision, [decided]))
+    evaluated = WriteSet(0, 0, (0, 0), (b"absent", b"new"), (value, b"v"))
+    entry = Entry(9, 1, EntryKind.COMMANDS, encode_payload(0, [], revision, [evaluated]))
     assert replica.machine.apply(replica.transaction, entry).divergence.is_ahead is is_ahead
     assert replica.call(rpc_pb2.RangeRequest(key=b"new")).kvs

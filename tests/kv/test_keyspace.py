@@ -46,14 +46,14 @@ def test_a_walk_visits_the_range_in_the_order_of_the_keys(
     start, end = bounds
     expected = sorted(key for key in keys if start <= key and (end is None or key < end))
     assert [key for _, (key,) in walk(transaction, KEYS, start, end)] == expected
-    # All versions of a key stand together, oldest first.
+    # All versions of a key are stored together, oldest first.
     versions = [(row[-16:], key) for row, (key,) in walk(transaction, HISTORY, start, end)]
     assert [key for _, key in versions] == [key for key in expected for _ in range(2)]
     assert [version > b"\xff" for version, _ in versions] == [False, True] * len(expected)
 
 
 @given(keys=st.lists(any_key, unique=True, max_size=12), absent=any_key)
-def test_each_key_has_a_place_of_its_own(keys: list[bytes], absent: bytes) -> None:
+def test_each_key_has_its_own_physical_key(keys: list[bytes], absent: bytes) -> None:
     transaction = tables_with(keys)
     for key in keys:
         physical = find(transaction, key)
@@ -66,7 +66,7 @@ def test_each_key_has_a_place_of_its_own(keys: list[bytes], absent: bytes) -> No
 
 
 @given(keys=st.lists(any_key, unique=True, min_size=2, max_size=8), data=st.data())
-def test_places_do_not_depend_on_the_order_of_other_keys(keys: list[bytes], data: st.DataObject) -> None:
+def test_physical_keys_do_not_depend_on_insertion_order(keys: list[bytes], data: st.DataObject) -> None:
     """The numbers of the trie's nodes do, the order in which a walk meets the keys does not."""
     shuffled = data.draw(st.permutations(keys))
     walks = [

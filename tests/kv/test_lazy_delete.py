@@ -1,4 +1,4 @@
-"""Deletions in steps: at no time can anybody tell them from others."""
+"""Lazy deletion is at all times indistinguishable from immediate deletion."""
 
 from collections.abc import Iterator, Sequence
 from random import Random
@@ -70,7 +70,7 @@ def tables(reader: Reader) -> dict[str, list[tuple[bytes, Any]]]:
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_nobody_can_tell_the_difference(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lazy_and_eager_deletion_are_indistinguishable(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     if seed % 2:  # otherwise there are also keys with paths
         monkeypatch.setattr(operations, "KEYS", SHORT_KEYS)
     random = Random(seed)
@@ -136,7 +136,7 @@ def test_a_lease_ends_again_before_its_keys_are_gone(emptied: bool) -> None:
     assert in_steps.tables() == at_once.tables()
 
 
-def test_watchers_are_not_told_of_a_deletion_that_was_taken_back(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_watchers_do_not_see_a_deletion_that_was_rolled_back(monkeypatch: pytest.MonkeyPatch) -> None:
     """They would take the other changes of its entry for those of the deleted keys."""
     replica = Replica(IN_STEPS)
     replica.apply((Kind.PUT, 0, 0, put(b"a")))

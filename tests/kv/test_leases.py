@@ -1,4 +1,4 @@
-"""Leases as replicated state: granted, attached, detached, revoked, expired by the leader's word."""
+"""Leases as replicated state: granted, attached, detached, revoked, and expired by the leader."""
 
 import pytest
 
@@ -90,7 +90,7 @@ def test_a_short_time_is_raised_to_the_minimum(asked_s: int, granted_s: int) -> 
         (6, 60, TOO_MANY_REQUESTS),
     ],
 )
-def test_a_grant_that_cannot_be(lease: int, ttl_s: int, error: tuple[int, str]) -> None:
+def test_invalid_grants(lease: int, ttl_s: int, error: tuple[int, str]) -> None:
     """ID 0 never gets here from a node, which chooses one; in the log it would be refused."""
     replica = Replica(Limits(max_leases=1))
     grant(replica, 5)
@@ -100,7 +100,7 @@ def test_a_grant_that_cannot_be(lease: int, ttl_s: int, error: tuple[int, str]) 
     assert [lease.id for lease in leases_of(replica)] == [5]
 
 
-def test_what_a_grant_may_weigh() -> None:
+def test_the_size_limit_of_a_grant() -> None:
     """Unknown fields go into the log as well."""
     request = rpc_pb2.LeaseGrantRequest(ID=1, TTL=60)
     check_lease_grant(request)
@@ -140,7 +140,8 @@ def test_a_put_under_an_unknown_lease_changes_nothing() -> None:
 
 
 def test_a_revoke_deletes_its_keys_in_order_at_one_revision() -> None:
-    """Long keys stand elsewhere in the tables than short ones; the events come in the order of the keys."""
+    """Long keys are stored elsewhere in the tables than short ones; the events come in the order of the
+    keys."""
     keys = [b"a", b"a" * CHUNK_BYTES + b"b", b"a" * (CHUNK_BYTES - 1) + b"c", b"\x00", b"\xff", b"b"]
     replica = Replica()
     grant(replica, 9)
@@ -168,7 +169,7 @@ def test_a_lease_without_keys_goes_without_a_revision() -> None:
     assert (refused.value.code, refused.value.text) == LEASE_NOT_FOUND
 
 
-def test_leases_that_run_out_go_each_at_a_revision_of_its_own() -> None:
+def test_each_expired_lease_gets_its_own_revision() -> None:
     replica = Replica()
     for lease in (1, 2, 3):
         grant(replica, lease)
@@ -197,7 +198,7 @@ def test_another_leaders_time_does_not_count() -> None:
     assert len(leases_of(replica)) == 1
 
 
-def test_a_lease_granted_anew_does_not_run_out_for_the_old_one() -> None:
+def test_a_regranted_lease_ignores_the_expiry_of_the_old_one() -> None:
     replica = Replica()
     grant(replica, 1)
     (old,) = leases_of(replica)
@@ -242,7 +243,7 @@ def test_the_time_to_live_of_no_lease() -> None:
     assert response == expected
 
 
-def test_what_can_be_asked_of_a_lease() -> None:
+def test_lease_queries() -> None:
     replica = Replica()
     grant(replica, 3, 77)
     put(replica, b"b", 3)

@@ -1,4 +1,4 @@
-"""Tables of format 5 are carried over, also when that is interrupted, and what they say stays the same."""
+"""Tables of format 5 are migrated with their content unchanged, even if the migration is interrupted."""
 
 import tarfile
 from pathlib import Path
@@ -33,7 +33,7 @@ def single_step():
     return lambda transaction: next(steps)(transaction)
 
 
-def test_an_interrupted_upgrade_goes_on(directory, tmp_path, monkeypatch):
+def test_an_interrupted_upgrade_resumes(directory, tmp_path, monkeypatch):
     """Each time the program is ended after one more commit."""
     monkeypatch.setattr(migration, "STEP_ROWS", 50)
     with Store.open(directory, tables=TABLES, runtime=tmp_path) as store, store.read() as reader:

@@ -1,4 +1,4 @@
-"""What a leader reads of a write by itself is what protobuf reads, and passes etcd's checks."""
+"""The leader's own parser of writes agrees with protobuf, and accepts only what passes etcd's checks."""
 
 from random import Random
 

@@ -1,4 +1,4 @@
-"""A range at any revision, by every way in which it can be found, is what a plain dictionary says."""
+"""Every read path returns the same range as a plain dictionary, at any revision."""
 
 from random import Random
 

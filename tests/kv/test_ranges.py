@@ -96,7 +96,7 @@ def test_a_range_at_a_revision(replica: Replica, revision: int, expected: str) -
     assert sum(single) == len(expected)
 
 
-def test_a_key_at_a_revision_is_the_version_of_then(replica: Replica) -> None:
+def test_a_key_at_a_revision_returns_that_version(replica: Replica) -> None:
     (kv,) = get(replica, key=b"a", range_end=b"", revision=6).kvs
     assert (kv.value, kv.create_revision, kv.mod_revision, kv.version) == (b"x", 2, 2, 1)
     (kv,) = get(replica, key=b"a", range_end=b"").kvs

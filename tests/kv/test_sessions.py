@@ -54,7 +54,7 @@ class Model:
 
 
 def test_what_is_repeated_in_one_entry_is_looked_up_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    """However many they are: for each of them anew, an entry would take seconds to apply."""
+    """However many they are: if each were looked up separately, an entry would take seconds to apply."""
     replica = Replica()
     session = replica.register()
     puts = [Command(Kind.PUT, number, b"value", b"key") for number in range(1, 101)]
@@ -124,7 +124,7 @@ def test_a_registered_session_has_an_id_of_its_own_for_ever() -> None:
     assert current_revision(replica) == 1
 
 
-def test_a_result_is_the_same_on_its_second_asking() -> None:
+def test_a_retry_gets_the_same_result() -> None:
     """Errors, too: a compare that would hold by now does not change what the number has been answered."""
     replica = Replica()
     session = replica.register()
@@ -185,7 +185,7 @@ def read_of_large_value(session: int, number: int) -> Sent:
 
 
 @pytest.mark.parametrize("same_entry", [False, True])
-def test_a_large_reply_is_given_once_and_then_only_said_to_be_applied(same_entry: bool) -> None:
+def test_a_retry_of_a_large_reply_only_reports_that_it_was_applied(same_entry: bool) -> None:
     replica = Replica(Limits(max_kept_result_bytes=100))
     session = replica.register()
     replica.apply((Kind.PUT, 0, 0, put(b"large", bytes(200))))
@@ -220,7 +220,7 @@ def test_the_kept_replies_of_a_session_are_bounded_in_bytes() -> None:
     assert again[:2] == first[:2]
     assert again[2].outcome is UNKNOWN
     assert "applied at revision 5" in again[2].text
-    # What is acknowledged makes room again.
+    # What is acknowledged frees space again.
     replica.apply((None, session, 3, b""))
     fourth = replica.apply(read_of_large_value(session, 4))
     assert replica.apply(read_of_large_value(session, 4)) == fourth
@@ -266,7 +266,7 @@ def test_many_sessions_expire_over_several_entries() -> None:
     assert left == [5, 2, 0, 0]
 
 
-def test_a_session_too_many_ends_the_one_idle_for_longest() -> None:
+def test_one_session_too_many_evicts_the_longest_idle() -> None:
     replica = Replica(Limits(max_sessions=3, session_touch_ms=1))
     sessions = []
     for replica.time_ms in (10, 20, 30):

@@ -232,7 +232,7 @@ TOO_MUCH = [
 
 
 @pytest.mark.parametrize("request_", TOO_MUCH)
-def test_who_asks_for_too_much_gets_nothing_and_changes_nothing(
+def test_an_oversized_transaction_returns_nothing_and_changes_nothing(
     request_: TxnRequest | DeleteRangeRequest,
 ) -> None:
     """Each node composes the reply when it applies the command: it could end all of them, and again at each
@@ -247,7 +247,7 @@ def test_who_asks_for_too_much_gets_nothing_and_changes_nothing(
     assert replica.tables()[REVISIONS] == before[REVISIONS]
 
 
-def test_a_look_at_the_past_pays_for_all_rows_on_its_way() -> None:
+def test_a_historical_read_is_charged_for_all_rows_it_scans() -> None:
     """Deleted keys, and newer versions with their values: the reply shows none of them."""
     replica = Replica(FEW_BYTES)
     for number in range(30):

@@ -245,7 +245,7 @@ def test_the_limit_of_a_request_is_exact(
 
 
 def test_apply_checks_what_the_log_brings_again() -> None:
-    """A command in the log is refused by every node alike, whoever let it in."""
+    """A command in the log is refused by every node alike, whichever node accepted it."""
     replica = Replica()
     bad_put = PutRequest(value=b"v").SerializeToString()
     bad_delete = DeleteRangeRequest(range_end=b"v").SerializeToString()

@@ -1,4 +1,4 @@
-"""Versions that were read lately are not read again, up to a bound."""
+"""Recently read versions are cached, up to a bound."""
 
 from raftd.kv.mvcc.version_cache import VersionCache
 

@@ -1,4 +1,4 @@
-"""Put and DeleteRange with their options, and what they report of the versions before."""
+"""Put and DeleteRange with their options, and the previous versions that they return."""
 
 from raftd.shared.pb.rpc_pb2 import (
     DeleteRangeRequest,
@@ -53,7 +53,7 @@ def test_prev_kv_is_the_version_before_or_absent() -> None:
     assert not put(replica, key=b"k", value=b"3", prev_kv=True).HasField("prev_kv")
 
 
-def test_a_key_made_anew_begins_at_version_1() -> None:
+def test_a_recreated_key_begins_at_version_1() -> None:
     replica = Replica()
     for _ in range(3):
         put(replica, key=b"k")

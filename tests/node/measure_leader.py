@@ -94,7 +94,7 @@ def measure(batches: int, puts: int) -> dict[str, float]:
         (batch,) = timed("decode", partial(batches_of, request))
         timed("check", lambda batch=batch: stream._submit(check_batch(batch)[0]))
         timed("encode", partial(proposals.propose, cast(Raft, raft), 1, logs_write_sets=True))
-        if number == 0:  # a session's first entry is not decided beforehand
+        if number == 0:  # a session's first entry is not evaluated ahead
             written = Written(SESSION, batch.sequences, 2)
             proposals.applied(
                 raft.entries[-1], Applied([written], 2, 1 + puts, -1, False, (), highest_numbers=[puts])

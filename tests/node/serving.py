@@ -99,7 +99,7 @@ class Member:
         reply: rpc_pb2.RangeResponse = await self.call(KV["Range"], request, **options)
         return reply.kvs[0].value if reply.kvs else None
 
-    async def commit_tables(self) -> None:
+    async def flush_tables(self) -> None:
         """Return when all that is applied is on this member's disk."""
         await run_read(self.node.read, Read(read_nothing, cost=Cost.SCAN))
 

@@ -109,7 +109,7 @@ async def test_another_initial_cluster_is_refused() -> None:
     await among([one, two], act)
 
 
-async def test_a_wiped_member_is_told_so() -> None:
+async def test_a_wiped_member_is_refused_with_the_reason() -> None:
     """Hazards 43, 77: a wiped directory has a new identity, and the cluster knows the old one."""
     one, two = Newcomer("n1", 11), Newcomer("n2", 23)
     cluster = form_cluster("token", [one.me, Newcomer("n2", 22).me])
@@ -123,7 +123,7 @@ async def test_a_wiped_member_is_told_so() -> None:
     await among([one, two], act)
 
 
-async def test_a_stranger_is_told_so() -> None:
+async def test_a_non_member_is_refused_with_the_reason() -> None:
     one, two = Newcomer("n1", 11), Newcomer("n9", 99)
     cluster = form_cluster("token", [one.me, Newcomer("n2", 22).me])
 

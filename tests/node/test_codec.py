@@ -1,4 +1,4 @@
-"""Raft's messages survive the wire, and what is malformed is named and goes no further."""
+"""Raft's messages survive encoding, and malformed ones are reported and dropped."""
 
 import re
 from contextlib import suppress
@@ -110,6 +110,6 @@ def test_noise_is_malformed_or_means_something(noise: bytes) -> None:
 
 
 @given(st.binary(max_size=30))
-def test_noise_in_the_place_of_a_batch_is_malformed_or_means_something(noise: bytes) -> None:
+def test_noise_instead_of_a_batch_is_malformed_or_valid(noise: bytes) -> None:
     with suppress(MalformedMessage):
         decode(noise)

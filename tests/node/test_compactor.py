@@ -1,4 +1,4 @@
-"""The leader keeps as much history as it is told to, and continues every compaction."""
+"""The leader keeps the configured amount of history, and finishes every compaction."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -82,7 +82,7 @@ async def test_the_leader_compacts_by_itself(
         await nodes.until(lambda: all(node.tables.compacted_revision >= 8 for node in nodes.all))
 
 
-async def test_a_new_leader_goes_on_with_a_compaction(tmp_path: Path, autojump_clock: MockClock) -> None:
+async def test_a_new_leader_resumes_a_compaction(tmp_path: Path, autojump_clock: MockClock) -> None:
     async with running_nodes(tmp_path) as nodes:
         await write(nodes, LIMITS.compaction_step_rows + 10)
         leader = await nodes.leader()
@@ -112,7 +112,7 @@ class PatientWriter(InlineWriter):
 
 
 @pytest.mark.parametrize("puts", [10, LIMITS.compaction_step_rows + 10])
-async def test_space_is_there_again_soon(tmp_path: Path, autojump_clock: MockClock, puts: int) -> None:
+async def test_space_is_reclaimed_soon(tmp_path: Path, autojump_clock: MockClock, puts: int) -> None:
     """The tables are committed at the end of a compaction, although nobody reads them."""
     async with running_nodes(tmp_path, writer=PatientWriter) as nodes:
         for node in nodes.all:
@@ -135,7 +135,7 @@ class BusyNode:
         self.leads, self.tables, self.applied = True, self, list[Any]()
         self.soft_state_changed = trio.Event()
         self.steps, self._answer_s = steps, answer_s
-        self.under_way = self.most_under_way = 0
+        self.in_flight = self.max_in_flight = 0
         self.is_done = trio.Event()
 
     @property
@@ -143,10 +143,10 @@ class BusyNode:
         return self.steps > 0
 
     async def execute(self, node: object, command: object) -> Refusal:
-        self.under_way += 1
-        self.most_under_way = max(self.under_way, self.most_under_way)
+        self.in_flight += 1
+        self.max_in_flight = max(self.in_flight, self.max_in_flight)
         await trio.sleep(self._answer_s)
-        self.under_way -= 1
+        self.in_flight -= 1
         self.steps -= 1
         if not self.steps:
             self.is_done.set()
@@ -163,4 +163,4 @@ async def test_old_versions_go_as_fast_when_answers_are_late(
         nursery.start_soon(Compactor(node, None).run)
         await node.is_done.wait()
         nursery.cancel_scope.cancel()
-    assert node.most_under_way == together
+    assert node.max_in_flight == together

@@ -44,16 +44,16 @@ A, B = (5, 11), (5, 22)
         ((1, 2), {1: _DAMAGED, 2: _DAMAGED}, {}),
     ],
 )
-def test_who_is_right(voters: tuple[int, ...], sums: Any, expected: Any) -> None:
+def test_the_majority_hash_wins(voters: tuple[int, ...], sums: Any, expected: Any) -> None:
     assert verdicts(voters, sums) == expected
 
 
 def replace_value(directory: Path, old: bytes, new: bytes) -> None:
     """As a disk does that has lost a write: the record is another one, and whole."""
 
-    def other(place: bytes, record: bytes) -> bytes:
-        row = decode_row(REVISIONS, place, record)
-        ((changed,), _) = encode_rows([place], [row.replace(old, new)])
+    def other(row_key: bytes, record: bytes) -> bytes:
+        row = decode_row(REVISIONS, row_key, record)
+        ((changed,), _) = encode_rows([row_key], [row.replace(old, new)])
         return changed
 
     change_version(directory, old, other)
@@ -63,8 +63,8 @@ def change_version(directory: Path, value: bytes, change: Callable[[bytes, bytes
     with lmdb.open(str(directory / "data.mdb"), subdir=False, max_dbs=32, lib_version=0) as database:
         handle = database.open_db(REVISIONS.encode(), create=False)
         with database.begin(write=True) as transaction, transaction.cursor(handle) as cursor:
-            place, record = next((place, record) for place, record in cursor if value in record)
-            transaction.put(place, change(place, record), db=handle)
+            row_key, record = next((row_key, record) for row_key, record in cursor if value in record)
+            transaction.put(row_key, change(row_key, record), db=handle)
 
 
 async def change_stopped(members: Members, member: Member, change: Callable[[Path], None]) -> None:
@@ -80,7 +80,7 @@ def wrong(directory: Path) -> None:
 
 
 def damaged(directory: Path) -> None:
-    change_version(directory, b"right", lambda place, record: damage(record) or b"")
+    change_version(directory, b"right", lambda row_key, record: damage(record) or b"")
 
 
 async def compare(members: Members) -> None:
@@ -137,7 +137,7 @@ async def assert_refuses_reads(member: Member) -> None:
 async def test_a_member_with_wrong_data_answers_no_reads(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The cluster goes on, and all members and the monitoring show the alarm. It outlasts a restart."""
+    """The cluster continues, and all members and the monitoring show the alarm. It outlasts a restart."""
     monkeypatch.setattr(config, "REPAIR_CHECK_S", 3600.0)
     async with serving(tmp_path, 3) as members:
         member = (await members.followers())[0]
@@ -190,7 +190,7 @@ async def test_a_member_with_wrong_data_answers_not_even_the_first_read_after_a_
         await assert_refuses_reads(member)
 
 
-async def test_no_writes_while_nobody_knows_who_is_right(tmp_path: Path) -> None:
+async def test_no_writes_while_no_majority_agrees(tmp_path: Path) -> None:
     async with serving(tmp_path, 2) as members:
         one = members.all[0]
         await one.put(b"key", b"right")

@@ -1,4 +1,4 @@
-"""Disk space that deleted data have left is given back, one node after the other."""
+"""Defragmentation returns the disk space of deleted data, one node at a time."""
 
 from pathlib import Path
 
@@ -25,7 +25,7 @@ def size(member: Member) -> int:
     return (member.configuration.directory / "data.mdb").stat().st_size
 
 
-async def until_started_anew(member: Member, server: object) -> None:
+async def until_restarted(member: Member, server: object) -> None:
     with trio.fail_after(BOUND_S):
         await until(lambda: member.server is not server and member.node.runs)
 
@@ -39,19 +39,19 @@ async def test_the_file_shrinks_and_nothing_is_lost(tmp_path: Path, count: int) 
             await leader.put(b"large%d" % number, bytes(200_000))
         await leader.put(b"small", b"value")
         for member in members.all:
-            await member.commit_tables()
+            await member.flush_tables()
         await leader.call(KV["DeleteRange"], rpc_pb2.DeleteRangeRequest(key=b"large", range_end=b"largf"))
         await leader.call(KV["Compact"], rpc_pb2.CompactionRequest(revision=43, physical=True))
         for member in members.all:
             before, server = size(member), member.server
             await member.call(DEFRAGMENT, rpc_pb2.DefragmentRequest())
-            await until_started_anew(member, server)
+            await until_restarted(member, server)
             assert size(member) < before / 4
             assert await member.get(b"small") == b"value"
             await member.put(b"more", b"value")
 
 
-async def test_a_node_with_little_to_gain_goes_on(tmp_path: Path) -> None:
+async def test_a_node_with_little_to_gain_does_not_restart(tmp_path: Path) -> None:
     async with serving(tmp_path, 1) as members:
         (alone,) = members.all
         server = alone.server

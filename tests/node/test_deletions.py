@@ -19,8 +19,8 @@ ALL = {"key": b"many/", "range_end": b"many0"}
 
 
 @pytest.fixture
-def may_go_on(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
-    """The nodes go on with their deletions once this is not empty."""
+def may_resume(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
+    """The nodes continue with their deletions once this is not empty."""
     allowed: list[bool] = []
     machine = StateMachine(Limits(eager_delete_keys_max=20, deletion_step_rows=1))
     take_step = machine.background_step
@@ -53,7 +53,7 @@ async def sums(members: list[Member]) -> set[tuple[int, int]]:
     return {(reply.hash, reply.compact_revision) for reply in replies}
 
 
-async def test_a_watch_gets_them_all_before_what_comes_later(tmp_path: Path, may_go_on: list[bool]) -> None:
+async def test_a_watch_gets_them_all_before_what_comes_later(tmp_path: Path, may_resume: list[bool]) -> None:
     async with serving(tmp_path, 1) as members:
         (member,) = members.all
         await fill(member)
@@ -72,7 +72,7 @@ async def test_a_watch_gets_them_all_before_what_comes_later(tmp_path: Path, may
         assert (events[-1].kv.value, events[-1].kv.version) == (b"new", 1)
 
 
-async def test_the_keys_are_gone_at_once_and_for_good(tmp_path: Path, may_go_on: list[bool]) -> None:
+async def test_the_keys_are_gone_at_once_and_for_good(tmp_path: Path, may_resume: list[bool]) -> None:
     """For every reader, through restarts, and while others write in their place."""
     async with serving(tmp_path, 3) as members:
         leader, (follower, _) = await members.leader(), await members.followers()
@@ -92,7 +92,7 @@ async def test_the_keys_are_gone_at_once_and_for_good(tmp_path: Path, may_go_on:
 
         await leader.put(KEYS[100], b"new")
         assert [await follower.get(key) for key in KEYS[99:102]] == [None, b"new", None]
-        may_go_on.append(True)
+        may_resume.append(True)
         await leader.put(b"other", b"")  # the threads that apply have nothing to do, and wait
         during = await sums(members.all)
         for member in members.all:
@@ -101,8 +101,8 @@ async def test_the_keys_are_gone_at_once_and_for_good(tmp_path: Path, may_go_on:
         assert [await count(member) for member in members.all] == [1, 1, 1]
 
 
-async def test_a_lease_ends_that_has_others_between_its_keys(
-    tmp_path: Path, may_go_on: list[bool], monkeypatch: pytest.MonkeyPatch
+async def test_a_lease_with_interleaved_keys_is_revoked(
+    tmp_path: Path, may_resume: list[bool], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(Writer.__init__.__kwdefaults__, "flush_delay_ms", 1000)
     left = len(KEYS) // 2
@@ -122,7 +122,7 @@ async def test_a_lease_ends_that_has_others_between_its_keys(
         members.start(follower)
         await follower.process.is_ready.wait()
         assert await sums(members.all) == before
-        may_go_on.append(True)
+        may_resume.append(True)
         await leader.put(KEYS[101], b"newer")  # the threads that apply have nothing to do, and wait
         for member in members.all:
             await until(lambda member=member: not is_deleting(member, left + 1))

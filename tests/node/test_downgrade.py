@@ -38,7 +38,7 @@ def test_refusals_of_etcd(action: int, versions: tuple[str, ...], error: errors.
 
 @pytest.mark.parametrize("action", [VALIDATE, ENABLE])
 @pytest.mark.parametrize("version", ["3.5", "3.5.9", "3.5.0-rc.1"])
-def test_what_etcd_allows_is_refused_with_the_way_back(action: int, version: str) -> None:
+def test_what_etcd_allows_is_refused_with_an_alternative(action: int, version: str) -> None:
     refused = refusal(rpc_pb2.DowngradeRequest(action=action, version=version))
     assert refused.code == errors.FAILED_PRECONDITION
     assert "snapshot restore" in refused.text

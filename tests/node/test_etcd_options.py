@@ -58,7 +58,7 @@ def test_a_members_file(tmp_path: Path, encoding: str, newline: str) -> None:
     }
 
 
-def test_certificates_stand_in_sections(tmp_path: Path) -> None:
+def test_certificates_are_read_from_sections(tmp_path: Path) -> None:
     file = tmp_path / "etcd.yaml"
     files = "  cert-file: a\n  key-file: b\n  trusted-ca-file: c\n  client-cert-auth: true\n"
     urls = "listen-client-urls: https://h:1\nlisten-peer-urls: https://h:2\n"
@@ -89,7 +89,7 @@ def test_flags_as_in_go() -> None:
         (["-nam", "n"], r"unknown flag --nam \(did you mean --name\?\)"),
     ],
 )
-def test_what_must_not_be_passed_over(arguments: list[str], problem: str) -> None:
+def test_flags_that_must_not_be_ignored(arguments: list[str], problem: str) -> None:
     with pytest.raises(ConfigurationError, match=problem):
         configured(*arguments)
 

@@ -1,4 +1,4 @@
-"""A follower fetches the leader's tables over whatever happens to the connection and to the file."""
+"""A follower fetches the leader's snapshot despite broken connections and damaged files."""
 
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
@@ -103,7 +103,7 @@ async def fetch(store: Store, leader: Leader) -> SnapshotFetcher:
     return fetcher
 
 
-async def test_it_goes_on_where_the_connection_broke(tmp_path: Path, copy: Path) -> None:
+async def test_a_fetch_resumes_where_the_connection_broke(tmp_path: Path, copy: Path) -> None:
     leader = Leader(copy, [8_000, Status(UNAVAILABLE, "gone"), 6_000])
     with opened(tmp_path / "data") as store:
         await fetch(store, leader)
@@ -175,7 +175,7 @@ async def test_a_check_that_is_cancelled_has_ended(
     assert not (tmp_path / "data" / SNAPSHOT_FILE).exists()
 
 
-async def test_a_disk_without_room_is_left_alone(
+async def test_nothing_is_fetched_onto_a_full_disk(
     tmp_path: Path, copy: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(config, "COPY_SYNCED_BYTES", 4096)

@@ -1,4 +1,4 @@
-"""Small reads of tables that lie in memory: no other thread takes part."""
+"""Small reads of tables in memory run on the event loop, without another thread."""
 
 import threading
 
@@ -71,7 +71,7 @@ async def test_a_damaged_record_ends_the_node_and_not_the_caller(mock_clock: Moc
             await it.all_answered("get")
 
 
-async def test_readers_have_the_tables_committed_once_nobody_writes(mock_clock: MockClock) -> None:
+async def test_readers_trigger_a_flush_once_writes_stop(mock_clock: MockClock) -> None:
     async with harness() as it:
         it.reads.is_in_memory = True
         it.ask("get", needs_flush=False)

@@ -1,4 +1,4 @@
-"""What a node says while it waits to be let into a cluster."""
+"""What a node logs while it waits to join a cluster."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

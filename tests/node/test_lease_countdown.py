@@ -26,7 +26,7 @@ def test_a_new_leader_gives_the_full_time_and_the_grace() -> None:
     assert clock.take_due(1000 + 5000 + GRACE_MS, 10) == [lease]
 
 
-def test_a_renewal_begins_the_time_anew() -> None:
+def test_a_renewal_restarts_the_countdown() -> None:
     lease = Lease(1, 5, 1)
     clock = LeaseCountdown([], 0, GRACE_MS)
     clock.follow(granted(lease), 0)
@@ -42,7 +42,7 @@ def test_a_renewal_never_takes_time_away() -> None:
     assert clock.take_due(5000 + GRACE_MS - 1, 10) == []
 
 
-def test_what_is_over_is_not_renewed() -> None:
+def test_an_expired_lease_is_not_renewed() -> None:
     lease = Lease(1, 5, 1)
     clock = LeaseCountdown([lease], 0, 0)
     clock.take_due(5000, 10)
@@ -78,7 +78,7 @@ def test_an_id_granted_again_has_all_its_time() -> None:
     assert clock.take_due(51_000, 10) == [second]
 
 
-def test_changes_told_twice_do_no_harm() -> None:
+def test_changes_reported_twice_do_no_harm() -> None:
     """Changes that arrive while the leases are read may be in the rows already."""
     kept, gone, back = Lease(1, 5, 1), Lease(2, 5, 2), Lease(2, 5, 3)
     clock = LeaseCountdown([kept, back], 0, GRACE_MS)

@@ -1,4 +1,4 @@
-"""Leases on running nodes: never over early, over in the end, whoever leads."""
+"""Leases on running nodes never expire early and always expire eventually, across changes of leader."""
 
 import contextlib
 import math

@@ -156,7 +156,7 @@ async def test_entries_arrive_in_order() -> None:
         assert [message for _, message in two.ears.heard[heard:]] == sent
 
 
-async def test_a_broken_stream_is_told() -> None:
+async def test_a_broken_stream_is_reported() -> None:
     """The end of the control stream from a peer: fast failover begins here."""
     one, two = Peer(1), Peer(2)
     async with trio.open_nursery() as nursery:
@@ -206,7 +206,7 @@ async def test_strangers_are_refused_and_counted(metadata: dict[str, str], reaso
 
 
 async def test_a_malformed_message_is_dropped_and_counted() -> None:
-    """Hazard 28. The stream goes on."""
+    """Hazard 28. The stream continues."""
     one, two = Peer(1), Peer(2)
     named = {
         "raftd-cluster": str(CLUSTER),

@@ -43,7 +43,7 @@ async def unlock(member: Member, key: bytes) -> None:
 
 
 async def waiting(member: Member, name: bytes, count: int) -> None:
-    """Until so many stand in the line."""
+    """Until so many are in the queue."""
     request = rpc_pb2.RangeRequest(key=name + b"/", range_end=name + b"0", count_only=True)
     method = rpc_pb2.DESCRIPTOR.services_by_name["KV"].methods_by_name["Range"]
     with trio.fail_after(BOUND_S):
@@ -73,7 +73,7 @@ async def test_one_holds_the_lock_and_the_others_wait_in_line(tmp_path: Path) ->
         assert sorted(done) == list(range(6))
 
 
-async def test_a_lock_goes_on_with_the_end_of_its_lease(tmp_path: Path) -> None:
+async def test_a_lock_passes_on_when_its_lease_ends(tmp_path: Path) -> None:
     async with serving(tmp_path, 3) as members:
         first, second, _ = members.all
         lease = await grant(first)
@@ -87,7 +87,7 @@ async def test_a_lock_goes_on_with_the_end_of_its_lease(tmp_path: Path) -> None:
         await waiting(first, b"name", 1)
 
 
-async def test_who_stops_waiting_leaves_the_line(tmp_path: Path) -> None:
+async def test_a_waiter_that_gives_up_leaves_the_queue(tmp_path: Path) -> None:
     async with serving(tmp_path, 1) as members:
         (member,) = members.all
         await lock(member, b"name")
@@ -187,7 +187,7 @@ async def test_an_election(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("kind", ["lock", "election"])
-async def test_who_loses_the_lease_while_waiting_is_told_at_once(tmp_path: Path, kind: str) -> None:
+async def test_a_waiter_that_loses_its_lease_fails_at_once(tmp_path: Path, kind: str) -> None:
     """And never that the name is theirs; the next one gets it."""
 
     async def take(member: Member, lease: int) -> bytes:

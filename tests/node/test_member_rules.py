@@ -1,4 +1,4 @@
-"""What becomes of each change of the members, and with which words it is refused."""
+"""The result of each membership change, and the texts of refusals."""
 
 import pytest
 
@@ -122,7 +122,7 @@ def test_only_learners_that_have_caught_up_are_promoted() -> None:
     assert change("PROMOTE", cluster, Situation((1,), (4,), NEW_ID), id=4).voters == (1, 2, 3, 4)
 
 
-def test_one_directory_takes_the_place_of_a_new_member() -> None:
+def test_only_one_directory_can_join_as_a_new_member() -> None:
     urls = ["http://10.0.0.4:2380"]
     added = change("ADD", peer_urls=urls)
     join = {"name": "n4", "peer_urls": urls, "client_urls": ["http://10.0.0.4:2379"]}
@@ -134,7 +134,7 @@ def test_one_directory_takes_the_place_of_a_new_member() -> None:
     assert "clientctl member replace n4" in refusal("JOIN", joined, directory_id=99, **join)[1]
 
 
-def test_nobody_joins_who_was_not_added() -> None:
+def test_only_added_members_can_join() -> None:
     text = refusal("JOIN", name="n4", peer_urls=["http://10.0.0.4:2380"], directory_id=5)[1]
     assert text.endswith("run `clientctl member add n4 --peer-urls http://10.0.0.4:2380`")
 

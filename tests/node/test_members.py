@@ -93,7 +93,7 @@ async def test_from_one_member_to_three_and_back(tmp_path: Path) -> None:
 
 
 async def test_a_new_member_need_not_know_the_token_with_which_the_cluster_was_formed(tmp_path: Path) -> None:
-    """`member add` does not print it. The member has its place by the address that was added."""
+    """`member add` does not print it. The member is identified by the address that was added."""
     async with growing(tmp_path, 2) as members:
         second = members.all[1]
         second.configuration = replace(second.configuration, initial_cluster_token="another")
@@ -239,7 +239,7 @@ async def test_the_cluster_says_why_it_refuses(tmp_path: Path) -> None:
             assert (refused.value.code, refused.value.text) == error
 
 
-async def test_one_member_goes_on_when_the_others_are_lost(tmp_path: Path) -> None:
+async def test_one_member_continues_when_the_others_are_lost(tmp_path: Path) -> None:
     """It keeps what its log has. The others are refused if they come back, and others can be added."""
     async with serving(tmp_path, 3) as members:
         first, second, third = members.all
@@ -273,7 +273,7 @@ async def test_one_member_goes_on_when_the_others_are_lost(tmp_path: Path) -> No
         assert len(first.server.membership.members) == 2
 
 
-async def test_nobody_goes_on_alone_while_the_others_are_there(tmp_path: Path) -> None:
+async def test_forcing_a_new_cluster_is_refused_while_the_others_run(tmp_path: Path) -> None:
     async with serving(tmp_path, 3) as members:
         first = (await members.followers())[0]
         await first.stop()
@@ -336,7 +336,7 @@ async def test_a_linearizable_list_needs_a_majority(tmp_path: Path) -> None:
         assert raised.value.code in (errors.UNAVAILABLE, errors.DEADLINE_EXCEEDED)
 
 
-async def test_a_member_whose_host_was_renamed_goes_on(tmp_path: Path) -> None:
+async def test_a_member_whose_host_was_renamed_continues(tmp_path: Path) -> None:
     """--name is often the host's. The member keeps its own, and the others know it by that."""
     async with serving(tmp_path, 3) as members:
         member = (await members.followers())[0]

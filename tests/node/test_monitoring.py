@@ -59,7 +59,7 @@ async def test_a_serving_node_is_ready_and_counts(tmp_path: Path) -> None:
             before = await metrics(address)
             await leader.put(b"a", b"1")
             await leader.put(b"b", b"2")
-            await leader.commit_tables()
+            await leader.flush_tables()
             after = await metrics(address)
             grown = {name: after[name] - before[name] for name in before if after[name] != before[name]}
             assert grown["etcd_server_proposals_committed_total"] == 2

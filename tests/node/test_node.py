@@ -107,7 +107,7 @@ async def test_a_follower_refuses_and_nothing_is_done(tmp_path: Path, autojump_c
         assert await submit(follower, Kind.PUT, put(b"k", b"v")) is Refusal.NOT_LEADER
 
 
-async def test_what_an_isolated_leader_took_is_overwritten_and_said_so(
+async def test_proposals_of_an_isolated_leader_are_reported_as_overwritten(
     tmp_path: Path, autojump_clock: MockClock
 ) -> None:
     """Hazard 87: a command whose entry was replaced surely never happened; until then nothing is said."""

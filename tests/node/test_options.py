@@ -1,4 +1,5 @@
-"""raftd's options: each mistake gets one line that names it, and where a value comes from is settled."""
+"""raftd's options: each error is reported in one line, and flags, environment and file have a fixed
+precedence."""
 
 from pathlib import Path
 
@@ -178,7 +179,7 @@ def test_a_member_starts_with_what_member_add_has_printed() -> None:
         ("--log-level loud", "--log-level must be one of debug, info, warning, error, not 'loud'"),
     ],
 )
-def test_a_mistake_is_one_line(arguments: str, line: str) -> None:
+def test_a_bad_option_is_reported_in_one_line(arguments: str, line: str) -> None:
     with pytest.raises(ConfigurationError) as refused:
         configured(*arguments.split())
     assert str(refused.value) == line
@@ -214,7 +215,7 @@ def test_flag_before_environment_before_file(tmp_path: Path) -> None:
         ("election-timeout = 10", "must be a whole number from 50 to 50000, not '10'"),
     ],
 )
-def test_a_mistake_in_the_file_names_it(tmp_path: Path, content: str, problem: str) -> None:
+def test_an_error_in_the_file_names_the_file(tmp_path: Path, content: str, problem: str) -> None:
     file = tmp_path / "raftd.toml"
     file.write_text(content)
     with pytest.raises(ConfigurationError, match=problem) as refused:
@@ -223,7 +224,7 @@ def test_a_mistake_in_the_file_names_it(tmp_path: Path, content: str, problem: s
     assert "\n" not in str(refused.value)
 
 
-def test_a_mistake_in_the_environment_names_it() -> None:
+def test_an_error_in_the_environment_names_the_variable() -> None:
     with pytest.raises(ConfigurationError, match=r"^RAFTD_ELECTION_TIMEOUT must be a whole number"):
         configured(environ={"RAFTD_ELECTION_TIMEOUT": "1s"})
 

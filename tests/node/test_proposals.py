@@ -1,4 +1,4 @@
-"""Grouping of commands into entries, and what becomes of them, against a leader that only counts."""
+"""Batching of commands into entries, and their outcomes, against a fake leader."""
 
 from collections.abc import Iterator
 from contextlib import nullcontext
@@ -105,7 +105,7 @@ def client() -> Iterator[Client]:
     assert made.proposals._bytes == 0
 
 
-def test_what_gathered_shares_one_entry_in_order(client: Client) -> None:
+def test_queued_commands_share_one_entry_in_order(client: Client) -> None:
     client.submit("one", b"1")
     client.submit("two", b"2", b"3")
     client.propose()
@@ -171,7 +171,7 @@ def test_what_a_leader_cannot_take_now_waits(client: Client, refusal: NotLeader 
 
 
 class PutClient(Client):
-    """Its puts belong to a session, and can be decided once that is known."""
+    """Its puts belong to a session, and can be evaluated once that is known."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -242,7 +242,8 @@ def test_an_entry_of_another_term_overwrites(client: Client) -> None:
 
 @pytest.mark.parametrize("survivor", [1, 3])
 def test_two_terms_may_wait_for_one_index(client: Client, survivor: int) -> None:
-    """A leader lost its entry uncommitted, leads again and proposes at that index: neither is decided."""
+    """A leader lost its entry uncommitted, leads again and proposes at that index: neither outcome is
+    known."""
     client.submit("old", b"1")
     client.propose()
     (old,) = client.log.entries
@@ -284,7 +285,7 @@ def test_what_was_proposed_cannot_be_withdrawn(client: Client) -> None:
 def test_too_much_is_refused_and_forgotten(
     client: Client, monkeypatch: pytest.MonkeyPatch, bound: str, value: int
 ) -> None:
-    """Hazard 95: load is shed before the log, and accepted again once there is room."""
+    """Hazard 95: load is shed before the log, and accepted again once there is capacity."""
     monkeypatch.setattr(config, bound, value)
     client.submit("one", b"11", b"22")
     client.submit("two", b"33")
@@ -308,11 +309,11 @@ def test_too_few_results_are_noticed() -> None:
 
 
 @pytest.mark.parametrize("refusal", Refusal)
-def test_every_refusal_is_surely_not_done(refusal: Refusal) -> None:
+def test_every_refusal_is_certainly_not_done(refusal: Refusal) -> None:
     status = refusal_status(refusal)
     assert status.outcome == errors.NOT_DONE_OUTCOME
     assert status.text.startswith("etcdserver: ")
 
 
-def test_the_leaders_way_of_a_put_can_be_measured() -> None:
+def test_the_leaders_put_path_can_be_measured() -> None:
     assert list(measure(batches=2, puts=3)) == ["decode", "check", "encode", "results", "reply"]

@@ -1,4 +1,4 @@
-"""--max-txn-ops and --max-request-bytes: larger requests go the whole way, through members and proxies."""
+"""--max-txn-ops and --max-request-bytes: larger requests pass through all members and proxies."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""Reads in threads: what runs beside what, in which turn, and how it ends."""
+"""Reads in threads: which run concurrently, in which order, and how they end."""
 
 import threading
 from collections.abc import Callable
@@ -62,7 +62,7 @@ async def test_a_batch_is_bounded_in_bytes(mock_clock: MockClock, monkeypatch: p
 
 
 @pytest.mark.parametrize("kind", ["scan", "point"])
-async def test_who_asks_much_waits_for_himself(
+async def test_a_client_with_many_reads_delays_only_itself(
     mock_clock: MockClock, monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
     """Hazard 95: clients take turns, also where the bytes of one end a batch."""
@@ -84,7 +84,7 @@ async def test_who_asks_much_waits_for_himself(
     assert [name for name in order if name != "light"] == names
 
 
-async def test_who_leaves_at_anothers_answer_is_counted_once(mock_clock: MockClock) -> None:
+async def test_a_read_withdrawn_during_another_answer_is_counted_once(mock_clock: MockClock) -> None:
     """Else the bound on pending reads would come to mean less and less."""
     async with harness() as it:
         leaving = it.read("leaving", linearizable=False)
@@ -100,7 +100,7 @@ async def test_who_leaves_at_anothers_answer_is_counted_once(mock_clock: MockClo
         assert len(it.reads) == 0
 
 
-async def test_what_comes_together_may_be_of_all_kinds(
+async def test_a_batch_may_mix_all_kinds_of_reads(
     mock_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(config, "MAX_PENDING_READS", 4)

@@ -23,7 +23,7 @@ async def test_a_round_answers_what_arrived_before_it(mock_clock: MockClock) -> 
         assert len(it.reads) == 0
 
 
-async def test_a_round_under_way_is_not_joined(mock_clock: MockClock) -> None:
+async def test_a_round_in_flight_is_not_joined(mock_clock: MockClock) -> None:
     """Hazards 36, 37: that round may have fixed its index before a write which the reader has seen."""
     async with harness() as it:
         it.ask("early")
@@ -71,7 +71,7 @@ async def test_a_failed_round_is_tried_again_together_with_what_came_since(mock_
         await it.all_answered("one", "two")
 
 
-async def test_a_commit_is_asked_for_only_where_it_helps(mock_clock: MockClock) -> None:
+async def test_a_flush_is_requested_only_where_it_helps(mock_clock: MockClock) -> None:
     async with harness() as it:
         it.ask("one")
         it.confirm(5)
@@ -81,7 +81,7 @@ async def test_a_commit_is_asked_for_only_where_it_helps(mock_clock: MockClock) 
         await it.all_answered("one")
 
 
-async def test_gets_wait_for_no_commit(mock_clock: MockClock) -> None:
+async def test_gets_wait_for_no_flush(mock_clock: MockClock) -> None:
     """Nor do they cause one."""
     async with harness() as it:
         it.ask("get", needs_flush=False)
@@ -192,7 +192,7 @@ async def test_deadlines_end_every_kind_of_waiting(mock_clock: MockClock) -> Non
         assert len(it.reads) == 1
 
 
-async def test_nobody_is_answered_who_left(mock_clock: MockClock) -> None:
+async def test_a_withdrawn_read_is_not_answered(mock_clock: MockClock) -> None:
     """Hazard 92, and nothing leaks: wherever the read was."""
     async with harness() as it:
         waiting = it.ask("waiting")

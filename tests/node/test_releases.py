@@ -1,4 +1,4 @@
-"""Data directories that earlier releases wrote are opened whole, and go on.
+"""Data directories of earlier releases open with all their data, and stay usable.
 
 `tests/releases` has the three nodes' directories of each release that changed a format, named by its commit.
 Those of b274d73 have trimmed logs. One member has replaced another one and began with a snapshot: the entry
@@ -60,7 +60,7 @@ def stored(store, revision):
 
 
 @pytest.mark.parametrize("release", CONTENTS)
-async def test_a_cluster_goes_on_with_the_data_of_an_earlier_release(tmp_path, release, autojump_clock):
+async def test_a_cluster_continues_with_the_data_of_an_earlier_release(tmp_path, release, autojump_clock):
     content, last = CONTENTS[release], max(CONTENTS[release].stored)
     with tarfile.open(RELEASES / f"{release}.tar.xz") as archive:
         archive.extractall(tmp_path, filter="data")
@@ -88,9 +88,9 @@ async def test_a_cluster_goes_on_with_the_data_of_an_earlier_release(tmp_path, r
         assert rpc_pb2.PutResponse.FromString(result.body).header.revision == leader.revision > last
 
 
-async def test_decided_writes_of_an_earlier_release_are_applied(tmp_path, autojump_clock):
+async def test_evaluated_writes_of_an_earlier_release_are_applied(tmp_path, autojump_clock):
     """The nodes were killed while their tables lacked most of what the log has: puts, deletes and
-    transactions as the leader had decided them."""
+    transactions as the leader had evaluated them."""
     with tarfile.open(RELEASES / "fe33a1d.tar.xz") as archive:
         archive.extractall(tmp_path, filter="data")
     opened = [Store.open(directory, tables=TABLES) for directory in sorted((tmp_path / "cluster").glob("n?"))]
@@ -111,7 +111,7 @@ async def test_decided_writes_of_an_earlier_release_are_applied(tmp_path, autoju
         ("00d4e80", range(51, 250, 2), {55, 201}),  # those of a lease
     ],
 )
-def test_a_deletion_that_was_under_way_goes_on(tmp_path, release, deleted, again):
+def test_an_unfinished_deletion_resumes(tmp_path, release, deleted, again):
     """Some of 300 keys were deleted at revision 5, and some of these are gone from the tables. Then some were
     put again."""
     with tarfile.open(RELEASES / f"{release}.tar.xz") as archive:

@@ -1,4 +1,4 @@
-"""A record that the disk has changed is not served: the node gets all data from the others, by itself."""
+"""A record that the disk has corrupted is not served: the node fetches all data from the others by itself."""
 
 import os
 import shutil
@@ -35,11 +35,11 @@ def change_row(directory: Path, key: bytes, change: Callable[[bytes], bytes | No
     with lmdb.open(str(directory / "data.mdb"), subdir=False, max_dbs=32, lib_version=0) as database:
         handle = database.open_db(b"keys", create=False)
         with database.begin(write=True) as transaction, transaction.cursor(handle) as cursor:
-            place, record = next((place, record) for place, record in cursor if key in place)
+            row_key, record = next((row_key, record) for row_key, record in cursor if key in row_key)
             if (changed := change(record)) is None:
-                transaction.delete(place, db=handle)
+                transaction.delete(row_key, db=handle)
             else:
-                transaction.put(place, changed, db=handle)
+                transaction.put(row_key, changed, db=handle)
 
 
 async def read_until_served(member: Member, key: bytes) -> bytes | None:
@@ -53,7 +53,7 @@ async def read_until_served(member: Member, key: bytes) -> bytes | None:
 
 @pytest.mark.sample("damage")
 @pytest.mark.parametrize("harm", [damage, lose])
-async def test_a_node_mends_itself(tmp_path: Path, harm: Callable[[bytes], bytes | None]) -> None:
+async def test_a_node_repairs_itself(tmp_path: Path, harm: Callable[[bytes], bytes | None]) -> None:
     """Also when a record is missing, which only the next start notices."""
     async with serving(tmp_path, 3) as members:
         follower = (await members.followers())[0]
@@ -109,7 +109,7 @@ async def test_a_lone_node_has_nobody_to_ask(tmp_path: Path) -> None:
         assert "corrupt data: table keys" in alone.refusal.text
 
 
-async def test_a_member_that_forgot_what_it_acknowledged_begins_anew(tmp_path: Path) -> None:
+async def test_a_member_that_lost_acknowledged_entries_rejoins_as_a_new_member(tmp_path: Path) -> None:
     """Its directory is an older copy, such as that of a machine's image: its leader speaks of entries that it
     does not have."""
     async with serving(tmp_path, 3) as members:
@@ -123,7 +123,7 @@ async def test_a_member_that_forgot_what_it_acknowledged_begins_anew(tmp_path: P
                     follower.node.receive(raft.leader, [Heartbeat(raft.term, raft.last_index + 100, 1)])
                 with trio.move_on_after(0.01):
                     await follower.ended.wait()
-        await until_voting_anew(members, follower, node_id)
+        await until_rejoined(members, follower, node_id)
         assert await read_until_served(follower, b"key") == b"value"
 
 
@@ -146,7 +146,7 @@ async def test_an_older_copy_is_refused_by_the_next_leader_too(tmp_path: Path) -
         await until(lambda: other.node.leads)
         members.start(follower)
         await follower.process.is_ready.wait()
-        await until_voting_anew(members, follower, node_id)
+        await until_rejoined(members, follower, node_id)
         assert await read_until_served(follower, b"key") == b"value"
 
 
@@ -170,7 +170,7 @@ async def test_the_only_member_with_the_newest_data_keeps_them(tmp_path: Path) -
         assert (follower.configuration.directory / "data.mdb").exists()
 
 
-async def until_voting_anew(members: Members, member: Member, former_id: int) -> None:
+async def until_rejoined(members: Members, member: Member, former_id: int) -> None:
     """Wait until the node is another member, with its old name, which votes."""
     name = member.configuration.name
 
@@ -191,11 +191,11 @@ def change_log(table: bytes, key: bytes | None, harm: Callable[[bytes], bytes | 
             with database.begin(write=True) as transaction:
                 with transaction.cursor(handle) as cursor:
                     assert cursor.set_key(key) if key else cursor.last()
-                    place, record = cursor.item()
+                    row_key, record = cursor.item()
                 if (changed := harm(record)) is None:
-                    transaction.delete(place, db=handle)
+                    transaction.delete(row_key, db=handle)
                 else:
-                    transaction.put(place, changed, db=handle)
+                    transaction.put(row_key, changed, db=handle)
 
     return change
 
@@ -230,7 +230,7 @@ def remove(*files: str) -> Harm:
         pytest.param(remove("log.journal"), id="no journal"),
     ],
 )
-async def test_a_node_without_its_log_gets_a_new_place(tmp_path: Path, harm: Harm) -> None:
+async def test_a_node_without_its_log_rejoins_as_a_new_member(tmp_path: Path, harm: Harm) -> None:
     """Hazard 77. It must not vote under its id again: it may have voted, or acknowledged an entry, and not
     know it."""
     async with serving(tmp_path, 3) as members:
@@ -241,7 +241,7 @@ async def test_a_node_without_its_log_gets_a_new_place(tmp_path: Path, harm: Har
         await follower.stop()
         harm(follower.configuration.directory)
         members.start(follower)
-        await until_voting_anew(members, follower, node_id)
+        await until_rejoined(members, follower, node_id)
         assert await read_until_served(follower, b"key7") == b"value7"
         await follower.put(b"key7", b"new")
         # Its configuration still says that it forms a new cluster.
@@ -251,7 +251,7 @@ async def test_a_node_without_its_log_gets_a_new_place(tmp_path: Path, harm: Har
         assert await follower.get(b"key7") == b"new"
 
 
-async def test_no_place_is_given_away_while_its_node_runs(tmp_path: Path) -> None:
+async def test_a_member_is_not_replaced_while_its_node_runs(tmp_path: Path) -> None:
     """Another node may have been given its name by mistake. Nor is one while the rest is no majority."""
     async with serving(tmp_path, 3) as members:
         leader, (one, other) = await members.leader(), await members.followers()

@@ -1,4 +1,4 @@
-"""A server starts, refuses and ends: the whole of `raftd.lifecycle.startup.run`, with something wrong."""
+"""Startup, refusals and exits of `raftd.lifecycle.startup.run` when something is wrong."""
 
 import os
 import threading
@@ -80,7 +80,7 @@ async def test_an_empty_directory_forms_no_existing_cluster(tmp_path: Path, port
     assert await run_until_ready(replace(again, initial_cluster_state="existing")) == shell.EXIT_OK
 
 
-async def test_nobody_goes_on_alone_without_data(tmp_path: Path, ports: PortGuard) -> None:
+async def test_forcing_a_new_cluster_is_refused_without_data(tmp_path: Path, ports: PortGuard) -> None:
     """The disk may be missing, or the name of the directory be wrong."""
     (alone,) = configurations(tmp_path, ports, 1)
     with pytest.raises(
@@ -158,7 +158,7 @@ async def about_to_end(
 
 
 def propose(member: Member, payload: bytes, kind: EntryKind = EntryKind.COMMANDS) -> None:
-    """Past all that checks what may stand in the log."""
+    """Past all that checks what may appear in the log."""
     node = member.node
     node._arrived.append(lambda: void(node.raft.propose(payload, kind)))
     node._clock.wake()
@@ -180,7 +180,9 @@ async def test_a_storage_error_while_writing_fences(
         await startup.run(member.configuration, Process())
 
 
-async def test_a_newer_entry_stops_the_node_for_good(tmp_path: Path, ports: PortGuard) -> None:
+async def test_an_entry_of_a_newer_format_stops_the_node_permanently(
+    tmp_path: Path, ports: PortGuard
+) -> None:
     """An entry that this version does not know is never skipped: the node stops, and at the next start
     stops there again."""
     newer = pack((99, 0, []))
@@ -230,7 +232,7 @@ def test_each_end_has_its_line_and_exit_status(
 async def test_a_writer_that_hangs_keeps_the_directory_open(
     tmp_path: Path, ports: PortGuard, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Hazard 18: a sync under way must not lose the database under its feet. The end of the process does
+    """Hazard 18: a sync in flight must not lose the database under its feet. The end of the process does
     that."""
     closed: list[Store] = []
 
@@ -265,7 +267,7 @@ async def test_data_is_verified_on_request(tmp_path: Path, ports: PortGuard) -> 
         await startup.run(verified, Process())
 
 
-async def test_systemd_is_told_role_term_and_leader_by_name(tmp_path: Path) -> None:
+async def test_systemd_receives_role_term_and_leader_by_name(tmp_path: Path) -> None:
     async with serving(tmp_path, 3) as members:
         leader = await members.leader()
         name = leader.configuration.name
@@ -291,17 +293,17 @@ async def test_a_lone_member_of_three_is_alive(tmp_path: Path, monkeypatch: pyte
         assert "has made no turn" in last.process.why_not_alive()
 
 
-async def test_a_sync_that_hangs_ends_the_signs_of_life(tmp_path: Path) -> None:
+async def test_a_sync_that_hangs_stops_the_watchdog_pings(tmp_path: Path) -> None:
     """Hazard 18: nothing else would tell, the process idles."""
     async with serving(tmp_path, 3) as members:
         member = (await members.followers())[0]
         store = member.node._store
-        sync, is_hanging, go_on = store.data.commit, threading.Event(), threading.Event()
+        sync, is_hanging, proceed = store.data.commit, threading.Event(), threading.Event()
 
         def hang() -> None:
             with store.data.timed:
                 is_hanging.set()
-                go_on.wait(BOUND_S)
+                proceed.wait(BOUND_S)
             sync()
 
         with pytest.MonkeyPatch.context() as patch:
@@ -312,6 +314,6 @@ async def test_a_sync_that_hangs_ends_the_signs_of_life(tmp_path: Path) -> None:
             assert member.process.why_not_alive() == ""
             patch.setattr(config, "SYNC_OVERDUE_S", 0.0)
             assert "the disk hangs: a sync has been running" in member.process.why_not_alive()
-            go_on.set()
+            proceed.set()
             await until(lambda: store.commit_began_s is None)
             assert member.process.why_not_alive() == ""

@@ -44,7 +44,7 @@ def early_answers(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 async def test_writes_and_reads_through_every_node(tmp_path: Path) -> None:
-    """A write that reaches a follower goes on to the leader in one hop; a read is linearizable anywhere."""
+    """A write that reaches a follower moves on to the leader in one hop; a read is linearizable anywhere."""
     async with serving(tmp_path, 3) as members:
         leader = await members.leader()
         for number, member in enumerate(members.all):
@@ -129,8 +129,8 @@ async def test_a_large_transaction_is_checked_off_the_trio_thread(tmp_path, monk
     assert threading.current_thread() not in checked_by
 
 
-async def test_bad_requests_get_etcds_words(tmp_path: Path) -> None:
-    """Alike at the leader and through a follower; nothing is done, and the node goes on."""
+async def test_bad_requests_get_etcds_errors(tmp_path: Path) -> None:
+    """Alike at the leader and through a follower; nothing is done, and the node continues."""
     async with serving(tmp_path, 3) as members:
         leader, followers = await members.leader(), await members.followers()
         await leader.put(b"k", b"v")
@@ -164,9 +164,9 @@ async def test_bad_requests_get_etcds_words(tmp_path: Path) -> None:
         assert leader.node.revision == 2
 
 
-async def test_what_means_little_may_still_be_too_large(tmp_path: Path) -> None:
-    """Hazard 90: a field given twice counts once, but both stand in the log; an entry that no link carries
-    would stop all writes for ever.
+async def test_a_padded_request_may_still_be_too_large(tmp_path: Path) -> None:
+    """Hazard 90: a field given twice counts once, but both are stored in the log; an entry that no link
+    carries would stop all writes for ever.
     """
     value = rpc_pb2.PutRequest(value=bytes(1 << 20)).SerializeToString()
     again = rpc_pb2.PutRequest(key=b"k", value=b"v").SerializeToString()
@@ -209,7 +209,7 @@ async def without_leader(members: Members) -> Member:
 
 
 async def test_one_node_left_of_three(tmp_path: Path, early_answers: None) -> None:
-    """Writes and linearizable reads fail at their deadline, in etcd's words; serializable reads go on."""
+    """Writes and linearizable reads fail at their deadline, in etcd's words; serializable reads continue."""
     async with serving(tmp_path, 3) as members:
         await members.all[0].put(b"k", b"v")
         await members.all[0].get(b"k")
@@ -246,8 +246,8 @@ async def test_one_node_left_of_three(tmp_path: Path, early_answers: None) -> No
         assert await survivor.get(b"k") == b"patient"
 
 
-async def test_an_unknown_outcome_is_said_to_be_unknown(tmp_path: Path, early_answers: None) -> None:
-    """Hazards 82, 87: what stands in a log when the time is over may yet be done."""
+async def test_an_unknown_outcome_is_reported_as_unknown(tmp_path: Path, early_answers: None) -> None:
+    """Hazards 82, 87: what is in a log when the time is over may yet be done."""
     async with serving(tmp_path, 3) as members:
         leader, followers = await members.leader(), await members.followers()
         for follower in followers:
@@ -266,7 +266,7 @@ async def test_an_unknown_outcome_is_said_to_be_unknown(tmp_path: Path, early_an
 async def test_too_many_writes_are_refused_and_not_done(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Hazard 95: shed before the log, alike for those that were forwarded; then it goes on as before."""
+    """Hazard 95: shed before the log, alike for those that were forwarded; then it continues as before."""
     monkeypatch.setattr(config, "MAX_PENDING_COMMANDS", 4)
     async with serving(tmp_path, 3) as members:
         leader, followers = await members.leader(), await members.followers()
@@ -304,7 +304,7 @@ async def test_a_client_that_vanishes_leaves_nothing(tmp_path: Path) -> None:
         assert await followers[0].get(b"two") == b"v", "it stood in the log: cancelled is not undone"
 
 
-async def test_how_a_node_is(tmp_path: Path) -> None:
+async def test_node_status(tmp_path: Path) -> None:
     async with serving(tmp_path, 3) as members:
         leader, followers = await members.leader(), await members.followers()
         reply = await leader.put(b"k", b"v")

@@ -1,4 +1,4 @@
-"""A node's end of the session stream: batches in, results out, and what a node says that does not lead."""
+"""A node's end of the session stream: batches in, results out, and a follower's redirects."""
 
 import math
 import threading
@@ -158,13 +158,13 @@ async def test_an_acknowledged_number_is_never_executed(tmp_path: Path, autojump
         assert (await client.result(session, 1, times=2)).outcome == Outcome.UNKNOWN
 
 
-async def test_an_unknown_session_is_said_to_be_expired(tmp_path: Path, autojump_clock: MockClock) -> None:
+async def test_an_unknown_session_is_reported_as_expired(tmp_path: Path, autojump_clock: MockClock) -> None:
     async with running_nodes(tmp_path) as nodes, stream_to(await nodes.leader()) as client:
         await client.send(99, 1, put(1, b"k", b"v"))
         assert (await client.result(99, 1)).outcome == Outcome.SESSION_EXPIRED
 
 
-async def test_a_mistake_is_refused_alone(tmp_path: Path, autojump_clock: MockClock) -> None:
+async def test_a_bad_command_is_refused_alone(tmp_path: Path, autojump_clock: MockClock) -> None:
     """One client's empty key does not touch its neighbours in the batch."""
     async with running_nodes(tmp_path) as nodes, stream_to(await nodes.leader()) as client:
         session = await client.register()
@@ -300,10 +300,10 @@ async def test_nothing_is_read_for_a_client_that_takes_no_replies(
             assert len(leader.reads) == 0
 
 
-async def test_reads_are_not_forgotten_when_others_make_room(
+async def test_blocked_reads_resume_when_other_streams_free_memory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Reads that one stream holds up go on when another stream has ended."""
+    """Reads that one stream holds up continue when another stream has ended."""
     value, many = bytes(1000), 2 * STREAM_MESSAGES
     monkeypatch.setattr(config, "MAX_READ_BATCH_BYTES", len(value) // 2)
     monkeypatch.setattr(replies, "REPLY_BYTES_MAX", len(value) // 2)
@@ -316,14 +316,14 @@ async def test_reads_are_not_forgotten_when_others_make_room(
             session = await client.register()
             await client.send(session, 1, put(1, b"k", value))
             await client.result(session, 1)
-            room = client.served._service.memory_budget
-            room.each_bytes_min = len(value) // 2
-            room.used_bytes = room.all_bytes_max  # by others
+            budget = client.served._service.memory_budget
+            budget.each_bytes_min = len(value) // 2
+            budget.used_bytes = budget.all_bytes_max  # by others
             request = rpc_pb2.RangeRequest(key=b"k").SerializeToString()
             await client.stream.send(encode_request(reads=[Read(number, request) for number in range(many)]))
             stream = client.served._stream
             await nodes.until(lambda: leader.reads._held and not stream.takes_now())
-            room.used_bytes -= room.all_bytes_max
+            budget.used_bytes -= budget.all_bytes_max
             served = leader.reads.served
             await client.stream.send(encode_request(reads=[Read(many, request)]))
             await nodes.until(lambda: leader.reads.served > served)
@@ -392,7 +392,7 @@ async def test_session_0_only_registers(tmp_path: Path, autojump_clock: MockCloc
         assert (await client.result(session, 1)).code == errors.INVALID_ARGUMENT
 
 
-async def test_too_much_at_once_is_surely_not_done(
+async def test_too_much_at_once_is_certainly_not_done(
     tmp_path: Path, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Hazard 95. The same number may be sent again."""

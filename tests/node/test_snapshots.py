@@ -1,4 +1,4 @@
-"""What a node does with clients that do not take their snapshot."""
+"""What a node does with clients that do not read their snapshot."""
 
 from types import SimpleNamespace
 
@@ -41,7 +41,7 @@ def snapshots(tmp_path):
         yield Snapshots(SimpleNamespace(read_latest=read), headers, store, lambda: 1)
 
 
-async def test_a_client_that_takes_nothing_more_is_refused_the_rest(snapshots, monkeypatch):
+async def test_a_stalled_client_is_refused_the_rest(snapshots, monkeypatch):
     monkeypatch.setattr(config, "SNAPSHOT_MESSAGE_BYTES", 4096)
     patient = Client(-1)
     await snapshots.snapshot(rpc_pb2.SnapshotRequest(), patient)

@@ -1,4 +1,4 @@
-"""A member that lacks space: when it says so, what the cluster refuses then, and how that ends."""
+"""The NOSPACE alarm: when a member raises it, what the cluster then refuses, and how it is cleared."""
 
 from pathlib import Path
 from types import SimpleNamespace
@@ -154,7 +154,7 @@ async def until_known(members: Members, *, lacks_space: bool) -> None:
 
 
 async def test_new_data_are_refused_while_a_follower_is_full(tmp_path: Path, disks: dict[str, Space]) -> None:
-    """At every node, by unary calls and by sessions. Everything else goes on."""
+    """At every node, by unary calls and by sessions. Everything else continues."""
     async with serving(tmp_path, 3) as members:
         leader, full = await members.leader(), (await members.followers())[0]
         for key in (b"old", b"older"):
@@ -297,7 +297,7 @@ async def test_a_leader_of_any_release_learns_of_an_alarm_without_a_member(
     assert node.lacks_space
 
 
-async def test_who_kept_an_alarm_without_a_member_tells_the_leader_of_its_end(tmp_path: Path) -> None:
+async def test_clearing_an_alarm_without_a_member_reaches_the_leader(tmp_path: Path) -> None:
     """The leader knows that it has ended, but may get what this member said before only now."""
     told = []
 
@@ -383,8 +383,8 @@ def test_a_larger_disk_takes_more_data() -> None:
     assert all(part > 0.8 * size for part, size in zip(found, sizes, strict=True))
 
 
-def test_with_little_room_it_is_looked_at_more_often() -> None:
-    """At the speed for which the usual interval is made, never more than half of the room can go."""
+def test_low_space_is_checked_more_often() -> None:
+    """At the speed for which the usual interval is made, never more than half of the free space can go."""
     alarm = SpaceAlarm(config.QUOTA_BYTES)
     speed = config.RESERVED_BYTES / config.SPACE_CHECK_S
     for free in (40, 200, 512, 1024, 5000):

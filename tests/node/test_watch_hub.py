@@ -138,7 +138,7 @@ def test_created_comes_first_and_events_follow() -> None:
     assert [(found.kv.mod_revision, found.kv.key) for found in event.events] == [(2, b"k")]
 
 
-def test_only_who_watches_a_large_deletion_waits_for_it() -> None:
+def test_only_watchers_of_a_large_deletion_wait_for_it() -> None:
     bench = Bench()
     client = Client(bench)
     ranges = [(b"a", b""), (b"a/", b"a0"), (b"a/5", b"b"), (b"a0", b""), (b"b", b"\0")]
@@ -340,7 +340,7 @@ def test_what_is_kept_can_be_watched(start: int, canceled: bool) -> None:
     assert replies[1].compact_revision == (5 if canceled else 0)
 
 
-def test_a_compaction_ahead_of_the_reading_is_told_to_all() -> None:
+def test_a_compaction_ahead_of_the_reading_is_reported_to_all() -> None:
     """Hazard 41: what was not read before it was removed is never passed over in silence."""
     bench = Bench()
     client = Client(bench)
@@ -369,7 +369,7 @@ def test_a_watcher_that_wants_previous_values_gets_them_though_they_were_not_rea
     assert client.replies[-1].events[0].prev_kv.value == b"old"
 
 
-def test_progress_is_told_when_all_watchers_of_the_stream_are_synced() -> None:
+def test_progress_is_reported_when_all_watchers_of_the_stream_are_synced() -> None:
     bench = Bench()
     bench.write(b"a")
     bench.hub.skip_to(2)
@@ -401,7 +401,7 @@ def test_progress_does_not_overtake_events_that_are_being_delivered() -> None:
         assert progress.header.revision == 2
 
 
-def test_who_waits_for_a_later_revision_is_not_told_of_earlier_ones() -> None:
+def test_a_watcher_of_a_later_revision_gets_no_earlier_progress() -> None:
     bench = Bench()
     client = Client(bench)
     client.watch(b"a", start=3, progress_notify=True)

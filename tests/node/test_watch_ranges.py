@@ -1,4 +1,4 @@
-"""Which watched ranges hold a key: against looking at each of them."""
+"""The index of watched ranges, compared with a linear scan."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -24,7 +24,9 @@ def test_etcds_ways_to_name_a_range() -> None:
 
 
 @given(st.lists(st.tuples(RANGES, st.booleans()), max_size=300), st.lists(KEYS, min_size=1, max_size=20))
-def test_it_finds_what_a_look_at_each_finds(changes: list[tuple[KeyRange, bool]], keys: list[bytes]) -> None:
+def test_the_index_finds_what_a_linear_scan_finds(
+    changes: list[tuple[KeyRange, bool]], keys: list[bytes]
+) -> None:
     index: RangeIndex[int] = RangeIndex()
     members: dict[int, tuple[KeyRange, Group[int]]] = {}
     for number, (range_, removes) in enumerate(changes):

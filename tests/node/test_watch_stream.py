@@ -153,12 +153,12 @@ async def test_all_leave_and_others_come_while_events_are_being_read(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The events are then for nobody: the first watchers are gone, the others begin later."""
-    is_reading, may_go_on = trio.Event(), trio.Event()
+    is_reading, may_resume = trio.Event(), trio.Event()
     read = Publisher._read
 
     async def read_slowly(publisher: Publisher, *arguments: Any) -> Batch:
         is_reading.set()
-        await may_go_on.wait()
+        await may_resume.wait()
         return await read(publisher, *arguments)
 
     monkeypatch.setattr(Publisher, "_read", read_slowly)
@@ -170,12 +170,12 @@ async def test_all_leave_and_others_come_while_events_are_being_read(
         await client.cancel(0)
         assert (await client.receive()).canceled
         assert (await client.create(b"a")).created
-        may_go_on.set()
+        may_resume.set()
         revision = await put(nodes, b"a")
         assert await client.events(1) == [(revision, b"a")]
 
 
-async def test_a_watch_is_told_of_a_compaction_that_was_answered_before(tmp_path: Path):
+async def test_a_watch_sees_a_compaction_that_was_answered_before(tmp_path: Path):
     async with one_client(tmp_path, follower=True) as (nodes, client):
         for _ in range(10):
             await put(nodes, b"a")
@@ -195,7 +195,7 @@ async def test_a_watch_begins_without_a_leader(tmp_path: Path, autojump_clock: M
             assert (await client.create(b"a")).created
 
 
-async def test_a_client_that_has_ended_its_side_goes_on_seeing_events(tmp_path: Path):
+async def test_a_half_closed_client_still_sees_events(tmp_path: Path):
     async with one_client(tmp_path) as (nodes, client):
         await client.create(b"a")
         client.stream.close_sending()
@@ -260,7 +260,7 @@ async def test_a_watch_that_begins_too_early_takes_nothing_from_those_beside_it(
 
 @pytest.mark.parametrize("compactions", [[7], [4, 7]])
 @pytest.mark.parametrize("bound", ["", "WATCH_ENTRY_BYTES", "WATCH_QUEUED_BYTES"])
-async def test_a_compaction_takes_nothing_from_who_keeps_up(
+async def test_a_compaction_does_not_affect_a_synced_watcher(
     tmp_path: Path,
     autojump_clock: MockClock,
     monkeypatch: pytest.MonkeyPatch,
@@ -268,7 +268,7 @@ async def test_a_compaction_takes_nothing_from_who_keeps_up(
     bound: str,
 ) -> None:
     """Hazard 41: the events were read before they were removed, though nobody had come to show them yet; also
-    those that memory has no room for."""
+    those that do not fit in memory."""
     if bound:
         monkeypatch.setattr(config, bound, 0)
     async with running_nodes(tmp_path) as nodes:
@@ -291,7 +291,7 @@ async def test_a_compaction_takes_nothing_from_who_keeps_up(
         assert not any(reply.canceled for reply in replies)
 
 
-async def test_an_event_does_not_wait_for_a_commit_of_the_tables(tmp_path: Path) -> None:
+async def test_an_event_does_not_wait_for_a_flush(tmp_path: Path) -> None:
     async with running_nodes(tmp_path, 1, threads=True) as nodes:
         node = await nodes.leader()
         async with watching(nodes, node) as service, stream_to(service) as client:
@@ -302,7 +302,7 @@ async def test_an_event_does_not_wait_for_a_commit_of_the_tables(tmp_path: Path)
 
 
 @pytest.mark.parametrize("bound", ["", "WATCH_ENTRY_BYTES", "WATCH_QUEUED_BYTES"])
-async def test_a_watcher_of_the_past_reaches_the_others_while_puts_go_on(
+async def test_a_watcher_of_the_past_catches_up_during_puts(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, bound: str
 ) -> None:
     if bound:
@@ -347,7 +347,7 @@ async def test_what_cannot_be_created_is_refused_as_in_etcd(tmp_path: Path) -> N
             assert refused.cancel_reason == reason
 
 
-async def test_ids_of_the_client_and_of_the_server_do_not_meet(tmp_path: Path) -> None:
+async def test_client_and_server_watch_ids_do_not_collide(tmp_path: Path) -> None:
     async with one_client(tmp_path) as (_nodes, client):
         await client.create(b"k", watch_id=1)
         assert [(await client.create(b"k")).watch_id for _ in range(3)] == [0, 2, 3]
@@ -420,7 +420,7 @@ async def test_a_stream_that_wants_a_leader_ends_without_one(
                 await WatchStream(service, in_memory_pair({"hasleader": "true"})[1]).serve()
 
 
-async def test_a_client_that_takes_nothing_is_left(tmp_path: Path, autojump_clock: MockClock) -> None:
+async def test_a_stalled_client_is_disconnected(tmp_path: Path, autojump_clock: MockClock) -> None:
     """Hazard 93."""
     async with running_nodes(tmp_path) as nodes, watching(nodes, await nodes.leader()) as service:
         ours, theirs = in_memory_pair(message_limit=3)

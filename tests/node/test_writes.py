@@ -1,4 +1,4 @@
-"""A single write on its way: how long it waits, where it goes, and what is said of it in the end.
+"""The path of a single write: how long it waits, where it is forwarded, and which outcome is reported.
 
 Node and links are stand-ins; the clock is virtual.
 """
@@ -72,7 +72,7 @@ def leading() -> Process:
 DONE = Result(body=b"body")
 
 
-async def test_a_leader_that_cannot_be_reached_is_not_waited_for_beyond_the_deadline(
+async def test_the_wait_for_an_unreachable_leader_ends_at_the_deadline(
     autojump_clock: MockClock,
 ) -> None:
     """Known by its heartbeats, but the way there is down: surely not done, and it ends (hazard 92)."""
@@ -146,7 +146,7 @@ async def test_what_was_overwritten_goes_to_the_next_leader(autojump_clock: Mock
     assert not answers
 
 
-async def test_an_overload_is_said_at_once(autojump_clock: MockClock) -> None:
+async def test_an_overload_is_reported_at_once(autojump_clock: MockClock) -> None:
     process = leading()
     process.answer = lambda submission: submission.done(Refusal.OVERLOADED)
     assert await process.fail() == (*errors.TOO_MANY_REQUESTS, NOT_DONE_OUTCOME)

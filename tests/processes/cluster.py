@@ -61,7 +61,7 @@ async def until_dead(pid: int) -> None:
 
 
 async def until_text(path: Path, text: str, start: int = 0) -> None:
-    """Wait until `text` stands in the file at or behind position `start`."""
+    """Wait until `text` appears in the file at or behind position `start`."""
     with trio.fail_after(BOUND_S):
         while not path.exists() or text not in path.read_text()[start:]:
             await trio.sleep(0.02)
@@ -133,7 +133,7 @@ class LocalCluster:
         return dialling(self.record.tls)
 
     def client(self, name: str, *, timeout: float = BOUND_S, dial_timeout: float = math.inf) -> Client:
-        """A client with all rights, connected to a node or a proxy."""
+        """A client with all permissions, connected to a node or a proxy."""
         endpoints = [self.address(name)]
         return Client(endpoints, timeout=timeout, dial_timeout=dial_timeout, tls=self.record.tls)
 

@@ -5,7 +5,7 @@ of every watch and every hash must be the same.
 
 Reads, watches and hashes go to proxyd and to each node, writes through proxyd, which brings them over a
 change of leader. One random sequence of puts, ranges, deletes, nested transactions, leases, compactions,
-hashes and watches; some twenty watches are under way at any time, and what each was shown is compared with
+hashes and watches; some twenty watches are in flight at any time, and what each was shown is compared with
 what etcd showed, and with the history. A difference prints the seed, the number of the operation and both
 sides.
 """

@@ -18,7 +18,7 @@ from tests.processes.cluster import BOUND_S
 
 WRITERS = 8
 PUTS_AT_ONCE = 4
-"""Puts that each writer has under way."""
+"""Puts that each writer has in flight."""
 
 
 class Load:
@@ -62,7 +62,7 @@ class Load:
         for number in numbers:
             key = f"{self.prefix}/{writer}/{number}".encode()
             value = b"value of " + key
-            # What is under way when the load ends may have been done or not.
+            # What is in flight when the load ends may have been done or not.
             self.unknown.add(key)
             try:
                 if number % 2:

@@ -58,7 +58,7 @@ class Nginx:
 
 
 def substituted(text: str, changes: Mapping[str, str]) -> str:
-    """`text` with each key replaced by its value. What is not there is a mistake in the test."""
+    """`text` with each key replaced by its value. What is not there is a bug in the test."""
     for old, new in changes.items():
         assert old in text, f"the configuration says nowhere: {old}"
         text = text.replace(old, new)

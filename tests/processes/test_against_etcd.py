@@ -10,8 +10,8 @@ pytestmark = pytest.mark.needs("etcd")
 
 
 async def test_replies_events_and_hashes_are_those_of_etcd(tmp_path: Path) -> None:
-    """Hazards 33, 40, 41: at the proxy and at each node. `python -m tests.processes.differential` goes on for
-    longer."""
+    """Hazards 33, 40, 41: at the proxy and at each node. `python -m tests.processes.differential` continues
+    for longer."""
     async with both(tmp_path) as (ours, etcd):
         run = Differential(ours, etcd, seed=8)
         await run.run(2_500)

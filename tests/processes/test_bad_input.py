@@ -50,7 +50,7 @@ def changed(argv: tuple[str, ...], **flags: str) -> list[str]:
 
 @pytest.mark.parametrize("program", ["raftd", "proxyd"])
 async def test_a_wrong_flag(program: str) -> None:
-    """The other mistakes are in tests/{node,proxyd}/test_options.py."""
+    """The other errors are in tests/{node,proxyd}/test_options.py."""
     ended = await run_python(program, "--frobnicate", "1")
     assert ended.status == USAGE
     assert "unknown flag --frobnicate" in one_line(ended)
@@ -58,7 +58,7 @@ async def test_a_wrong_flag(program: str) -> None:
 
 
 async def test_a_malformed_configuration_file(tmp_path: Path) -> None:
-    """The other mistakes are in tests/shared/test_configuration.py."""
+    """The other errors are in tests/shared/test_configuration.py."""
     file = tmp_path / "raftd.toml"
     file.write_bytes(b"name = ")
     ended = await run_python("raftd", "--config-file", str(file))

@@ -1,5 +1,5 @@
-"""A member that lacks more than the logs of the others have gets all data from the leader, whatever is killed
-meanwhile.
+"""A member that has fallen behind the others' logs gets a snapshot from the leader, even if processes are
+killed meanwhile.
 
 `make campaign` kills more often.
 """
@@ -29,7 +29,7 @@ ROUNDS = 8
 ROUNDS_OF_A_CLUSTER = 20
 """After them a new cluster begins, because snapshots grow with all that is written meanwhile."""
 MOMENTS = ("write", "fdatasync", "pread64", "pwrite64", "unlink", "fsync", "rename")
-"""System calls at which the member is killed: while it fetches, checks and takes up the data."""
+"""System calls at which the member is killed: while it fetches, checks and installs the data."""
 
 
 async def fall_behind(cluster: LocalCluster, name: str) -> None:

@@ -1,4 +1,4 @@
-"""A real cluster with certificates: failures are named in its logs, and what changes counts while it runs."""
+"""A real cluster with certificates: failures are logged, and changed files take effect while it runs."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -87,7 +87,7 @@ async def put_as(address: str, shown: TlsCredentials | None) -> Status:
 
 
 @pytest.mark.parametrize("target", ["n1", "p1"])
-async def test_the_server_names_why_tls_turned_somebody_away(cluster: LocalCluster, target: str) -> None:
+async def test_the_server_logs_why_tls_refused_a_client(cluster: LocalCluster, target: str) -> None:
     authority = kept(cluster).authority("client")
     authorities = Path(client_tls(cluster.directory).cacert).read_bytes()
     log = log_of(cluster, target)
@@ -127,7 +127,7 @@ async def test_a_revoked_client_loses_what_it_has_open(cluster: LocalCluster, ta
 
 
 @pytest.mark.parametrize(("target", "role"), [("n1", Role.NODE), ("p1", Role.PROXY)])
-async def test_the_end_of_a_certificate_shows_before_it_comes(
+async def test_certificate_expiry_is_visible_in_advance(
     cluster: LocalCluster, target: str, role: Role
 ) -> None:
     """In the log, and in ERRORS of `endpoint status`."""

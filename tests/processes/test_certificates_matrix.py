@@ -59,15 +59,15 @@ SERVED, REFUSED, UNTRUSTED, ABSENT = "served", "refused", "not trusted", "no suc
 
 @dataclass(frozen=True)
 class Caller:
-    """`issued` is None without a certificate. `trusted`: TLS lets it in, on the client ports. `rights`: what
-    it may call there; None for nothing."""
+    """`issued` is None without a certificate. `trusted`: TLS lets it in, on the client ports.
+    `effective_role`: what it may call there; None for nothing."""
 
     name: str
     issued: Issued | None = None
     metadata: Mapping[str, str] = field(default_factory=dict)
     trusted: bool = True
     role: Role | None = None
-    rights: Role | None = None
+    effective_role: Role | None = None
     plaintext: bool = False
 
 
@@ -109,11 +109,11 @@ def clients(cluster: LocalCluster) -> list[Caller]:
     claim = {IDENTITY_METADATA: str(root)}
     proxy = of(Role.PROXY, "p7")
     return [
-        Caller("client", of(), role=Role.CLIENT, rights=Role.CLIENT),
-        Caller("admin", of(Role.ADMIN, "root"), role=Role.ADMIN, rights=Role.ADMIN),
-        Caller("proxy", proxy, role=Role.PROXY, rights=Role.PROXY),
-        Caller("proxy for a client", proxy, forwarding(alice), role=Role.PROXY, rights=Role.CLIENT),
-        Caller("proxy for an admin", proxy, forwarding(root), role=Role.PROXY, rights=Role.ADMIN),
+        Caller("client", of(), role=Role.CLIENT, effective_role=Role.CLIENT),
+        Caller("admin", of(Role.ADMIN, "root"), role=Role.ADMIN, effective_role=Role.ADMIN),
+        Caller("proxy", proxy, role=Role.PROXY, effective_role=Role.PROXY),
+        Caller("proxy for a client", proxy, forwarding(alice), role=Role.PROXY, effective_role=Role.CLIENT),
+        Caller("proxy for an admin", proxy, forwarding(root), role=Role.PROXY, effective_role=Role.ADMIN),
         Caller("proxy for a node", proxy, forwarding(node), role=Role.PROXY),
         Caller("proxy for another cluster", proxy, forwarding(stranger), role=Role.PROXY),
         Caller("client that claims to be an admin", of(), claim, role=Role.CLIENT),
@@ -144,7 +144,7 @@ def expected(caller: Caller, method: MethodDescriptor, *, through_proxy: bool) -
         return ABSENT
     if through_proxy and (caller.role is Role.PROXY or caller.metadata):
         return REFUSED
-    return SERVED if caller.rights in ALLOWED_ROLES[path_of(method)] else REFUSED
+    return SERVED if caller.effective_role in ALLOWED_ROLES[path_of(method)] else REFUSED
 
 
 def expected_of_peers(caller: Caller, method: MethodDescriptor) -> str:
@@ -152,7 +152,7 @@ def expected_of_peers(caller: Caller, method: MethodDescriptor) -> str:
         return UNTRUSTED
     if method.containing_service.full_name != PEER:
         return ABSENT
-    return SERVED if caller.rights is Role.NODE else REFUSED
+    return SERVED if caller.effective_role is Role.NODE else REFUSED
 
 
 async def outcome(
@@ -212,13 +212,13 @@ async def test_client_ports(cluster: LocalCluster) -> None:
     kinds = clients(cluster)
     cells = Counter[str]()
     wrong: list[str] = []
-    for caller in (it for it in kinds if it.rights is None):
+    for caller in (it for it in kinds if it.effective_role is None):
         for target in (leader, follower, "p1"):
             await check_row(cluster, caller, target, authorities, cells, wrong)
     assert not wrong
     # Nothing that was refused has left a trace.
     assert await revision(cluster) == before
-    for caller in (it for it in kinds if it.rights is not None):
+    for caller in (it for it in kinds if it.effective_role is not None):
         for target in (leader, follower, "p1"):
             await check_row(cluster, caller, target, authorities, cells, wrong)
     assert not wrong
@@ -259,7 +259,7 @@ async def test_peer_port(cluster: LocalCluster) -> None:
     of = partial(issue, authority, Role.NODE, cluster=token)
     client_token = partial(issue, kept.authority("client"), cluster=token)
     callers = [
-        Caller("node", of(name="n2"), role=Role.NODE, rights=Role.NODE),
+        Caller("node", of(name="n2"), role=Role.NODE, effective_role=Role.NODE),
         Caller("client by the peers' authority", issue(authority, cluster=token), role=Role.CLIENT),
         Caller("proxy by the peers' authority", issue(authority, Role.PROXY, "p1", cluster=token)),
         Caller("node that claims an identity", of(name="n2"), forwarding(Identity(token, Role.ADMIN, "a"))),

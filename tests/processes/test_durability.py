@@ -27,7 +27,7 @@ MOVE_LEADER = rpc_pb2.DESCRIPTOR.services_by_name["Maintenance"].methods_by_name
 
 
 async def delay_syncs(cluster: LocalCluster, name: str, delay_s: float) -> None:
-    """Start the node anew with every sync delayed."""
+    """Restart the node with every sync delayed."""
     strace = shutil.which("strace")
     assert strace is not None
     prefix = (strace, "-D", "-f", "--seccomp-bpf", "-qq", "-o", str(trace_of(cluster, name)))

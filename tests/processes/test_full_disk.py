@@ -1,4 +1,4 @@
-"""A disk that fills up under load: the cluster takes no new data, nobody dies, and deleting makes room again
+"""A disk that fills up under load: the cluster takes no new data, nobody dies, and deleting frees space again
 (hazard 64).
 
 One follower has its data on a small file system in memory. It is mounted in a namespace of that process, and

@@ -19,7 +19,7 @@ ACKNOWLEDGED_PER_WRITER = 200
 
 
 async def round_of(cluster: LocalCluster, number: int, *, everybody: bool) -> Load:
-    """Kill early or late in the load, differently in each round; go on writing; bring back what died."""
+    """Kill early or late in the load, differently in each round; continue writing; bring back what died."""
     load = Load(cluster.address("p1"), f"round-{number}")
     victims = cluster.names if everybody else [await cluster.leader()]
     async with load.running():

@@ -131,7 +131,7 @@ async def test_a_node_that_does_not_start_ends_the_launch_with_its_reason(tmp_pa
     assert not (tmp_path / "cluster.json").exists()
 
 
-async def test_a_cluster_goes_on_without_a_member_that_was_removed(tmp_path: Path) -> None:
+async def test_a_cluster_continues_without_a_member_that_was_removed(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, nodes=3, proxies=1) as cluster:
         async with Client([cluster.address("p1")], timeout=30.0) as client:
             members = {member.name: member.ID for member in (await client.member_list()).members}

@@ -113,22 +113,22 @@ async def test_from_one_to_five_and_back_to_three(machines: Machines) -> None:
     load = Load(machines.proxy, "load")
     done = 0
 
-    async def go_on() -> None:
+    async def proceed() -> None:
         nonlocal done
         done = min(load.per_writer) + PUTS_BETWEEN
         await load.until(done)
 
     async with load.running():
-        await go_on()
+        await proceed()
         members = ["n1"]
         for name in ("n2", "n3", "n4", "n5"):
             await machines.add(name, *members)
             members.append(name)
-            await go_on()
+            await proceed()
         for name in ("n1", "n2"):
             await machines.member("remove", name)
             assert await machines.end_of(name) == 3
-            await go_on()
+            await proceed()
     assert load.refused == 0
     for name in ("n3", "n4", "n5"):
         await load.check(machines.address(name))

@@ -50,7 +50,7 @@ def grpc_front(certificates: Path, tmp_path: Path) -> Front:
 
 @pytest.mark.needs("etcdctl")
 async def test_put_get_and_one_of_two_proxies_killed(front: Front, cluster: LocalCluster) -> None:
-    """Under load, with a watch: every put once, every event once and in order, whoever dies."""
+    """Under load, with a watch: every put once, every event once and in order, whichever process dies."""
     async with front.running(both(cluster)) as nginx:
         etcdctl = front.etcdctl(nginx)
         assert (await run(*etcdctl, "put", "greeting", "hello")).stdout == "OK\n"
@@ -86,7 +86,7 @@ async def test_put_get_and_one_of_two_proxies_killed(front: Front, cluster: Loca
 
 
 async def test_idle_watch_outlives_the_defaults_of_nginx(grpc_front: Front, cluster: LocalCluster) -> None:
-    """A silent watch that nginx would cut after 60 s by default, here after one, goes on."""
+    """A silent watch that nginx would cut after 60 s by default, here after one, continues."""
     forgotten = {**SHORT_DEFAULTS, "client_body_timeout     1d;": "", "grpc_read_timeout       1d;": ""}
     async with (
         grpc_front.running(both(cluster), SHORT_DEFAULTS) as nginx,

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.processes
 
 
 async def test_one_node_left_of_three(tmp_path: Path) -> None:
-    """Writes fail at the deadline with a clear status, serializable reads go on."""
+    """Writes fail at the deadline with a clear status, serializable reads continue."""
     async with running_cluster(tmp_path) as cluster:
         async with Client([cluster.address("p1")], timeout=BOUND_S) as client:
             await client.put(b"k", b"before")
@@ -43,8 +43,8 @@ async def test_all_nodes_down(tmp_path: Path) -> None:
     async with running_cluster(tmp_path) as cluster:
         await cluster.kill(*cluster.names)
         endpoint = ("--endpoints", cluster.address("p1"))
-        for verb in (("put", "k", "v"), ("get", "k")):
-            ended = await run_python("clientctl", *endpoint, "--timeout", "1s", *verb)
+        for subcommand in (("put", "k", "v"), ("get", "k")):
+            ended = await run_python("clientctl", *endpoint, "--timeout", "1s", *subcommand)
             assert ended.status in (3, 4)
             assert "Error: " in ended.stderr
         async with Client([cluster.address("p1")], timeout=BOUND_S) as client, trio.open_nursery() as nursery:

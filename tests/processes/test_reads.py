@@ -36,7 +36,7 @@ async def test_followers_serve_nine_gets_of_ten(cluster: LocalCluster) -> None:
     assert all(count for name, count in served.items() if name != leader), "one follower did all the work"
 
 
-async def test_gets_go_on_while_a_follower_dies(cluster: LocalCluster) -> None:
+async def test_gets_continue_while_a_follower_dies(cluster: LocalCluster) -> None:
     leader = await cluster.leader()
     victim = next(name for name in cluster.names if name != leader)
     async with Client([cluster.address("p1")], timeout=BOUND_S) as client:

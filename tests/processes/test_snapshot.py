@@ -1,4 +1,4 @@
-"""Moving house: a snapshot of ours becomes an etcd, and one of etcd becomes three nodes of ours."""
+"""Migration: a raftd snapshot is restored into etcd, and an etcd snapshot into three raftd nodes."""
 
 import re
 import subprocess
@@ -39,7 +39,7 @@ async def hash_at(address, revision):
 
 
 @pytest.mark.parametrize("server", ["p1", "n2"])
-async def test_a_snapshot_of_ours_becomes_an_etcd(cluster, server, tmp_path):
+async def test_a_raftd_snapshot_restores_into_etcd(cluster, server, tmp_path):
     address = cluster.address(server)
     async with cluster.client(server) as client:
         for number in range(300):
@@ -132,7 +132,7 @@ async def saved(tmp_path):
         return path, revision, await hash_at(etcd.address, revision)
 
 
-async def test_a_snapshot_of_etcd_becomes_a_cluster_of_ours(saved, tmp_path):
+async def test_an_etcd_snapshot_restores_into_raftd(saved, tmp_path):
     snapshot, revision, expected = saved
     async with members_of(tmp_path, "n1", "n2", "n3") as members:
         logs = {name: members.start(name, f"--restore={snapshot}") for name in ("n1", "n2", "n3")}
@@ -160,7 +160,7 @@ async def test_clientctl_begins_members_with_a_snapshot(saved, tmp_path):
 async def test_members_that_begin_differently_refuse_each_other(saved, tmp_path):
     async with members_of(tmp_path, "n1", "n2") as members:
         logs = [members.start("n1", f"--restore={saved[0]}"), members.start("n2")]
-        for log in logs:  # whoever asks first is told by the other, which logs it too
+        for log in logs:  # the first to ask is refused by the other, which logs it too
             await until_text(log, "--initial-cluster-token 'raftd-cluster")
         for text in map(Path.read_text, logs):
             assert re.search(

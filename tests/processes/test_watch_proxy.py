@@ -102,7 +102,7 @@ async def test_watches_over_kills_of_leader_and_followers(tmp_path: Path, kills:
         last, _ = truth[-1]
         for watcher in watchers:
             await watcher.until(last)
-            # What the end of the load left under way may have been written after that.
+            # What the end of the load left in flight may have been written after that.
             assert [seen for seen in watcher.seen if seen[0] <= last] == truth
             assert watcher.headers == sorted(watcher.headers)
         nursery.cancel_scope.cancel()

@@ -255,7 +255,7 @@ def test_a_module_says_what_it_is_for() -> None:
     ]
 
 
-def test_no_module_is_a_drawer() -> None:
+def test_no_module_is_a_grab_bag() -> None:
     """Those that stand in for another library's have its names."""
     assert not [
         name

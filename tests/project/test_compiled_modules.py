@@ -96,8 +96,8 @@ def lazy_expressions(tree):
 
 
 def test_generator_expressions_are_read_at_once():
-    """The compiler makes lists of them: whoever expects an iterator would begin again and again, and a table
-    would be read whole. A generator function stays what it is."""
+    """The compiler makes lists of them: code that expects an iterator would begin again and again, and a
+    table would be read whole. A generator function stays what it is."""
     modules = list(compiled_modules())
     assert len(modules) > 150
     found = [(path.name, line) for path in modules for line in lazy_expressions(ast.parse(path.read_text()))]

@@ -1,4 +1,4 @@
-"""The committed protobuf code is what the compiler makes of the `.proto` files today."""
+"""The committed protobuf code matches what the compiler generates from the `.proto` files."""
 
 import subprocess
 import sys

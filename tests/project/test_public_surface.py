@@ -1,4 +1,4 @@
-"""Programs that use the client library, and scripts that call the commands, go on working.
+"""Programs that use the client library, and scripts that call the commands, continue working.
 
 `surface-COMMIT.json` lists the public names with their parameters, and the flags of every command, as they
 were at that commit. Something new needs no entry there; something that is gone fails here. The data
@@ -95,14 +95,14 @@ def test_removals_are_found() -> None:
 
 
 def help_of(command: str) -> str:
-    program, *verbs = command.split()
+    program, *subcommands = command.split()
     if program in DAEMONS:
         with pytest.raises(Answered) as answer:
             load(DAEMONS[program], program, "1", "About.", ["--help"], {})
         return str(answer.value)
-    if verbs[:1] == ["etcdctl"]:  # The entry point takes this word off before it parses the rest.
-        verbs = verbs[1:]
-    return CliRunner().invoke(COMMANDS[program], [*verbs, "--help"], catch_exceptions=False).output
+    if subcommands[:1] == ["etcdctl"]:  # The entry point takes this word off before it parses the rest.
+        subcommands = subcommands[1:]
+    return CliRunner().invoke(COMMANDS[program], [*subcommands, "--help"], catch_exceptions=False).output
 
 
 @pytest.mark.parametrize("command", sorted({it for surface in SURFACES.values() for it in surface["flags"]}))

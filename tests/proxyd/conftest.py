@@ -116,7 +116,7 @@ class Setting:
 
 
 class Running:
-    """A call under way in a task of its own. `error` is its Status, `took_s` its time."""
+    """A call in flight in a task of its own. `error` is its Status, `took_s` its time."""
 
     def __init__(self) -> None:
         self.done = trio.Event()

@@ -291,17 +291,17 @@ class FakeCluster:
         """A put by somebody else; returns its revision."""
         self.revision += 1
         self.history.put(self.revision, key, value)
-        self._tell_watchers()
+        self._notify_watchers()
         return self.revision
 
     def erase(self, *keys: bytes) -> int:
         """Deletes keys in one revision."""
         self.revision += 1
         self.history.delete(self.revision, keys)
-        self._tell_watchers()
+        self._notify_watchers()
         return self.revision
 
-    def _tell_watchers(self) -> None:
+    def _notify_watchers(self) -> None:
         for node in self.nodes.values():
             node.watching.changed()
 

@@ -1,4 +1,4 @@
-"""Calls that wait for each other."""
+"""The window in which calls wait to share a batch."""
 
 import pytest
 import trio
@@ -7,7 +7,7 @@ from trio.testing import wait_all_tasks_blocked
 from proxyd import config
 from proxyd.routing.batching import BatchWindow
 
-CROWD_GAP_S = config.CALL_AWAITED_S / (config.CALLS_PER_BURST + 1)
+BURST_GAP_S = config.CALL_AWAITED_S / (config.CALLS_PER_BURST + 1)
 
 
 class Steps(trio.abc.Instrument):
@@ -44,8 +44,8 @@ async def messages(expected, calls, gap_s):
     return sent, woken
 
 
-async def test_a_crowd_leaves_with_its_last_call_and_wakes_no_task(autojump_clock):
-    assert await messages(40, 40, CROWD_GAP_S) == ([(pytest.approx(39 * CROWD_GAP_S), 40)], 0)
+async def test_a_burst_is_sent_with_its_last_call_and_wakes_no_task(autojump_clock):
+    assert await messages(40, 40, BURST_GAP_S) == ([(pytest.approx(39 * BURST_GAP_S), 40)], 0)
 
 
 async def test_calls_that_trickle_in_do_not_hold_each_other_up(autojump_clock):
@@ -54,6 +54,6 @@ async def test_calls_that_trickle_in_do_not_hold_each_other_up(autojump_clock):
     assert sent[0] == (pytest.approx(config.CALL_AWAITED_S), 2)
 
 
-async def test_a_crowd_without_end_is_sent_in_time(autojump_clock):
-    (first_s, _), *_ = (await messages(10_000, 300, CROWD_GAP_S))[0]
+async def test_an_endless_burst_is_sent_in_time(autojump_clock):
+    (first_s, _), *_ = (await messages(10_000, 300, BURST_GAP_S))[0]
     assert first_s == pytest.approx(config.BATCH_WAIT_S)

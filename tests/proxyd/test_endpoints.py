@@ -1,4 +1,5 @@
-"""The watches on the nodes: kept, redialled, extended to members, refused where they would go in circles."""
+"""The proxy's leader table watches: kept open, redialled, extended to all members, and refused if they
+would loop."""
 
 from functools import partial
 
@@ -64,10 +65,10 @@ async def test_members_that_are_no_endpoints_are_watched_as_well(
     assert len(proxy.table.live_nodes()) == 3
 
 
-async def test_a_silent_node_is_unhealthy_and_then_dialled_anew(
+async def test_a_silent_node_is_unhealthy_and_then_dialled_again(
     autojump_clock: MockClock, setting: Setting
 ) -> None:
-    """SIGSTOP and dead links: the stream stands, but nothing comes."""
+    """SIGSTOP and dead links: the stream is open, but nothing comes."""
     node = setting.cluster.nodes[3]
     dials = node.dials
     node.muted = True

@@ -88,7 +88,7 @@ def get(setting: Setting, path: str, query: bytes = b"") -> Exchange:
     return Exchange(setting, "GET", path, b"", query)
 
 
-async def test_a_put_goes_the_way_of_all_puts(autojump_clock: MockClock, setting: Setting) -> None:
+async def test_a_put_takes_the_ordinary_write_path(autojump_clock: MockClock, setting: Setting) -> None:
     exchange = post(setting, "/v3/kv/put", {"key": b64(b"k"), "value": b64(b"v")})
     reply = await exchange.reply()
     assert exchange.status == 200
@@ -298,7 +298,7 @@ async def test_errors_of_streams(autojump_clock: MockClock, setting: Setting) ->
     assert (exchange.status, reply["code"], reply["message"]) == (503, *errors.NO_LEADER)
 
 
-async def test_a_call_ends_with_its_clients_rights(autojump_clock: MockClock, setting: Setting) -> None:
+async def test_a_call_ends_with_its_clients_permissions(autojump_clock: MockClock, setting: Setting) -> None:
     """As when a certificate is revoked."""
     asked: list[str] = []
 
@@ -343,7 +343,7 @@ async def test_too_many_requests(
     assert (exchange.status, reply["code"], reply["message"]) == (429, *errors.TOO_MANY_REQUESTS)
 
 
-async def test_a_mistake_of_ours_is_logged_and_told(
+async def test_a_bug_is_logged_and_reported(
     autojump_clock: MockClock, setting: Setting, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def fail(*arguments: object) -> bytes:

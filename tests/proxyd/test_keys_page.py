@@ -1,4 +1,4 @@
-"""The page of the keys, in a real browser, before a real node."""
+"""The key browser page, in a real browser, against a real node."""
 
 import json
 from contextlib import asynccontextmanager
@@ -167,7 +167,7 @@ DIFFERENT = [
 """Two values, and what is said to have gone and come."""
 
 
-async def test_only_values_that_are_the_same_are_said_to_be(tmp_path):
+async def test_only_equal_values_are_reported_as_equal(tmp_path):
     async with a_page(tmp_path) as (browser, client):
         for number, (old, fresh, gone, come) in enumerate(DIFFERENT):
             await client.put(f"k{number}", old)
@@ -366,7 +366,7 @@ async def test_without_authentication_nothing_is_changed(tmp_path):
 
 
 async def with_users(client):
-    """Enable authentication: ann may read "a/" and "b", and write "w/"; bob has no rights."""
+    """Enable authentication: ann may read "a/" and "b", and write "w/"; bob has no permissions."""
     permissions = [
         {"permType": "READ", "key": b"a/", "range_end": b"a0"},
         {"permType": "READ", "key": b"b"},
@@ -399,7 +399,7 @@ async def change_password(address, password):
         await root.call_once(AUTH["UserChangePassword"], request)
 
 
-async def test_the_rights_are_those_of_who_is_signed_in(tmp_path):
+async def test_permissions_are_those_of_the_signed_in_user(tmp_path):
     async with a_page(tmp_path) as (browser, client):
         address = await browser.evaluate("location.host")
         await client.put("a/1", "v")

@@ -64,7 +64,7 @@ async def test_a_reply_passes_as_it_is_and_its_revision_is_noted(setting):
     assert setting.proxy.counters()["reads_by_followers"] == 1
 
 
-async def test_followers_take_turns_and_a_node_that_fails_is_passed_over(setting):
+async def test_followers_take_turns_and_a_node_that_fails_is_skipped(setting):
     asked = []
 
     def answer(member_id):
@@ -85,7 +85,7 @@ async def test_followers_take_turns_and_a_node_that_fails_is_passed_over(setting
     assert 1 not in asked, "the leader"
 
 
-async def test_a_node_that_is_lost_while_another_is_asked_is_passed_over(setting):
+async def test_a_node_that_is_lost_while_another_is_asked_is_skipped(setting):
     followers = [setting.cluster.nodes[2], setting.cluster.nodes[3]]
 
     async def lose_both(*_):
@@ -101,7 +101,7 @@ async def test_a_node_that_is_lost_while_another_is_asked_is_passed_over(setting
     assert setting.proxy.counters()["reads_by_leader"] == 1
 
 
-async def test_a_refusal_is_the_clients(setting):
+async def test_a_refusal_is_passed_to_the_client(setting):
     def refuse(_):
         raise Status(*errors.COMPACTED)
 
@@ -142,7 +142,7 @@ async def test_a_serializable_range_does_not_go_back_in_time(setting):
     assert setting.cluster.nodes[told[0]].unary_metadata == {MIN_REVISION: "88"}
 
 
-async def test_a_transaction_with_such_a_range_goes_the_same_way(setting):
+async def test_a_transaction_with_a_large_range_takes_the_same_path(setting):
     for node in setting.cluster.nodes.values():
         node.unary_replies["Txn"] = lambda _: b"reply"
     nested = TxnRequest(success=[RequestOp(request_range=WHOLE)])
@@ -221,7 +221,7 @@ async def test_a_range_is_read_whole_if_its_revision_is_compacted_meanwhile(sett
     assert calls[-1][1] == WHOLE
 
 
-async def test_a_refused_part_is_the_clients(setting):
+async def test_a_refused_part_is_reported_to_the_client(setting):
     read_in_parts(setting, errors.REPLY_TOO_LARGE)
     with pytest.raises(Status) as refused:
         await setting.proxy.kv.range(WHOLE.SerializeToString(), FakeCall())

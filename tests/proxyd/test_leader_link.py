@@ -1,4 +1,4 @@
-"""Streams that stand ahead of an election: commands go to the new leader without dialling it first."""
+"""Standby streams, opened before an election: commands go to the new leader without dialling it first."""
 
 import pytest
 import trio
@@ -34,9 +34,7 @@ async def test_a_new_leader_need_not_be_dialled(autojump_clock: MockClock, ready
     assert trio.current_time() == before
 
 
-async def test_what_the_old_leader_left_unanswered_goes_along(
-    autojump_clock: MockClock, ready: Setting
-) -> None:
+async def test_unanswered_commands_move_to_the_new_leader(autojump_clock: MockClock, ready: Setting) -> None:
     """Hazard 87."""
     await ready.put(b"first")
     ready.cluster.nodes[1].forgets_replies = True
@@ -48,7 +46,7 @@ async def test_what_the_old_leader_left_unanswered_goes_along(
     assert len(ready.cluster.executed) == 2
 
 
-async def test_what_was_driven_is_not_driven_again(autojump_clock: MockClock, ready: Setting) -> None:
+async def test_resent_commands_are_not_resent_twice(autojump_clock: MockClock, ready: Setting) -> None:
     """Its node may still be busy with commands that have gone elsewhere since."""
     await ready.put(b"first")
     accept_nothing_new(ready)
@@ -62,7 +60,9 @@ async def test_what_was_driven_is_not_driven_again(autojump_clock: MockClock, re
     assert (await put.wait()).header.member_id == 1
 
 
-async def test_each_is_replaced_once_it_has_been_driven(autojump_clock: MockClock, ready: Setting) -> None:
+async def test_a_standby_stream_is_replaced_once_it_is_used(
+    autojump_clock: MockClock, ready: Setting
+) -> None:
     for term in range(2, 12):
         ready.cluster.elect(term % 3 + 1, term)
         await ready.put(b"k")
@@ -84,7 +84,7 @@ async def test_one_that_breaks_is_replaced_after_a_pause(autojump_clock: MockClo
     assert (await ready.put(b"k", 1.0)).header.member_id == 2
 
 
-async def test_the_leader_is_dialled_anew_where_dialling_it_hangs(
+async def test_the_leader_is_dialled_again_where_dialling_it_hangs(
     autojump_clock: MockClock, ready: Setting
 ) -> None:
     node = ready.cluster.nodes[2]

@@ -1,4 +1,4 @@
-"""Leases through the proxy: grants exactly once, keepalives on one stream to whoever leads."""
+"""Leases through the proxy: grants exactly once, keepalives on one stream to the current leader."""
 
 import math
 from typing import Any
@@ -143,7 +143,7 @@ async def test_a_late_keepalive_gets_a_task(autojump_clock: MockClock, setting: 
     assert not withdrawn.ended.is_set()
 
 
-async def test_keepalives_go_on_at_the_next_leader(autojump_clock: MockClock, setting: Setting) -> None:
+async def test_keepalives_continue_at_the_next_leader(autojump_clock: MockClock, setting: Setting) -> None:
     setting.cluster.leases = {1: 10, 2: 20}
     client = KeepAliveClient(setting)
     await client.ask(1)
@@ -171,7 +171,7 @@ async def test_a_deaf_former_leader_is_left(autojump_clock: MockClock, setting: 
     assert await client.until_answered(1) == [(1, 10)]
 
 
-async def test_keepalives_in_vain_end_the_stream(autojump_clock: MockClock, setting: Setting) -> None:
+async def test_unanswered_keepalives_end_the_stream(autojump_clock: MockClock, setting: Setting) -> None:
     for node in setting.cluster.nodes.values():
         node.kill()
     client = KeepAliveClient(setting)
@@ -209,7 +209,7 @@ async def test_too_many_keepalives(
     assert (raised.value.code, raised.value.text) == errors.TOO_MANY_REQUESTS
 
 
-async def test_time_to_live_and_leases_are_the_leaders_word(
+async def test_time_to_live_and_leases_come_from_the_leader(
     autojump_clock: MockClock, setting: Setting
 ) -> None:
     for name in ("LeaseTimeToLive", "LeaseLeases"):

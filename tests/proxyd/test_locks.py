@@ -1,4 +1,5 @@
-"""Lock and Election through the proxy: carried to the leader, and on to the next where that is harmless."""
+"""Lock and Election through the proxy: forwarded to the leader, and retried at the next one where that is
+safe."""
 
 import math
 from typing import Any

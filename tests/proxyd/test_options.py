@@ -1,4 +1,4 @@
-"""proxyd's flags: what is wrong is said in one line that names the flag."""
+"""proxyd's flags: each error is reported in one line that names the flag."""
 
 import pytest
 
@@ -52,7 +52,7 @@ def test_endpoints_from_the_environment() -> None:
         ),
     ],
 )
-def test_what_is_wrong_is_said(arguments: list[str], said: str) -> None:
+def test_what_is_wrong_is_reported(arguments: list[str], said: str) -> None:
     with pytest.raises(ConfigurationError) as raised:
         given(*arguments)
     assert said in str(raised.value)

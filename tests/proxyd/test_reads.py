@@ -67,7 +67,7 @@ async def test_only_the_reads_of_many_clients_wait_for_each_other(
 
     waited_s = [await it.wait() for it in [setting.start(read_on, number) for number in range(clients)]]
     assert (max(waited_s) > 0) == (clients >= config.READ_BATCH_MIN)
-    assert max(waited_s) <= 2 * config.CALL_AWAITED_S + 1e-9  # until the crowd has ended
+    assert max(waited_s) <= 2 * config.CALL_AWAITED_S + 1e-9  # until the burst has ended
     await setting.get(b"k")
     alone = setting.start(setting.get, b"k")
     await alone.wait()
@@ -183,7 +183,9 @@ async def test_without_a_leader_linearizable_reads_wait(autojump_clock: MockCloc
     await get.wait()
 
 
-async def test_without_a_leader_serializable_reads_go_on(autojump_clock: MockClock, setting: Setting) -> None:
+async def test_without_a_leader_serializable_reads_continue(
+    autojump_clock: MockClock, setting: Setting
+) -> None:
     """One node left of three."""
     setting.cluster.nodes[1].kill()
     setting.cluster.nodes[2].kill()

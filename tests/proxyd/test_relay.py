@@ -1,4 +1,5 @@
-"""Session streams of our own clients through a proxy: their sessions and numbers, our patience."""
+"""Session streams relayed by a proxy: the clients' sessions and sequence numbers, with the proxy's
+retries."""
 
 import pytest
 import trio
@@ -65,7 +66,7 @@ async def test_pending_commands_go_to_the_new_leader(autojump_clock: MockClock, 
 async def test_a_command_that_another_proxy_had_sent_is_not_executed_again(
     autojump_clock: MockClock, setting: Setting
 ) -> None:
-    """Hazard 87: a client that goes on elsewhere repeats its pending commands under their numbers."""
+    """Hazard 87: a client that continues elsewhere repeats its pending commands under their numbers."""
     client = FakeClient(setting)
     session = await client.register()
     setting.cluster.nodes[1].forgets_replies = True
@@ -124,8 +125,8 @@ async def test_what_a_client_left_behind_is_dropped(autojump_clock: MockClock, s
     assert len(pipeline) == 0
 
 
-async def test_an_expired_session_is_said_so(autojump_clock: MockClock, client: FakeClient) -> None:
-    """It is the client's session, and the client's decision: never registered anew under a pending
+async def test_an_expired_session_is_reported(autojump_clock: MockClock, client: FakeClient) -> None:
+    """It is the client's session, and the client's decision: never registered again under a pending
     command."""
     await client.send(12345, put(1))
     await client.until(lambda: client.results)
@@ -165,7 +166,7 @@ async def test_reads_of_a_stream_go_to_followers_and_keep_their_ids(
 
 
 @pytest.mark.parametrize(("reads_of_a_busy_client", "clients_known"), [(0, 5), (16, 4)])
-async def test_nodes_are_told_which_client_asks(
+async def test_nodes_learn_which_client_calls(
     autojump_clock: MockClock,
     setting: Setting,
     monkeypatch: pytest.MonkeyPatch,
@@ -186,7 +187,7 @@ async def test_nodes_are_told_which_client_asks(
     assert len(set(clients)) == clients_known
 
 
-async def test_a_client_that_asks_much_leaves_room_at_the_nodes(
+async def test_a_busy_client_leaves_capacity_at_the_nodes(
     autojump_clock: MockClock, setting: Setting, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(config, "MAX_STREAM_READS", 10)
@@ -239,7 +240,7 @@ async def test_serializable_reads_of_a_stream_show_its_writes(
 async def test_one_clients_excess_holds_up_that_client_alone(
     autojump_clock: MockClock, setting: Setting, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Back-pressure, hazard 95: a stream with too much under way is not read until some of it is answered."""
+    """Back-pressure, hazard 95: a stream with too much in flight is not read until some of it is answered."""
     monkeypatch.setattr(config, "MAX_STREAM_PENDING", 2)
     greedy, modest = FakeClient(setting), FakeClient(setting)
     session, other_session = await greedy.register(), await modest.register()
@@ -262,7 +263,7 @@ async def test_one_clients_excess_holds_up_that_client_alone(
 async def test_one_message_of_very_many_commands_is_taken_piece_by_piece(
     autojump_clock: MockClock, client: FakeClient, monkeypatch: pytest.MonkeyPatch, batches_of_one: bool
 ) -> None:
-    """Hazard 95: in one batch or in many, it does not take all the room, nor hold up the others."""
+    """Hazard 95: in one batch or in many, it does not take all the capacity, nor hold up the others."""
     monkeypatch.setattr(config, "MAX_STREAM_PENDING", 8)
     monkeypatch.setattr(config, "MAX_COMMANDS_AT_ONCE", 4)
     session, node = await client.register(), client.setting.cluster.nodes[1]
@@ -277,7 +278,7 @@ async def test_one_message_of_very_many_commands_is_taken_piece_by_piece(
     await client.until(lambda: len(client.results) == 30)
 
 
-async def test_who_is_held_up_goes_on_when_its_session_does_so_elsewhere(
+async def test_a_blocked_stream_resumes_when_its_session_advances_elsewhere(
     autojump_clock: MockClock, setting: Setting, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Else the proxy would never read that the old stream has ended."""
@@ -369,7 +370,7 @@ async def test_one_message_in_sixteen_is_measured(autojump_clock: MockClock, cli
         assert list(durations.cumulative())[-1] == ("+Inf", 2)
 
 
-async def test_measuring_goes_on_after_a_command_without_an_answer(
+async def test_measuring_continues_after_a_command_without_an_answer(
     autojump_clock: MockClock, setting: Setting
 ) -> None:
     """Its client has gone on with the session elsewhere."""

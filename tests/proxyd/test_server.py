@@ -178,7 +178,7 @@ async def test_stopping_finishes_what_is_in_flight() -> None:
         assert len(replies) == 1
 
 
-async def test_an_address_in_use_is_said_in_one_line() -> None:
+async def test_an_address_in_use_is_reported_in_one_line() -> None:
     async with cluster_and_proxy() as (cluster, proxy):
         second = RunningProxy(cluster.nursery, proxy.log)
         with pytest.raises(ExceptionGroup) as raised:

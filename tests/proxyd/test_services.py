@@ -97,7 +97,7 @@ async def test_health_is_serving_while_a_leader_is_known(autojump_clock: MockClo
     assert raised.value.code == errors.NOT_FOUND
 
 
-async def test_a_slow_health_watcher_is_told_the_last_status(
+async def test_a_slow_health_watcher_gets_the_last_status(
     autojump_clock: MockClock, setting: Setting
 ) -> None:
     ours, theirs = in_memory_pair(message_limit=1)
@@ -110,7 +110,7 @@ async def test_a_slow_health_watcher_is_told_the_last_status(
     assert seen == [HealthCheckResponse.SERVING, HealthCheckResponse.NOT_SERVING, HealthCheckResponse.SERVING]
 
 
-async def test_health_watchers_are_told_of_each_transition(
+async def test_health_watchers_are_notified_of_each_transition(
     autojump_clock: MockClock, setting: Setting
 ) -> None:
     ours, theirs = in_memory_pair()

@@ -1,5 +1,4 @@
-"""The leader table's conclusions from the updates of nodes, without I/O. No I/O: plain updates in,
-conclusions out."""
+"""What the leader table concludes from the updates of nodes, without I/O."""
 
 import pytest
 import trio
@@ -75,19 +74,19 @@ def test_a_leader_that_steps_down_leads_no_more_whatever_followers_still_say() -
     assert table.leader is None
     say(table, N2, 5, 1)
     assert table.leader is None
-    # The transfer has failed, and it goes on leading.
+    # The transfer has failed, and it continues leading.
     say(table, N1, 5, 1)
     assert table.leader == Leader(1, 5)
 
 
-def test_a_leader_is_known_from_a_follower_before_its_own_stream_stands() -> None:
+def test_a_leader_is_known_from_a_follower_before_its_own_stream_is_open() -> None:
     table = LeaderTable()
     say(table, N2, 5, 1, members=(1, 2, 3))
     assert table.leader == Leader(1, 5)
     assert table.leader_address() == N1
 
 
-def test_a_new_leader_is_known_from_a_follower_before_its_own_word() -> None:
+def test_a_new_leader_is_known_from_a_follower_before_its_own_update() -> None:
     """The last thing it has said may be that there is no leader: then it was a candidate."""
     table = LeaderTable()
     say(table, N3, 6, 0)
@@ -105,7 +104,7 @@ def test_a_leader_that_resigned_while_it_was_not_heard() -> None:
     assert table.leader is None
 
 
-def test_the_end_of_an_older_office_does_not_hide_that_the_leader_has_resigned() -> None:
+def test_the_end_of_an_older_term_does_not_hide_that_the_leader_has_resigned() -> None:
     table = LeaderTable()
     say(table, N1, 5, 1)
     say(table, N3, 6, 3)

@@ -1,4 +1,4 @@
-"""Answers that a client of a session stream does not take: what the proxy keeps of them, and for how long."""
+"""Answers that a session stream's client does not read: how many the proxy buffers, and for how long."""
 
 import pytest
 import trio
@@ -27,10 +27,10 @@ def one_by_one(monkeypatch: pytest.MonkeyPatch) -> None:
 async def test_answers_are_not_kept_for_a_client_that_takes_none(
     autojump_clock: MockClock, setting: Setting
 ) -> None:
-    """Hazard 93: they are dropped and asked for again, in portions that the client has room for."""
+    """Hazard 93: they are dropped and asked for again, in portions that the client has capacity for."""
     size, many = 1000, 4 * STREAM_MESSAGES
-    room = setting.proxy.relay.memory_budget
-    room.each_bytes_min, room.each_bytes_max = 1, 10 * size
+    budget = setting.proxy.relay.memory_budget
+    budget.each_bytes_min, budget.each_bytes_max = 1, 10 * size
     setting.cluster.value = bytes(size)
     client = FakeClient(setting, receives=False)
     request = RangeRequest(key=b"k").SerializeToString()
@@ -54,8 +54,8 @@ async def test_answers_are_not_kept_for_a_client_that_takes_none(
 async def test_what_was_dropped_does_not_wait_for_other_reads(
     autojump_clock: MockClock, setting: Setting
 ) -> None:
-    room = setting.proxy.relay.memory_budget
-    room.each_bytes_min, room.each_bytes_max = 1, 1000
+    budget = setting.proxy.relay.memory_budget
+    budget.each_bytes_min, budget.each_bytes_max = 1, 1000
     client = FakeClient(setting, receives=False)
     request = RangeRequest(key=b"k").SerializeToString()
     slow = [Read(id=number, request=request) for number in range(2)]
@@ -76,8 +76,8 @@ async def test_what_was_dropped_does_not_wait_for_other_reads(
 async def test_what_all_clients_leave_untaken_is_bounded(autojump_clock: MockClock, setting: Setting) -> None:
     """Hazard 93. Who takes his answers is served meanwhile."""
     size, clients = 1000, 8
-    room = setting.proxy.relay.memory_budget
-    room.each_bytes_min, room.each_bytes_max, room.all_bytes_max = 1, 10 * size, 20 * size
+    budget = setting.proxy.relay.memory_budget
+    budget.each_bytes_min, budget.each_bytes_max, budget.all_bytes_max = 1, 10 * size, 20 * size
     setting.cluster.value = bytes(size)
     many = 2 * STREAM_MESSAGES
     request = RangeRequest(key=b"k").SerializeToString()
@@ -85,7 +85,7 @@ async def test_what_all_clients_leave_untaken_is_bounded(autojump_clock: MockClo
     for client in stalled:
         await client.stream.send(encode_request(reads=[Read(id=n, request=request) for n in range(many)]))
         await wait_all_tasks_blocked()
-    assert room.used_bytes < (20 + clients) * (size + 200)
+    assert budget.used_bytes < (20 + clients) * (size + 200)
     taking = FakeClient(setting)
     await taking.stream.send(encode_request(reads=[Read(id=n, request=request) for n in range(many)]))
     await taking.until(lambda: len(taking.reads) == many)
@@ -93,12 +93,12 @@ async def test_what_all_clients_leave_untaken_is_bounded(autojump_clock: MockClo
     for client in stalled:
         client.handler.scope.cancel()
         await client.handler.done.wait()
-    assert room.used_bytes == 0
+    assert budget.used_bytes == 0
 
 
 async def test_what_is_held_past_its_deadline_says_so(autojump_clock: MockClock, setting: Setting) -> None:
-    room = setting.proxy.relay.memory_budget
-    room.each_bytes_min, room.each_bytes_max = 1, 10
+    budget = setting.proxy.relay.memory_budget
+    budget.each_bytes_min, budget.each_bytes_max = 1, 10
     client = FakeClient(setting, receives=False)
     request = RangeRequest(key=b"k").SerializeToString()
     many = 2 * STREAM_MESSAGES

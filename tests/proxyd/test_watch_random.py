@@ -74,7 +74,7 @@ class Story:
         self.cluster.elect(self.random.choice([1, 2, 3]), self.term)
 
     async def lag(self) -> None:
-        """A node stands still for a while, at a revision that is not its newest."""
+        """A node hangs for a while, at a revision that is not its newest."""
         node = self.random.choice(list(self.cluster.nodes.values()))
         node.revision = self.random.choice([None, max(1, self.cluster.revision - 3)])
         node.watching.changed()

@@ -130,7 +130,7 @@ async def test_a_start_below_the_compacted_revision(autojump_clock: MockClock, s
     assert client.canceled[0].cancel_reason == ""
 
 
-async def test_a_compaction_that_the_leader_table_has_not_told_of_yet(autojump_clock, setting):
+async def test_a_compaction_that_is_not_in_the_leader_table_yet(autojump_clock, setting):
     """The proxy keeps the events of a range that is watched; it shows none that are compacted."""
     await WatchClient(setting).create(b"a")
     revisions = [setting.cluster.write(b"a") for _ in range(10)]
@@ -313,7 +313,7 @@ async def test_the_end_of_requests_ends_no_watch(autojump_clock: MockClock, sett
     await client.until_revision(revision)
 
 
-async def test_who_wants_a_leader_is_told_when_there_is_none(
+async def test_a_stream_that_requires_a_leader_ends_without_one(
     autojump_clock: MockClock, setting: Setting
 ) -> None:
     patient, wanting = WatchClient(setting), WatchClient(setting, {"hasleader": "true"})

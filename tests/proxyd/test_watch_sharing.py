@@ -207,7 +207,7 @@ async def test_a_change_of_leader_moves_the_watch_off_the_new_leader(
 async def test_a_follower_that_hears_no_leader_serves_no_watches(
     autojump_clock: MockClock, setting: Setting
 ) -> None:
-    """It is lively, but what it shows stands still."""
+    """It is alive, but its events have stalled."""
     client = WatchClient(setting)
     await client.create(b"a")
     await wait_all_tasks_blocked()
@@ -290,9 +290,7 @@ async def test_all_events_of_a_revision_come_together(autojump_clock: MockClock,
     assert [event.type for event in last.events][-3:] == [Event.DELETE] * 3
 
 
-async def test_nodes_are_left_in_peace_while_nothing_happens(
-    autojump_clock: MockClock, setting: Setting
-) -> None:
+async def test_idle_watches_cause_no_requests_to_nodes(autojump_clock: MockClock, setting: Setting) -> None:
     client = WatchClient(setting)
     await client.create(b"a")
     await trio.sleep(2 * config.WATCH_PROGRESS_S)
@@ -393,7 +391,7 @@ async def test_a_node_that_is_lost_after_it_was_chosen(autojump_clock: MockClock
 async def test_a_node_is_left_when_another_one_has_been_better_for_a_while(
     autojump_clock: MockClock, setting: Setting, monkeypatch: pytest.MonkeyPatch, patience_s: int
 ) -> None:
-    """One that gathers a million events seems bad for some seconds, and whoever comes next begins anew."""
+    """One that collects a million events seems bad for some seconds, and the next one starts over."""
     sources = setting.proxy.shared_watches.upstream._sources
     chosen = sources.choose()
     assert chosen is not None

@@ -1,4 +1,4 @@
-"""Writes of stock clients through a proxy: to the leader, whoever leads, and exactly once."""
+"""Writes of stock clients through a proxy: to the current leader, and exactly once."""
 
 import statistics
 from collections.abc import Sequence
@@ -106,7 +106,7 @@ async def test_writes_that_come_at_a_steady_rate_hardly_wait(
 ) -> None:
     answer_s = setting.cluster.nodes[1].answers_after_s = 0.003
     await setting.put(b"first")
-    puts = [setting.start(setting.put, b"k") for _ in range(30)]  # once there was a crowd
+    puts = [setting.start(setting.put, b"k") for _ in range(30)]  # once there was a burst
     for _ in range(300):
         puts.append(setting.start(setting.put, b"k"))
         await trio.sleep(0.0008)
@@ -115,7 +115,7 @@ async def test_writes_that_come_at_a_steady_rate_hardly_wait(
     assert statistics.median(put.took_s for put in puts) < 2.5 * answer_s
 
 
-async def test_more_writes_than_are_worth_a_message_wait_for_nobody(
+async def test_a_full_batch_is_sent_at_once(
     autojump_clock: MockClock, setting: Setting, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(config, "WRITE_BATCH_MAX", 4)
@@ -134,7 +134,9 @@ async def test_more_writes_than_are_worth_a_message_wait_for_nobody(
             await put.wait()
 
 
-async def test_a_client_that_leaves_while_writes_gather(autojump_clock: MockClock, setting: Setting) -> None:
+async def test_a_client_that_leaves_while_writes_are_batched(
+    autojump_clock: MockClock, setting: Setting
+) -> None:
     """Hazard 92."""
     await setting.put(b"first")
     calls = [FakeCall() for _ in range(3)]
@@ -162,7 +164,7 @@ async def test_a_write_waits_for_a_new_leader(autojump_clock: MockClock, setting
 
 
 async def test_a_change_of_leader_is_acted_on_at_once(autojump_clock: MockClock, setting: Setting) -> None:
-    """Writes that wait for a leader go on at once when the table names one."""
+    """Writes that wait for a leader continue at once when the table names one."""
     setting.cluster.nodes[1].kill()
     setting.cluster.elect(0, term=1, told=(2, 3))
     put = setting.start(setting.put, b"k")
@@ -304,7 +306,7 @@ async def test_too_many_writes_are_refused_at_once(
 async def test_a_client_that_leaves_takes_its_unsent_write_along(
     autojump_clock: MockClock, bare: Setting
 ) -> None:
-    """Hazard 92: work does not go on for a caller that is gone."""
+    """Hazard 92: work does not continue for a caller that is gone."""
     put = bare.start(bare.put, b"k")
     await trio.sleep(0.2)
     put.scope.cancel()

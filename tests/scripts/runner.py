@@ -119,7 +119,7 @@ class Script:
             node.start(int(words[1]) if len(words) > 1 else 0)
 
     def _do_crash(self, words: list[str]) -> None:
-        """crash n1|all [synced]: a sync under way is lost, or `synced`."""
+        """crash n1|all [synced]: a sync in flight is lost, or `synced`."""
         for node in self._chosen(words[0]):
             if words[1:] == ["synced"]:
                 node.disk.sync(node.applied_index, node.digest)
@@ -218,7 +218,7 @@ class Script:
         raise AssertionError("the cluster does not come to rest")
 
     def _do_partition(self, words: list[str]) -> None:
-        """partition n1 | n2 n3: no message passes between the groups; what is under way is lost."""
+        """partition n1 | n2 n3: no message passes between the groups; what is in flight is lost."""
         groups = [
             [self._node(word).node_id for word in group.split()] for group in " ".join(words).split("|")
         ]

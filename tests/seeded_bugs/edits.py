@@ -1,4 +1,4 @@
-"""Bugs that a few words of the source bring back. Numbers are those of docs/hazards.md, or 0."""
+"""Bugs that small edits of the source reintroduce. Numbers are those of docs/hazards.md, or 0."""
 
 from typing import NamedTuple
 
@@ -8,7 +8,7 @@ class Edit(NamedTuple):
     bug: str
     file: str
     before: str
-    """Stands in the file once."""
+    """Occurs in the file once."""
     after: str
     tests: str
     """Where the tests are that should notice."""
@@ -365,7 +365,7 @@ EDITS = (
         "raftd/services/backend.py",
         "if not self._unary.is_unrestricted(call.user):",
         "if False:",
-        "tests/auth/test_tokens.py::test_only_who_may_write_the_keys_of_a_lease_renews_it",
+        "tests/auth/test_tokens.py::test_renewing_a_lease_needs_write_permission_for_its_keys",
     ),
     Edit(
         0,
@@ -389,7 +389,7 @@ EDITS = (
         "raftd/kv/auth/commands.py",
         "enabled=False, token_key=token_key",
         "enabled=False",
-        "tests/auth/test_tokens.py::test_enabling_and_disabling_count_at_once_and_revoke_tokens",
+        "tests/auth/test_tokens.py::test_enabling_and_disabling_take_effect_at_once_and_revoke_tokens",
     ),
     Edit(
         0,
@@ -429,7 +429,7 @@ EDITS = (
         "raftd/kv/auth/policy.py",
         "split = str.rpartition if",
         "split = str.partition if",
-        "tests/auth/test_tokens.py::test_a_name_with_nul_has_its_own_rights",
+        "tests/auth/test_tokens.py::test_a_name_with_nul_has_its_own_permissions",
     ),
     Edit(
         0,

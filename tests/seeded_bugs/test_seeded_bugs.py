@@ -12,7 +12,7 @@ SLICE = [edit for edit in EDITS if edit.hazard == 95]
 
 
 @pytest.mark.parametrize("edit", EDITS, ids=lambda edit: edit.bug)
-def test_each_bug_has_its_place(edit: Edit) -> None:
+def test_each_bug_applies_to_the_source(edit: Edit) -> None:
     assert (ROOT / edit.file).read_text().count(edit.before) == 1
     assert (ROOT / edit.tests.partition("::")[0]).exists()
 

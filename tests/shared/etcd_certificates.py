@@ -1,4 +1,4 @@
-"""Certificates as an etcd has them, by an authority of one's own, as openssl, cfssl and kubeadm make them."""
+"""Ordinary etcd certificates from a private authority, as openssl, cfssl and kubeadm make them."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass

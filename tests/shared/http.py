@@ -1,4 +1,4 @@
-"""The least of HTTP: one request, answered."""
+"""A minimal HTTP client: one request and its response."""
 
 import ssl
 from collections.abc import Callable, Mapping

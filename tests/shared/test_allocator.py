@@ -1,4 +1,4 @@
-"""Large messages use the memory of those before them."""
+"""Large messages reuse the memory of earlier ones."""
 
 import subprocess
 import sys

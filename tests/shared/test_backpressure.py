@@ -1,4 +1,4 @@
-"""A slow reader holds back its writer, in both directions, and a crowd is served (hazards 86, 89, 93)."""
+"""A slow reader holds back its writer, in both directions, and a burst is served (hazards 86, 89, 93)."""
 
 import socket
 from typing import Any
@@ -23,8 +23,8 @@ SMALL = batch(b"do")
 LARGE = batch(b"x" * 64 * 1024)
 
 # What waits on the way: a queue on each side, a batch that was taken from one, and HTTP/2's windows.
-MESSAGES_ON_THE_WAY = 4 * STREAM_MESSAGES + 2 * STREAM_WINDOW // (5 + SMALL.ByteSize())
-BYTES_ON_THE_WAY = 4 * STREAM_BYTES + 2 * STREAM_WINDOW
+MESSAGES_IN_FLIGHT = 4 * STREAM_MESSAGES + 2 * STREAM_WINDOW // (5 + SMALL.ByteSize())
+BYTES_IN_FLIGHT = 4 * STREAM_BYTES + 2 * STREAM_WINDOW
 
 
 class Pusher:
@@ -90,8 +90,8 @@ async def test_a_client_that_does_not_read_holds_back_the_handler(message: peer_
     async def client(channel: Channel) -> None:
         async with channel.stream(BIDIRECTIONAL) as stream:
             sent = await pusher.blocked(channel)
-            assert 0 < sent <= MESSAGES_ON_THE_WAY
-            assert sent * message.ByteSize() <= BYTES_ON_THE_WAY + message.ByteSize()
+            assert 0 < sent <= MESSAGES_IN_FLIGHT
+            assert sent * message.ByteSize() <= BYTES_IN_FLIGHT + message.ByteSize()
             # Once it reads, more comes, and nothing was lost or doubled on the way.
             got = 0
             while got <= sent:
@@ -120,8 +120,8 @@ async def test_a_handler_that_does_not_read_holds_back_the_client(message: peer_
         async with channel.stream(BIDIRECTIONAL) as stream, trio.open_nursery() as nursery:
             nursery.start_soon(pusher.push, stream)
             sent = await pusher.blocked(channel)
-            assert 0 < sent <= MESSAGES_ON_THE_WAY
-            assert sent * message.ByteSize() <= BYTES_ON_THE_WAY + message.ByteSize()
+            assert 0 < sent <= MESSAGES_IN_FLIGHT
+            assert sent * message.ByteSize() <= BYTES_IN_FLIGHT + message.ByteSize()
             may_read.set()
             while got <= sent:
                 await trio.lowlevel.checkpoint()
@@ -130,7 +130,7 @@ async def test_a_handler_that_does_not_read_holds_back_the_client(message: peer_
     await Listener(count).run(client)
 
 
-async def test_offer_says_when_there_is_no_room_and_never_waits() -> None:
+async def test_offer_reports_a_full_stream_and_never_waits() -> None:
     async def silent(call: Call) -> None:
         await trio.sleep_forever()
 
@@ -139,13 +139,13 @@ async def test_offer_says_when_there_is_no_room_and_never_waits() -> None:
             offered = 0
             while stream.offer(SMALL):
                 offered += 1
-                assert offered <= MESSAGES_ON_THE_WAY
+                assert offered <= MESSAGES_IN_FLIGHT
             assert offered >= STREAM_MESSAGES
 
     await Listener(silent).run(client)
 
 
-async def test_a_client_that_leaves_frees_a_handler_that_waits_for_room() -> None:
+async def test_a_client_that_leaves_frees_a_handler_that_waits_for_capacity() -> None:
     """The write that waits for flow control fails in grpc with an error of its own."""
     pusher = Pusher(LARGE)
 
@@ -158,7 +158,7 @@ async def test_a_client_that_leaves_frees_a_handler_that_waits_for_room() -> Non
     await listener.run(client)
 
 
-async def test_a_handler_that_ends_frees_a_client_that_waits_for_room() -> None:
+async def test_a_handler_that_ends_frees_a_client_that_waits_for_capacity() -> None:
     pusher = Pusher(LARGE)
     may_end = trio.Event()
 
@@ -261,7 +261,7 @@ async def test_calls_cancelled_at_random_moments_leave_nothing_behind(method: Me
         assert host.failures == []
 
 
-async def test_a_crowd_on_one_connection_leaves_others_their_turn() -> None:
+async def test_a_burst_on_one_connection_does_not_starve_others() -> None:
     """A leader with 8,000 puts before it has to hear its followers in between."""
     here, there = socket.socketpair()
     there.setblocking(False)

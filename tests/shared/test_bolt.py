@@ -1,4 +1,4 @@
-"""Files of bbolt: what is written is read again, and bad ones are refused in words."""
+"""bbolt files: what is written can be read back, and bad files are refused with a reason."""
 
 import random
 from contextlib import suppress

@@ -1,4 +1,4 @@
-"""Pages of other sites do not get a browser to call the gateway."""
+"""Pages of other sites cannot make a browser call the gateway."""
 
 from contextlib import nullcontext
 
@@ -69,9 +69,9 @@ async def test_every_port_checks_the_host(tmp_path):
         assert put.status == 200
 
 
-@pytest.mark.parametrize("way", ["node", "proxy"])
-async def test_another_sites_put_changes_nothing(tmp_path, way):
-    async with a_server(tmp_path, way) as (address, _):
+@pytest.mark.parametrize("via", ["node", "proxy"])
+async def test_another_sites_put_changes_nothing(tmp_path, via):
+    async with a_server(tmp_path, via) as (address, _):
         ask = {"method": "POST", "body": b'{"key": "aw=="}', "content-type": "text/plain"}
         refused = await get(address, "/v3/kv/put", **ask, origin="https://example.org")
         assert refused.status == 403

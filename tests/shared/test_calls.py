@@ -109,7 +109,7 @@ async def test_a_status_travels_with_text_and_outcome(method: MethodDescriptor, 
 
 @every_kind
 async def test_a_bug_in_a_handler_ends_its_call_alone(method: MethodDescriptor) -> None:
-    """INTERNAL to the client, the exception with its traceback to the log, and the server goes on (hazard
+    """INTERNAL to the client, the exception with its traceback to the log, and the server continues (hazard
     85)."""
     async with hosting_and_calling() as (host, channel):
         with pytest.raises(Status) as failure:
@@ -215,7 +215,7 @@ async def test_a_unary_call_that_comes_while_the_server_stops(monkeypatch: pytes
             host.release.set()
 
 
-async def test_a_call_to_a_stopped_server_is_unavailable_and_surely_not_done() -> None:
+async def test_a_call_to_a_stopped_server_is_unavailable_and_certainly_not_done() -> None:
     async with hosting() as host:
         pass
     async with connect(host.address, isolated=True) as channel:
@@ -224,7 +224,7 @@ async def test_a_call_to_a_stopped_server_is_unavailable_and_surely_not_done() -
     assert (failure.value.code, failure.value.outcome) == (UNAVAILABLE, "not-done")
 
 
-async def test_anothers_failed_connect_passed_on_says_nothing_of_the_outcome() -> None:
+async def test_a_forwarded_connect_failure_says_nothing_of_the_outcome() -> None:
     """A proxy that relays the text of its own failure must not make the client think that nothing was
     sent."""
 

@@ -1,4 +1,4 @@
-"""Options: where they come from, which wins, and that whatever is wrong is said in one line."""
+"""Options: their sources, their precedence, and one-line error messages."""
 
 from dataclasses import dataclass
 from pathlib import Path
@@ -143,7 +143,7 @@ def test_wrong_flags(arguments: list[str], complaint: str) -> None:
     assert refusal(*arguments, RAFTD_DATA_DIR="d") == complaint
 
 
-def test_a_missing_option_says_every_way_to_give_it() -> None:
+def test_a_missing_option_lists_all_its_sources() -> None:
     assert refusal() == (
         "--data-dir is missing; give it, or set RAFTD_DATA_DIR, or data-dir in the --config-file"
     )

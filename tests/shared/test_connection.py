@@ -1,4 +1,4 @@
-"""Connections that come, go and come back; servers that stop while somebody is in the way; quiet exits."""
+"""Connecting and reconnecting, servers that stop despite stalled clients, and quiet exits."""
 
 import gc
 import math
@@ -50,8 +50,8 @@ async def test_a_channel_connects_again_by_itself() -> None:
 
 @pytest.mark.parametrize("method", [UNARY, BIDIRECTIONAL], ids=["unary", "stream"])
 async def test_a_failed_call_is_not_kept(method: MethodDescriptor) -> None:
-    """As long as there is a call, its channel goes on connecting, ten times a second, closed or not: whoever
-    dials a dead server must not need the garbage collector to be rid of it."""
+    """As long as there is a call, its channel continues connecting, ten times a second, closed or not:
+    whoever dials a dead server must not need the garbage collector to be rid of it."""
     async with hosting() as host:
         pass
     gc.collect()
@@ -267,7 +267,7 @@ def test_a_program_ends_although_a_connection_was_never_left() -> None:
 
 
 async def test_a_call_on_a_channel_that_was_closed() -> None:
-    """Whoever still holds the channel learns that the call was not sent, and may make it elsewhere."""
+    """A caller that still holds the channel learns that the call was not sent, and may make it elsewhere."""
     async with hosting() as host:
         async with connect(host.address, isolated=True) as channel:
             await call(channel, UNARY, b"do")

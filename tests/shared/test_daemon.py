@@ -1,4 +1,4 @@
-"""The process shell, as real processes: signals, exit statuses, systemd, logs, and strange environments."""
+"""The daemon wrapper, as real processes: signals, exit statuses, systemd, logs, and unusual environments."""
 
 import io
 import json
@@ -296,7 +296,7 @@ def systemd(request: pytest.FixtureRequest, tmp_path: Path) -> Systemd:
     return Systemd(f"@raftd-test-{os.getpid()}" if request.param == "abstract" else f"{tmp_path}/notify")
 
 
-async def test_systemd_is_told(program: Path, systemd: Systemd) -> None:
+async def test_systemd_is_notified(program: Path, systemd: Systemd) -> None:
     environ = {"NOTIFY_SOCKET": systemd.address, "WATCHDOG_USEC": "3600000000"}
     async with systemd, running(program, **environ) as it:
         await it.logged("serving")
@@ -315,7 +315,7 @@ async def test_the_watchdog_is_fed_for_as_long_as_the_loop_turns(program: Path, 
         await it.logged("serving")
 
 
-async def test_who_ails_gives_no_sign_of_life_and_says_why(program: Path, systemd: Systemd) -> None:
+async def test_an_unhealthy_daemon_stops_watchdog_pings_and_says_why(program: Path, systemd: Systemd) -> None:
     environ = {"NOTIFY_SOCKET": systemd.address, "WATCHDOG_USEC": "40000"}
     async with systemd, running(program, "--deed", "ail", **environ) as it:
         await it.logged("the watchdog gets no sign of life")
@@ -329,7 +329,7 @@ async def test_who_ails_gives_no_sign_of_life_and_says_why(program: Path, system
         assert told.count("WATCHDOG=1") <= 1
 
 
-async def test_sighup_reads_the_log_level_anew(program: Path, systemd: Systemd, tmp_path: Path) -> None:
+async def test_sighup_reads_the_log_level_again(program: Path, systemd: Systemd, tmp_path: Path) -> None:
     file = tmp_path / "demo.toml"
     file.write_text('log-level = "info"')
     async with systemd, running(program, "--config-file", str(file), NOTIFY_SOCKET=systemd.address) as it:
@@ -393,7 +393,7 @@ def test_logs_are_json_lines_with_time_and_level(program: Path) -> None:
 
 
 @pytest.mark.parametrize("no_color", ["", "1"])
-def test_logs_are_coloured_on_a_terminal_unless_told_not_to_be(program: Path, no_color: str) -> None:
+def test_logs_are_coloured_on_a_terminal_unless_disabled(program: Path, no_color: str) -> None:
     ours, theirs = pty.openpty()
     with os.fdopen(ours, "rb", buffering=0) as terminal:
         with os.fdopen(theirs, "wb") as far_end:

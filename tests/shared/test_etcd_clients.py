@@ -1,4 +1,5 @@
-"""Whom a listener lets in whose own certificate has no identity, and what others make of its clients."""
+"""A listener whose certificate has no raftd identity: which clients it accepts, and how they are
+identified."""
 
 from datetime import UTC, datetime
 from pathlib import Path
@@ -70,7 +71,7 @@ def test_the_common_name_is_a_users_if_that_is_wanted(made: EtcdAuthority) -> No
         guard(used).admit(IDENTIFY, alice, ())
 
 
-def test_an_identity_keeps_its_rights(made: EtcdAuthority) -> None:
+def test_an_identity_keeps_its_permissions(made: EtcdAuthority) -> None:
     port = guard(certificates(made))
     bob = shown(made, "root", "raftd://t/client/bob")
     assert port.admit(PUT, bob, ()) == Identity("t", Role.CLIENT, "bob", "root")
@@ -90,7 +91,7 @@ def test_an_identity_keeps_its_rights(made: EtcdAuthority) -> None:
 
 
 def test_a_server_with_an_identity_wants_one_of_its_clients(made: EtcdAuthority) -> None:
-    """Whoever else has a certificate by the same authority stays outside."""
+    """Any other client with a certificate from the same authority is refused."""
     port = guard(certificates(made, uri="raftd://t/node/n1"))
     with pytest.raises(Status, match="it has no identity"):
         port.admit(PUT, shown(made, "alice"), ())
@@ -153,7 +154,7 @@ async def test_a_revoked_client_loses_what_it_has_open(made: EtcdAuthority) -> N
     assert logs[0]["identity"] == "etcd-client:alice"
 
 
-async def test_who_may_call_does_not_change_by_a_renewal(made: EtcdAuthority) -> None:
+async def test_a_renewal_does_not_change_who_may_call(made: EtcdAuthority) -> None:
     used = certificates(made, uri="raftd://t/node/n1")
     before = used.material
     made.issue_server()

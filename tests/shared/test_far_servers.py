@@ -1,4 +1,4 @@
-"""Connections to servers that are far away: each message of the handshake takes its time."""
+"""Connections with high latency: each message of the handshake is delayed."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -42,7 +42,7 @@ async def far(address: str, clock: MockClock, way_s: float) -> AsyncIterator[str
         nursery.cancel_scope.cancel()
 
 
-async def test_a_connection_that_makes_progress_goes_on(mock_clock: MockClock, tmp_path: Path) -> None:
+async def test_a_connection_that_makes_progress_continues(mock_clock: MockClock, tmp_path: Path) -> None:
     listener = Listener(tmp_path)
     credentials = listener.credentials(issue(listener.callers, Role.ADMIN, "bob"))
     began_at = trio.current_time()

@@ -1,4 +1,4 @@
-"""One port for all: the first bytes tell the protocol, and whoever speaks another one is told."""
+"""One port for all protocols: the first bytes select one, and a client of any other gets an error."""
 
 import ssl
 from contextlib import suppress
@@ -63,7 +63,7 @@ async def test_http_and_grpc_on_one_port():
 @pytest.mark.parametrize(
     "said", [b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", b"hello\r\n", b"\x16\x03\x01\x02\x00\x01"]
 )
-async def test_another_protocol_gets_an_answer_for_people(said):
+async def test_another_protocol_gets_a_readable_answer(said):
     async with hosting() as host:
         stream = await trio.open_tcp_stream("127.0.0.1", host.port)
         async with stream:
@@ -86,7 +86,7 @@ async def test_a_page_that_is_no_http():
         nursery.cancel_scope.cancel()
 
 
-async def test_who_says_nothing_is_cut_off(monkeypatch):
+async def test_a_silent_client_is_cut_off(monkeypatch):
     """Or says it too slowly, or half of it."""
     monkeypatch.setattr(options, "STREAM_OPENING_S", 0.05)
     async with hosting() as host:
@@ -113,7 +113,7 @@ async def test_refused_connections_are_logged_with_their_address():
     assert (line["event"], line["peer"]) == ("connection refused", f"ipv4:127.0.0.1:{address[1]}")
 
 
-async def test_a_server_that_stands_still_is_unavailable(monkeypatch):
+async def test_a_server_that_hangs_is_unavailable(monkeypatch):
     """Hazard 84. The system takes its connections; it itself says nothing."""
     monkeypatch.setattr("raftd.shared.transport.client.channel.CONNECT_S", 0.05)
     silent = trio.socket.socket()
@@ -146,7 +146,7 @@ def test_alpn_is_offered():
     assert one.selected_alpn_protocol() == other.selected_alpn_protocol() == "h2"
 
 
-async def test_a_client_tells_what_a_server_of_another_protocol_says() -> None:
+async def test_a_client_reports_what_a_server_of_another_protocol_says() -> None:
     async def answer(stream: trio.SocketStream) -> None:
         async with stream:
             await stream.receive_some()

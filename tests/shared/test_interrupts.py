@@ -1,4 +1,4 @@
-"""Ctrl-C waits for what changes a connection, interpreted or compiled."""
+"""Ctrl-C is deferred while a connection's state changes, interpreted or compiled."""
 
 import functools
 

@@ -1,4 +1,4 @@
-"""Who may read a key."""
+"""The file permissions of private keys."""
 
 import os
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Replies of many megabytes: in parts from end to end, and not kept for ever for a client that takes none."""
+"""Replies of many megabytes: chunked from end to end, and dropped if the client does not read them."""
 
 import gc
 import weakref
@@ -45,8 +45,8 @@ async def test_a_large_reply_arrives_in_parts_or_whole():
             nursery.cancel_scope.cancel()
 
 
-async def test_who_takes_nothing_of_a_large_reply_loses_it(monkeypatch):
-    """The connection and its other calls go on, and the memory is free."""
+async def test_a_client_that_does_not_read_a_large_reply_loses_it(monkeypatch):
+    """The connection and its other calls continue, and the memory is free."""
     monkeypatch.setattr(options, "CLIENT_PING_S", 0.01)
     with trio.fail_after(BOUND_S):
         async with trio.open_nursery() as nursery:

@@ -1,4 +1,4 @@
-"""How a client finds out that a server stands still."""
+"""How a client detects a hung server."""
 
 from struct import pack
 from types import SimpleNamespace

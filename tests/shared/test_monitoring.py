@@ -76,7 +76,7 @@ async def test_checks_are_answered_as_by_etcd() -> None:
         assert (head.status, head.text) == (200, "")
 
 
-async def test_health_is_etcds() -> None:
+async def test_health_matches_etcd() -> None:
     async with serving({"one": good}, {"one": good, "two": bad}) as address:
         answer = await get(address, "/health")
         assert (answer.status, answer.content_type) == (503, "application/json")

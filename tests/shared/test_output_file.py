@@ -1,4 +1,4 @@
-"""Files that a user names are written whole, and what is no plain file is never replaced."""
+"""Output files are written atomically, and anything but a regular file is never replaced."""
 
 import errno
 import os

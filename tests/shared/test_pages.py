@@ -162,7 +162,7 @@ async def test_a_connection_stays_open_between_two_requests(monkeypatch: pytest.
         assert await stream.receive_some() == b""
 
 
-def test_who_speaks_both_versions_gets_http2() -> None:
+def test_a_client_with_both_versions_gets_http2() -> None:
     """Balancers offer both, and carry gRPC."""
     from clientctl.internal.certificate_authority import Authority
     from raftd.shared.transport.tls import contexts

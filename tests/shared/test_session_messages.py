@@ -1,4 +1,4 @@
-"""Messages of session streams: they come out as they went in, and nothing else is taken for one."""
+"""Messages of session streams survive encoding, and malformed ones are refused."""
 
 from typing import Any
 

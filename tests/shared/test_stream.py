@@ -57,7 +57,7 @@ async def test_a_full_stream_holds_back_its_sender(autojump_clock: trio.testing.
         assert await there.receive_all() == [3]
 
 
-async def test_messages_sent_together_wait_for_room_for_one(autojump_clock: trio.testing.MockClock) -> None:
+async def test_a_batch_waits_for_capacity_for_one_message(autojump_clock: trio.testing.MockClock) -> None:
     here, there = in_memory_pair(message_limit=2)
     await here.send_all([1, 2, 3])
     with trio.move_on_after(1) as scope:

@@ -1,4 +1,4 @@
-"""systemd's view of a service that is slow to listen."""
+"""Notifications to a systemd that is slow to read them."""
 
 import socket
 from pathlib import Path
@@ -8,7 +8,7 @@ import trio
 from raftd.shared.process.systemd import ServiceManager
 
 
-async def test_a_busy_systemd_hears_the_last_of_each_kind_later(tmp_path: Path) -> None:
+async def test_a_busy_systemd_gets_the_latest_notification_of_each_kind_later(tmp_path: Path) -> None:
     """Its socket takes a few messages only; a lost one would show a wrong status for as long as the service
     runs, and a lost READY=1 would end it."""
     address = f"{tmp_path}/notify"

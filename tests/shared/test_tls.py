@@ -1,4 +1,4 @@
-"""One guarded listener: who is let in, what the others are told, what changes while it runs."""
+"""A TLS listener: who is accepted, which errors the others get, and reloading while it runs."""
 
 import re
 from collections.abc import AsyncIterator
@@ -177,7 +177,7 @@ async def test_what_is_trusted_but_wrong_is_refused_with_its_reason(listener: Li
             assert line["listener"] == "clients"
 
 
-async def test_who_is_revoked_keeps_no_connection(
+async def test_a_revoked_client_keeps_no_connection(
     listener: Listener, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its address is in the log, even if it never calls anything."""
@@ -233,7 +233,7 @@ async def test_in_plaintext_nobody_may_claim_an_identity() -> None:
     assert (failure.value.code, failure.value.text) == errors.PERMISSION_DENIED_ERROR
 
 
-async def test_methods_without_a_right_are_refused(listener: Listener) -> None:
+async def test_methods_without_an_allowed_role_are_refused(listener: Listener) -> None:
     """Control is for nodes, and a method without a handler tells nobody that it has none."""
     async with listener.running():
         credentials = listener.credentials(issue(listener.callers))
@@ -290,7 +290,7 @@ async def test_a_client_names_what_is_wrong_with_the_server(listener: Listener, 
             assert refusal.outcome == NOT_DONE_OUTCOME
 
 
-async def test_new_certificates_serve_new_connections_and_old_ones_go_on(
+async def test_new_certificates_serve_new_connections_and_old_ones_continue(
     listener: Listener, tmp_path: Path
 ) -> None:
     """Rotation of everything: authorities overlap for a while, as documented."""
@@ -412,7 +412,7 @@ async def test_a_clock_that_jumps_ends_no_connection(
 
 
 def test_every_method_has_a_row() -> None:
-    """Methods without rights are refused to everybody, so a forgotten one is noticed here and not by
+    """Methods without permissions are refused to everybody, so a forgotten one is noticed here and not by
     users."""
     services = [
         service

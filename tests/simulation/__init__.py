@@ -8,7 +8,7 @@ everything else. `python -m tests.simulation --seed N` replays a history;
     convergence.py  the end phase: heals everything and demands liveness
     campaign.py     many histories: what they saw, and the report of a failure
     clients.py      writes and reads, and whether their answers may be true
-    decisions.py    what the leader has decided before it proposes it, and its mutants
+    decisions.py    what the leader has evaluated before it proposes it, and its mutants
     changes.py      changes the members; who hears whom then
     members.py      how entries name the members
     node.py         what `raftd.node.node` is to the core: takes each Ready, writes, sends, applies

@@ -19,7 +19,7 @@ MARKS = (
         "elections",
         "commits",
         "acknowledged",
-        "decided writes",
+        "evaluated writes",
         "reads on leader",
         "reads on followers",
         "reads failed",

@@ -1,7 +1,7 @@
-"""Changes the members by the rules of a real leader, and lets nodes hear each other by those of their links.
+"""Changes the membership by a real leader's rules, and filters messages by the rules of real links.
 
 A new node becomes a learner, gets a snapshot that names it, and becomes a voter when it has caught up. A
-leader that is to be removed hands over first. A removed node goes on until a member refuses to hear it; it
+leader that is to be removed hands over first. A removed node continues until a member refuses to hear it; it
 never returns, but new ones come.
 """
 
@@ -105,8 +105,8 @@ class Changes:
             return Members((*voters, promoted), tuple(it for it in learners if it != promoted))
         if learners and random.random() < 0.7:
             return None  # They come first.
-        has_room = len(voters) < self._simulation.between(2, VOTERS_MAX)
-        if has_room and self._next_id <= self._last_id:
+        has_capacity = len(voters) < self._simulation.between(2, VOTERS_MAX)
+        if has_capacity and self._next_id <= self._last_id:
             self._simulation.add_newcomer(self._next_id)
             return Members(voters, (*learners, self._next_id))
         if leader.node_id in removable and random.random() < 0.3:

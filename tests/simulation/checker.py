@@ -113,9 +113,9 @@ class Checker:
         changes = [(0, Members(self.voters)), *changes_in(disk.log)]
         if changes[-1][1].voters == (node.node_id,):
             # It may lead a term again that it had forgotten, as nobody else could have heard of it.
-            forgotten = [place for place in self.appended if place[1] > disk.hard_state.term]
-            for place in forgotten:
-                del self.appended[place]
+            forgotten = [position for position in self.appended if position[1] > disk.hard_state.term]
+            for position in forgotten:
+                del self.appended[position]
         # A snapshot may be of a newer term than its node had heard of.
         term = max(disk.hard_state.term, disk.term_at(disk.base_index))
         self.views[node.node_id] = View(

@@ -49,7 +49,7 @@ class Clients:
         payload = b"c%d" % self._requests
         writer = self._writer(process)
         if process.node.core.refusal(len(payload)) is None:
-            payload = writer.decide(payload)
+            payload = writer.evaluate(payload)
         self._simulation.journal.record(("propose", process.node.node_id, payload))
         answer = process.node.propose(payload)
         if answer is None:
@@ -87,7 +87,7 @@ class Clients:
         core = process.node.core
         writer = self._writer(process, entry.index - 1)
         if writer.applied(entry, core.term, leads=core.role is Role.LEADER):
-            self._simulation.marks["decided writes"] += 1
+            self._simulation.marks["evaluated writes"] += 1
         proposal = process.proposals.pop(entry.index, None)
         if proposal is None:
             return

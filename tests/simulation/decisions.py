@@ -1,5 +1,5 @@
-"""The leader decides writes before it proposes them, as `raftd.node` has it do: each entry names the revision
-that it will make, if its leader knows it. That must come true on every node."""
+"""The leader evaluates writes before it proposes them, as in `raftd.node`: each entry predicts the
+revision that it will create, if its leader knows it. The prediction must hold on every node."""
 
 import re
 from contextlib import nullcontext
@@ -12,7 +12,7 @@ from raftd.kv.limits import LIMITS
 from raftd.kv.schema.log_entry import Applied, Command, Group, Kind
 from tests.simulation.checker import require
 
-_DECIDED = re.compile(rb"c\d+@(\d+)")
+_EVALUATED = re.compile(rb"c\d+@(\d+)")
 
 
 class Writer:
@@ -25,23 +25,23 @@ class Writer:
         self._last_index = 0
         self._soft_state: tuple[Role, int] | None = None
         self._own: dict[tuple[int, int], bool] = {}
-        """Index and term of each entry that this process has proposed, and if it was decided."""
+        """Index and term of each entry that this process has proposed, and if it was evaluated."""
 
-    def decide(self, payload: bytes) -> bytes:
+    def evaluate(self, payload: bytes) -> bytes:
         """Return the payload with what it will come to, if that is known."""
-        decided = self._evaluator.evaluate(self._group(payload))
-        return payload if decided is None else b"%b@%d" % (payload, self._evaluator.revision or 0)
+        evaluated = self._evaluator.evaluate(self._group(payload))
+        return payload if evaluated is None else b"%b@%d" % (payload, self._evaluator.revision or 0)
 
     def refused(self, payload: bytes) -> None:
-        """Note that a payload is not in the log, although there seemed to be room for it."""
+        """Note that a payload is not in the log, although there seemed to be capacity for it."""
         if b"@" in payload:
             self._evaluator.forget_last(self._last_index)
 
     def proposed(self, index: int, term: int, payload: bytes) -> None:
         self._last_index = index
-        is_decided = b"@" in payload
-        self._own[index, term] = is_decided
-        if not is_decided:
+        is_evaluated = b"@" in payload
+        self._own[index, term] = is_evaluated
+        if not is_evaluated:
             self._evaluator.proposed(index, [self._group(payload)])
 
     def _group(self, payload: bytes) -> Group:
@@ -53,17 +53,17 @@ class Writer:
         self._soft_state = soft_state[:2]
 
     def applied(self, entry: Entry, term: int, *, leads: bool) -> bool:
-        """Check what an entry has come to. Return True if it was decided."""
+        """Check what an entry has come to. Return True if it was evaluated."""
         if entry.kind is EntryKind.COMMANDS:
             self._revision += 1
         elif entry.kind is EntryKind.NOOP and leads and entry.term == term:
             self._evaluator.on_elected(entry.index)
-        decided = _DECIDED.fullmatch(entry.payload)
-        if decided is not None:
-            require(int(decided[1]) == self._revision, "Decided Writes", entry, "makes", self._revision)
+        evaluated = _EVALUATED.fullmatch(entry.payload)
+        if evaluated is not None:
+            require(int(evaluated[1]) == self._revision, "Evaluated Writes", entry, "makes", self._revision)
         self._evaluator.applied(
             entry.index,
             Applied([], 0, self._revision, -1, False, ()),
             are_keys_known=self._own.pop((entry.index, entry.term), False),
         )
-        return decided is not None
+        return evaluated is not None

@@ -79,7 +79,7 @@ class Disk:
 
     def install(self, snapshot: Snapshot) -> None:
         """Replaces the state by a newer one, in one transaction. The log stays if it leads there and perhaps
-        beyond; otherwise it begins anew after the snapshot."""
+        beyond; otherwise it starts over after the snapshot."""
         if not self.holds(snapshot.log[-1]):
             self.log[:] = snapshot.log
             self.base_index = len(self.log)

@@ -45,7 +45,7 @@ class Mix:
     delay_min: int
     delay_max: int
     ordered_links: bool
-    cut_hits_under_way: bool
+    cut_drops_in_flight: bool
     loss: float
     duplication: float
     stragglers: float
@@ -99,7 +99,7 @@ def draw(random: Random, node_count: int | None = None) -> Mix:
         delay_min=random.choice((2, 20)),
         delay_max=timeout // 3 if slow_network else random.choice((40, 120, 300)),
         ordered_links=chance() < 0.4,
-        cut_hits_under_way=chance() < 0.5,
+        cut_drops_in_flight=chance() < 0.5,
         loss=random.choice((0.0, 0.0, 0.01, 0.05, 0.2)),
         duplication=random.choice((0.0, 0.0, 0.02, 0.2)),
         stragglers=random.choice((0.0, 0.0, 0.02, 0.1)),

@@ -184,7 +184,7 @@ class TakesALateAnswerForTheNewestRound(Mutant):
         "repair_after": 12000,
         "stragglers": 0.2,
         "ordered_links": False,
-        "cut_hits_under_way": False,
+        "cut_drops_in_flight": False,
         "read_share": 0.5,
         "client_gap": 80,
     }

@@ -82,7 +82,7 @@ class Nemesis:
 
     def _depose(self) -> bool:
         """The followers notice at once that the leader is cut off and elect another; it does not notice, and
-        goes on to answer its clients (hazards 36–38)."""
+        keeps answering its clients (hazards 36–38)."""
         leaders = self._leaders()
         for leader in leaders:
             for peer in self._present:

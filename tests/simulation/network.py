@@ -1,7 +1,7 @@
 """The fake network: it decides for each message when it arrives, how often, or that it is lost.
 
 It knows nothing of Raft. A link is an ordered pair of nodes; a stream joins two nodes in both directions,
-and when it breaks, all that is under way on it is lost.
+and when it breaks, all that is in flight on it is lost.
 """
 
 from collections.abc import Callable
@@ -33,7 +33,7 @@ class Network:
         self.heal()
 
     def cut(self, sender: int, receiver: int) -> None:
-        """Messages from `sender` no longer reach `receiver`; the mix says whether those under way do."""
+        """Messages from `sender` no longer reach `receiver`; the mix says whether those in flight do."""
         self._cut[sender][receiver] = True
         self._is_cut_anywhere = True
 
@@ -90,7 +90,7 @@ class Network:
 
     def arrives(self, sender: int, receiver: int, epoch: int) -> bool:
         """Return True if a message that is due now gets through."""
-        if self._mix.cut_hits_under_way and self._cut[sender][receiver]:
+        if self._mix.cut_drops_in_flight and self._cut[sender][receiver]:
             self._marks["lost to a cut link"] += 1
             return False
         if self._epoch[sender][receiver] != epoch:

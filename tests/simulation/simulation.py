@@ -233,7 +233,7 @@ class Simulation:
 
     def _timer(self, node_id: int, generation: int, due: int) -> None:
         if self.processes[node_id].timer_at != due:
-            return  # It was set anew since.
+            return  # It was set again since.
         process = self.awake(node_id, generation, self._timer, due)
         if process:
             self.stepped(process)
@@ -370,7 +370,7 @@ class Simulation:
             self.at(self.now + self.between(1, 2 * self.mix.fault_gap), self._fault)
 
     def crash(self, node_id: int) -> None:
-        """SIGKILL or power loss; a sync under way may have completed, or not."""
+        """SIGKILL or power loss; a sync in flight may have completed, or not."""
         process = self.processes[node_id]
         node = process.node
         if process.is_writing and node.disk.running and self.random.random() < 0.3:

@@ -1,8 +1,8 @@
-"""What replaces the log: disks forget old entries, and a node whose core asks for a snapshot gets the state
-of another.
+"""Log trimming and snapshots: disks drop old entries, and a node whose core asks for a snapshot gets
+another node's state.
 
 The state is that of the source's disk at the moment of the first part. Others follow, and something may
-happen between any two. Then it is installed at once, and the node starts anew from it; a crash may come just
+happen between any two. Then it is installed at once, and the node restarts from it; a crash may come just
 before or just after.
 """
 
@@ -23,7 +23,7 @@ CRASH = 0.1
 
 @dataclass(slots=True)
 class Fetch:
-    """One copy under way. The generations are those of the processes that began it."""
+    """One copy in flight. The generations are those of the processes that began it."""
 
     node_id: int
     generation: int
@@ -36,7 +36,7 @@ class Fetch:
 class Snapshots:
     def __init__(self, simulation: "Simulation") -> None:
         self._simulation = simulation
-        self._under_way: dict[int, Fetch] = {}
+        self._in_flight: dict[int, Fetch] = {}
 
     def trim(self, node: "Node") -> None:
         """Lets the disk forget some of the entries that it need not keep, now and then."""
@@ -49,17 +49,17 @@ class Snapshots:
             disk.trim(base_index)
 
     def fetch(self, node_id: int, source: int) -> None:
-        """Begins to copy the state of `source`, unless a copy is under way already, wherever it comes
+        """Begins to copy the state of `source`, unless a copy is in flight already, wherever it comes
         from."""
         simulation = self._simulation
         generation = simulation.processes[node_id].generation
-        under_way = self._under_way.get(node_id)
-        if under_way is not None and under_way.generation == generation:
+        in_flight = self._in_flight.get(node_id)
+        if in_flight is not None and in_flight.generation == generation:
             return
         source_generation = simulation.processes[source].generation
         parts = simulation.between(1, PARTS_MAX)
         fetch = Fetch(node_id, generation, source, source_generation, parts)
-        self._under_way[node_id] = fetch
+        self._in_flight[node_id] = fetch
         self._continue(fetch)
 
     def _continue(self, fetch: Fetch) -> None:
@@ -78,7 +78,7 @@ class Snapshots:
             or simulation.network.is_cut(fetch.node_id, fetch.source)
         ):
             simulation.marks["snapshots interrupted"] += 1
-            del self._under_way[fetch.node_id]
+            del self._in_flight[fetch.node_id]
             return
         resumed_at = max(process.paused_until, source.paused_until)
         if resumed_at > simulation.now:
@@ -97,7 +97,7 @@ class Snapshots:
     def _finish(self, process: "Process") -> None:
         """All parts are here: installs them, unless the node has come as far by itself."""
         simulation, node = self._simulation, process.node
-        del self._under_way[node.node_id]
+        del self._in_flight[node.node_id]
         chance = simulation.random.random() if simulation.mix.faults else 1.0
         if chance < CRASH:
             simulation.crash(node.node_id)

@@ -8,7 +8,7 @@ from random import SystemRandom
 
 import pytest
 
-from tests.auth import differential as rights
+from tests.auth import differential as auth_differential
 from tests.kv import differential as state_machine
 from tests.kv.etcd import RealEtcd
 from tests.processes import differential as cluster
@@ -73,6 +73,6 @@ async def test_a_cluster_replies_like_etcd(tmp_path: Path, campaign_seconds: flo
 
 
 @pytest.mark.needs("etcd")
-async def test_rights_are_those_of_etcd(tmp_path: Path, campaign_seconds: float) -> None:
+async def test_permissions_are_those_of_etcd(tmp_path: Path, campaign_seconds: float) -> None:
     for number, seed in enumerate(new_seeds(campaign_seconds)):
-        await rights.compare(tmp_path / str(number), seed, OPERATIONS)
+        await auth_differential.compare(tmp_path / str(number), seed, OPERATIONS)

@@ -91,7 +91,9 @@ def graphs_of(links: Sequence[Edges], node_count: int) -> list[Edges]:
     seen: set[Edges] = set()
     found = []
     for bits in range(1 << len(links)):
-        graph = frozenset(chain.from_iterable(it for place, it in enumerate(links) if bits >> place & 1))
+        graph = frozenset(
+            chain.from_iterable(it for position, it in enumerate(links) if bits >> position & 1)
+        )
         if graph not in seen and has_connected_majority(graph, node_count):
             seen.update(frozenset((to[a], to[b]) for a, b in graph) for to in renamings)
             found.append(graph)

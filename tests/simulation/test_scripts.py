@@ -1,4 +1,4 @@
-"""The golden scripts of tests/scripts: each trace must come out exactly as it stands there."""
+"""The golden scripts of tests/scripts: each trace must be reproduced exactly."""
 
 from pathlib import Path
 
@@ -11,7 +11,7 @@ SCRIPTS = sorted((Path(__file__).parents[1] / "scripts").glob("*.txt"))
 
 @pytest.mark.parametrize("path", SCRIPTS, ids=lambda path: path.stem)
 def test_script(path: Path, pytestconfig: pytest.Config) -> None:
-    """`pytest --rewrite tests/simulation/test_scripts.py` writes the traces anew."""
+    """`pytest --rewrite tests/simulation/test_scripts.py` rewrites the traces."""
     expected = path.read_text()
     actual = Script().run(expected)
     if pytestconfig.getoption("--rewrite"):

@@ -9,7 +9,7 @@ from tests.store.directories import ROOT, child_command
 
 needs_strace = pytest.mark.needs("strace")
 
-PLACES = (
+INJECTION_POINTS = (
     *(("log.journal", call) for call in ("pwrite64", "fdatasync")),
     *((file, call) for file in ("log.mdb", "data.mdb") for call in ("writev", "pwrite64", "fdatasync")),
 )

@@ -1,4 +1,4 @@
-"""SIGKILL in the middle of a commit: what was reported durable is there, and nothing is half there.
+"""SIGKILL during an LMDB commit: all that was reported durable survives, and nothing is half written.
 
 A kill leaves the page cache, so it proves the order of writes and not of syncs (hazard 79); power loss is a
 matter for `tests/torture` (hazards 74, 76).
@@ -12,7 +12,7 @@ import pytest
 
 from raftd.store import verify
 from tests.store.directories import ROOT, child_command, entry, open_member, writing
-from tests.store.injection import PLACES, needs_strace, run_injected
+from tests.store.injection import INJECTION_POINTS, needs_strace, run_injected
 
 
 def check_recovery(directory: Path, durable: int) -> None:
@@ -52,7 +52,7 @@ def test_killed_before_the_commit(tmp_path: Path) -> None:
 
 @needs_strace
 @pytest.mark.parametrize("nth", [1, 2, 5])
-@pytest.mark.parametrize(("file", "system_call"), PLACES)
+@pytest.mark.parametrize(("file", "system_call"), INJECTION_POINTS)
 def test_killed_in_the_commit(tmp_path: Path, file: str, system_call: str, nth: int) -> None:
     """Hazards 1, 4, 30: log and vote go together, and so do data and applied index."""
     directory = tmp_path / "data"

@@ -60,7 +60,7 @@ def _commit_or_die(commit, outcomes, environment):
     commit(environment)
 
 
-def test_a_first_start_that_was_cut_off_is_begun_anew(tmp_path):
+def test_an_interrupted_first_start_starts_over(tmp_path):
     """By a power loss or a kill, wherever it was: nobody has heard of the member yet."""
     commit_for_real = Environment.commit
     for commits in range(5):
@@ -233,7 +233,7 @@ def test_a_second_opening_in_one_process_is_refused(tmp_path: Path) -> None:
         pass
 
 
-def test_a_second_process_is_refused_and_told_which_is_the_first(tmp_path: Path) -> None:
+def test_a_second_process_is_refused_and_learns_which_is_the_first(tmp_path: Path) -> None:
     directory = tmp_path / "data"
     with subprocess.Popen(
         child_command(directory, "hold"), cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True

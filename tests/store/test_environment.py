@@ -1,4 +1,4 @@
-"""LMDB's options: full durability, the pinned format, room (hazards 59, 65, 66, 80)."""
+"""LMDB's options: full durability, the pinned format, map sizes (hazards 59, 65, 66, 80)."""
 
 import os
 import subprocess
@@ -116,7 +116,8 @@ def test_too_many_readers_are_not_a_disk_error(tmp_path: Path) -> None:
 @pytest.mark.processes
 @pytest.mark.parametrize("addresses_gib", [512, 64, 8])
 def test_a_process_with_few_addresses_has_smaller_maps(tmp_path: Path, addresses_gib: int) -> None:
-    """A Raspberry Pi's 64-bit system has 512 GiB. The data get the most, and a copy of them has room, too."""
+    """A Raspberry Pi's 64-bit system has 512 GiB. The data get the most, and a copy of them fits,
+    too."""
     program = f"""
 import resource, sys
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""The first storage error ends the member, and it stays ended until the reboot (hazards 61-64)."""
+"""The first storage error stops the member, and fences it until the next reboot (hazards 61-64)."""
 
 import shutil
 import subprocess
@@ -10,7 +10,7 @@ import pytest
 from raftd.store import Fenced, Logged, Store
 from raftd.store.files.fence import FenceMark, boot_id, runtime_directory
 from tests.store.directories import TABLES, entry, open_member, open_store, writing
-from tests.store.injection import PLACES, needs_strace, run_injected
+from tests.store.injection import INJECTION_POINTS, needs_strace, run_injected
 
 EARLIER_BOOT = "00000000-0000-4000-8000-000000000000"
 
@@ -26,7 +26,7 @@ def refusal(directory: Path) -> str:
 
 @needs_strace
 @pytest.mark.parametrize("error", ["EIO", "ENOSPC"])
-@pytest.mark.parametrize(("file", "system_call"), PLACES)
+@pytest.mark.parametrize(("file", "system_call"), INJECTION_POINTS)
 def test_an_error_of_the_disk_fences(tmp_path: Path, file: str, system_call: str, error: str) -> None:
     """Hazards 61, 62, 64: nothing is acknowledged after it, though LMDB would report success again."""
     directory = tmp_path / "data"
@@ -100,33 +100,33 @@ def test_a_directory_that_takes_no_mark_is_marked_elsewhere(tmp_path: Path) -> N
     with open_store(directory):
         pass
     (directory / "FENCED").mkdir()
-    place = FenceMark(directory, runtime).write("error")
+    mark_path = FenceMark(directory, runtime).write("error")
     (directory / "FENCED").rmdir()
-    assert place is not None
-    assert place.parent == runtime
-    assert str(place) in refusal(directory)
+    assert mark_path is not None
+    assert mark_path.parent == runtime
+    assert str(mark_path) in refusal(directory)
     with open_store(tmp_path / "other"):
         pass
-    place.write_text(f"{EARLIER_BOOT}\nerror\n")
+    mark_path.write_text(f"{EARLIER_BOOT}\nerror\n")
     with open_store(directory):
-        assert not place.exists()
+        assert not mark_path.exists()
 
 
-def test_who_replaces_the_disk_is_told_how_to_go_on(tmp_path: Path) -> None:
+def test_the_refusal_explains_what_to_do_after_replacing_the_disk(tmp_path: Path) -> None:
     """Without a reboot. The directory may be empty because its disk is gone, so it does not start by
     itself."""
     directory, runtime = tmp_path / "data", tmp_path / "data-runtime"
     with open_store(directory):
         pass
     shutil.rmtree(directory)
-    place = FenceMark(directory, runtime).write("error")
-    assert f"if the disk or the data were replaced, remove the mark {place}" in refusal(directory)
-    place.unlink()
+    mark_path = FenceMark(directory, runtime).write("error")
+    assert f"if the disk or the data were replaced, remove the mark {mark_path}" in refusal(directory)
+    mark_path.unlink()
     with open_store(directory):
         pass
 
 
-def test_no_place_for_a_mark_is_said(tmp_path: Path) -> None:
+def test_an_unwritable_mark_is_reported(tmp_path: Path) -> None:
     directory = tmp_path / "data"
     with open_store(directory):
         pass
@@ -140,12 +140,12 @@ def test_a_link_in_the_runtime_directory_is_not_followed(tmp_path: Path) -> None
     with open_store(directory):
         pass
     (directory / "FENCED").mkdir()
-    place = FenceMark(directory, runtime).write("error")
+    mark_path = FenceMark(directory, runtime).write("error")
     (directory / "FENCED").rmdir()
-    assert place is not None
-    victim.write_text(place.read_text())
-    place.unlink()
-    place.symlink_to(victim)
+    assert mark_path is not None
+    victim.write_text(mark_path.read_text())
+    mark_path.unlink()
+    mark_path.symlink_to(victim)
     with open_store(directory):
         pass
     assert victim.exists()

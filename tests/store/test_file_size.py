@@ -45,7 +45,7 @@ def test_pages_that_a_disk_lost_along_with_the_noted_length_are_damage(directory
 
 @EACH
 def test_an_empty_file_is_not_a_fresh_directory(directory: Path, file: str) -> None:
-    """LMDB would initialise it anew, and the member would have forgotten its vote (hazard 43)."""
+    """LMDB would initialise it again, and the member would have forgotten its vote (hazard 43)."""
     os.truncate(directory / file, 0)
     with pytest.raises(StoreRefused, match="is 0 bytes long"):
         open_member(directory)
@@ -75,7 +75,7 @@ def test_an_older_copy_that_is_shorter_is_refused(tmp_path: Path, directory: Pat
 
 @pytest.mark.parametrize("remembered", [b"", b"garbage", b"4096"])
 @EACH
-def test_what_is_remembered_can_only_warn(directory: Path, remembered: bytes, file: str) -> None:
+def test_the_recorded_size_can_only_warn(directory: Path, remembered: bytes, file: str) -> None:
     (directory / f"{file}-size").write_bytes(remembered)
     with open_member(directory) as store:
         assert verify(store).problems == ()
@@ -84,7 +84,7 @@ def test_what_is_remembered_can_only_warn(directory: Path, remembered: bytes, fi
         assert verify(store).problems == ()
 
 
-def test_the_journal_has_room_ahead(tmp_path: Path) -> None:
+def test_the_journal_is_preallocated(tmp_path: Path) -> None:
     """A sync of a file that has become longer takes half as long again."""
     with open_member(tmp_path / "data") as store:
         write(store, entry(2))
@@ -97,7 +97,7 @@ def test_the_journal_has_room_ahead(tmp_path: Path) -> None:
 
 
 @needs_strace
-def test_no_room_ahead(directory: Path) -> None:
+def test_preallocation_without_free_space(directory: Path) -> None:
     """Hazard 64: a full disk is met by the commit that needs it. (Any other error fences: `test_fence`.)"""
     written = run_injected(directory, "log.journal", "write", "error=ENOSPC", 1, 200)
     assert written.returncode == 0, written

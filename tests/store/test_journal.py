@@ -1,4 +1,4 @@
-"""Changes that only the journal has when a process ends are there at the next start, and no others."""
+"""Changes that are only in the journal when a process ends are recovered at the next start, and no others."""
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -98,7 +98,7 @@ def test_replaced_entries_stay_replaced(directory: Path) -> None:
     assert recovered(directory) == [entry(2), entry(3, b"new", term=2)]
 
 
-def test_it_goes_on_after_each_death(directory: Path) -> None:
+def test_the_journal_continues_after_each_crash(directory: Path) -> None:
     expected = []
     for index in range(2, 12):
         write_and_die(directory, [entry(index, b"%d" % index)])
@@ -106,7 +106,7 @@ def test_it_goes_on_after_each_death(directory: Path) -> None:
     assert recovered(directory) == expected
 
 
-def test_it_begins_anew_when_it_is_full(directory: Path) -> None:
+def test_the_journal_wraps_around_when_it_is_full(directory: Path) -> None:
     """Its earlier records stand behind the new ones, and are not taken for them."""
     entries = [entry(index, bytes(3000 * (index % 4))) for index in range(2, 100)]
     with (

@@ -15,7 +15,7 @@ from tests.store.directories import open_member, raw
 
 @pytest.mark.parametrize("file", ["data.mdb", "log.mdb"])
 def test_a_database_of_ours_without_its_tables_is_damaged(tmp_path: Path, file: str) -> None:
-    """So the node mends itself, and does not take it for another program's."""
+    """So the node repairs itself, and does not take it for another program's."""
     directory = tmp_path / "data"
     open_member(directory).close()
     with raw(directory, file) as database, database.begin(write=True) as transaction:

@@ -74,10 +74,10 @@ class StoreMachine(RuleBasedStateMachine):
 
     @rule(payloads=st.lists(PAYLOADS, min_size=1, max_size=4), back=st.integers(0, 3), term=st.integers(0, 2))
     def append(self, payloads: list[bytes], back: int, term: int) -> None:
-        """As a follower does: from any place after the applied index."""
+        """As a follower does: from any index after the applied index."""
         first = max(self.now.applied_index + 1, self.now.last_index + 1 - back)
         term = self.now.hard_state.term + term
-        entries = [entry(first + place, payload, term) for place, payload in enumerate(payloads)]
+        entries = [entry(first + position, payload, term) for position, payload in enumerate(payloads)]
         self.now.hard_state = HardState(term, None)
         self.now.log[first - 2 :] = entries
         self.log(hard_state=self.now.hard_state, entries=entries)

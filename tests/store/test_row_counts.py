@@ -64,7 +64,7 @@ def test_a_range_has_as_many_rows_as_are_there(tmp_path, seed):
             assert verify(store).problems == ()
 
 
-def test_readers_of_different_commits_share_no_blocks(tmp_path):
+def test_readers_of_different_flushes_share_no_blocks(tmp_path):
     with open_member(tmp_path / "data") as store:
         commit(store, lambda transaction: [transaction.put("keys", b"%04d" % key, 0) for key in range(300)])
         with store.read() as old:

@@ -1,4 +1,4 @@
-"""A snapshot of one member's tables becomes another's, whole or not at all (hazards 51, 52)."""
+"""A snapshot of one member's tables is installed at another, completely or not at all (hazards 51, 52)."""
 
 import shutil
 import signal
@@ -45,7 +45,7 @@ def rows(store: Store) -> dict[bytes, bytes]:
 EXPECTED = {b"key%d" % index: b"%d" % index for index in range(2, SENT_INDEX + 1)}
 
 
-def test_a_member_far_behind_goes_on_from_it(tmp_path: Path, sent: Path) -> None:
+def test_a_member_far_behind_continues_from_a_snapshot(tmp_path: Path, sent: Path) -> None:
     directory = tmp_path / "data"
     with open_member(directory) as store:
         member_id = store.identity.member_id
@@ -104,7 +104,7 @@ def damaged(content: bytes) -> bytes:
         (lambda content: b"", "corrupt data: table meta, record state: it is missing"),
     ],
 )
-def test_what_is_damaged_is_not_taken_up(tmp_path: Path, sent: Path, change: object, reason: str) -> None:
+def test_what_is_damaged_is_not_installed(tmp_path: Path, sent: Path, change: object, reason: str) -> None:
     directory = tmp_path / "data"
     with open_member(directory) as store:
         write(store, entry(2, b"mine=1"))
@@ -120,7 +120,7 @@ def test_what_is_damaged_is_not_taken_up(tmp_path: Path, sent: Path, change: obj
         assert not (directory / SNAPSHOT_PART_FILE).exists()
 
 
-def test_a_copy_that_lacks_a_row_is_not_taken_up(tmp_path: Path, sent: Path) -> None:
+def test_a_copy_that_lacks_a_row_is_not_installed(tmp_path: Path, sent: Path) -> None:
     """Every row in it is sound, and so is the file."""
     with open_member(tmp_path / "data") as store:
         part = store.directory / SNAPSHOT_PART_FILE
@@ -137,7 +137,7 @@ def test_a_copy_that_lacks_a_row_is_not_taken_up(tmp_path: Path, sent: Path) -> 
 
 
 @pytest.mark.parametrize("change", [lambda content: content[:5000], damaged, lambda content: b""])
-def test_what_is_not_as_it_was_sent_is_not_taken_up(tmp_path: Path, sent: Path, change: object) -> None:
+def test_what_is_not_as_it_was_sent_is_not_installed(tmp_path: Path, sent: Path, change: object) -> None:
     with open_member(tmp_path / "data") as store:
         (store.directory / SNAPSHOT_PART_FILE).write_bytes(change(sent.read_bytes()))
         with pytest.raises(StoreRefused, match="the snapshot's checksum does not match"):

@@ -104,7 +104,7 @@ def test_recovery_finds_what_was_durable(tmp_path: Path) -> None:
             assert reader.applied_index == 3
 
 
-def test_appending_goes_on_after_a_restart(tmp_path: Path) -> None:
+def test_appending_continues_after_a_restart(tmp_path: Path) -> None:
     """The chain of checksums continues, also over a truncation."""
     directory = tmp_path / "data"
     for payload in (b"a=1", b"a=2", b"a=3"):
@@ -137,7 +137,7 @@ def test_load_entries_is_bounded_but_brings_at_least_one(tmp_path: Path) -> None
         assert store.load_entries(8, 1 << 20) == (7, [])
 
 
-def test_readers_of_other_threads_see_the_last_commit(tmp_path: Path) -> None:
+def test_readers_of_other_threads_see_the_last_flush(tmp_path: Path) -> None:
     """Many at once, while more is applied."""
     seen: list[bytes | None] = []
 

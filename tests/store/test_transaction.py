@@ -122,7 +122,7 @@ def test_a_scan_of_an_empty_table_ends_at_once(transaction: Transaction) -> None
     assert scanned(transaction, b"", b"b", reverse=True) == []
 
 
-def test_keys_out_of_bounds_are_a_programmers_mistake(transaction: Transaction) -> None:
+def test_keys_out_of_bounds_are_a_programming_error(transaction: Transaction) -> None:
     """The state machine splits longer keys; a disk error it is not."""
     with pytest.raises(AssertionError):
         transaction.put("keys", b"x" * 512, b"")
@@ -178,7 +178,7 @@ def test_an_inserted_row_that_goes_again_never_reaches_lmdb(store: Store) -> Non
 def test_a_key_that_was_once_not_there_may_be_inserted_later(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, change: str
 ) -> None:
-    """Rows that are remembered at different places are forgotten at different times."""
+    """Rows that are cached in different places are evicted at different times."""
     monkeypatch.setattr(memtable, "MAX_CACHED_RECORDS", 0)
     with open_store(tmp_path / "data") as store, changing(store) as writing:
         assert writing.get("keys", b"a") is None
@@ -200,7 +200,7 @@ def test_a_key_that_was_once_not_there_may_be_inserted_later(
         assert verify(store).problems == ()
 
 
-def test_what_is_remembered_follows_each_commit(tmp_path: Path) -> None:
+def test_the_cache_follows_each_flush(tmp_path: Path) -> None:
     with open_store(tmp_path / "data") as store:
         with changing(store) as writing:
             for value in (b"1", b"2"):
@@ -217,7 +217,7 @@ def test_what_is_remembered_follows_each_commit(tmp_path: Path) -> None:
         assert verify(store).problems == ()
 
 
-def test_few_small_rows_are_remembered(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_a_few_small_rows_are_cached(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(memtable, "MAX_CACHED_RECORDS", 2)
     monkeypatch.setattr(immutable_memtable, "MAX_CACHED_RECORDS", 2)
     with open_store(tmp_path / "data") as store, changing(store) as writing:
@@ -285,7 +285,7 @@ class Committing:
 
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(cached=st.sampled_from([0, 3, 65_536]), part=st.sampled_from([1, 4, 65_536]), steps=STEPS)
-def test_both_answer_the_same(
+def test_lmdb_and_memory_answer_the_same(
     store: Store, cached: int, part: int, steps: list[tuple[str, bytes, bytes | None]]
 ) -> None:
     memory = MemoryTransaction(TABLES)
@@ -327,9 +327,9 @@ def _check_view(view, rows):
     keys = [key for key, _ in rows]
     with closing(view):
         assert view.count_between("keys", b"", None) == len(rows)
-        for place, key in enumerate(keys):
-            assert view.count_between("keys", b"", key) == place
-            assert view.count_between("keys", key, None) == len(rows) - place
+        for position, key in enumerate(keys):
+            assert view.count_between("keys", b"", key) == position
+            assert view.count_between("keys", key, None) == len(rows) - position
         assert list(view.scan("keys", b"")) == rows
         assert list(view.scan("keys", b"", None, reverse=True)) == rows[::-1]
         columns = view.scan_columns("keys", b"", None)
@@ -408,7 +408,7 @@ def test_a_reader_gets_many_rows_in_any_order(store: Store) -> None:
         assert reader.get_all("keys", []) == []
 
 
-def test_rows_that_gets_have_read_are_kept_for_their_commit_only(store: Store, monkeypatch) -> None:
+def test_rows_that_gets_have_read_are_cached_until_the_next_flush(store: Store, monkeypatch) -> None:
     monkeypatch.setattr("raftd.store.tables.block_cache.MAX_CACHED_ROWS", 3)
     with changing(store) as writing, ExitStack() as readers:
         seen = []
@@ -427,7 +427,7 @@ def test_rows_that_gets_have_read_are_kept_for_their_commit_only(store: Store, m
 
 
 def _check_tallies(store: Store) -> None:
-    """The bookkeeping of puts and deletes equals what counting anew gives."""
+    """The bookkeeping of puts and deletes equals what recounting gives."""
     with store.read() as reader:
         records = list(reader.scan_records("keys", b"", None))
     checksum = store.state.checksums["keys"]
@@ -437,7 +437,7 @@ def _check_tallies(store: Store) -> None:
 
 @pytest.mark.parametrize("new", [1, 1000])
 def test_a_scan_sees_what_came_after_the_one_before(store: Store, new: int) -> None:
-    """Few new keys are put in order one by one, many by sorting all anew."""
+    """Few new keys are put in order one by one, many by sorting all again."""
     keys = [b"%04d" % number for number in range(2 * new)]
     with changing(store) as writing:
         for part in (keys[::2], keys[1::2]):
@@ -465,7 +465,7 @@ def test_a_compaction_of_new_rows_does_not_sort_all_others_again(store: Store) -
 
 
 @pytest.mark.parametrize("again", ["put", "put_all"])
-def test_a_deleted_row_that_returns_before_the_commit_is_found(store: Store, again: str) -> None:
+def test_a_deleted_row_that_returns_before_the_flush_is_found(store: Store, again: str) -> None:
     """Scans leave out what was deleted, and need not sort it in."""
     with changing(store) as writing:
         writing.insert_all("keys", dict.fromkeys((b"new/a", b"new/b", b"new/c"), b"1"))

@@ -1,4 +1,4 @@
-"""The log loses what the tables have on disk, and nothing else."""
+"""Only entries whose effects are flushed are trimmed from the log."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -57,15 +57,15 @@ def test_a_large_log_keeps_fewer_entries(store: Store) -> None:
 
 
 def test_what_follows_a_pinned_entry_stays(store: Store) -> None:
-    """So a follower that takes up a snapshot finds what comes next (hazard 58)."""
+    """So a follower that installs a snapshot finds what comes next (hazard 58)."""
     store.trimming.kept_entries = 0
     store.trimming.pin("fetch", 70)
     write_entries(store, 2, 300)
     assert 0 < store.position.base_index <= 70
 
 
-def test_nobody_ends_the_pin_of_another(store: Store) -> None:
-    """A copy for a follower and one by `defrag` can be under way together."""
+def test_pins_are_released_independently(store: Store) -> None:
+    """A copy for a follower and one by `defrag` can be in flight together."""
     store.trimming.kept_entries = 0
     store.trimming.pin("copy for a follower", 70)
     store.trimming.pin("defragmentation", 150)

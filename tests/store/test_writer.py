@@ -34,7 +34,7 @@ def applied(*entries: Entry) -> AppliedEntries[bytes]:
     return AppliedEntries(tuple((done, done.payload) for done in entries))
 
 
-def test_applied_results_are_reported_before_the_commit(tmp_path: Path) -> None:
+def test_applied_results_are_reported_before_the_flush(tmp_path: Path) -> None:
     """A lone put waits for one sync: the result is out while readers still see the state before it."""
     with open_member(tmp_path / "data") as store:
         write(store, entry(2, b"a=1"), entry(3, b"b=2"), applied=False)
@@ -50,7 +50,7 @@ def test_applied_results_are_reported_before_the_commit(tmp_path: Path) -> None:
                 assert reader.applied_index == 2
 
 
-def test_a_read_sees_what_is_applied_before_it_is_committed(
+def test_a_read_sees_what_is_applied_before_it_is_flushed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It leaves nothing in memory."""
@@ -87,7 +87,7 @@ def test_entries_are_applied_while_the_log_is_synced(tmp_path: Path, monkeypatch
             gate.open.set()
 
 
-def test_tables_are_never_committed_before_the_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tables_are_never_flushed_before_the_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Hazard 30: after a crash they would hold what the log does not, and another leader may replace."""
     with open_member(tmp_path / "data") as store:
         gate = Gate(store, monkeypatch)
@@ -104,10 +104,10 @@ def test_tables_are_never_committed_before_the_log(tmp_path: Path, monkeypatch: 
             assert Flushed(2) in reports
 
 
-def test_tables_are_never_committed_before_the_log_has_these_entries(
+def test_tables_are_never_flushed_before_the_log_has_these_entries(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Hazards 26, 30: at their places it may have others, which a new leader has just replaced."""
+    """Hazards 26, 30: at their indexes it may have others, which a new leader has just replaced."""
     with open_member(tmp_path / "data") as store:
         write(store, entry(2, b"a=old"), entry(3, b"b=old"), applied=False)
         gate = Gate(store, monkeypatch)
@@ -123,7 +123,7 @@ def test_tables_are_never_committed_before_the_log_has_these_entries(
         assert store.load_entries(2, 1 << 20) == (1, new)
 
 
-def test_a_log_that_fails_keeps_the_tables_from_being_committed(
+def test_a_log_that_fails_keeps_the_tables_from_being_flushed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Hazard 61."""
@@ -162,7 +162,7 @@ def test_group_commit_takes_all_that_arrived_meanwhile(
         assert gate.commits == 2
 
 
-def test_a_commit_of_the_tables_comes_by_itself(tmp_path: Path) -> None:
+def test_the_tables_are_flushed_without_a_request(tmp_path: Path) -> None:
     with open_member(tmp_path / "data") as store:
         write(store, entry(2, b"a=1"), applied=False)
         with writing(store, flush_delay_ms=0) as under_test:
@@ -171,9 +171,7 @@ def test_a_commit_of_the_tables_comes_by_itself(tmp_path: Path) -> None:
             assert under_test.next_visible() == 2
 
 
-def test_what_is_applied_and_not_committed_is_bounded(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_unflushed_data_is_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(applier, "MAX_UNFLUSHED_BYTES", 6)
     entries = [entry(2, b"a=1"), entry(3, b"b=2")]
     with open_member(tmp_path / "data") as store:
@@ -185,7 +183,7 @@ def test_what_is_applied_and_not_committed_is_bounded(
             assert under_test.next_visible() == 3
 
 
-def test_what_nobody_waits_for_gathers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_entries_that_nobody_waits_for_are_batched(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A follower without readers applies the next entries together; who waits for one of them hurries it."""
     monkeypatch.setattr(applier, "APPLY_PAUSE_MS", 3_600_000)
     with open_member(tmp_path / "data") as store:
@@ -210,9 +208,7 @@ def test_a_pause_ends_by_itself(tmp_path: Path) -> None:
             assert under_test.next_completion() == applied(entry(3, b"a=2"))
 
 
-def test_one_thread_writes_each_database_whoever_submits(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_each_database_has_one_writer_thread(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Hazard 68: an LMDB write transaction that changes threads corrupts its mutex."""
     seen: set[str] = set()
     with open_member(tmp_path / "data") as store:
@@ -236,7 +232,7 @@ def test_one_thread_writes_each_database_whoever_submits(
 
 
 class HeldCommit:
-    """The tables' thread stands still in its commits until `resume`."""
+    """The tables' thread blocks in its flushes until `resume`."""
 
     def __init__(self, store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
         self.entered, self.resume = threading.Event(), threading.Event()
@@ -249,13 +245,13 @@ class HeldCommit:
         self._commit(applied_index)
 
     def begin(self, under_test: WriterUnderTest, first: Entry) -> None:
-        """Returns when the commit of this entry stands still."""
+        """Return when the flush of this entry blocks."""
         under_test.submit(committed=[first], flush_now=True)
         assert under_test.next_completion() == applied(first)
         assert self.entered.wait(REPORT_TIMEOUT_S)
 
 
-def test_entries_are_applied_while_the_tables_are_committed(
+def test_entries_are_applied_while_the_tables_are_flushed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A commit of the tables can take a good part of a second, and no put may wait for it."""
@@ -292,7 +288,7 @@ def test_a_read_does_not_wait_for_what_the_log_writes_meanwhile(
             gate.open.set()
 
 
-def test_what_is_committed_takes_no_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_flushed_data_takes_no_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Though nothing more comes: an idle node gives back what a busy one has used."""
     monkeypatch.setattr(applier, "EARLY_WRITE_ROWS", 2)
     freed = threading.Semaphore(0)
@@ -315,7 +311,7 @@ def test_what_is_committed_takes_no_memory(tmp_path: Path, monkeypatch: pytest.M
             assert all(freed.acquire(timeout=REPORT_TIMEOUT_S) for _ in entries)
 
 
-def test_too_much_that_is_not_committed_waits_for_the_commit_under_way(
+def test_too_much_unflushed_data_waits_for_the_running_flush(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Memory is bounded though the disk be slow (hazard 88)."""
@@ -338,7 +334,7 @@ def test_too_much_that_is_not_committed_waits_for_the_commit_under_way(
             assert applied(entries[3]) in reports
 
 
-def test_close_commits_what_was_submitted(tmp_path: Path) -> None:
+def test_close_flushes_what_was_submitted(tmp_path: Path) -> None:
     with open_member(tmp_path / "data") as store:
         with writing(store) as under_test:
             under_test.submit(hard_state=HardState(7, 99), entries=[entry(2, b"a=1", term=7)])

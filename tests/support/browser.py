@@ -1,4 +1,4 @@
-"""A real browser, told what to do by its debugging protocol on two pipes."""
+"""A real browser, driven by its debugging protocol over two pipes."""
 
 import json
 import os

@@ -62,14 +62,14 @@ class MemoryTransaction:
     ) -> Iterator[tuple[bytes, Any]]:
         keys, values = self._keys[table], self._values[table]
 
-        def place(bound: bytes | None) -> int:
+        def position(bound: bytes | None) -> int:
             return len(keys) if bound is None else bisect_left(keys, bound)
 
-        selected = keys[place(start) : place(end)]
+        selected = keys[position(start) : position(end)]
         for left, key in zip(
             range(len(selected), 0, -1), reversed(selected) if reverse else selected, strict=True
         ):
-            there = place(key) + 1 - place(start) if reverse else place(end) - place(key)
+            there = position(key) + 1 - position(start) if reverse else position(end) - position(key)
             assert there == left, f"table {table} was written to ahead of a scan"
             yield key, values[key]
 

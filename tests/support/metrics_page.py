@@ -1,4 +1,4 @@
-"""What docs/metrics.md explains."""
+"""The metrics that docs/metrics.md documents."""
 
 import re
 from pathlib import Path

@@ -1,4 +1,5 @@
-"""Programs, packages and rights that some tests need beside `make venv`, and the commands that provide them.
+"""Programs, packages and privileges that some tests need beside `make venv`, and the commands that provide
+them.
 
 A test names them in its marker: `@pytest.mark.needs("etcdctl", "root")`. `python3 tests/support/needs.py`
 prints the Debian packages that this machine lacks; `.ci/run` installs them.

@@ -1,4 +1,4 @@
-"""Messages of session streams with names for what is in them."""
+"""Messages of session streams with named fields."""
 
 from typing import NamedTuple
 

@@ -13,7 +13,7 @@ async def test_tests_run_by_it() -> None:
     assert isinstance(trio.lowlevel.current_clock(), SteadyClock)
 
 
-def test_a_stop_of_the_process_is_no_time_but_a_sleep_is() -> None:
+def test_sleeping_advances_the_clock_and_a_stall_does_not() -> None:
     real = SimpleNamespace(s=100.0)
     clock = SteadyClock(lambda: real.s)
     began = clock.current_time()

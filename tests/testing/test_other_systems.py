@@ -1,5 +1,5 @@
-"""The client and `raftd.testing` do without what only Linux has. Each program is a process, whose calls are
-taken away for good."""
+"""The client and `raftd.testing` work without Linux-only features. Each program is a process, because
+these are removed permanently."""
 
 import subprocess
 import sys

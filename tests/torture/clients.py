@@ -1,4 +1,4 @@
-"""Three ways to send a request: our library, the stock grpcio, and etcdctl. All raise KeyValueError."""
+"""Three clients to send a request with: our library, stock grpcio, and etcdctl. All raise KeyValueError."""
 
 import subprocess
 from collections.abc import Awaitable, Callable

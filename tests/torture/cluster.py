@@ -132,7 +132,7 @@ class Cluster:
         return len(voters) == len(self.nodes) and not reply.alarms
 
     async def _follow(self, machine: Machine) -> None:
-        """Take up what a process logs, as long as it does not end without a reason."""
+        """Read what a process logs, as long as it does not end without a reason."""
         while machine.runs or machine.may_end:
             for line in machine.read_log():
                 if line.get("event") == "role changed":

@@ -14,7 +14,7 @@ TUNSETIFF, IFF_TAP, IFF_NO_PI = 0x400454CA, 0x0002, 0x1000
 FRAME_BYTES_MAX = 1 << 16
 
 Delays = Callable[[], Sequence[float]]
-"""Returns for one frame after how many seconds each of its copies goes on."""
+"""Returns for one frame after how many seconds each of its copies continues."""
 
 
 class DelayLine:

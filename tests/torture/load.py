@@ -1,4 +1,4 @@
-"""Clients at every proxy and node that note all their calls, and compactions behind them."""
+"""Clients at every proxy and node that record all their calls, and periodic compactions."""
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress

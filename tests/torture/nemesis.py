@@ -50,7 +50,7 @@ def episodes(seed: int, names: Sequence[str]) -> Iterator[list[Strike]]:
 
 
 async def play(cluster: Cluster, episode: Sequence[Strike]) -> None:
-    """Strike while calls are under way, heal, and wait until all is well. Raises ClusterFailed."""
+    """Strike while calls are in flight, heal, and wait until all is well. Raises ClusterFailed."""
     report = cluster.report
     with trio.move_on_after(ANSWER_WAIT_S):
         await report.answers.park()

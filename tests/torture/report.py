@@ -1,4 +1,4 @@
-"""What happened in a run, on one clock, and the files that tell it."""
+"""The events of a run on one clock, and the report files."""
 
 import time
 from collections import Counter

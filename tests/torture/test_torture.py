@@ -31,7 +31,7 @@ def test_the_page_names_each_fault():
     assert not [name for name in FAULTS if f"`{name}`" not in page]
 
 
-def test_each_bug_has_its_place():
+def test_each_bug_applies_to_the_source():
     assert not [edit.bug for edit in BUGS if (ROOT / edit.file).read_text().count(edit.before) != 1]
 
 
@@ -57,7 +57,7 @@ def test_a_missing_sync_is_caught(tmp_path):
 
 
 @pytest.mark.needs(*NEEDS)
-async def test_a_cluster_keeps_its_word_under_faults(tmp_path):
+async def test_a_cluster_keeps_its_guarantees_under_faults(tmp_path):
     plan = Plan(seed=1, nodes=3, faults=SLICE, seconds=0, rate=30, election_timeout_ms=1200)
     summary = await run(plan, tmp_path / "run")
     assert summary.problems == []

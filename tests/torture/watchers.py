@@ -1,4 +1,4 @@
-"""Watches that note all that they are shown: one for the whole run, and many for some seconds each."""
+"""Watches that record all their events: one for the whole run, and many for a few seconds each."""
 
 from contextlib import suppress
 from random import Random

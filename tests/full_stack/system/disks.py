@@ -67,7 +67,7 @@ def hand_on(directory: Path, successor: Path) -> None:
 
 
 def pipe() -> tuple[int, int]:
-    """`os.pipe`, with room for everything: its writer ends before its reader begins (`threads.Pool`)."""
+    """`os.pipe`, with capacity for everything: its writer ends before its reader begins (`threads.Pool`)."""
     with tempfile.NamedTemporaryFile() as file:
         return os.open(file.name, os.O_RDONLY), os.open(file.name, os.O_WRONLY)
 

@@ -1,5 +1,5 @@
 """TCP between simulated machines. Bytes come in order, late and in any pieces. Over a link that is cut they
-wait, until it is mended or their sender gives up."""
+wait, until it heals or their sender gives up."""
 
 import errno
 import os
@@ -46,7 +46,7 @@ class Link:
     """The faults that cut it now."""
     cut_since: float = 0.0
     delay_s: float = 0.0
-    """Segments take up to so much longer."""
+    """The maximum extra delay of a segment."""
 
     def latency_s(self) -> float:
         return self.random.uniform(*LATENCY_S) + self.random.uniform(0, self.delay_s)

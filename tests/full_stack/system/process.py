@@ -1,4 +1,4 @@
-"""A process: a run of Trio of its own, which the world takes forward round by round, as guest mode does."""
+"""A simulated process: its own Trio run, which the world advances round by round, as guest mode does."""
 
 import contextvars
 import math

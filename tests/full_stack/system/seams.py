@@ -1,4 +1,5 @@
-"""All that is replaced under the product. Nothing is put back: a history has a real process of its own."""
+"""The patches that put the simulated system under the product. None is undone: each history has its own
+real process."""
 
 import base64
 import gc

@@ -1,5 +1,5 @@
-"""Threads as greenlets. One runs until it waits, or uses a queue; the world says which one goes on. Python's
-own events and conditions work on these locks."""
+"""Threads as greenlets. One runs until it waits, or uses a queue; the world says which one continues.
+Python's own events and conditions work on these locks."""
 
 import queue
 from collections import deque
@@ -42,7 +42,7 @@ class Thread(greenlet.greenlet):
     def wake(self, delay_s: float = 0.0) -> None:
         """End the present or the coming pause after this time."""
         delay_s += self._process.thread_delays_s.get(self.name, 0.0)
-        self._process.schedule(partial(self._go_on, self._pauses), delay_s)
+        self._process.schedule(partial(self._resume, self._pauses), delay_s)
 
     def pause(self, most_s: float | None) -> float:
         """Wait for `wake`, and return the time that has passed."""
@@ -52,7 +52,7 @@ class Thread(greenlet.greenlet):
         self.parent.switch()
         return self._process.world.now - began
 
-    def _go_on(self, pauses: int) -> None:
+    def _resume(self, pauses: int) -> None:
         if pauses == self._pauses:
             self._pauses += 1
             vars(PARENT_TASK_DATA).update(self._trio_locals)
@@ -62,13 +62,13 @@ class Thread(greenlet.greenlet):
 
 
 def sleep(seconds: float) -> None:
-    """Let others run for so long. The Trio thread goes on at once."""
+    """Let others run for so long. The Trio thread continues at once."""
     if isinstance(thread := greenlet.getcurrent(), Thread):
         thread.pause(seconds)
 
 
 class Pool(Executor):
-    """`ThreadPoolExecutor`, whose work is done before the caller goes on."""
+    """`ThreadPoolExecutor`, whose work is done before the caller continues."""
 
     def __init__(self, _threads: int) -> None:
         super().__init__()

@@ -1,6 +1,6 @@
 """One life of a store: `python -m tests.torture.crashes.life DIRECTORY TRACE SEED STEPS`.
 
-It votes, appends, replaces the end of its log, applies, trims and takes up snapshots, by the real writer.
+It votes, appends, replaces the end of its log, applies, trims and installs snapshots, by the real writer.
 """
 
 import pickle

@@ -9,7 +9,7 @@ from tests.torture.crashes.promises import LogState, Promises
 
 
 def check_recovery(directory: Path, promises: Promises | None) -> None:
-    """Raise unless the store opens, has all that was promised and nothing half, and can go on writing."""
+    """Raise unless the store opens, has all that was promised and nothing half, and can continue writing."""
     with open_member(directory) as store:
         recovered = store.recover()
         found = LogState.of(recovered)
