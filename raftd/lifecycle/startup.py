@@ -30,6 +30,7 @@ from raftd.services.peer import PeerService
 from raftd.shared.limits import LARGE_MESSAGE_BYTES_MAX
 from raftd.shared.log import get_logger
 from raftd.shared.process.daemon import EXIT_FAILURE, EXIT_OK, Daemon
+from raftd.shared.transport.server.descriptors import Priority
 from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.transport.server.listener import check_free
 from raftd.store import Damaged, Member, Store, StoreRefused, verify
@@ -204,7 +205,11 @@ async def _serve_as_member(
         addresses = [address_of(url) for url in configuration.listen_peer_urls]
         # No grace period: when this is cancelled, the node has already stopped.
         serve_members = partial(
-            serve, guard=security.peers, grace_s=0.0, receive_bytes=LARGE_MESSAGE_BYTES_MAX
+            serve,
+            guard=security.peers,
+            grace_s=0.0,
+            receive_bytes=LARGE_MESSAGE_BYTES_MAX,
+            priority=Priority.OPERATIONS,
         )
         await nursery.start(serve_members, addresses, [peer_service.service()])
         if damage.reason or not store.has_log:

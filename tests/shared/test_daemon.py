@@ -26,7 +26,7 @@ pytestmark = pytest.mark.processes
 
 PROGRAM = """
 import sys
-from raftd.shared.process import shell
+from raftd.shared.process import daemon
 
 import structlog
 import trio
@@ -42,7 +42,7 @@ class Refused(Exception):
 class Demo(Configuration):
     deed: str = option("deed", choice(*DEEDS), "What to do.", default="serve")
 
-async def main(configuration, shell_of_it):
+async def main(configuration, process):
     log = structlog.get_logger()
     log.debug("details")
     match configuration.deed:
@@ -62,29 +62,29 @@ async def main(configuration, shell_of_it):
             await trio.sleep_forever()
         case "drain":
             log.info("serving")
-            await shell_of_it.shutdown_requested.wait()
+            await process.shutdown_requested.wait()
             await trio.lowlevel.wait_readable(0)
             log.info("drained")
-            return shell.EXIT_OK
+            return daemon.EXIT_OK
         case "linger":
             log.info("serving")
-            await shell_of_it.shutdown_requested.wait()
-            return shell.EXIT_OK
+            await process.shutdown_requested.wait()
+            return daemon.EXIT_OK
         case "ail":
-            shell_of_it.why_not_alive = lambda: "a sync is overdue"
+            process.why_not_alive = lambda: "a sync is overdue"
         case "shield":
             log.info("serving")
             with trio.CancelScope(shield=True):
                 await trio.sleep_forever()
-    shell_of_it.ready()
-    shell_of_it.status("follower term 7")
+    process.ready()
+    process.status("follower term 7")
     log.info("serving")
-    await shell_of_it.shutdown_requested.wait()
+    await process.shutdown_requested.wait()
     log.info("drained")
-    return shell.EXIT_OK
+    return daemon.EXIT_OK
 
-status = shell.run(Demo, "demo", "A demonstration.", main, exit_statuses={Refused:
-shell.EXIT_STORAGE_REFUSED})
+status = daemon.run(Demo, "demo", "A demonstration.", main, exit_statuses={Refused:
+daemon.EXIT_STORAGE_REFUSED})
 if "linger" in sys.argv:
     sys.stdin.read()
 sys.exit(status)

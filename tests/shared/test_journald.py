@@ -5,6 +5,7 @@ import json
 import os
 import socket
 import tempfile
+from functools import partial
 from pathlib import Path
 
 import structlog
@@ -59,7 +60,7 @@ def test_what_no_datagram_holds_goes_to_the_stream_as_a_line() -> None:
         path = str(Path(directory) / "socket")
         journal.bind(path)
         stream = io.StringIO()
-        logger = JournalLogger(stream, path)
+        logger = JournalLogger(partial(print, file=stream), path)
         log = structlog.wrap_logger(logger, processors=[entry])
         log.info("short")
         assert parsed(journal.recv(65536))["RAFTD_EVENT"] == "short"

@@ -1,10 +1,12 @@
 """The first storage error stops the member, and fences it until the next reboot (hazards 61-64)."""
 
+import errno
 import shutil
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
+import lmdb
 import pytest
 
 from raftd.store import Fenced, Logged, Store
@@ -188,3 +190,13 @@ def test_a_full_disk_fences(small_file_system: Path, tmp_path: Path) -> None:
         assert len(reports) > 1
     with pytest.raises(Fenced, match="bytes free on its file system"):
         Store.open(directory, tables=TABLES, runtime=tmp_path)
+
+
+@pytest.mark.parametrize("code", [errno.EMFILE, errno.ENFILE, errno.ENOMEM])
+@pytest.mark.parametrize("is_lmdb", [False, True])
+def test_a_lack_of_descriptors_or_memory_does_not_fence(tmp_path, code, is_lmdb):
+    error = lmdb.Error("open", code) if is_lmdb else OSError(code, "open")
+    error.code = code
+    with open_member(tmp_path) as store, pytest.raises(type(error)), store.storage_errors:
+        raise error
+    open_store(tmp_path).close()

@@ -15,6 +15,7 @@ import structlog
 import trio
 
 from raftd.shared.process.allocator import keep_freed_memory
+from raftd.shared.process.log_output import LogOutput
 from raftd.shared.process.logs import set_level, set_up_logging
 from raftd.shared.process.systemd import ServiceManager
 from raftd.shared.settings.configuration import (
@@ -26,6 +27,7 @@ from raftd.shared.settings.configuration import (
     without_effect,
 )
 from raftd.shared.settings.installed_version import installed_version
+from raftd.shared.transport.server.descriptors import raise_soft_limit
 
 EXIT_OK: Final = 0
 EXIT_FAILURE: Final = 1
@@ -106,7 +108,8 @@ def run(
         return EXIT_OK
     except ConfigurationError as error:
         return _print_error(program, str(error), EXIT_USAGE)
-    set_up_logging(configuration.log_level)
+    output = set_up_logging(configuration.log_level)
+    raise_soft_limit()
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     gc.set_threshold(*GC_THRESHOLDS)
     gc.freeze()  # exempts everything imported so far from collection
@@ -120,9 +123,9 @@ def run(
     daemon.on_reload.append(partial(_reload, load_configuration, configuration))
     _install_fallback_handlers(daemon)
     try:
-        status = trio.run(_supervise, main, configuration, daemon)
+        status = trio.run(_supervise, main, configuration, daemon, output)
     except Exception as error:
-        status = _report_error(program, error, known)
+        status = _report_error(program, error, known, output)
     if daemon.shutdown_requested.is_set():
         # Interpreter shutdown resets Python signal handlers to the default, but leaves SIG_IGN in place.
         for number in _STOP_SIGNALS:
@@ -146,12 +149,12 @@ def _install_fallback_handlers(daemon: Daemon) -> None:
 
 
 async def _supervise(
-    main: Callable[[Any, Daemon], Awaitable[int]], configuration: Any, daemon: Daemon
+    main: Callable[[Any, Daemon], Awaitable[int]], configuration: Any, daemon: Daemon, output: LogOutput
 ) -> int:
     status, scope = EXIT_FAILURE, trio.CancelScope()
     async with trio.open_nursery() as nursery:
         # Outside the scope, so that signals are still handled if the cancelled program hangs.
-        await nursery.start(_handle_stop_signals, daemon, scope)
+        await nursery.start(_handle_stop_signals, daemon, scope, output)
         await nursery.start(_handle_reload_signals, daemon)
         nursery.start_soon(daemon.ping_watchdog, lambda: daemon.why_not_alive())
         nursery.start_soon(daemon.retry_unsent)
@@ -167,7 +170,11 @@ async def _supervise(
 
 
 async def _handle_stop_signals(
-    daemon: Daemon, scope: trio.CancelScope, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    daemon: Daemon,
+    scope: trio.CancelScope,
+    output: LogOutput,
+    *,
+    task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """The first signal starts a graceful shutdown, the second shortens it, and the third exits
     immediately."""
@@ -186,6 +193,7 @@ async def _handle_stop_signals(
                 scope.deadline = min(scope.deadline, trio.current_time() + FORCED_SHUTDOWN_S)
             else:
                 structlog.get_logger().error("killed by a third signal", signal=name, status=EXIT_FAILURE)
+                output.drain()
                 os._exit(EXIT_FAILURE)
 
 
@@ -225,7 +233,9 @@ def _leaves(error: BaseException) -> Iterator[BaseException]:
         yield error
 
 
-def _report_error(program: str, error: Exception, known: Mapping[type[Exception], int]) -> int:
+def _report_error(
+    program: str, error: Exception, known: Mapping[type[Exception], int], output: LogOutput
+) -> int:
     """Print one line per expected error, and return the highest of their exit statuses. An unexpected error
     is logged with its traceback."""
     statuses = []
@@ -233,11 +243,15 @@ def _report_error(program: str, error: Exception, known: Mapping[type[Exception]
         kinds = [kind for kind in type(leaf).__mro__ if kind in known]
         if not kinds:
             structlog.get_logger().critical("unexpected error", exc_info=error)
-            return _print_error(program, f"unexpected {type(leaf).__name__}: {leaf}", EXIT_FAILURE)
-        statuses.append(_print_error(program, str(leaf), known[kinds[0]]))
+            return _print_error(program, f"unexpected {type(leaf).__name__}: {leaf}", EXIT_FAILURE, output)
+        statuses.append(_print_error(program, str(leaf), known[kinds[0]], output))
     return max(statuses)
 
 
-def _print_error(program: str, problem: str, status: int) -> int:
-    print(f"{program}: {' '.join(problem.split())}", file=sys.stderr)
+def _print_error(program: str, problem: str, status: int, output: LogOutput | None = None) -> int:
+    line = f"{program}: {' '.join(problem.split())}"
+    if output is None:
+        print(line, file=sys.stderr)
+    else:
+        output.msg(line)
     return status

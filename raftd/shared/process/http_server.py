@@ -7,6 +7,7 @@ import trio
 
 from raftd.shared.transport.options import DEAD_CLIENT_S
 from raftd.shared.transport.server.asgi import Application
+from raftd.shared.transport.server.descriptors import Priority
 from raftd.shared.transport.server.http1 import Http1Connection
 from raftd.shared.transport.server.listener import listen
 from raftd.shared.transport.sockets import Socket, detach_socket
@@ -17,6 +18,7 @@ async def serve_http(
     address: str,
     shutdown_requested: Callable[[], Awaitable[None]],
     grace_s: float,
+    priority: Priority = Priority.CLIENTS,
     *,
     task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED,
 ) -> None:
@@ -39,7 +41,7 @@ async def serve_http(
             connections.discard(connection)
             written.close()
 
-    listeners = await listen(address)
+    listeners = await listen(address, priority)
     async with trio.open_nursery() as answering:
         async with trio.open_nursery() as accepting:
             accepting.start_soon(partial(trio.serve_listeners, serve, listeners, handler_nursery=answering))

@@ -8,7 +8,7 @@ field: `role=leader` becomes RAFTD_ROLE=leader, and the event name RAFTD_EVENT. 
 import os
 import re
 import socket
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Final, TextIO
 
 import structlog
@@ -32,10 +32,10 @@ def writes_to_journal(stream: TextIO, environ: Mapping[str, str]) -> bool:
 
 class JournalLogger:
     """A structlog logger for the output of `entry`. If the journal's socket is full or an entry is too large
-    for a datagram, it falls back to `stream`, which the journal reads line by line."""
+    for a datagram, it passes the message to `write_line`, for stderr, which the journal also reads."""
 
-    def __init__(self, stream: TextIO, path: str = SOCKET) -> None:
-        self._stream = stream
+    def __init__(self, write_line: Callable[[str], None], path: str = SOCKET) -> None:
+        self._write_line = write_line
         self._path = path
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         self._socket.setblocking(False)
@@ -44,7 +44,7 @@ class JournalLogger:
         try:
             self._socket.sendto(datagram(fields), self._path)
         except OSError:
-            print(fields["MESSAGE"], file=self._stream, flush=True)
+            self._write_line(fields["MESSAGE"])
 
     def close(self) -> None:
         self._socket.close()

@@ -13,6 +13,7 @@ from typing import Any, Final, TextIO
 import structlog
 
 from raftd.shared.process.journald import JournalLogger, entry, writes_to_journal
+from raftd.shared.process.log_output import LogOutput
 
 _Logger: Final[Any] = type("_Logger", (structlog.make_filtering_bound_logger(logging.DEBUG),), {})
 """The class of all loggers; `set_level` changes its methods."""
@@ -20,10 +21,12 @@ _Logger: Final[Any] = type("_Logger", (structlog.make_filtering_bound_logger(log
 _METHODS: Final = ("debug", "info", "warning", "warn", "error", "critical", "fatal", "exception", "log")
 
 
-def set_up_logging(level: str, *, stream: TextIO | None = None) -> None:
-    """Log events of `level` ("debug", "info", "warning" or "error") and above to `stream` (stderr)."""
+def set_up_logging(level: str, *, stream: TextIO | None = None) -> LogOutput:
+    """Log events of `level` ("debug", "info", "warning" or "error") and above to `stream` (stderr). Returns
+    the output, for lines that are not events."""
     stream = stream or sys.stderr
-    logger_factory: Any = structlog.WriteLoggerFactory(stream)
+    output = LogOutput(stream, lambda count: structlog.get_logger().error("log lines dropped", count=count))
+    logger: LogOutput | JournalLogger = output
     processors: list[Any] = [
         structlog.processors.add_log_level,
         structlog.processors.TimeStamper(fmt="iso", utc=True),
@@ -34,8 +37,7 @@ def set_up_logging(level: str, *, stream: TextIO | None = None) -> None:
         plain = structlog.dev.plain_traceback
         processors.append(structlog.dev.ConsoleRenderer(colors=colours, exception_formatter=plain))
     elif writes_to_journal(stream, os.environ):
-        journal = JournalLogger(stream)
-        logger_factory = lambda *_: journal  # noqa: E731
+        logger = JournalLogger(output.msg)
         processors += [structlog.processors.format_exc_info, entry]
     else:
         processors += [structlog.processors.format_exc_info, structlog.processors.JSONRenderer()]
@@ -43,9 +45,10 @@ def set_up_logging(level: str, *, stream: TextIO | None = None) -> None:
     structlog.configure(
         processors=processors,
         wrapper_class=_Logger,
-        logger_factory=logger_factory,
+        logger_factory=lambda *_: logger,
         cache_logger_on_first_use=True,
     )
+    return output
 
 
 def set_level(level: str) -> None:

@@ -14,6 +14,7 @@ from prometheus_client.registry import Collector
 
 from raftd.shared.errors import CODE_NAMES, OK
 from raftd.shared.process.histogram import Histogram
+from raftd.shared.process.log_output import LogOutput
 from raftd.shared.transport.server.call_counters import Traffic
 
 OF_EVERY_PROCESS: Final[tuple[Collector, ...]] = (PROCESS_COLLECTOR, PLATFORM_COLLECTOR, GC_COLLECTOR)
@@ -109,6 +110,8 @@ class _Families:
 
     def collect(self) -> Iterator[Metric]:
         yield from self._families
+        about = "Log lines dropped because their reader was too slow or gone."
+        yield counter("raftd_log_lines_dropped_total", about, LogOutput.dropped_lines)
         for collector in OF_EVERY_PROCESS:
             yield from collector.collect()
 

@@ -20,6 +20,7 @@ from raftd.shared.process.http_server import serve_http
 from raftd.shared.process.metrics import histogram, rendered
 from raftd.shared.transport import options
 from raftd.shared.transport.server.asgi import Receive, Scope, Send
+from raftd.shared.transport.server.descriptors import Priority
 
 Check = Callable[[], Awaitable[str]]
 """Returns why the check fails, or "" if it passes. May raise Status."""
@@ -77,7 +78,9 @@ class Monitoring:
         async with trio.open_nursery() as nursery:
             for address in addresses:
                 host, _, _ = address.rpartition(":")
-                port = await nursery.start(serve_http, self, address, trio.sleep_forever, 0.0)
+                port = await nursery.start(
+                    serve_http, self, address, trio.sleep_forever, 0.0, Priority.OPERATIONS
+                )
                 bound.append(f"{host}:{port}")
             task_status.started(bound)
 

@@ -1,5 +1,6 @@
 """Classifies disk errors: either the member must be fenced, or its data is corrupt."""
 
+import errno
 import os
 import threading
 from pathlib import Path
@@ -22,6 +23,8 @@ def is_fatal_store_error(error: BaseException) -> bool:
 
 
 DAMAGE = (lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.InvalidError, lmdb.VersionMismatchError)
+OUT_OF_RESOURCES = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
+"""These say nothing about the disk: the node stops, and may start again at once."""
 
 
 class StorageErrors:
@@ -42,8 +45,10 @@ class StorageErrors:
 
     def classify(self, error: lmdb.Error | OSError) -> Exception:
         """Return the exception to raise: `Damaged` for corrupt pages, which a reboot does not fix; the error
-        itself if it indicates a bug; otherwise `Fenced`, after writing the mark."""
+        itself for a bug or a lack of resources; otherwise `Fenced`, after writing the mark."""
         if isinstance(error, (lmdb.BadValsizeError, lmdb.ReadersFullError)):
+            return error
+        if (error.errno if isinstance(error, OSError) else getattr(error, "code", 0)) in OUT_OF_RESOURCES:
             return error
         # LMDB swallows the error of a bad root page when it opens a table, and only invalidates the
         # transaction. An I/O error does that too, but has fenced the store before.

@@ -14,12 +14,14 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import trio
 
 from raftd.shared.http2.frames import PREFACE
+from raftd.shared.log import get_logger
 from raftd.shared.transport import options
 from raftd.shared.transport.call import LogFailure
 from raftd.shared.transport.server.active_calls import Calls
 from raftd.shared.transport.server.asgi import Application
 from raftd.shared.transport.server.call_counters import MethodCalls, Traffic
 from raftd.shared.transport.server.connection import ServedConnection
+from raftd.shared.transport.server.descriptors import Priority
 from raftd.shared.transport.server.http1 import Http1Connection, answer_in_text, is_http1, may_become_http1
 from raftd.shared.transport.server.http2_asgi import page_method
 from raftd.shared.transport.server.listener import Listener, listen
@@ -48,6 +50,7 @@ async def serve(
     unsent: SendBuffers | None = None,
     receive_bytes: int = options.RECEIVE_BYTES,
     traffic: Traffic | None = None,
+    priority: Priority = Priority.CLIENTS,
     task_status: trio.TaskStatus[list[int]] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Serve until cancelled, then drain: streams end with UNAVAILABLE, and unary calls get `grace_s` to
@@ -58,14 +61,14 @@ async def serve(
     `log_failure`, which logs it by default. `application` serves plain HTTP on the same ports. `guard`
     provides TLS, if it has certificates, and access control; without one, all calls are served. `unsent`
     tracks the bytes queued for gRPC clients, and `traffic` counts calls and bytes. Messages are limited to
-    `receive_bytes`. Raises `AddressInUse` or `CannotListen`.
+    `receive_bytes`, and connections by `priority`. Raises `AddressInUse` or `CannotListen`.
     """
     listeners: list[Listener] = []
     ports: dict[int, int] = {}
     try:
         # 0.0.0.0 goes last: it takes IPv6 only if no other address of the same port does.
         for number, address in sorted(enumerate(addresses), key=lambda it: it[1].startswith("0.0.0.0:")):
-            opened = await listen(address)
+            opened = await listen(address, priority)
             listeners += opened
             ports[number] = opened[0].port
         server = Server(
@@ -306,7 +309,4 @@ class Server:
 
 def log_unexpected(path: str, error: BaseException) -> None:
     """Log the unexpected exception of a method's handler."""
-    # Imported lazily: structlog costs a command-line client 60 ms.
-    from raftd.shared.log import get_logger
-
     get_logger().error("unexpected error in a handler", method=path, exc_info=error)

@@ -1,6 +1,7 @@
 """Listening sockets, with clear errors for addresses that cannot be bound."""
 
 import errno
+import math
 import os
 import socket
 import stat
@@ -9,7 +10,10 @@ from typing import Final
 
 import trio
 
+from raftd.shared.log import get_logger
 from raftd.shared.settings.unix_urls import socket_path
+from raftd.shared.transport.options import REFUSAL_WINDOW_S
+from raftd.shared.transport.server.descriptors import Priority, first_reserved
 
 ACCEPTS_PER_ROUND: Final = 16
 """Their TLS handshakes take about 20 ms."""
@@ -17,16 +21,40 @@ ACCEPTS_PER_ROUND: Final = 16
 
 class Listener(trio.abc.Listener[trio.SocketStream]):
     """Accepts waiting connections in batches. At one per round, a busy server would reach each connection
-    only after its client had given up and opened another."""
+    only after its client had given up and opened another. Closes connections that would use a reserved
+    descriptor."""
 
-    def __init__(self, listening: trio.socket.SocketType, path: str | None = None) -> None:
+    def __init__(
+        self, listening: trio.socket.SocketType, priority: Priority, path: str | None = None
+    ) -> None:
         """`path` is the file of a Unix socket."""
         self._path = path
         self.socket = listening
         self._waiting = trio.SocketListener(listening)
         self._in_this_round = ACCEPTS_PER_ROUND
+        self._priority = priority
+        self._next_warning_at = -math.inf
 
     async def accept(self) -> trio.SocketStream:
+        while True:
+            accepted = await self._accept_any()
+            if accepted.socket.fileno() < (limit := first_reserved(self._priority)):
+                return accepted
+            with accepted.socket:
+                self._warn_of_refusal(accepted.socket, limit)
+
+    def _warn_of_refusal(self, refused: trio.socket.SocketType, limit: float) -> None:
+        if trio.current_time() >= self._next_warning_at:
+            with suppress(OSError):  # already reset; the next one is logged
+                get_logger().warning(
+                    "connections refused: too many open files",
+                    peer=self._path or refused.getpeername()[0],
+                    open_files=int(limit),
+                    advice="look for a client that leaks connections, or raise LimitNOFILE (ulimit -Hn)",
+                )
+                self._next_warning_at = trio.current_time() + REFUSAL_WINDOW_S
+
+    async def _accept_any(self) -> trio.SocketStream:
         if self._in_this_round < ACCEPTS_PER_ROUND:
             self._in_this_round += 1
             # If no connection is waiting, or on any error, fall back to Trio's listener.
@@ -76,14 +104,14 @@ async def check_free(address: str) -> None:
         listener.close()
 
 
-async def listen(address: str) -> list[Listener]:
+async def listen(address: str, priority: Priority = Priority.CLIENTS) -> list[Listener]:
     """Listen on a Unix socket's URL, or on "host:port" or "[ipv6]:port": on all the host's addresses with the
     same port, where 0 picks a free one. Raises AddressInUse or CannotListen."""
     listeners: list[Listener] = []
     try:
         if path := socket_path(address):
             _remove_stale_socket(path)
-            return [Listener(await _bind(socket.AF_UNIX, path), path)]
+            return [Listener(await _bind(socket.AF_UNIX, path), priority, path)]
         host, _, port_text = address.rpartition(":")
         if not host or not port_text.isdecimal() or int(port_text) > 65535:
             raise OSError(errno.EINVAL, "not of the form host:port")
@@ -91,11 +119,12 @@ async def listen(address: str) -> list[Listener]:
         found = await trio.socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
         for family, _, _, _, (ip, _, *rest) in found:
             # As in etcd, "[::]" also accepts IPv4, and "0.0.0.0" also IPv6.
-            listeners.append(Listener(await _bind(family, (ip, port, *rest), is_dual_stack=host == "::")))
+            bound = await _bind(family, (ip, port, *rest), is_dual_stack=host == "::")
+            listeners.append(Listener(bound, priority))
             port = listeners[-1].port
         if host == "0.0.0.0":
             with suppress(OSError):  # this machine has no IPv6, or another listener has that side
-                listeners.append(Listener(await _bind(socket.AF_INET6, ("::", port))))
+                listeners.append(Listener(await _bind(socket.AF_INET6, ("::", port)), priority))
     except OSError as error:
         for opened in listeners:
             opened.close()

@@ -1,0 +1,39 @@
+"""Keeps clients' connections from using up the process's file descriptors.
+
+The kernel always hands out the lowest free descriptor. So a listener that refuses every connection with a
+descriptor near the limit leaves the highest ones to the store and to outgoing connections, without counting.
+"""
+
+import resource
+from contextlib import suppress
+from enum import Enum
+from typing import Final
+
+RESERVED_MAX: Final = 512
+"""The descriptors that clients cannot use; a quarter of the limit if that is less."""
+SOFT_LIMIT_MAX: Final = 1024 * 1024
+
+
+class Priority(Enum):
+    """Whom a listener serves. The value is the fraction of the reserve that it must leave free."""
+
+    CLIENTS = 1.0
+    OPERATIONS = 0.5
+    """Peers, and monitoring: a failed liveness probe would get a healthy process restarted."""
+
+
+def first_reserved(priority: Priority) -> float:
+    """Return the lowest descriptor that a listener's connections may not have."""
+    limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if limit == resource.RLIM_INFINITY:
+        return float("inf")
+    return limit - priority.value * min(RESERVED_MAX, limit // 4)
+
+
+def raise_soft_limit() -> None:
+    """Raise the limit of open files to the hard limit, as Go programs do. Most shells start with 1,024."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    wanted = SOFT_LIMIT_MAX if hard == resource.RLIM_INFINITY else min(hard, SOFT_LIMIT_MAX)
+    if soft != resource.RLIM_INFINITY and soft < wanted:
+        with suppress(OSError, ValueError):  # macOS has a lower maximum than it reports
+            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
