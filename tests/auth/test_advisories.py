@@ -78,6 +78,7 @@ async def test_what_is_refused(tmp_path, via, advisory):
         assert [*after.kvs][:-1] == [*before.kvs]
 
 
+@pytest.mark.sample(first=2)
 @each_path
 @pytest.mark.parametrize("end", [b"\0", b"a/2", b"b"])
 async def test_ghsa_xg4h_6gfc_h4m8_permission_for_one_key_does_not_cover_a_range(tmp_path, via, end):

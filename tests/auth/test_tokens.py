@@ -252,6 +252,7 @@ async def test_a_forbidden_get_fails_alone_in_its_batch(tmp_path, via, consisten
     assert served == {PUT.key: 1, b"forbidden": errors.PERMISSION_DENIED_ERROR.text, b"a/absent": 0}
 
 
+@pytest.mark.sample("put-node", "get-proxy", "watch-proxy", "lease-node")
 @each_path
 @pytest.mark.parametrize("first", ["put", "get", "watch", "lease"])
 async def test_a_client_signs_in_once_authentication_is_enabled(tmp_path, via, first):

@@ -238,7 +238,7 @@ async def by_json(port, caller):
         yield served
 
 
-@pytest.mark.sample("by_grpc-raftd", "by_json-proxyd")
+@pytest.mark.sample("by_grpc-proxyd")
 @programs
 @pytest.mark.parametrize("via", [by_grpc, by_json])
 async def test_who_may_call(tmp_path, program, via):

@@ -10,9 +10,18 @@ reordered, nodes refuse, sessions are forgotten, callers give up. Whatever happe
   number, or never.
 """
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
-from hypothesis.stateful import Bundle, RuleBasedStateMachine, consumes, invariant, precondition, rule
+from hypothesis.stateful import (
+    Bundle,
+    RuleBasedStateMachine,
+    consumes,
+    invariant,
+    precondition,
+    rule,
+    run_state_machine_as_test,
+)
 
 from clientctl.config import COMMAND_BYTES_OVERHEAD, PipelineLimits
 from clientctl.session_stream.commands import Results, each_of
@@ -206,5 +215,9 @@ class ExactlyOnce(RuleBasedStateMachine):
         self.what_was_given_up_comes_first_or_never()
 
 
-TestExactlyOnce = ExactlyOnce.TestCase
+TestExactlyOnce = pytest.mark.slow(ExactlyOnce.TestCase)
 TestExactlyOnce.settings = settings(max_examples=2 * settings.default.max_examples)
+
+
+def test_a_sample_of_histories() -> None:
+    run_state_machine_as_test(ExactlyOnce, settings=settings(max_examples=30))

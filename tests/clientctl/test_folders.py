@@ -65,6 +65,7 @@ def some_keys(dice):
             yield folder + dice.choice([b"%03d" % number, b"%03d/x" % number, dice.choice(parts)])
 
 
+@pytest.mark.sample(first=4)
 @pytest.mark.parametrize("seed", seeds(20, 400))
 async def test_every_key_is_in_its_folder(seed, mock_clock):
     dice = random.Random(seed)

@@ -79,6 +79,7 @@ def test_ctrl_c_ends_the_program(kind: str, endpoint: str, tmp_path: object) -> 
         assert process.returncode
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize(
     ("program", "reason"),
     [

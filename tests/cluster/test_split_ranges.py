@@ -29,6 +29,7 @@ def read(replica, request, meanwhile=lambda: None):
     return len(parts), RangeResponse.FromString(bytes(joined_replies(whole, found, replies)))
 
 
+@pytest.mark.sample(first=2)
 @pytest.mark.parametrize("keys", [SHORT, SHORT + LONG])
 @pytest.mark.parametrize("seed", range(4))
 def test_parts_together_are_the_whole(seed, keys, monkeypatch):

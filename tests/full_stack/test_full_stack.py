@@ -40,7 +40,7 @@ def test_a_story_is_replayed_to_the_byte_under_another_hash_seed(tmp_path: Path)
     assert simulate("--replay", tmp_path / "story", hash_seed="2") == story
 
 
-def test_all_features_together_are_deterministic() -> None:
+def test_all_features_work_together() -> None:
     story = simulate("--replay", STORIES / "features.txt", hash_seed="1")
     signs = (
         "holds LOCK",
@@ -53,7 +53,12 @@ def test_all_features_together_are_deterministic() -> None:
         "are restored",
     )
     assert [sign for sign in signs if sign not in story] == []
-    assert simulate("--replay", STORIES / "features.txt", hash_seed="2") == story
+
+
+@pytest.mark.slow
+def test_all_features_together_are_deterministic() -> None:
+    first, second = (simulate("--replay", STORIES / "features.txt", hash_seed=it) for it in ("1", "2"))
+    assert first == second
 
 
 def test_a_short_random_history(record_property: Record) -> None:

@@ -1,8 +1,9 @@
 """Random histories against a model of etcd made of dictionaries: every revision stays readable as it was."""
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
+from hypothesis.stateful import RuleBasedStateMachine, invariant, rule, run_state_machine_as_test
 
 from raftd.kv.limits import Limits
 from raftd.kv.schema.key_encoding import CHUNK_BYTES
@@ -160,4 +161,8 @@ class HistoryOfAStore(RuleBasedStateMachine):
 
 
 HistoryOfAStore.TestCase.settings = settings(stateful_step_count=40)
-test_a_history_of_a_store = HistoryOfAStore.TestCase
+test_a_history_of_a_store = pytest.mark.slow(HistoryOfAStore.TestCase)
+
+
+def test_a_sample_of_histories() -> None:
+    run_state_machine_as_test(HistoryOfAStore, settings=settings(max_examples=15, stateful_step_count=40))

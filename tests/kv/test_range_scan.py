@@ -59,6 +59,7 @@ def a_history(random, changes, keys):
     return replica, then
 
 
+@pytest.mark.sample("0-0-1000", "0-20-2", "1-20-1000", "1-100000-2")
 @pytest.mark.parametrize("links_max", [1000, 2])
 @pytest.mark.parametrize("changes_max", [0, 20, 100_000])
 @pytest.mark.parametrize("seed", range(4))

@@ -90,6 +90,7 @@ def summary(result: Result) -> tuple[Outcome, int | None]:
     return DEFINITE, revision_of(result)
 
 
+@pytest.mark.sample(first=1)
 @pytest.mark.parametrize("length_max", [4, pytest.param(6, marks=pytest.mark.campaign)])
 @pytest.mark.parametrize("entries", ["one", "one each"])
 def test_every_short_history_of_a_session(entries: str, length_max: int) -> None:

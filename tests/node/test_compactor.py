@@ -111,9 +111,10 @@ class PatientWriter(InlineWriter):
         super().submit(job)
 
 
+@pytest.mark.sample("10")
 @pytest.mark.parametrize("puts", [10, LIMITS.compaction_step_rows + 10])
 async def test_space_is_reclaimed_soon(tmp_path: Path, autojump_clock: MockClock, puts: int) -> None:
-    """The tables are committed at the end of a compaction, although nobody reads them."""
+    """The tables are flushed at the end of a compaction, although nobody reads them."""
     async with running_nodes(tmp_path, writer=PatientWriter) as nodes:
         for node in nodes.all:
             nodes.start_soon(Compactor(node, None).run)

@@ -59,6 +59,7 @@ def stored(store, revision):
     return len(kvs), digest.hexdigest()[:16]
 
 
+@pytest.mark.sample("490e3d1", "899ffae")
 @pytest.mark.parametrize("release", CONTENTS)
 async def test_a_cluster_continues_with_the_data_of_an_earlier_release(tmp_path, release, autojump_clock):
     content, last = CONTENTS[release], max(CONTENTS[release].stored)

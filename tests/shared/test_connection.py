@@ -171,10 +171,10 @@ from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.transport.client.connection import DialedConnection
 from tests.shared.service import BIDIRECTIONAL, UNARY, Host, batch, call
 
-take = DialedConnection._take
+take = DialedConnection._process
 
 def interrupted(connection, data):
-    DialedConnection._take = take
+    DialedConnection._process = take
     signal.raise_signal(signal.SIGINT)
     take(connection, data)
 
@@ -189,7 +189,7 @@ async def main(how):
             if how == "exit":
                 sys.exit(5)
             if how == "turn":
-                DialedConnection._take = interrupted
+                DialedConnection._process = interrupted
                 await call(channel, UNARY, b"do")
             if how in ("wait", "turn"):
                 await trio.sleep_forever()
@@ -206,6 +206,7 @@ sys.exit(status)
 """
 
 
+@pytest.mark.sample("end-0", "turn-6")
 @pytest.mark.parametrize(("how", "status"), [("end", 0), ("exit", 5), ("wait", 6), ("turn", 6)])
 def test_a_process_leaves_quietly_whatever_is_open(how: str, status: int) -> None:
     """`turn`: Ctrl-C comes just when a connection takes what has arrived."""
