@@ -8,6 +8,7 @@ from collections import deque
 from dataclasses import dataclass
 from enum import Enum, auto
 from random import Random
+from socket import AF_INET
 from typing import NamedTuple, Self
 
 import trio
@@ -119,6 +120,7 @@ class Listener(_Endpoint):
         self.process = network.world.running
         self._network = network
         self._address = address
+        self.port = int(address.rpartition(":")[2])
         self._waiting: deque[Socket] = deque()
 
     async def __aenter__(self) -> Self:
@@ -126,10 +128,6 @@ class Listener(_Endpoint):
 
     async def __aexit__(self, *_: object) -> None:
         self.close()
-
-    def getsockname(self) -> tuple[str, int]:
-        host, port = self._address.split(":")
-        return host, int(port)
 
     def offer(self, socket: "Socket") -> None:
         self._waiting.append(socket)
@@ -150,6 +148,8 @@ class Listener(_Endpoint):
 
 class Socket(_Endpoint):
     """One end of a connection."""
+
+    family = AF_INET
 
     def __init__(self, network: Network, process: Process, link: Link) -> None:
         self.process = process
