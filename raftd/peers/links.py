@@ -86,6 +86,8 @@ class _Peer:
     accepted: dict[Plane, MessageStream] = field(default_factory=dict)
     channel: Channel | None = None
     """The data stream's channel. It also carries forwarded commands, which are bulk traffic."""
+    data_stream: MessageStream | None = None
+    """The stream that carries entries to the peer."""
     appeared: trio.Event = field(default_factory=trio.Event)
     refusal: str | None = None
     """The peer's last reason for refusing this node, so that retries do not log it again."""
@@ -262,7 +264,7 @@ class PeerLinks:
                         peer.reached_address = address
                         if plane is Plane.DATA:
                             peer.channel = channel
-                            self._restored(peer.node_id)
+                            self._note_data_stream(peer)
                         await stream.pass_all(partial(self._deliver_replies, peer))
             except (Status, StreamEnded) as ended:
                 self._note_refusal(peer, ended)
@@ -270,10 +272,20 @@ class PeerLinks:
                 peer.dialled.pop(plane, None)
                 if plane is Plane.DATA:
                     peer.channel = None
+                    self._note_data_stream(peer)
             has_answered = stream is not None and stream.received_bytes > 0
             delay_s = config.REDIAL_MIN_S if has_answered else min(2 * delay_s, config.REDIAL_MAX_S)
             with trio.move_on_after(delay_s):
                 await peer.appeared.wait()  # it has dialed us, so redial at once
+
+    def _note_data_stream(self, peer: _Peer) -> None:
+        """Report when entries start to travel on another stream, which may be one that the peer has
+        dialed."""
+        stream = peer.dialled.get(Plane.DATA) or peer.accepted.get(Plane.DATA)
+        if stream is not peer.data_stream:
+            peer.data_stream = stream
+            if stream is not None:
+                self._restored(peer.node_id)
 
     def _note_refusal(self, peer: _Peer, ended: Status | StreamEnded) -> None:
         if isinstance(ended, Status) and (ended.code == errors.FAILED_PRECONDITION or is_refusal(ended)):
@@ -306,6 +318,7 @@ class PeerLinks:
             log.warning(text, member=peer.name or f"{peer.node_id:x}", newer=call.peer)
         peer.process, peer.announced_address = process, call.metadata.get(_ADDRESS_KEY, "")
         peer.accepted[plane] = call
+        self._note_data_stream(peer)
         appeared, peer.appeared = peer.appeared, trio.Event()
         appeared.set()
         if plane is Plane.CONTROL:
@@ -320,6 +333,7 @@ class PeerLinks:
         finally:
             if peer.accepted.get(plane) is call:
                 del peer.accepted[plane]
+                self._note_data_stream(peer)
                 if plane is Plane.CONTROL:
                     log.info("peer down", peer=f"{peer.node_id:x}")
                     self._broken(peer.node_id)

@@ -80,6 +80,10 @@ def status_for(error: Exception, log_failure: Callable[[Exception], None]) -> St
     """Return the status for an exception raised by a handler. Anything other than a `Status` is a bug, and is
     passed to `log_failure`."""
     error = without_groups(error)
+    if isinstance(error, ExceptionGroup):  # several of the handler's tasks failed at once
+        statuses = [status_for(inner, log_failure) for inner in error.exceptions]
+        # Never report a write as not done while another task does not know its outcome.
+        return max(statuses, key=lambda status: (status.outcome == UNKNOWN_OUTCOME, status.code == INTERNAL))
     if isinstance(error, Status) and 0 < error.code < len(CODE_NAMES):
         return error
     log_failure(error)

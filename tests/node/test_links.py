@@ -124,6 +124,8 @@ async def test_a_peer_that_has_moved_is_reached_by_the_streams_that_it_dials() -
         nursery.start_soon(two.links.run)
         for message in (RequestVote(5, 1, 0, False, False), AppendEntries(5, 0, 0, 0, ())):
             await one.say_until_heard(two, message)
+        # A leader must tell a peer with an older disk so, before it catches that peer up on any stream.
+        assert one.ears.restored == [2]
         nursery.cancel_scope.cancel()
 
 
