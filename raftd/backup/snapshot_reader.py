@@ -104,6 +104,8 @@ class _Restoration:
         state = self._state
         state.lease_count = len(leases)
         state.compacted_revision = self._compacted_revision()
+        # If the last revision was a deletion, compaction has left no row of it.
+        state.revision = max(state.revision, state.compacted_revision)
         yield dict.fromkeys((KEYS, HISTORY, LINKS), self._links.rows)
         physicals = sorted(self._live)
         for first in range(0, len(physicals), BATCH_ROWS):
