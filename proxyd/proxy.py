@@ -30,6 +30,7 @@ from proxyd.routing.writes import Writes
 from proxyd.security import Security
 from proxyd.services.alarms import Alarms
 from proxyd.services.backend import ClusterBackend
+from proxyd.services.backup_age import BackupAge
 from proxyd.services.forwarded import Forwarded
 from proxyd.services.keys import KeysService
 from proxyd.services.leader_table import TableService
@@ -110,7 +111,8 @@ class Proxy:
         self.lease = Lease(self.backend, self.backend.lease_starts)
         self.keys = KeysService(self.kv)
         warnings = list if self._security is None else self._security.warnings
-        self._forwarded = Forwarded(table, links, self.nodes, warnings)
+        self.backup_age: BackupAge = BackupAge() if user is None else user.proxy.backup_age
+        self._forwarded = Forwarded(table, links, self.nodes, warnings, self.backup_age)
         self.alarms = Alarms(table, self.nodes)
         self.relay = Relay(
             table, self.leader_link.pipeline, self.reads, self.read_durations, self.write_durations

@@ -56,6 +56,7 @@ class _LazyGroup(CommandGroup):
         from clientctl.cli import completion, help
         from clientctl.cli.admin import (
             alarm,
+            backup,
             check,
             defrag,
             downgrade,
@@ -80,6 +81,7 @@ class _LazyGroup(CommandGroup):
             defrag,
             check,
             snapshot,
+            backup,
             mirror,
             enable,
             user,

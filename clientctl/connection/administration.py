@@ -21,6 +21,7 @@ from clientctl.requests import Consistency
 from clientctl.tls import Tls, check_transport
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.etcd.token_format import BACKUP_AGE_METADATA
 from raftd.shared.pb.rpc_pb2 import (
     AlarmRequest,
     AlarmResponse,
@@ -137,6 +138,19 @@ class Administration:
         )
         assert isinstance(reply, HashKVResponse)
         return reply
+
+    async def report_backup_age(self, endpoint: str, age_ms: int) -> None:
+        """Tell the server at `endpoint` how far the backup is behind. A proxy shows that on its status page,
+        and other servers ignore it. Needs an administrator's rights."""
+        from raftd.shared.pb import auth_pb2
+
+        method = auth_pb2.DESCRIPTOR.services_by_name["Auth"].methods_by_name["AuthStatus"]
+        request, metadata = auth_pb2.AuthStatusRequest(), {BACKUP_AGE_METADATA: str(age_ms)}
+        try:
+            async with self._dial(parse_endpoint(endpoint)) as link:
+                await link.unary(method, request, timeout=self._timeout, metadata=metadata)
+        except Status as status:
+            raise not_done(status.code, status.text) from None
 
     async def defragment(self, endpoint: str, *, timeout: float | None = None) -> None:
         """Make the server at `endpoint` release the disk space left by deleted data.

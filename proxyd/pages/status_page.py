@@ -43,6 +43,7 @@ class StatusPage:
             "revision": table.revision,
             "members": [self._member(member) for member in members],
             "alarms": alarms,
+            "backup_age_s": self._proxy.backup_age.seconds(),
             "counters": self._proxy.counters(),
             "durations": {
                 "reads": _counted(self._proxy.read_durations),

@@ -14,6 +14,7 @@ from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.node_link import HasLinks
 from proxyd.routing.failover import pause
 from proxyd.routing.unary_calls import Nodes
+from proxyd.services.backup_age import BackupAge
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.etcd.token_format import CALLER_METADATA
@@ -38,12 +39,18 @@ class Forwarded:
     """Handlers of the services. `warnings` returns problems of this proxy, for `Status`."""
 
     def __init__(
-        self, table: LeaderTable, endpoints: HasLinks, nodes: Nodes, warnings: Callable[[], list[str]]
+        self,
+        table: LeaderTable,
+        endpoints: HasLinks,
+        nodes: Nodes,
+        warnings: Callable[[], list[str]],
+        backup_age: BackupAge,
     ) -> None:
         self._table = table
         self._endpoints = endpoints
         self._nodes = nodes
         self._warnings = warnings
+        self._backup_age = backup_age
 
     def services(self) -> list[Service]:
         return [
@@ -58,7 +65,9 @@ class Forwarded:
     def _route(self, method: MethodDescriptor) -> _Forward:
         """Return the function that forwards a method. No two services have methods of the same name."""
         match method.name:
-            case "AuthStatus" | "UserGet" | "UserList" | "RoleGet" | "RoleList":
+            case "AuthStatus":
+                return self._auth_status
+            case "UserGet" | "UserList" | "RoleGet" | "RoleList":
                 return self._nodes.ask_any
             case "Alarm" | "Hash" | "HashKV" | "Defragment" | "Downgrade":
                 return self._nodes.ask_leader
@@ -90,6 +99,11 @@ class Forwarded:
 
     async def _authenticate(self, method: MethodDescriptor, request: bytes, call: Call) -> bytes:
         return await self._nodes.ask_as(method, request, {CALLER_METADATA: call.peer}, call.deadline)
+
+    async def _auth_status(self, method: MethodDescriptor, request: bytes, call: Call) -> bytes:
+        reply = await self._nodes.ask_any(method, request, call)
+        self._backup_age.take(call.metadata)  # only now is the caller known to be an administrator
+        return reply
 
     async def _status(self, method: MethodDescriptor, request: bytes, call: Call) -> bytes:
         reply = await self._nodes.ask_leader(method, request, call)

@@ -30,7 +30,7 @@ PACKAGES = {
 }
 """Debian packages by program."""
 
-MODULES = {"cfnlint", "jmespath", "moto"}
+MODULES = {"boto3", "cfnlint", "jmespath", "moto"}
 """Python modules that `make venv EXTRAS=dev,aws` installs."""
 
 PATH = f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin"
@@ -44,6 +44,9 @@ def reason_to_skip(name: str) -> str | None:
     if name == "kubernetes":
         found = bool(os.environ.get("KUBERNETES_PROGRAMS"))
         command = "tests/kubernetes/install.sh DIR; export KUBERNETES_PROGRAMS=DIR/bin"
+    elif name == "minio":
+        found = bool(os.environ.get("S3_SERVER"))
+        command = "tests/backup/install_s3.sh DIR; export S3_SERVER=DIR/minio"
     elif name in MODULES:
         found, command = importlib.util.find_spec(name) is not None, "make venv EXTRAS=dev,aws"
     else:

@@ -133,7 +133,7 @@ def _status(settings: Settings, file: Path) -> int:
         reason = error.strerror if isinstance(error, OSError) else error
         say_error(f"{file} is not a snapshot: {reason}")
         return settings.not_done
-    row = [f"{found.hash:x}", str(found.revision), str(found.keys), _human(found.size_bytes)]
+    row = [f"{found.hash:x}", str(found.revision), str(found.keys), human_size(found.size_bytes)]
     numbers = (found.hash, found.revision, found.keys, found.size_bytes)
 
     def fields() -> bytes:
@@ -171,7 +171,7 @@ def _summary(path: Path) -> _Summary:
     return _Summary(checksum, revision, keys, size_bytes)
 
 
-def _human(size_bytes: int) -> str:
+def human_size(size_bytes: int) -> str:
     """Format a size as etcdctl does."""
     size, unit = float(size_bytes), 0
     while size >= 999.5 and unit + 1 < len(_UNITS):

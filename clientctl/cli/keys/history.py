@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from clientctl.cli.admin import backup
 from clientctl.cli.command import subcommand, with_client
 from clientctl.cli.options import FROM_KEY, INT64, PREFIX, check_range, combined, parse_bytes
 from clientctl.cli.output.formats import refuse_formats
@@ -49,6 +50,10 @@ def add_commands(group: click.Group) -> None:
             help="Restore the exact state: also revert changed values and delete newer keys.",
         ),
         click.option("--yes", is_flag=True, help="Do not ask for confirmation."),
+        click.option("--from", "url", metavar="URL", help="Read the past from this backup, not the cluster."),
+        backup.TO,
+        backup.TIMELINE,
+        backup.S3_ENDPOINT,
     )
     subcommand(group, "undelete")(_RANGE(flags(_undelete)))
 
@@ -122,6 +127,8 @@ def _undelete(
     rev: int,
     exactly: bool,
     yes: bool,
+    url: str | None,
+    **in_backup: Any,
 ) -> int:
     """Restore a deleted KEY, or the deleted keys of a range, in one transaction.
 
@@ -146,7 +153,12 @@ def _undelete(
         changed = await differences(client, *keys, revision=revision, timeout=settings.timeout)
         return changed if exactly else changed.deleted()
 
-    found = with_client(settings, find_changes)
+    if url is not None:
+        found = _find_in_backup(settings, keys, rev, exactly, url, **in_backup)
+    elif any(value is not None for value in in_backup.values()):
+        raise click.UsageError("--to, --timeline and --s3-endpoint need --from URL")
+    else:
+        found = with_client(settings, find_changes)
     if found is None:
         say_error("nothing was deleted, as far as the history goes")
         return settings.negative
@@ -154,6 +166,41 @@ def _undelete(
         at = found.past_revision
         say_error(f"there is nothing to bring back from revision {at}; --rev names an earlier one")
         return settings.negative
+    return _revert(settings, found, yes)
+
+
+def _find_in_backup(
+    settings: Settings,
+    keys: tuple[bytes, bytes],
+    rev: int,
+    exactly: bool,
+    url: str,
+    to: int | None,
+    timeline: int | None,
+    s3_endpoint: str | None,
+) -> "Differences | None":
+    from clientctl.backup.catalog import choose_timeline
+    from clientctl.backup.replay import Moment, find_moment
+    from clientctl.backup.undelete import differences, last_deletion
+
+    if rev and to is not None:
+        raise click.UsageError("--to and --rev exclude each other")
+    with backup.opened(url, s3_endpoint) as repository:
+        chosen = choose_timeline(repository.timelines(), timeline, rev or None, to)
+
+        def compare(moment: Moment) -> "Differences":
+            return with_client(settings, lambda it: differences(it, repository, chosen, keys, moment))
+
+        # The newest state comes first, because the deletion may not have reached the backup yet.
+        found = compare(find_moment(repository, chosen, rev or None, to))
+        if not rev and to is None and not found.deleted().keys:
+            if not (deleted_at := last_deletion(repository, chosen, keys)):
+                return None
+            found = compare(Moment(deleted_at - 1))
+    return found if exactly else found.deleted()
+
+
+def _revert(settings: Settings, found: "Differences", yes: bool) -> int:
     show = show_as(hex=settings.hex)
     for each in found.keys:
         write(b"%s %s\n" % (b"delete" if each.past is None else b"put", printable(show(each.key)).encode()))

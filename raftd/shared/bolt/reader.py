@@ -103,6 +103,8 @@ class BoltFile:
                 if at + BRANCH_ELEMENT.size > end:
                     raise NotBolt(f"page {page} is damaged")
                 yield from self._elements(BRANCH_ELEMENT.unpack_from(self._data, at)[2], seen)
+            # Otherwise a scan would keep the whole file in this process's memory.
+            self._data.madvise(mmap.MADV_DONTNEED)
         else:
             raise NotBolt(f"page {page} is of kind {kind}")
 

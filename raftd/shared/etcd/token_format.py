@@ -18,6 +18,9 @@ CALLER_METADATA: Final = "raftd-caller"
 """The metadata key with which a proxy forwards the address of a client that signs in, so that sign-ins are
 queued fairly."""
 
+BACKUP_AGE_METADATA: Final = "raftd-backup-age-ms"
+"""The metadata key of an AuthStatus call with which an uploader tells a proxy how old the backup is."""
+
 
 def token_in(metadata: Mapping[str, str]) -> str:
     """Return the token in a call's metadata, or ""."""

@@ -1,0 +1,57 @@
+"""The settings and bounds of backups."""
+
+from dataclasses import dataclass
+from typing import Final
+
+DAY_S: Final = 24 * 3600
+
+CHUNK_BYTES: Final = 1 << 20
+COMPRESSION_LEVEL: Final = 1
+
+SEGMENT_BYTES_MAX: Final = 16 << 20
+"""The watch is not read while this many bytes of changes wait. A revision is never split."""
+SEGMENT_SHARE: Final = 0.6
+"""A segment is cut after this share of the interval. The rest is left for storing it."""
+OBSERVATION_WAIT_S: Final = 1.0
+"""How long a segment waits for a cluster that is slow to list its leases."""
+HEARTBEAT_S: Final = 60.0
+"""An idle cluster gets an empty segment this often, as evidence that nothing has changed."""
+MARKS_MAX: Final = 1024
+"""How many observed revisions are remembered until the backup has reached them."""
+LEASE_LOOKUPS_MAX: Final = 1024
+"""How many new leases are asked for their TTL per segment."""
+LEASE_LOOKUPS_IN_FLIGHT: Final = 16
+UNKNOWN_TTL_S: Final = 60
+"""The TTL of a restored lease that ended before the uploader could ask for it."""
+
+SNAPSHOT_AFTER_BYTES: Final = 256 << 20
+"""This many bytes of changes, or the size of the last snapshot if that is more, cause a new snapshot."""
+SNAPSHOT_REST_FACTOR: Final = 4
+"""After a snapshot, none is taken for this many times as long as it took."""
+HASH_TIMEOUT_S: Final = 600.0
+SNAPSHOT_TIMEOUT_S: Final = 3600.0
+
+PAUSE_MIN_S: Final = 0.1
+PAUSE_MAX_S: Final = 5.0
+MAINTENANCE_PAUSE_MAX_S: Final = 600.0
+"""The longest pause before a failed snapshot or verification is repeated."""
+
+S3_ATTEMPTS: Final = 4
+S3_CONNECT_TIMEOUT_S: Final = 5
+S3_READ_TIMEOUT_S: Final = 30
+S3_PAGE_OBJECTS: Final = 1000
+
+BUMP_MARGIN: Final = 1_000_000_000
+"""Added to the suggested revision bump, for writes that the backup has not seen."""
+
+
+@dataclass(frozen=True, slots=True)
+class Policy:
+    """How often the uploader stores and verifies, and what it keeps."""
+
+    interval_s: float = 5.0
+    snapshot_interval_s: float = DAY_S / 4
+    verify_interval_s: float = 3600.0
+    keep_s: float = 3 * DAY_S
+    keep_daily: int = 14
+    keep_weekly: int = 8

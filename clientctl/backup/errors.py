@@ -1,0 +1,25 @@
+"""The errors of backups. Each text is one line for the operator."""
+
+
+class BackupError(Exception):
+    """The operation cannot be done with this backup."""
+
+
+class StorageError(BackupError):
+    """The directory or bucket has failed. A retry may succeed."""
+
+
+class Damaged(BackupError):
+    """An object is missing, or does not hold what its name says."""
+
+    def __init__(self, name: str, reason: str) -> None:
+        super().__init__(f"{name} {reason}")
+        self.name = name
+
+
+class Diverged(BackupError):
+    """The cluster's history does not continue the timeline."""
+
+
+class Overtaken(BackupError):
+    """The cluster no longer has the changes that the timeline needs next."""

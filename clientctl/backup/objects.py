@@ -1,0 +1,96 @@
+"""The names and contents of a backup's objects, as described in docs/formats.md. This module does no I/O."""
+
+import re
+from dataclasses import dataclass
+from typing import Final, Literal, Self
+
+from msgspec import Struct
+
+SNAPSHOT: Final = "snapshot"
+SEGMENT: Final = "segment"
+VERIFIED: Final = "verified"
+FAILED: Final = "failed"
+DIGEST_DIGITS: Final = 32
+
+_NAME: Final = re.compile(
+    r"(\d{4,})-([0-9a-f]{16})/(\d{13})-(\d{13})-(\d+)-(\d+)-(\d+)-([0-9a-f]{32})"
+    rf"\.({SNAPSHOT}|{SEGMENT}|{VERIFIED}|{FAILED})"
+)
+
+Row = tuple[bytes, bytes]
+"""A row of etcd's database file."""
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class TimelineId:
+    number: int
+    cluster_id: int
+
+
+@dataclass(frozen=True, slots=True)
+class Entry:
+    """What a listing says about an object. Times are milliseconds since 1970 on the uploader's clock."""
+
+    timeline: TimelineId
+    kind: str
+    begin_ms: int
+    end_ms: int
+    after: int
+    """A segment holds the revisions after this one, through `revision`."""
+    revision: int
+    auth: int = 0
+    """Changes whenever users or roles do; 0 if unknown."""
+    digest: str = ""
+    size_bytes: int = 0
+
+    @property
+    def name(self) -> str:
+        return (
+            f"{self.timeline.number:04}-{self.timeline.cluster_id:016x}/{self.begin_ms:013}-{self.end_ms:013}"
+            f"-{self.after}-{self.revision}-{self.auth}-{self.digest}.{self.kind}"
+        )
+
+    @property
+    def position(self) -> tuple[int, int]:
+        """Orders objects by the state at their end."""
+        return self.revision, self.end_ms
+
+    @classmethod
+    def parse(cls, name: str, size_bytes: int = 0) -> Self | None:
+        """Return None if this is not the name of a backup's object."""
+        if not (match := _NAME.fullmatch(name)):
+            return None
+        number, cluster_id, *numbers, digest, kind = match.groups()
+        begin_ms, end_ms, after, revision, auth = map(int, numbers)
+        timeline = TimelineId(int(number), int(cluster_id, 16))
+        entry = cls(timeline, kind, begin_ms, end_ms, after, revision, auth, digest, size_bytes)
+        return entry if entry.name == name else None
+
+
+class Batch(Struct, array_like=True):
+    """The events of whole revisions, through `revision`, as a serialized WatchResponse."""
+
+    seen_ms: int
+    revision: int
+    response: bytes
+
+
+class Segment(Struct):
+    format: Literal[1]
+    previous: str
+    """The name of the object that this one continues."""
+    batches: list[Batch]
+    leases: dict[int, int]
+    """The TTL of each lease at the segment's end, by id; 0 if unknown."""
+    last_row: Row | None
+    """The newest version so far. A cluster that lacks it has another history."""
+
+
+class Check(Struct):
+    """The cluster's HashKV at the revision in the object's name."""
+
+    format: Literal[1]
+    hash: int
+    compacted_revision: int
+    snapshot: str
+    """The name of the snapshot from which the backup was replayed."""

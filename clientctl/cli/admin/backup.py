@@ -1,0 +1,317 @@
+"""The commands of continuous backup: `backup run`, `list`, `restore` and `verify`."""
+
+import shlex
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from clientctl.backup import config
+from clientctl.backup.errors import BackupError
+from clientctl.backup.times import format_time, now_ms, parse_span, parse_time
+from clientctl.cli.admin.snapshot import human_size
+from clientctl.cli.command import race, subcommand, subgroup, until_signal, with_client
+from clientctl.cli.options import combined
+from clientctl.cli.output.formats import refuse_formats
+from clientctl.cli.output.streams import DONE, say, say_error, write, write_line
+from clientctl.cli.settings import Settings, parse_duration
+
+if TYPE_CHECKING:
+    from clientctl.backup.catalog import Timeline
+    from clientctl.backup.health import Health
+    from clientctl.backup.replay import Restored
+    from clientctl.backup.repository import Repository
+    from clientctl.client import Client
+
+_BAR_STEPS = 1000
+_ONLY_SIMPLE = ("json", "fields", "protobuf", "table")
+
+
+def _parsed(parse: Callable[[str], Any]) -> Callable[[click.Context, click.Parameter, str | None], Any]:
+    def callback(context: click.Context, parameter: click.Parameter, text: str | None) -> Any:
+        try:
+            return None if text is None else parse(text)
+        except ValueError as error:
+            raise click.BadParameter(str(error), context, parameter) from None
+
+    return callback
+
+
+def _parse_metrics_url(url: str) -> str:
+    host, _, port = url.removeprefix("http://").rpartition(":")
+    if not (url.startswith("http://") and host and port.isdecimal() and int(port) < 1 << 16):
+        raise ValueError(f"{url!r} is not a URL such as http://127.0.0.1:6381")
+    return f"{host}:{port}"
+
+
+S3_ENDPOINT = click.option("--s3-endpoint", metavar="URL", help="An S3 server other than Amazon's.")
+TIMELINE = click.option(
+    "--timeline", type=click.IntRange(1), metavar="N", help="Use this timeline of `backup list`."
+)
+TO = click.option(
+    "--to",
+    metavar="TIME",
+    callback=_parsed(lambda text: parse_time(text, now_ms())),
+    help="The moment: 2026-03-01T14:32:00Z, 14:32 (local time), or '15m ago'.",
+)
+
+
+def add_commands(group: click.Group) -> None:
+    backup = subgroup("backup", "Back up continuously to a directory or s3://BUCKET/PREFIX, and restore.")
+    group.add_command(backup)
+    place = combined(click.argument("url"), S3_ENDPOINT)
+    default = config.Policy()
+
+    def duration(flag: str, default_s: float, about: str, parse: Callable[[str], float]) -> Any:
+        text = f"{default_s / 3600:g}h" if default_s >= 3600 else f"{default_s:g}s"
+        name = f"{flag[2:].replace('-', '_')}_s"
+        about = f"{about}; default {text}."
+        return click.option(flag, name, default=text, metavar="TIME", callback=_parsed(parse), help=about)
+
+    def count(flag: str, number: int, about: str) -> Any:
+        about = f"{about}; default {number}."
+        return click.option(flag, type=click.IntRange(0), default=number, metavar="N", help=about)
+
+    flags = combined(
+        duration("--interval", default.interval_s, "How far the backup may be behind", parse_duration),
+        duration(
+            "--snapshot-interval", default.snapshot_interval_s, "Time between snapshots", parse_duration
+        ),
+        duration(
+            "--verify-interval", default.verify_interval_s, "Time between verifications", parse_duration
+        ),
+        duration("--keep", default.keep_s, "Keep every moment for this long, such as 7d", parse_span),
+        count("--keep-daily", default.keep_daily, "Keep a snapshot for each of this many days"),
+        count("--keep-weekly", default.keep_weekly, "Keep a snapshot for each of this many weeks"),
+        click.option(
+            "--new-timeline", is_flag=True, help="Accept a cluster that is unrelated to the backup."
+        ),
+        click.option(
+            "--listen-metrics-url",
+            metavar="URL",
+            callback=_parsed(_parse_metrics_url),
+            help="Serve /metrics here, such as http://127.0.0.1:6381.",
+        ),
+    )
+    subcommand(backup, "run")(place(flags(_run)))
+    subcommand(backup, "list")(place(_list))
+    file = click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
+    revision = click.option("--rev", type=click.IntRange(1), metavar="N", help="The revision to restore.")
+    subcommand(backup, "restore")(place(file(TO(revision(TIMELINE(_restore))))))
+    subcommand(backup, "verify")(place(TIMELINE(_verify)))
+
+
+@contextmanager
+def _reported_errors() -> Iterator[None]:
+    """Turn failures into `NotDone`, which the application prints as one line."""
+    from clientctl.errors import NotDone
+    from raftd.shared import errors
+    from raftd.shared.bolt.reader import NotBolt
+
+    try:
+        yield
+    except (BackupError, NotBolt) as error:
+        raise NotDone(errors.FAILED_PRECONDITION, str(error)) from None
+    except OSError as error:
+        text = f"{error.filename or 'a local file'}: {error.strerror or error}"
+        raise NotDone(errors.FAILED_PRECONDITION, text) from None
+
+
+@contextmanager
+def opened(url: str, s3_endpoint: str | None) -> Iterator["Repository"]:
+    """Open a backup for reading, with progress bars on a terminal. Its failures become `NotDone`."""
+    from clientctl.backup.repository import Repository
+    from clientctl.backup.storage import open_storage
+
+    with _reported_errors(), ExitStack() as stack:
+        bars: dict[str, Any] = {}
+
+        def show(label: str, done: int, total: int) -> None:
+            if sys.stderr is None or not sys.stderr.isatty():
+                return
+            if label not in bars:
+                stack.close()
+                bars.clear()
+                bar = click.progressbar(length=_BAR_STEPS, label=f"{label:26}", file=sys.stderr)
+                bars[label] = stack.enter_context(bar)
+                stack.push(lambda kind, *_: None if kind else bar.update(_BAR_STEPS - bar.pos))
+            bars[label].update(_BAR_STEPS * done // max(total, 1) - bars[label].pos)
+
+        yield Repository(open_storage(url, s3_endpoint), show)
+
+
+def _run(
+    settings: Settings,
+    url: str,
+    s3_endpoint: str | None,
+    new_timeline: bool,
+    listen_metrics_url: str | None,
+    **policy: Any,
+) -> int:
+    """Back up the cluster to URL until stopped: snapshots now and then, and every change in between.
+
+    URL is a directory or s3://BUCKET/PREFIX. Several uploaders may share it. They need an administrator's
+    rights in the cluster.
+    """
+    from clientctl.backup.health import Health
+    from clientctl.backup.storage import open_storage
+    from clientctl.backup.uploader import Uploader
+
+    async def run(client: "Client") -> None:
+        health = Health(say)
+        uploader = Uploader(client, storage, config.Policy(**policy), health, new_timeline=new_timeline)
+        await until_signal(lambda: race(lambda: _serve_metrics(listen_metrics_url, health), uploader.run))
+
+    with _reported_errors():
+        storage = open_storage(url, s3_endpoint)
+        with_client(settings, run)
+    return DONE
+
+
+async def _serve_metrics(address: str | None, health: "Health") -> None:
+    import trio
+
+    from raftd.shared.errors import without_groups
+    from raftd.shared.process.monitoring import Monitoring
+
+    if address is None:
+        await trio.sleep_forever()
+    try:
+        await Monitoring({}, {}, health.metrics).serve([address])
+    except Exception as error:
+        raise BackupError(f"--listen-metrics-url: {without_groups(error)}") from None
+
+
+def _list(settings: Settings, url: str, s3_endpoint: str | None) -> int:
+    """Show which times and revisions can be restored from URL, with the gaps between them."""
+    from clientctl.backup.catalog import choose_timeline
+    from clientctl.cli.output import replies
+
+    refuse_formats(settings, "fields", "protobuf")
+    with opened(url, s3_endpoint) as repository:
+        timelines = repository.timelines()
+        choose_timeline(timelines, None, None, None)
+    spans = [span for timeline in timelines for span in _spans(timeline)]
+    if settings.write_out == "json":
+        write(replies.json_line(spans))
+        return DONE
+    rows = [
+        (
+            *(str(it["timeline"]), it["cluster_id"], it["from"], it["to"]),
+            f"{it['first_revision']}-{it['last_revision']}",
+            *((str(it["snapshots"]), human_size(it["size"])) if it["snapshots"] else ("gap", "")),
+            it["verified"] or "",
+        )
+        for it in spans
+    ]
+    headings = ("TIMELINE", "CLUSTER", "FROM", "TO", "REVISIONS", "SNAPSHOTS", "SIZE", "VERIFIED")
+    write(replies.table(headings, rows))
+    return DONE
+
+
+def _spans(timeline: "Timeline") -> Iterator[dict[str, Any]]:
+    """Yield what can be restored. A gap has no snapshots."""
+    from clientctl.backup.objects import SEGMENT, SNAPSHOT, VERIFIED, Entry
+
+    def row(first: int, last: int, begin: Entry, end: Entry, snapshots: int = 0, size: int = 0) -> Any:
+        checks = [it.end_ms for it in timeline.of_kind(VERIFIED) if first <= it.revision <= last]
+        return {
+            "timeline": timeline.id.number,
+            "cluster_id": f"{timeline.id.cluster_id:x}",
+            "from": format_time(begin.end_ms),
+            "to": format_time(end.end_ms),
+            "first_revision": first,
+            "last_revision": last,
+            "snapshots": snapshots,
+            "size": size,
+            "verified": format_time(max(checks)) if checks and snapshots else None,
+        }
+
+    previous = None
+    for it in timeline.spans():
+        if previous and previous.revision + 1 < it.first.revision:
+            yield row(previous.revision + 1, it.first.revision - 1, previous, it.first)
+        yield row(it.first.revision, it.last.revision, it.first, it.last, it.snapshots, it.size_bytes)
+        previous = it.last
+    if previous and (newest := timeline.of_kind(SNAPSHOT, SEGMENT)[-1]).revision > previous.revision:
+        yield row(previous.revision + 1, newest.revision, previous, newest)
+
+
+def _restore(
+    settings: Settings,
+    url: str,
+    s3_endpoint: str | None,
+    file: Path,
+    to: int | None,
+    rev: int | None,
+    timeline: int | None,
+) -> int:
+    """Write the newest state in URL, or that of --to or --rev, as a snapshot to the new FILE.
+
+    This needs no cluster. FILE is in etcd's format, for `raftd --restore` and `etcdutl snapshot restore`.
+    """
+    from clientctl.backup.catalog import choose_timeline
+    from clientctl.backup.replay import find_moment, restore
+
+    refuse_formats(settings, *_ONLY_SIMPLE)
+    if to is not None and rev is not None:
+        raise click.UsageError("--to and --rev exclude each other")
+    if file.exists() or str(file) == "-":
+        raise click.UsageError(f"{file} is not a new file, and a restore overwrites nothing: name another")
+    if not file.parent.is_dir():
+        raise click.UsageError(f"{file.parent} is not a directory: create it, or name another file")
+    with opened(url, s3_endpoint) as repository:
+        timelines = repository.timelines()
+        chosen = choose_timeline(timelines, timeline, rev, to)
+        restored = restore(repository, chosen, find_moment(repository, chosen, rev, to), file)
+    _warn(restored, to)
+    bump = max(it.entries[-1].revision for it in timelines) - restored.revision + config.BUMP_MARGIN
+    name = shlex.quote(str(file))
+    write_line(
+        f"{file} has revision {restored.revision} of timeline {chosen.id.number}, "
+        f"as of {format_time(restored.seen_ms)}\n"
+        "Start every member of the new cluster with its usual flags, an empty data directory, and:\n"
+        f"    raftd --restore {name} --bump-revision {bump} --mark-compacted\n"
+        f"For etcd: etcdutl snapshot restore {name} --bump-revision {bump} --mark-compacted"
+    )
+    return DONE
+
+
+def _warn(restored: "Restored", to: int | None) -> None:
+    for damaged in restored.bypassed:
+        say(f"{damaged}; other objects were used instead")
+    if to is not None and to - restored.seen_ms > 2 * config.HEARTBEAT_S * 1000:
+        say(f"the backup has no record between {format_time(restored.seen_ms)} and {format_time(to)}")
+    if restored.stale_auth_ms is not None:
+        say(f"users and roles are those of {format_time(restored.stale_auth_ms)}; they changed after that")
+
+
+def _verify(settings: Settings, url: str, s3_endpoint: str | None, timeline: int | None) -> int:
+    """Read every object in URL, replay the backup, and compare it with the HashKV that the cluster gave.
+
+    This needs no cluster. Exits with 1 if something is missing, damaged or different.
+    """
+    from clientctl.backup.catalog import choose_timeline
+    from clientctl.backup.verification import verify
+
+    refuse_formats(settings, *_ONLY_SIMPLE)
+    with opened(url, s3_endpoint) as repository:
+        timelines = repository.timelines()
+        chosen = choose_timeline(timelines, timeline, None, None)
+        results = [
+            (it.id.number, result)
+            for it in (timelines if timeline is None else [chosen])
+            for result in verify(repository, it)
+        ]
+    problems = dict.fromkeys(str(result) for _, result in results if isinstance(result, BackupError))
+    for number, result in results:
+        if isinstance(result, int):
+            write_line(f"revision {result} of timeline {number} has the cluster's HashKV")
+    if not results:
+        problems["the objects are intact, but no HashKV is recorded yet: let `backup run` continue"] = None
+    for problem in problems:
+        say_error(problem)
+    return settings.negative if problems else DONE

@@ -1,0 +1,111 @@
+"""The commands on a backup that the first release wrote.
+
+Its snapshot has the user ann and app/a at revision 2. Then come the key held with lease 7, app/b, the
+deletion of app/, and the key last at revision 6.
+"""
+
+import json
+import shutil
+from pathlib import Path
+
+import pytest
+
+from clientctl.backup.objects import Segment
+from clientctl.backup.repository import Repository
+from clientctl.backup.snapshot_file import SnapshotFile
+from clientctl.backup.storage import Directory
+from clientctl.backup.times import format_time
+from clientctl.main import run
+from raftd.testing import Cluster
+
+HASH_KV = 4111679765
+
+
+@pytest.fixture
+def clientctl(tmp_path, monkeypatch, capfd):
+    """Runs a command line in a directory that has the backup as `b`, and returns its status and output."""
+    shutil.copytree(Path(__file__).parents[1] / "releases" / "backup-1", tmp_path / "b")
+    monkeypatch.chdir(tmp_path)
+    return lambda line: (run(line.split()), "".join(capfd.readouterr()))
+
+
+def segment_of(revision):
+    (timeline,) = Repository(Directory(Path("b"))).timelines()
+    return next(it for it in timeline.segments if it.after < revision <= it.revision)
+
+
+def test_the_backup_of_the_first_release_is_restored(clientctl):
+    status, said = clientctl("backup restore b out.db")
+    assert (status, said[:35]) == (0, "out.db has revision 6 of timeline 1")
+    assert "raftd --restore out.db --bump-revision 1000000000 --mark-compacted" in said
+    with SnapshotFile(Path("out.db")) as file:
+        assert (file.hash_kv(0), file.leases(), list(dict(file.rows(b"authUsers")))) == (
+            HASH_KV,
+            {7: 500},
+            [b"ann"],
+        )
+    assert sorted(it.name for it in Path().iterdir()) == ["b", "out.db"]
+    assert clientctl("backup verify b") == (0, "revision 6 of timeline 1 has the cluster's HashKV\n")
+
+
+def test_a_time_selects_the_last_write_seen_by_then(clientctl):
+    seen_ms = Repository(Directory(Path("b"))).get_record(segment_of(5), Segment).batches[0].seen_ms
+    assert "has revision 4 " in clientctl(f"backup restore b 1.db --to {format_time(seen_ms - 1)}")[1]
+    assert "has revision 5 " in clientctl(f"backup restore b 2.db --to {format_time(seen_ms)}")[1]
+    assert "the backup has no record between" in clientctl("backup restore b 3.db --to 2024-01-01T00:00Z")[1]
+
+
+@pytest.mark.parametrize("harm", [Path.unlink, lambda path: path.write_bytes(path.read_bytes()[:-1])])
+def test_a_bad_object_is_named_and_what_precedes_it_is_restored(clientctl, harm):
+    name = segment_of(5).name
+    harm(Path("b", name))
+    status, said = clientctl("backup verify b")
+    assert (status, name in said) == (1, True)
+    status, said = clientctl("backup restore b out.db")
+    assert (status, "--rev 4 restores everything before" in said) == (3, True)
+    assert [it.name for it in Path().iterdir()] == ["b"]
+    assert clientctl("backup restore b out.db --rev 4")[0] == 0
+
+
+def test_the_list_shows_a_gap(clientctl):
+    Path("b", segment_of(5).name).unlink()
+    spans = json.loads(clientctl("backup list b -w json")[1])
+    assert [(it["first_revision"], it["last_revision"], it["snapshots"]) for it in spans] == [
+        (2, 4, 1),
+        (5, 6, 0),
+    ]
+    assert "gap" in clientctl("backup list b")[1]
+
+
+def test_a_folder_comes_back_into_a_cluster_without_that_history(clientctl):
+    with Cluster() as cluster:
+        client, undelete = (
+            cluster.client(),
+            f"--endpoints {cluster.endpoint} undelete --prefix app/ --from b --yes",
+        )
+        client.put("app/b", "newer")
+        assert clientctl(undelete) == (0, "put app/a\n1 key is as it was at revision 4\n")
+        assert [it.value for it in client.get("app/", prefix=True).kvs] == [b"1", b"newer"]
+        assert clientctl(f"{undelete} --rev 2 --exactly")[0] == 0
+        assert [it.key for it in client.get("app/", prefix=True).kvs] == [b"app/a"]
+
+
+@pytest.mark.parametrize(
+    ("line", "status", "text"),
+    [
+        ("backup list nowhere", 3, "there is no backup at this URL"),
+        ("backup list ftp://b", 3, "give a directory or s3://"),
+        ("backup restore b /dev/null", 2, "overwrites nothing"),
+        ("backup restore b no/out.db", 2, "no is not a directory"),
+        ("backup restore b out.db --rev 1", 3, "no snapshot at or before revision 1"),
+        ("backup restore b out.db --rev 3 --to 2024-01-01T00:00Z", 2, "exclude each other"),
+        ("backup restore b out.db --to 2020-01-01T00:00Z", 3, "the backup begins after"),
+        ("backup restore b out.db --timeline 2", 3, "there is no timeline 2"),
+        ("backup run b --keep forever", 2, "not a duration"),
+        ("backup run b --listen-metrics-url 6381", 2, "not a URL"),
+        ("undelete key --to 2024-01-01T00:00Z", 2, "need --from"),
+    ],
+)
+def test_a_mistake_gets_one_line(clientctl, line, status, text):
+    found, said = clientctl(line)
+    assert (found, said.count("\n"), text in said) == (status, 1, True), said

@@ -1,0 +1,394 @@
+"""An uploader records a real server, and the backup restores to what the server had."""
+
+import json
+import os
+from contextlib import contextmanager
+
+import pytest
+import trio
+
+from clientctl.backup import config
+from clientctl.backup.errors import BackupError, StorageError
+from clientctl.backup.objects import FAILED
+from clientctl.backup.snapshot_file import VERSIONS, SnapshotFile
+from clientctl.backup.storage import Directory
+from clientctl.backup.uploader import OtherCluster
+from clientctl.backup.verification import verify
+from clientctl.client import Client
+from clientctl.requests import delete_request, put_request
+from raftd.backup.__main__ import main as fill_directory
+from raftd.shared.pb import auth_pb2
+from raftd.shared.pb.kv_pb2 import KeyValue
+from raftd.store import StoreRefused
+from raftd.testing import Cluster
+from tests.auth.test_authentication import a_server
+from tests.backup.uploading import BOUND_S, Backup, until
+from tests.clientctl.real_etcd import NEEDS_ETCD, free_ports, start_etcd, until_it_serves
+from tests.shared.http import get
+
+AUTH = auth_pb2.DESCRIPTOR.services_by_name["Auth"].methods_by_name
+
+
+@pytest.fixture
+def backup(tmp_path):
+    return Backup(tmp_path)
+
+
+@pytest.fixture
+async def client():
+    with Cluster() as cluster:
+        async with Client(cluster.endpoints) as client:
+            yield client
+
+
+@pytest.fixture(params=["raftd", pytest.param("etcd", marks=NEEDS_ETCD)])
+def either(request, tmp_path):
+    if request.param == "raftd":
+        with Cluster() as cluster:
+            yield cluster.endpoint
+        return
+    process, endpoint = start_etcd(tmp_path)
+    try:
+        trio.run(until_it_serves, endpoint)
+        yield endpoint
+    finally:
+        process.kill()
+        process.wait()
+
+
+@contextmanager
+def cluster_from(path, bump_revision=0):
+    directory = path.with_suffix(".cluster")
+    fill_directory(path, directory / "n1", bump_revision=bump_revision)
+    with Cluster(directory=directory) as cluster:
+        yield cluster
+
+
+async def write(client, count=3):
+    """Make puts, transactions and deletions of several keys, and return the last revision."""
+    for number in range(count):
+        await client.put(f"k/{number}", f"{number}")
+        await client.txn(
+            [], [put_request("t/b", "1"), delete_request(f"k/{number - 1}"), put_request("t/a", "")]
+        )
+        await client.delete("t/", prefix=True)
+    return (await client.put("last", "write")).header.revision
+
+
+def problems(backup):
+    return [str(it) for it in verify(backup.repository, backup.timeline()) if isinstance(it, BackupError)]
+
+
+async def test_every_revision_restores_to_the_hash_of_the_server(either, backup):
+    async with Client([either]) as client:
+        first = await write(client, 1)
+        async with backup.running(client):
+            last = await write(client)
+        for revision in range(first, last + 1):
+            await backup.assert_restores(client, revision)
+    with pytest.raises(BackupError, match=f"--rev {last} restores"):
+        backup.restore(last + 1)
+
+
+async def test_verification_follows_compaction(either, backup):
+    async with Client([either]) as client, backup.running(client) as health:
+        for everything in (False, True):
+            revision = await write(client)
+            await backup.caught_up()
+            await client.compact(revision - 2, physical=True)
+            await (client.delete(b"\0", from_key=True) if everything else client.put("k/2", "again"))
+            await backup.verified()
+    assert not health.failures
+    assert problems(backup) == []
+
+
+async def test_a_time_has_its_keys_leases_and_users(either, backup):
+    """A lease that has ended since must not take its keys out of the past."""
+    async with Client([either]) as client, backup.running(client) as health:
+        await client.lease_grant(500, lease_id=7)
+        await client.lease_grant(600, lease_id=8)
+        await client.put("held", "1", lease=7)
+        without_user_ms = await backup.caught_up()
+        options = auth_pb2.UserAddOptions(no_password=True)
+        await client.call_once(AUTH["UserAdd"], auth_pb2.AuthUserAddRequest(name="ann", options=options))
+        with_user_ms = await backup.caught_up()
+        await until(health, lambda: len(backup.timeline().snapshots) > 1)
+        await client.lease_revoke(7)
+    for time_ms, leases, users in [
+        (without_user_ms, {7: 500, 8: 600}, []),
+        (with_user_ms, {7: 500, 8: 600}, [b"ann"]),
+        (None, {8: 600}, [b"ann"]),
+    ]:
+        path, restored = backup.restore(time_ms=time_ms)
+        assert restored.stale_auth_ms is None
+        with SnapshotFile(path) as file:
+            assert (file.leases(), [name for name, _ in file.rows(b"authUsers")]) == (leases, users)
+    with cluster_from(backup.restore(time_ms=without_user_ms)[0]) as cluster:
+        async with Client(cluster.endpoints) as client:
+            assert list((await client.lease_time_to_live(7, keys=True)).keys) == [b"held"]
+
+
+@pytest.mark.slow
+async def test_a_lease_that_was_never_observed_keeps_its_key(client, backup):
+    async with backup.running(client):
+        pass
+    await client.lease_grant(5, lease_id=9)
+    revision = (await client.put("held", "1", lease=9)).header.revision
+    await client.lease_revoke(9)
+    async with backup.running(client):
+        pass
+    with SnapshotFile(backup.restore(revision)[0]) as file:
+        assert file.leases() == {9: config.UNKNOWN_TTL_S}
+        assert KeyValue.FromString(file.last_row()[1]).lease == 9
+
+
+async def test_two_uploaders_overlap_and_stand_in_for_each_other(client, backup):
+    async with backup.running(client), backup.running(client):
+        first = (await client.put("a", "1")).header.revision
+        last = await write(client)
+    timeline = backup.timeline()
+    covering = [it for it in timeline.segments if it.after < first <= it.revision]
+    assert len(covering) == 2
+    for revision in range(first, last + 1):
+        await backup.assert_restores(client, revision)
+    (backup.path / timeline.chain(last)[1][0].name).write_bytes(b"damaged")
+    await backup.assert_restores(client)
+
+
+@pytest.mark.slow
+async def test_an_uploader_resumes_without_a_gap_unless_compaction_has_overtaken_it(client, backup):
+    for _ in range(2):
+        async with backup.running(client):
+            stored = await write(client, 1)
+        missed = await write(client, 1)
+    assert len(backup.timeline().snapshots) == len(backup.timeline().spans()) == 1
+    await client.compact(missed)
+    async with backup.running(client):
+        last = await write(client, 1)
+    assert [(it.first.revision, it.last.revision) for it in backup.timeline().spans()] == [
+        (1, stored),
+        (missed, last),
+    ]
+    assert problems(backup) == []
+    await backup.assert_restores(client)
+    with pytest.raises(BackupError, match=f"lacks revision {stored + 1}"):
+        backup.restore(missed - 1)
+
+
+@pytest.mark.slow
+async def test_a_new_leader_leaves_no_gap(backup):
+    with Cluster(3) as cluster:
+        leader = cluster.leader
+        others = [it.endpoint for it in cluster.members if it is not leader]
+        async with Client([leader.endpoint, *others]) as client, backup.running(client):
+            await write(client, 1)
+            await trio.to_thread.run_sync(leader.kill)
+            await write(client, 1)
+        async with Client(others) as client:
+            await client.get("last")
+            await backup.assert_restores(client)
+    assert len(backup.timeline().spans()) == 1
+
+
+class Unreliable(Directory):
+    """Fails, or silently stores only a part of each object."""
+
+    fault = ""
+
+    def write(self, name, content):
+        if self.fault == "down":
+            raise StorageError("down")
+        if self.fault == "truncating":
+            content.truncate(10)
+        super().write(name, content)
+
+
+@pytest.mark.parametrize("fault", ["down", "truncating"])
+@pytest.mark.slow
+async def test_a_failing_storage_is_outlasted_with_bounded_memory(client, tmp_path, monkeypatch, fault):
+    monkeypatch.setattr(config, "SEGMENT_BYTES_MAX", 1000)
+    storage = Unreliable(tmp_path / "backup")
+    backup = Backup(tmp_path, storage)
+    async with backup.running(client) as health:
+        storage.fault = fault
+        await client.put("first", "1")
+        await until(health, lambda: health.failures)
+        for _ in range(8):
+            await client.put("large", bytes(1000))
+        assert health.revision == 1
+        storage.fault = ""
+    assert len([it for it in backup.timeline().segments if it.revision > it.after]) > 2
+    assert problems(backup) == []
+    await backup.assert_restores(client)
+
+
+async def test_a_snapshot_is_named_after_its_content(client, backup, monkeypatch):
+    save = client.save_snapshot
+
+    async def save_between_writes(path):
+        await client.put("before", "1")
+        await save(path)
+        await client.put("after", "1")
+
+    monkeypatch.setattr(client, "save_snapshot", save_between_writes)
+    async with backup.running(client):
+        pass
+    (snapshot,) = backup.timeline().snapshots
+    assert snapshot.revision == 2
+    (backup.path / snapshot.name).rename(backup.path / snapshot.name.replace("-2-2-", "-3-3-"))
+    with pytest.raises(BackupError, match="is misnamed: it holds revision 2"):
+        backup.restore()
+
+
+@pytest.mark.slow
+async def test_a_failed_verification_is_recorded_and_causes_a_snapshot(client, backup, monkeypatch):
+    async with backup.running(client) as health:
+        hash_kv = client.hash_kv
+
+        async def wrong_once(*arguments, **options):
+            monkeypatch.undo()
+            reply = await hash_kv(*arguments, **options)
+            reply.hash ^= 1
+            return reply
+
+        monkeypatch.setattr(client, "hash_kv", wrong_once)
+        await write(client, 1)
+        await backup.verified()
+    assert health.failures == len(backup.timeline().of_kind(FAILED)) == 1
+    assert len(backup.timeline().snapshots) == 2
+    (problem,) = problems(backup)
+    assert "but the cluster had" in problem
+
+
+@pytest.mark.parametrize("bump_revision", [0, 1000])
+@pytest.mark.slow
+async def test_a_restored_cluster_begins_a_new_timeline(client, backup, bump_revision):
+    async with backup.running(client):
+        revision = await write(client, 1)
+        last = await write(client, 1)
+    before = set(backup.storage.list())
+    with cluster_from(backup.restore(revision)[0], bump_revision) as cluster:
+        async with Client(cluster.endpoints) as restored, backup.running(restored):
+            await restored.put("in", "the new timeline")
+    assert before < set(backup.storage.list())
+    assert [it.id.number for it in backup.repository.timelines()] == [1, 2]
+    assert backup.restore()[1].revision == revision + bump_revision + 1
+    assert backup.restore(timeline=1)[1].revision == last
+    if not bump_revision:
+        with pytest.raises(BackupError, match="is in timelines 1 and 2"):
+            backup.restore(revision + 1)
+
+
+@pytest.mark.slow
+async def test_another_cluster_is_refused(client, backup):
+    await write(client, 1)
+    async with backup.running(client):
+        pass
+    before = set(backup.storage.list())
+    with Cluster() as cluster:
+        async with Client(cluster.endpoints) as other:
+            for _ in range(2):  # first while it is empty
+                with pytest.raises(OtherCluster, match="--new-timeline"), trio.fail_after(BOUND_S):
+                    await backup.uploader(other).run()
+                await other.put("k/0", "0")
+                await write(other, 2)
+            assert set(backup.storage.list()) == before
+            async with backup.running(other, new_timeline=True):
+                pass
+    assert backup.timeline().id.number == 2
+
+
+@pytest.mark.slow
+async def test_a_restore_leaves_a_node_with_data_alone(client, backup, tmp_path):
+    async with backup.running(client):
+        await client.put("key", "of the backup")
+    with Cluster(directory=tmp_path / "used") as cluster:
+        await trio.to_thread.run_sync(lambda: cluster.client().put("key", "of the node"))
+    with pytest.raises(StoreRefused, match="has the data of a member"):
+        fill_directory(backup.restore()[0], tmp_path / "used" / "n1")
+    with Cluster(directory=tmp_path / "used") as cluster:
+        async with Client(cluster.endpoints) as used:
+            assert (await used.get("key")).kvs[0].value == b"of the node"
+
+
+async def test_a_compacted_deletion_keeps_its_revision(client, backup):
+    await client.put("a", "1")
+    revision = (await client.delete("a")).header.revision
+    await client.compact(revision)
+    async with backup.running(client):
+        pass
+    path, restored = backup.restore()
+    with SnapshotFile(path) as file:
+        assert (restored.revision, list(file.rows(VERSIONS))) == (revision, [])
+    with cluster_from(path) as cluster:
+        async with Client(cluster.endpoints) as client:
+            assert (await client.put("b", "1")).header.revision == revision + 1
+
+
+@pytest.mark.slow
+async def test_old_changes_expire_but_foreign_files_stay(client, backup):
+    async with backup.running(client, keep_daily=0, keep_weekly=0) as health:
+        old = await write(client, 1)
+        await backup.caught_up()
+        (first,) = backup.timeline().snapshots
+        foreign = [backup.path / "notes", backup.path / f"{first.name}.copy"]
+        for path in foreign:
+            path.write_text("not ours")
+        for _ in range(2):
+            await write(client, 1)
+            backup.time_ms += 4 * config.DAY_S * 1000
+            await backup.verified()
+        await until(health, lambda: not backup.timeline().has(old) and first not in backup.timeline().entries)
+        await backup.verified()
+    assert all(path.exists() for path in foreign)
+    assert problems(backup) == []
+    await backup.assert_restores(client)
+
+
+@pytest.mark.slow
+async def test_a_proxy_shows_the_age(backup, tmp_path):
+    async with a_server(tmp_path, "proxy") as (address, _), Client([address]) as client:
+
+        async def age_s():
+            return json.loads((await get(address, "/status.json")).text)["backup_age_s"]
+
+        assert await age_s() is None
+        await client.report_backup_age(address, 1000 * 1000)
+        assert await age_s() >= 1000
+        async with backup.running(client) as health:
+            with trio.fail_after(BOUND_S):
+                while await age_s() >= 1000:
+                    await health.changed.wait()
+
+
+@NEEDS_ETCD
+async def test_etcd_restores_the_file_and_begins_a_timeline_despite_its_old_id(backup, tmp_path):
+    ports = free_ports(2)
+    peer = f"http://127.0.0.1:{ports[1]}"
+    for name in ("old", "restored"):
+        (tmp_path / name).mkdir()
+        if name == "restored":
+            argv = [
+                "etcdctl",
+                "snapshot",
+                "restore",
+                str(backup.restore(5)[0]),
+                f"--data-dir={tmp_path / name}/data",
+            ]
+            argv += [f"--initial-cluster=default={peer}", f"--initial-advertise-peer-urls={peer}"]
+            await trio.run_process(argv, env={**os.environ, "ETCDCTL_API": "3"}, capture_stderr=True)
+        process, endpoint = start_etcd(tmp_path / name, ports)
+        try:
+            await until_it_serves(endpoint)
+            async with Client([endpoint]) as client:
+                if name == "restored":
+                    await backup.assert_restores(client)
+                    await write(client, 2)  # now it is ahead of the old timeline
+                async with backup.running(client):
+                    await write(client, 1)
+                    await write(client, 1)
+        finally:
+            process.kill()
+            process.wait()
+    old, new = (it.id for it in backup.repository.timelines())
+    assert (new.number, new.cluster_id) == (2, old.cluster_id)

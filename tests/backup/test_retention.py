@@ -1,0 +1,50 @@
+"""Retention keeps every recent moment, some older snapshots, and the last verified one."""
+
+from dataclasses import replace
+
+from clientctl.backup.catalog import Timeline
+from clientctl.backup.config import DAY_S, Policy
+from clientctl.backup.objects import SEGMENT, SNAPSHOT, VERIFIED, Entry, TimelineId
+from clientctl.backup.retention import expired
+
+ID = TimelineId(1, 1)
+HOUR_MS = 3600_000
+DAYS = 100
+NOW_MS = DAYS * DAY_S * 1000 - 1
+
+
+def history(verified_hours=24 * DAYS):
+    """Ten revisions an hour; each segment reaches across the full hour, at which snapshots are taken."""
+    entries = []
+    for hour in range(24 * DAYS):
+        at, revision = hour * HOUR_MS, 10 + 10 * hour
+        entries.append(Entry(ID, SEGMENT, at, at + 5, revision - 5, revision + 5))
+        if hour % 6 == 0:
+            entries.append(Entry(ID, SNAPSHOT, at, at, revision, revision))
+            if hour < verified_hours:
+                entries.append(Entry(ID, VERIFIED, at, at + 9, revision, revision + 1))
+    return Timeline(ID, entries)
+
+
+def left_of(timeline, policy=Policy(), now_ms=NOW_MS):  # noqa: B008
+    return Timeline(ID, set(timeline.entries) - set(expired(timeline, policy, now_ms)))
+
+
+def test_the_default_keeps_three_days_and_then_daily_and_weekly_snapshots():
+    left = left_of(history())
+    *thinned, recent = left.spans()
+    assert (recent.first.end_ms // HOUR_MS, recent.last) == (24 * 97 - 6, history().segments[-1])
+    assert [span.first.end_ms / HOUR_MS / 24 for span in thinned] == [49, 56, 63, 70, 77, 84, *range(86, 97)]
+    assert all(span.first == span.last for span in thinned)
+    assert expired(left, Policy(), NOW_MS) == []
+
+
+def test_everything_since_the_last_verified_snapshot_stays():
+    (span,) = left_of(history(verified_hours=13), replace(Policy(), keep_daily=0, keep_weekly=0)).spans()
+    assert (span.first.end_ms, span.last) == (12 * HOUR_MS, history().segments[-1])
+    assert expired(history(verified_hours=0), Policy(), NOW_MS) == []
+
+
+def test_the_end_of_an_abandoned_timeline_stays():
+    (span,) = left_of(history(), now_ms=10 * NOW_MS).spans()
+    assert (span.first, span.last) == (history().snapshots[-1], history().segments[-1])
