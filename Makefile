@@ -129,7 +129,7 @@ proto: $(READY)
 PIN = $(UV) pip compile --quiet --universal --python-version 3.11 --generate-hashes --no-annotate \
   --custom-compile-command 'make requirements' $(UPGRADE)
 requirements: $(UV)
-	@$(PIN) setup.cfg --output-file deploy/requirements.txt
+	@$(PIN) setup.cfg --extra s3 --output-file deploy/requirements.txt
 	@echo 'setuptools >= 77' | $(PIN) - --output-file deploy/requirements-build.txt
 	@printf 'mypy >= 2.4\ntypes-protobuf >= 7.35.1.20260906\ntypes-pyyaml >= 6\n' | \
 	  $(PIN) --constraints deploy/requirements.txt - --output-file deploy/requirements-compile.txt

@@ -1,8 +1,8 @@
 """`bench demo`: a half-minute tour of the store, on a real local cluster.
 
 It starts three nodes and a proxy on loopback, puts and gets from the command line, kills the leader under
-write load, restarts it, verifies every acknowledged put, and prints some measurements. All are real
-processes, started and stopped here.
+write load, restarts it, verifies every acknowledged put, restores a folder from a backup, and prints some
+measurements. All are real processes, started and stopped here.
 """
 
 import os
@@ -267,6 +267,7 @@ async def demonstrate(directory: Path) -> None:
                 raise DemonstrationFailed(f"acknowledged puts are lost: {', '.join(lost)}")
             say(f"yes: {len(load.times)} puts were acknowledged, and none is lost")
             say(f"errors that the writers saw: {len(load.errors)}")
+            await bring_a_folder_back(client, proxy, directory)
         await show_figures(proxy, gap_ms)
 
 
@@ -297,6 +298,29 @@ async def kill_the_leader(cluster: RunningCluster, client: Client, load: Load) -
             if len(applied) == len(record.nodes) and behind < 100:
                 return gap_ms
             await trio.sleep(0.1)
+
+
+async def bring_a_folder_back(client: Client, proxy: str, directory: Path) -> None:
+    step("A folder is deleted and its history compacted; it comes back from the continuous backup")
+    url, log = str(directory / "backup"), directory / "backup.log"
+    await client.put("config/colour", "green")
+    await client.put("config/size", "large")
+    say(click.style(f"$ clientctl backup run {url} &", fg="cyan"))
+    uploader = process.start(
+        [sys.executable, "-m", "clientctl", "--endpoints", proxy, "backup", "run", url], log
+    )
+    try:
+        with trio.fail_after(STEP_BOUND_S):
+            while "verified" not in await trio.Path(log).read_text():
+                if uploader.poll() is not None:
+                    raise DemonstrationFailed(f"the backup has ended: {await trio.Path(log).read_text()}")
+                await trio.sleep(0.05)
+        await clientctl(proxy, "del", "--prefix", "config/")
+        await clientctl(proxy, "compaction", str((await client.get("config/")).header.revision))
+        await clientctl(proxy, "undelete", "--prefix", "config/", "--from", url, "--yes")
+        await clientctl(proxy, "get", "--prefix", "config/")
+    finally:
+        await process.stop(uploader, STEP_BOUND_S)
 
 
 async def show_figures(proxy: str, gap_ms: float) -> None:

@@ -353,11 +353,45 @@ Resources:
       ManagedPolicyArns:
         - !Sub "arn:${AWS::Partition}:iam::aws:policy/AmazonSSMManagedInstanceCore"
         - !Ref InstancePolicy
+        - !Ref BackupPolicy
       Tags: [{Key: raftd-name, Value: client}]
   ClientProfile:
     Type: AWS::IAM::InstanceProfile
     Properties:
       Roles: [!Ref ClientRole]
+
+  # The client instance runs the continuous backup. It cannot delete versions, so what it deletes stays for 30 days.
+
+  BackupBucket:
+    Type: AWS::S3::Bucket
+    DeletionPolicy: RetainExceptOnCreate
+    UpdateReplacePolicy: Retain
+    Properties:
+      BucketEncryption:
+        ServerSideEncryptionConfiguration:
+          - ServerSideEncryptionByDefault: {SSEAlgorithm: AES256}
+      VersioningConfiguration: {Status: Enabled}
+      PublicAccessBlockConfiguration:
+        {BlockPublicAcls: true, BlockPublicPolicy: true, IgnorePublicAcls: true, RestrictPublicBuckets: true}
+      LifecycleConfiguration:
+        Rules:
+          - Status: Enabled
+            NoncurrentVersionExpiration: {NoncurrentDays: 30}
+            ExpiredObjectDeleteMarker: true
+            AbortIncompleteMultipartUpload: {DaysAfterInitiation: 1}
+  BackupPolicy:
+    Type: AWS::IAM::ManagedPolicy
+    Properties:
+      Description: Lets the client instance of a raftd cluster keep its backup
+      PolicyDocument:
+        Version: "2012-10-17"
+        Statement:
+          - Effect: Allow
+            Action: s3:ListBucket
+            Resource: !Sub "arn:${AWS::Partition}:s3:::${BackupBucket}"
+          - Effect: Allow
+            Action: ["s3:GetObject", "s3:PutObject", "s3:DeleteObject", "s3:AbortMultipartUpload"]
+            Resource: !Sub "arn:${AWS::Partition}:s3:::${BackupBucket}/cluster/*"
 
   # The stack is complete when every instance has signalled that its services run. The log of an instance's first boot is
   # its /var/log/cloud-init-output.log.
@@ -605,6 +639,7 @@ Resources:
               tar -xzf /root/release.tar.gz -C /opt/raftd-release
               exec /opt/raftd-release/deploy/ec2/setup.sh client --name client \
                 --secret ${SecretPrefix}/client --signal '${Signal}' \
+                --backup s3://${BackupBucket}/cluster \
                 --proxies ${Proxies}
           - Proxies: !If
               - HasSecondProxy
@@ -621,6 +656,9 @@ Outputs:
   Client:
     Description: Client instance, for aws ssm start-session --target
     Value: !Ref Client
+  Backup:
+    Description: URL of the continuous backup; kept when the stack is deleted
+    Value: !Sub "s3://${BackupBucket}/cluster"
   Nodes:
     Description: Instances of n1, n2, n3
     Value: !Sub "${Node1} ${Node2} ${Node3}"

@@ -198,11 +198,11 @@ install_files() {
 
 remove_everything() {
     local unit
-    for unit in $(systemd list-units --all --plain --no-legend 'raftd@*.service' 'proxyd*.service' | cut -d' ' -f1) \
-        $(systemd list-unit-files --plain --no-legend --state=enabled 'raftd@*.service' 'proxyd*.service' | cut -d' ' -f1); do
+    for unit in $(systemd list-units --all --plain --no-legend 'raftd@*.service' 'proxyd*.service' raftd-backup.service | cut -d' ' -f1) \
+        $(systemd list-unit-files --plain --no-legend --state=enabled 'raftd@*.service' 'proxyd*.service' raftd-backup.service | cut -d' ' -f1); do
         [[ $unit == *@.service ]] || systemd disable --quiet --now "$unit"
     done
-    rm -f "$units"/{raftd@,proxyd,proxyd@}.service "$users" "$configuration"/*.toml.example
+    rm -f "$units"/{raftd@,raftd-backup,proxyd,proxyd@}.service "$users" "$configuration"/*.toml.example
     local name
     for name in "${commands[@]}"; do
         [[ $(readlink "$links/$name" || true) != /opt/raftd/* ]] || rm "$links/$name"
@@ -210,7 +210,7 @@ remove_everything() {
     rm -rf "$base"
     systemd daemon-reload
     if [[ $purge ]]; then
-        rm -rf "$configuration" "$units"/{raftd@,proxyd@,proxyd.}*.service.d
+        rm -rf "$configuration" "$units"/{raftd@,raftd-backup,proxyd@,proxyd.}*.service.d
         # The directory may be a mount point, which cannot be removed.
         [[ ! -d $root/var/lib/raftd ]] || find "$root/var/lib/raftd" -mindepth 1 -delete
         rmdir "$root/var/lib/raftd" 2>/dev/null || true

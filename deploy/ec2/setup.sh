@@ -5,7 +5,7 @@
 #
 #   setup.sh node   --name n1 --secret raftd/n1 --volume vol-… --members n1=ADDRESS,n2=ADDRESS,n3=ADDRESS [--signal URL]
 #   setup.sh proxy  --name p1 --secret raftd/p1 --members n1=ADDRESS,…                                    [--signal URL]
-#   setup.sh client --name client --secret raftd/client --proxies ADDRESS:PORT,…                          [--signal URL]
+#   setup.sh client --name client --secret raftd/client --proxies ADDRESS:PORT,… [--backup s3://…]        [--signal URL]
 #
 # --signal: URL to which the result is sent, for CloudFormation.
 set -Eeuo pipefail
@@ -21,10 +21,10 @@ readonly volume_wait_s=300
 
 role=${1:-}
 shift || true
-name='' secret='' volume='' members='' proxies='' signal=''
+name='' secret='' volume='' members='' proxies='' backup='' signal=''
 while (($#)); do
     case $1 in
-        --name | --secret | --volume | --members | --proxies | --signal)
+        --name | --secret | --volume | --members | --proxies | --backup | --signal)
             declare "${1#--}=${2:?"$1 needs a value"}"
             shift 2
             ;;
@@ -169,6 +169,12 @@ set_up_client() {
 export PATH=\$PATH:/opt/raftd/venv/bin
 export CLIENTCTL_CONFIG_FILE=$configuration/clientctl.toml
 END
+    [[ $backup ]] || return 0
+    [[ -e $configuration/backup.env ]] ||
+        printf 'BACKUP_URL=%s\nAWS_DEFAULT_REGION=%s\n' "$backup" "$AWS_DEFAULT_REGION" >"$configuration/backup.env"
+    # It is restarted until the cluster serves.
+    systemctl enable raftd-backup.service
+    systemctl start raftd-backup.service
 }
 
 # Settings with which proxyd and clientctl connect to the endpoints $1.

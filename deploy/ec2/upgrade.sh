@@ -58,4 +58,5 @@ on "${instances[Proxy1]}" "$caught_up"
 for name in Proxy1 Proxy2; do
     [[ ! ${instances[$name]:-} ]] || on "${instances[$name]}" /opt/raftd/venv/share/raftd/rolling-restart.sh
 done
+on "${instances[Client]}" "systemctl try-restart raftd-backup"
 echo "upgrade.sh: $stack is upgraded"

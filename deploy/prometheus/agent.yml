@@ -17,3 +17,7 @@ scrape_configs:
     static_configs:
       - targets: ["127.0.0.1:5381"]
         labels: {instance: n1}
+  - job_name: raftd-backup
+    static_configs:
+      - targets: ["127.0.0.1:6381"]
+        labels: {instance: n1}

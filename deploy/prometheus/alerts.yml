@@ -111,3 +111,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Proxy {{ $labels.instance }} finds node {{ $labels.node }} down, unresponsive, far behind or without a leader."
+  # These look back a week, so that they also fire when no uploader runs any more. Of several, the best one counts.
+  - name: backup
+    rules:
+      - alert: RaftdBackupOld
+        expr: time() - max without (instance) (max_over_time(raftd_backup_complete_timestamp_seconds[7d])) > 60
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The backup is {{ $value | humanizeDuration }} behind."
+      - alert: RaftdBackupUnverified
+        expr: time() - max without (instance) (max_over_time(raftd_backup_verified_timestamp_seconds[7d])) > 3 * 3600
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "The backup has not been verified for more than three hours."

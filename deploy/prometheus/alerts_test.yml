@@ -131,3 +131,29 @@ tests:
           - exp_labels: {severity: warning, instance: n2}
             exp_annotations:
               summary: "n2 saw 15 leader changes in 15 minutes."
+  # One uploader ends after ten minutes, the other one after an hour.
+  - interval: 1m
+    input_series:
+      - series: 'raftd_backup_complete_timestamp_seconds{instance="a"}'
+        values: 0+60x10
+      - series: 'raftd_backup_complete_timestamp_seconds{instance="b"}'
+        values: 0+60x60
+      - series: 'raftd_backup_verified_timestamp_seconds{instance="b"}'
+        values: 60x60
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: RaftdBackupOld
+      - eval_time: 80m
+        alertname: RaftdBackupOld
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: "The backup is 20m 0s behind."
+      - eval_time: 3h
+        alertname: RaftdBackupUnverified
+      - eval_time: 4h
+        alertname: RaftdBackupUnverified
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: "The backup has not been verified for more than three hours."

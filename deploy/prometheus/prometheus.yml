@@ -14,3 +14,6 @@ scrape_configs:
   - job_name: proxyd
     static_configs:
       - targets: ["127.0.0.1:5381"]
+  - job_name: raftd-backup
+    static_configs:
+      - targets: ["127.0.0.1:6381"]

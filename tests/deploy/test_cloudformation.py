@@ -233,3 +233,19 @@ def test_each_instance_reads_its_own_secret_only(stack: Stack, resources: Mappin
         assert tag["Key"] == "raftd-name"
         assert f"--name {tag['Value']} " in stack.user_data(instances[logical])
         assert f"--secret raftd/{tag['Value']} " in stack.user_data(instances[logical])
+
+
+def test_only_the_client_reaches_the_backup_and_it_cannot_delete_versions(
+    stack: Stack, resources: Mapping[str, Any]
+) -> None:
+    bucket = resources["BackupBucket"]
+    assert bucket["DeletionPolicy"] == "RetainExceptOnCreate"
+    assert bucket["Properties"]["VersioningConfiguration"] == {"Status": "Enabled"}
+    assert bucket["Properties"]["BucketEncryption"]
+    roles = of_type(resources, "AWS::IAM::Role")
+    assert [name for name, role in roles.items() if "BackupPolicy" in json.dumps(role)] == ["ClientRole"]
+    listing, objects = resources["BackupPolicy"]["Properties"]["PolicyDocument"]["Statement"]
+    assert {listing["Action"], *objects["Action"]} == {
+        f"s3:{it}" for it in ("ListBucket", "GetObject", "PutObject", "DeleteObject", "AbortMultipartUpload")
+    }
+    assert "--backup s3://six-backupbucket" in stack.user_data(stack.instances()["Client"])

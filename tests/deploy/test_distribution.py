@@ -100,7 +100,7 @@ def test_commands_and_files_are_installed(environment, tmp_path):
         assert command in run(environment / command, "--help", cwd=tmp_path)
     run(environment / "python", "-c", INSTALLED, cwd=tmp_path)
     share = environment.parent / "share" / "raftd"
-    units = {"raftd@.service", "proxyd.service", "proxyd@.service"}
+    units = {"raftd@.service", "raftd-backup.service", "proxyd.service", "proxyd@.service"}
     assert {file.name for file in share.iterdir()} == {*units, "node.toml", "proxyd.toml"}
 
 

@@ -32,6 +32,7 @@ CURL = """#!/bin/sh
 echo "$@" >>/aws/signals
 """
 RUNBOOK = DEPLOY.parent / "docs" / "ec2.md"
+BACKUP = "/var/lib/raftd-backup"
 BUCKET = "a-bucket"
 PROXY = f"{ADDRESSES['p1']}:2379"
 FILES = tuple(f"/etc/raftd/tls/{name}" for name in ("server-ca.crt", "client.crt", "client.key"))
@@ -94,6 +95,8 @@ def cluster(
             machine.write("/usr/local/bin/curl", CURL.encode(), "755")
             made.publish(name)
             user_data = stack.user_data(instance).replace("${Signal}", SIGNAL)
+            # A directory stands in for the bucket, so that nothing looks for credentials.
+            user_data = re.sub(r"--backup s3://\S+", f"--backup {BACKUP}", user_data)
             machine.write("/user-data", user_data.encode(), "755")
             volume = re.search(r"--volume (\S+)", user_data)
             volumes = {volume[1]: machines.volume(f"{name}.disk")} if volume else {}
@@ -119,6 +122,10 @@ def test_every_instance_signals_that_it_is_set_up(cluster: Cluster) -> None:
         assert cluster.machines[name].run("systemctl", "is-enabled", *units) == "enabled\n" * len(units)
         for unit in units:
             assert cluster.machines[name].run("systemctl", "is-active", unit) == "active\n"
+
+
+def test_the_backup_runs_in_its_sandbox(cluster: Cluster) -> None:
+    until(lambda: "has the cluster's HashKV" in cluster.client(f"clientctl backup verify {BACKUP} || true"))
 
 
 def test_a_second_run_changes_nothing(cluster: Cluster) -> None:

@@ -57,7 +57,9 @@ def test_the_pinned_list_fits_setup_cfg_and_is_whole() -> None:
 
 
 @pytest.mark.needs("systemd-analyze")
-@pytest.mark.parametrize("unit", ["raftd@.service", "proxyd.service", "proxyd@.service"])
+@pytest.mark.parametrize(
+    "unit", ["raftd@.service", "raftd-backup.service", "proxyd.service", "proxyd@.service"]
+)
 def test_the_sandbox_is_tight(unit: str) -> None:
     argv = [
         "systemd-analyze",

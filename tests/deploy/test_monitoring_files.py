@@ -12,6 +12,7 @@ import trio
 
 from bench.clusters import process
 from bench.clusters.readiness import until_healthy
+from clientctl.backup.health import Health
 from raftd.shared.process.ports import PortGuard
 from tests.deploy.stack import DEPLOY
 from tests.processes.cluster import BOUND_S
@@ -48,7 +49,7 @@ def test_the_agent_scrapes_what_the_server_scrapes() -> None:
         name: re.findall(r"job_name: (\w+)|targets: (.+)", (PROMETHEUS / name).read_text())
         for name in ("prometheus.yml", "agent.yml")
     }
-    assert len(scraped_by["agent.yml"]) == 4
+    assert len(scraped_by["agent.yml"]) == 6
     assert scraped_by["agent.yml"] == scraped_by["prometheus.yml"]
 
 
@@ -99,7 +100,7 @@ async def scraped(directory: Path) -> set[str]:
 
 
 async def test_every_metric_that_is_shown_or_watched_exists(tmp_path: Path) -> None:
-    there = await scraped(tmp_path)
+    there = await scraped(tmp_path) | {it.name for it in Health(print).metrics()}
     named = {name for expression in expressions() for name in METRIC.findall(expression)} - {"up"}
     assert len(named) > 30
     assert named - there == set()

@@ -16,6 +16,7 @@ async def test_the_demonstration_ends_well_and_leaves_nothing(tmp_path: Path) ->
     assert ended.status == 0, ended.stdout + ended.stderr
     assert "none is lost" in ended.stdout
     assert "errors that the writers saw: 0" in ended.stdout
+    assert "config/colour\n  green" in ended.stdout
     assert not list(tmp_path.iterdir())
     assert not [line for line in command_lines() if str(tmp_path).encode() in line]
 
