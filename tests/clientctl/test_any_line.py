@@ -16,7 +16,7 @@ VALUES = (
     *("1s", "json", "true", "read", "joe:pw", "127.0.1.1:1", "http://127.0.1.1:1", "/absent/x", "f" * 16),
 )
 STDIN = (b"", b"x", b"\n\n\n", b"\xff\xfe\x00")
-WAITING = {"check", "elect", "keep-alive", "lock", "make-mirror", "save", "watch"}
+WAITING = {"check", "elect", "keep-alive", "lock", "make-mirror", "run", "save", "watch"}
 """Commands that may run until they are interrupted."""
 WATCHING = {"history", "undelete"}
 """Commands that watch the past, which the nodes of these tests do not serve."""
