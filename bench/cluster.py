@@ -102,7 +102,7 @@ class Launcher:
                     nursery.start_soon(until_healthy, proxy.client_url, dial)
         if scope.cancelled_caught:
             raise LaunchFailed(
-                f"not all serve after {START_TIMEOUT_S:.0f} s; the logs are in {self._directory}"
+                f"not all servers are ready after {START_TIMEOUT_S:.0f} s; the logs are in {self._directory}"
             )
 
     async def _until_serves(self, node: NodeRecord, dial: Dial) -> None:
@@ -244,9 +244,11 @@ def launch(directory: Path, nodes: int | None, proxies: int | None, tls: bool | 
 
 
 @click.command()
-@click.option("--nodes", type=click.IntRange(1, NODES_MAX), help="Number of nodes [3, or as DIR has it].")
 @click.option(
-    "--proxies", type=click.IntRange(0, PROXIES_MAX), help="Number of proxies [1, or as DIR has it]."
+    "--nodes", type=click.IntRange(1, NODES_MAX), help="Number of nodes [3, or as recorded in DIR]."
+)
+@click.option(
+    "--proxies", type=click.IntRange(0, PROXIES_MAX), help="Number of proxies [1, or as recorded in DIR]."
 )
 @click.option(
     "--data-dir",
@@ -259,7 +261,7 @@ def launch(directory: Path, nodes: int | None, proxies: int | None, tls: bool | 
 @click.option(
     "--tls/--plaintext",
     default=None,
-    help="Use TLS, with certificates generated in DIR/certificates [plaintext, or as DIR has it].",
+    help="Use TLS, with certificates generated in DIR/certificates [plaintext, or as recorded in DIR].",
 )
 def cluster(directory: Path, nodes: int | None, proxies: int | None, tls: bool | None) -> None:
     """Run a cluster on this machine, in the foreground, until Ctrl-C or SIGTERM."""

@@ -46,7 +46,7 @@ FAILOVER_PATHS = ("proxy", "stock", "etcd")
 
 @click.command()
 @click.option("--peer", type=click.Choice(["etcd"]), default="etcd", show_default=True)
-@click.option("--quick", is_flag=True, help="A short run: some ten minutes instead of an hour.")
+@click.option("--quick", is_flag=True, help="A short run: about ten minutes instead of an hour.")
 @click.option(
     "--peer-load",
     "peer_load_command",
@@ -120,7 +120,7 @@ def compare(
     if failed and not document.get("runs"):
         sys.exit(1)
     if not document["runs"]:
-        raise click.ClickException("interrupted before the first run was over")
+        raise click.ClickException("interrupted before the first run finished")
     document |= headline(document["runs"], *HEADLINE)
     publish(document, partial(tables, document), notes(document), json_path, markdown_path)
     if plot_path is not None:

@@ -118,7 +118,7 @@ def failover(
         failure = first_error(failures)
     every_trial = [trial for trials in done.values() for trial in trials]
     if not every_trial:
-        raise click.ClickException(failure or "interrupted before the first trial was over")
+        raise click.ClickException(failure or "interrupted before the first trial finished")
     document = heading(
         "failover", {"fault": wanted, "nodes": nodes, "proxies": proxies, "tls": tls, **flags}, disk
     )

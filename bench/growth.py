@@ -143,7 +143,7 @@ def growth(
     except* (ClusterFailed, DiskRefused, LoadFailed, NoServer) as failures:
         failure = first_error(failures)
     if not any(document.get(name) for name in ("runs", "restarts", "ranges")):
-        raise click.ClickException(failure or "interrupted before the first run was over")
+        raise click.ClickException(failure or "interrupted before the first run finished")
     document |= headline(document["runs"], "put", MANY)
     notes = growth_tables.notes(document) + range_tables.notes(document)
     publish(document, partial(_tables, document), notes, json_path, markdown_path)

@@ -80,7 +80,7 @@ OPTIONS = (
     click.option(
         "--rate",
         type=FiniteRange(0, config.RATE_MAX, min_open=True),
-        help="Operations per second, sent on time whatever the server does [closed loop].",
+        help="Operations per second, sent on schedule regardless of replies [closed loop].",
     ),
     click.option(
         "--value-size", type=click.IntRange(0, config.VALUE_BYTES_MAX), default=256, show_default=True
@@ -117,7 +117,7 @@ READ_OPTIONS = (
         "--fill/--no-fill",
         default=True,
         show_default=True,
-        help="Write the keys first, unless all are there.",
+        help="Preload the keys, unless they all exist.",
     ),
 )
 

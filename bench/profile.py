@@ -90,7 +90,7 @@ async def _run(
             result = await generate(workload, 1, sample=partial(_sample_cpu, cluster))
             done = result.recording.completed_in_window
             if not done:
-                raise LoadFailed(f"nothing was done by {count} clients in {seconds:g} s")
+                raise LoadFailed(f"no operation completed with {count} clients in {seconds:g} s")
             spent = _spent(result.before, result.after, leader)
             spent = {"load generator": result.cpu_shares[0] * seconds, **spent}
             columns[count] = {part: cpu_s / done * 1e6 for part, cpu_s in spent.items()}

@@ -311,7 +311,7 @@ def _check(holders: Sequence[Holder]) -> None:
             raise CertificatesRefused(f"{holder.name!r} cannot be the name of a folder; choose another one")
         if holder.role in (Role.NODE, Role.PROXY) and not holder.hosts:
             raise CertificatesRefused(
-                f"{holder.role} {holder.name} needs the hosts at which it is dialled; give NAME=HOST[,HOST]"
+                f"{holder.role} {holder.name} needs its host names; give NAME=HOST[,HOST]"
             )
         for host in holder.hosts:
             general_name(host)

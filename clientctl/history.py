@@ -226,7 +226,7 @@ async def differences(
         reply = await client.execute_txn(txn_request((), reads), timeout=timeout)
         size_bytes += reply.ByteSize()
         if size_bytes > REVERT_BYTES_MAX:
-            raise ValueError(f"more than {REVERT_BYTES_MAX >> 20} MiB have changed: take a smaller range")
+            raise ValueError(f"more than {REVERT_BYTES_MAX >> 20} MiB have changed: use a smaller range")
         values = [it.response_range.kvs[0].value if it.response_range.kvs else None for it in reply.responses]
         pairs = zip(names, values[::2], values[1::2], strict=True)
         found += [Difference(name, then, now) for name, then, now in pairs if then != now]
@@ -290,7 +290,7 @@ async def _changed_keys(
         if was is None or is_now is None or was.mod_revision != is_now.mod_revision:
             found.append(name)
         if len(found) > REVERT_KEYS_MAX:
-            raise ValueError(f"more than {REVERT_KEYS_MAX} keys have changed: take a smaller range")
+            raise ValueError(f"more than {REVERT_KEYS_MAX} keys have changed: use a smaller range")
         if was is not None:
             past = await then.next()
         if is_now is not None:

@@ -149,7 +149,7 @@ class LeaseKeeper:
             while True:
                 self._work = trio.Event()
                 if not await self._renew_due(stream):
-                    return Status(errors.UNAVAILABLE, "the server does not answer renewals of leases")
+                    return Status(errors.UNAVAILABLE, "the server does not answer lease keepalives")
                 with trio.CancelScope(deadline=self._due[0][0] if self._due else float("inf")):
                     await self._work.wait()
         except (StreamEnded, Status):
@@ -186,7 +186,7 @@ class LeaseKeeper:
                         self._schedule(lease)
                 await trio.lowlevel.checkpoint()
         except StreamEnded:
-            return Status(errors.UNAVAILABLE, "the stream of renewals has ended")
+            return Status(errors.UNAVAILABLE, "the keepalive stream has ended")
         except Status as error:
             return error
 
@@ -213,6 +213,6 @@ async def renew_once(link: Link, lease_id: int) -> LeaseKeepAliveResponse:
             await stream.send(LeaseKeepAliveRequest(ID=lease_id))
             response = (await stream.receive_all())[0]
         except StreamEnded:
-            raise Status(errors.UNAVAILABLE, "the stream of renewals has ended") from None
+            raise Status(errors.UNAVAILABLE, "the keepalive stream has ended") from None
     assert isinstance(response, LeaseKeepAliveResponse)
     return response

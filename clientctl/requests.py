@@ -211,7 +211,7 @@ def txn_request(
 def check_nesting(request: TxnRequest, above: int = 0) -> None:
     """Raise ValueError if transactions are nested too deeply. `above` is the depth of `request` itself."""
     if above > TXN_NESTING_MAX:
-        raise ValueError(f"more than {TXN_NESTING_MAX} transactions within one another")
+        raise ValueError(f"more than {TXN_NESTING_MAX} levels of nested transactions")
     for operation in (*request.success, *request.failure):
         if operation.WhichOneof("request") == "request_txn":
             check_nesting(operation.request_txn, above + 1)
@@ -235,4 +235,4 @@ def _request_op(operation: Operation) -> RequestOp:
             check_nesting(operation, 1)
             return RequestOp(request_txn=operation)
         case _:
-            raise TypeError(f"{type(operation).__name__} is no operation of a transaction")
+            raise TypeError(f"{type(operation).__name__} is not a transaction operation")

@@ -47,8 +47,9 @@ arriving."""
 CALL_AWAITED_S: Final = 0.001
 BUSY_CALL_AWAITED_S: Final = 0.01
 CALL_AWAITED_PART: Final = 0.25
-"""A batch that is smaller than earlier ones waits for more calls, for this fraction of a node's response
-time, clamped to this range. A busy cluster then gets fewer messages, and its cost is mostly per message."""
+"""A batch that is smaller than recent ones waits for more calls. The wait is this fraction of a node's
+response time, clamped to this range. A busy cluster, whose cost is mostly per message, then gets fewer
+messages."""
 CALLS_PER_BURST: Final = 4
 """If this many calls arrive during that wait, it is repeated."""
 LATEST_ANSWER_PART: Final = 0.125

@@ -8,8 +8,8 @@ from raftd.shared.process import daemon
 from raftd.shared.transport.tls.loader import NotValidYet
 
 ABOUT = (
-    "The one address that clients of a raftd cluster need: carries writes to the leader, reads to followers, "
-    "and every request over a change of leader."
+    "A single endpoint for the clients of a raftd cluster: routes writes to the leader and reads to "
+    "followers, and retries requests across leader changes."
 )
 
 

@@ -97,7 +97,7 @@ class ProxyMonitoring:
             "proxyd_reads_by_followers_total", "Reads sent to followers.", counts["reads_by_followers"]
         )
         yield counter("proxyd_reads_by_leader_total", "Reads sent to the leader.", counts["reads_by_leader"])
-        yield counter("proxyd_reads_moved_total", "Reads sent again, to another node.", counts["reads_moved"])
+        yield counter("proxyd_reads_moved_total", "Reads retried on another node.", counts["reads_moved"])
         yield counter("proxyd_writes_total", "Writes of unary calls done.", counts["writes"])
         yield counter(
             "proxyd_commands_relayed_total", "Commands of session streams.", counts["commands_relayed"]
@@ -125,4 +125,6 @@ class ProxyMonitoring:
             counts["watch_catch_ups"],
         )
         resumptions = counts["watch_resumptions"]
-        yield counter("proxyd_watch_resumptions_total", "Moves of all watches to another node.", resumptions)
+        yield counter(
+            "proxyd_watch_resumptions_total", "Failovers of the watch stream to another node.", resumptions
+        )

@@ -46,13 +46,13 @@ class ProxyConfiguration(Configuration):
     endpoints: tuple[str, ...] = option(
         "endpoints",
         listing(node_address),
-        "Client addresses of the nodes, separated by commas; those of a few are enough.",
+        "Client addresses of the nodes, separated by commas; a subset is enough.",
         "HOST:PORT,…",
     )
     listen_addr: str = option(
         "listen-addr",
         host_port,
-        "Address to serve clients on; port 0 takes a free one.",
+        "Address to serve clients on; port 0 picks a free one.",
         "HOST:PORT",
         default="127.0.0.1:2379",
     )
@@ -62,7 +62,7 @@ class ProxyConfiguration(Configuration):
     listen_http_addr: str = option(
         "listen-http-addr",
         host_port,
-        "Address to serve etcd's JSON gateway on, by HTTP; port 0 takes a free one.",
+        "Address to serve etcd's JSON gateway on, by HTTP; port 0 picks a free one.",
         "HOST:PORT",
         default="",
     )
@@ -74,27 +74,23 @@ class ProxyConfiguration(Configuration):
         default=False,
     )
 
-    cert_file: Path | None = file_option(
-        "cert-file", "This proxy's certificate for clients; with it clients are served by TLS."
-    )
-    key_file: Path | None = file_option("key-file", "The key of --cert-file, readable by its owner alone.")
+    cert_file: Path | None = file_option("cert-file", "This proxy's certificate for clients; enables TLS.")
+    key_file: Path | None = file_option("key-file", "The key of --cert-file, readable only by its owner.")
     trusted_ca_file: Path | None = file_option(
         "trusted-ca-file", "The CAs that must have signed the clients' certificates."
     )
     client_cert_auth: bool = option(
         "client-cert-auth",
         boolean,
-        "The common name of a client's certificate is its user's name; clients need one in any case with "
-        "--trusted-ca-file.",
+        "Use a client certificate's common name as the user name. "
+        "--trusted-ca-file requires a certificate even without this flag.",
         default=False,
     )
-    client_crl_file: Path | None = file_option(
-        "client-crl-file", "Revoked certificates of clients, lists signed by their authorities."
-    )
+    client_crl_file: Path | None = file_option("client-crl-file", "Certificate revocation lists for clients.")
     cert: Path | None = file_option(
         "cert", "This proxy's certificate for the nodes, with the role of a proxy."
     )
-    key: Path | None = file_option("key", "The key of --cert, readable by its owner alone.")
+    key: Path | None = file_option("key", "The key of --cert, readable only by its owner.")
     cacert: Path | None = file_option("cacert", "The CAs that must have signed the nodes' certificates.")
 
     @property

@@ -8,7 +8,7 @@ from typing import Final
 
 from raftd.shared.settings.configuration import Foreign
 
-_OWN_TRANSPORT = "the transport has its own bounds"
+_OWN_TRANSPORT = "the transport has its own limits"
 _OWN_LOGS = "the log goes to standard output"
 _OWN_STORE = "the tables are flushed and compacted differently"
 _ALWAYS = "it is always enabled"
@@ -37,7 +37,7 @@ _ONCE_EXPERIMENTAL: Final = {
     "downgrade-check-time": "no etcd opens raftd's data",
     "max-learners": "any number of learners may join",
     "memory-mlock": "memory is not locked",
-    "snapshot-catchup-entries": "--snapshot-count says how much of the log stays",
+    "snapshot-catchup-entries": "--snapshot-count sets how much of the log is retained",
     "wait-cluster-ready-timeout": "requests wait for a leader",
     "warning-apply-duration": _SLOW,
     "warning-unary-request-duration": _SLOW,
@@ -99,7 +99,7 @@ ETCD: Final = Foreign(
         "tls-max-version": _TLS_VERSIONS,
         "client-cert-file": "the JSON gateway needs no connection of its own",
         "client-key-file": "the JSON gateway needs no connection of its own",
-        "cors": "browsers of other sites are not served",
+        "cors": "cross-origin requests are not supported",
         "auth-token": "all tokens are of one kind",
         "auth-token-ttl": "tokens last 24 hours",
         "bcrypt-cost": "it is always 10",

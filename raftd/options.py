@@ -83,7 +83,7 @@ class NodeConfiguration(Configuration):
     advertise_client_urls: tuple[str, ...] = option(
         "advertise-client-urls",
         listing(client_url),
-        "Addresses under which clients and proxies reach this member; those it listens on if not given.",
+        "Addresses advertised to clients and proxies; by default the listen addresses.",
         default=(),
     )
     listen_peer_urls: tuple[str, ...] = option(
@@ -101,7 +101,7 @@ class NodeConfiguration(Configuration):
     initial_advertise_peer_urls: tuple[str, ...] = option(
         "initial-advertise-peer-urls",
         listing(url),
-        "Address under which the other members reach this one; the one it listens on if not given.",
+        "Address advertised to the other members; by default the listen address.",
         default=(),
     )
     initial_cluster: tuple[tuple[str, str], ...] = option(
@@ -115,7 +115,7 @@ class NodeConfiguration(Configuration):
     initial_cluster_token: str = option(
         "initial-cluster-token",
         text,
-        "A name for the cluster: nodes with different ones do not form one together. Used once.",
+        "A name for the cluster: nodes with different tokens refuse each other. Used once.",
         default="raftd-cluster",
     )
     initial_cluster_state: str = option(
@@ -223,27 +223,27 @@ class NodeConfiguration(Configuration):
     watch_progress_s: float = notify_option()
 
     cert_file: Path | None = file_option(
-        "cert-file", "This node's certificate for clients and proxies; with it clients are served by TLS."
+        "cert-file", "This node's certificate for clients and proxies; enables TLS."
     )
-    key_file: Path | None = file_option("key-file", "The key of --cert-file, readable by its owner alone.")
+    key_file: Path | None = file_option("key-file", "The key of --cert-file, readable only by its owner.")
     trusted_ca_file: Path | None = file_option(
         "trusted-ca-file", "The CAs that must have signed client and proxy certificates."
     )
     client_cert_auth: bool = option(
         "client-cert-auth",
         boolean,
-        "The common name of a client's certificate is its user's name; clients need one in any case with "
-        "--trusted-ca-file.",
+        "Use a client certificate's common name as the user name. "
+        "--trusted-ca-file requires a certificate even without this flag.",
         default=False,
     )
     client_crl_file: Path | None = file_option(
-        "client-crl-file", "Revoked certificates of clients and proxies, lists signed by their authorities."
+        "client-crl-file", "Certificate revocation lists for clients and proxies."
     )
     peer_cert_file: Path | None = file_option(
         "peer-cert-file", "This node's certificate for the other members, on both sides of a connection."
     )
     peer_key_file: Path | None = file_option(
-        "peer-key-file", "The key of --peer-cert-file, readable by its owner alone."
+        "peer-key-file", "The key of --peer-cert-file, readable only by its owner."
     )
     peer_trusted_ca_file: Path | None = file_option(
         "peer-trusted-ca-file", "The CAs that must have signed the other members' certificates."
@@ -251,12 +251,10 @@ class NodeConfiguration(Configuration):
     peer_client_cert_auth: bool = option(
         "peer-client-cert-auth",
         boolean,
-        "Members need certificates; always so with --peer-cert-file.",
+        "Require certificates from members; implied by --peer-cert-file.",
         default=True,
     )
-    peer_crl_file: Path | None = file_option(
-        "peer-crl-file", "Revoked certificates of members, lists signed by their authorities."
-    )
+    peer_crl_file: Path | None = file_option("peer-crl-file", "Certificate revocation lists for members.")
 
     peer_allowed_names: tuple[str, ...] = option(
         "peer-cert-allowed-cn",

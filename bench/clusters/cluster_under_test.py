@@ -188,7 +188,7 @@ async def _until_all_serve(cluster: ClusterUnderTest) -> None:
                     nursery.start_soon(until_healthy, proxy.client_url, cluster.dial)
             watching.cancel_scope.cancel()
         return
-    raise ClusterFailed(f"not all processes serve after {CLUSTER_START_S:g} s")
+    raise ClusterFailed(f"not all processes are ready after {CLUSTER_START_S:g} s")
 
 
 async def _fail_on_exit(entry: NodeRecord | ProxyRecord, child: "subprocess.Popen[bytes]") -> None:

@@ -239,7 +239,7 @@ async def _probe(endpoint: str, workload: Workload) -> _Probe:
         except StreamEnded:
             return _Probe(f"{endpoint} ended the session stream without an answer")
         except Status as status:
-            return _Probe(f"no server of ours or etcd's at {endpoint}: {status.text}")
+            return _Probe(f"no raftd, proxyd or etcd server at {endpoint}: {status.text}")
     return _Probe(f"{endpoint} did not answer within {PROBE_TIMEOUT_S:g} s")
 
 
@@ -306,7 +306,7 @@ async def fill(workload: Workload, on_written: Callable[[int], None] | None = No
     except* KeyValueError as group:
         failure = first_error(group)
     if failure is not None:
-        raise NoServer(f"the keys to be read could not be written: {failure}")
+        raise NoServer(f"could not preload the keys: {failure}")
     return workload.key_space
 
 

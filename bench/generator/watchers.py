@@ -29,7 +29,7 @@ number END."""
 END = -1
 MISSED = "an event was not delivered"
 REPEATED = "an event was delivered again, or out of order"
-UNFINISHED = "a watcher had not received everything when its time was up"
+UNFINISHED = "a watcher timed out before receiving all events"
 
 
 def prefix(workload: Workload) -> bytes:
@@ -183,6 +183,6 @@ async def _begin_all(watches: Sequence[Watch]) -> None:
     except* KeyValueError as group:
         failure = str(group.exceptions[0])
     if failure is not None:
-        raise NoServer(f"the watches could not be begun: {failure}")
+        raise NoServer(f"the watches could not be created: {failure}")
     if scope.cancelled_caught:
-        raise NoServer(f"the watches were not begun after {READY_TIMEOUT_S:g} s")
+        raise NoServer(f"the watches were not created after {READY_TIMEOUT_S:g} s")

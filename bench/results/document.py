@@ -103,7 +103,7 @@ def check_writable(context: click.Context, parameter: click.Parameter, path: Pat
 
 
 def write_result(path: Path, content: bytes) -> None:
-    """Write a user-specified file, or standard output for `-`. Raises ClickException."""
+    """Write to the file that the user named, or to standard output for `-`. Raises ClickException."""
     try:
         if output_file.names_standard_output(path):
             click.echo(content, nl=False)

@@ -142,7 +142,7 @@ def _draw_milestones(axes: Any, trials: list[dict[str, Any]]) -> None:
         label = name.replace("_", " ")
         axes.step([0, *moments], shares, where="post", color=colour, label=label)
     axes.set_xlabel("ms since the fault")
-    axes.set_ylabel("share of the trials that had got there")
+    axes.set_ylabel("fraction of trials that reached the milestone")
     axes.set_xlim(left=0)
     axes.set_ylim(0, 1.02)
     axes.grid(alpha=0.3)

@@ -53,7 +53,7 @@ def _draw_rates(axes: Any, document: dict[str, Any]) -> None:
     axes.set_xscale("log")
     logarithmic_ms(axes)
     axes.set_xlabel("puts per second (log)")
-    axes.set_title("put: p50 (line) and p99 (dots) at so many clients", fontsize=9)
+    axes.set_title("put: p50 (line) and p99 (dots) by number of clients", fontsize=9)
     axes.grid(alpha=0.3)
     axes.legend(fontsize=8)
 

@@ -18,7 +18,7 @@ from raftd.shared.settings.output_file import names_standard_output
 Tables = Callable[[Draw], list[tuple[str, str]]]
 """Renders all tables, and returns (heading, table) pairs."""
 
-_ENDED_EARLY = "ended early: what was done by then is shown"
+_ENDED_EARLY = "ended early: the results are partial"
 
 
 def _file_option(name: str, check: Callable[..., Any], about: str) -> Callable[[Any], Any]:

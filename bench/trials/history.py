@@ -83,7 +83,7 @@ def _check_key(key: str, writes: Sequence[Write], history: Sequence[Version], fi
         elif write.not_done:
             findings.refused += 1
             if count:
-                problems.append(f"{name} was said to be not done and is there")
+                problems.append(f"{name} was reported as not done, but exists")
         elif count:
             findings.unknown_done += 1
         else:

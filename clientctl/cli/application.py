@@ -133,7 +133,7 @@ def run(arguments: Sequence[str], session: int = 0, *, as_etcdctl: bool = False)
     Raises `Interrupted`, `NotShown` and KeyboardInterrupt.
     """
     if as_etcdctl and (api := os.environ.get("ETCDCTL_API")) not in (None, "", "3"):
-        say_error(f"ETCDCTL_API={api}: there is no API but 3")
+        say_error(f"ETCDCTL_API={api}: only API version 3 is supported")
         return ETCDCTL_BAD_ARGUMENTS
     name = ETCDCTL if as_etcdctl else "clientctl"
     try:

@@ -41,5 +41,5 @@ def _etcdctl(settings: Settings, arguments: tuple[str, ...]) -> int:
 def _migrate(settings: Settings) -> int:
     """Explain how to migrate data from etcd's v2 API."""
     raise click.UsageError(
-        "data of API 2 are not read here: migrate them with the etcdctl of etcd 3.4, and take a snapshot"
+        "API v2 data is not supported: migrate it with the etcdctl of etcd 3.4, and take a snapshot"
     )

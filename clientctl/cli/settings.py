@@ -150,7 +150,7 @@ def parse_boolean(text: str) -> bool:
 def parse_domain(text: str) -> str:
     """Raise ValueError unless the text is empty: DNS discovery is not supported."""
     if text:
-        raise ValueError("servers are not looked up in the DNS; name them with --endpoints")
+        raise ValueError("DNS discovery is not supported; name them with --endpoints")
     return text
 
 
@@ -225,7 +225,7 @@ FLAGS: Mapping[str, Flag] = {
     "hex": Flag(("--hex",), parse_boolean, r"Show bytes as \xNN in simple output."),
     "cacert": Flag(("--cacert",), parse_path, "CA certificates for verifying servers.", "FILE"),
     "cert": Flag(("--cert",), parse_path, "Your certificate.", "FILE"),
-    "key": Flag(("--key",), parse_path, "Its private key; only you may have access.", "FILE"),
+    "key": Flag(("--key",), parse_path, "Its private key; must be accessible only to you.", "FILE"),
     "user": Flag(("--user",), parse_user, "User to sign in as.", "NAME[:PASSWORD]"),
     "password": Flag(("--password",), str, "The user's password.", "PASSWORD"),
     "insecure_transport": Flag(

@@ -345,4 +345,4 @@ async def _receive(link: links.Link, file: OutputFile) -> None:
                     digest.update(end[:-_DIGEST_BYTES])
                     end = end[-_DIGEST_BYTES:]
     if digest.digest() != end:
-        raise Status(errors.DATA_LOSS, "the snapshot has not arrived whole: save it again")
+        raise Status(errors.DATA_LOSS, "the snapshot is incomplete: save it again")

@@ -20,7 +20,7 @@ class Lifetime:
     def begin(self) -> None:
         """Mark the client as entered. Raises RuntimeError on a second call."""
         if self._entered:
-            raise RuntimeError("a client is entered once: make another one")
+            raise RuntimeError("a client can be entered only once: create a new one")
         self._entered = True
 
     def end(self) -> None:

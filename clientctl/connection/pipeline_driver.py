@@ -57,7 +57,7 @@ class PipelineDriver:
         if end.not_leader is not None:
             self.link.not_leader(link, end.not_leader)
         elif end.unavailable:
-            self.link.failed(link, Status(errors.UNAVAILABLE, "the server cannot serve at the moment"))
+            self.link.failed(link, Status(errors.UNAVAILABLE, "the server is temporarily unavailable"))
         elif end.error is None:
             self.link.failed(link, Status(errors.UNAVAILABLE, "the session stream has ended"))
         elif end.error.code == errors.UNIMPLEMENTED:

@@ -166,7 +166,7 @@ class WatchStreams:
                 # Let readers run even if the stream never runs dry.
                 await trio.lowlevel.checkpoint()
         except StreamEnded:
-            return Status(errors.UNAVAILABLE, "the stream of watches has ended")
+            return Status(errors.UNAVAILABLE, "the watch stream has ended")
         except Status as error:
             return error
 

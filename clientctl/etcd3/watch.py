@@ -84,7 +84,7 @@ class Watch:
             try:
                 callback(response)
             except Exception:  # a failing callback must not end the watch
-                _log.exception("the callback of a watch has failed")
+                _log.exception("a watch callback failed")
             if isinstance(response, Exception):
                 return
 

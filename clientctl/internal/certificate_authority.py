@@ -74,8 +74,8 @@ class Authority:
         authority_end = self.certificate.not_valid_after_utc
         if authority_end <= max(period.start, datetime.now(UTC)):
             raise CertificatesRefused(
-                f"the authority expired at {authority_end:%Y-%m-%dT%H:%M:%SZ}; make new ones by certs init "
-                "in another directory"
+                f"the authority expired at {authority_end:%Y-%m-%dT%H:%M:%SZ}; create new ones with "
+                "certs init in another directory"
             )
         key = ec.generate_private_key(ec.SECP256R1())
         period = Period(period.start, min(period.end, authority_end))
@@ -154,5 +154,5 @@ def general_name(host: str) -> x509.GeneralName:
     except ValueError:
         pass  # not an IP address, so a DNS name
     if not host or any(character in host for character in "/:@ ") or not host.isascii():
-        raise CertificatesRefused(f"{host!r} is neither an address nor the name of a host (without port)")
+        raise CertificatesRefused(f"{host!r} is neither an IP address nor a host name (without port)")
     return x509.DNSName(host)

@@ -136,8 +136,8 @@ class KeyQueue:
         return await retry(lambda: self._client.execute_txn(request), self._limits)
 
     async def _enter(self, key: bytes, lease_id: int, value: bytes) -> tuple[QueueEntry, bool]:
-        """Create the key, or update the value of the key that this lease already has in the queue. Also
-        return whether it is known to be first."""
+        """Create this lease's key in the queue, or update its value if it exists. Also return whether the key
+        is known to be first in the queue."""
         reply = await self._transact(lock_recipe.entry(self._name, lease_id, value))
         if reply.succeeded:
             return QueueEntry(key, reply.header.revision), lock_recipe.is_first(key, reply)

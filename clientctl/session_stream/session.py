@@ -175,7 +175,7 @@ class Session:
             result: Result = await result_of(partial(self._begin, registration, kind, request, deadline))
             if result.outcome != Outcome.SESSION_EXPIRED:
                 return result
-        return _not_done(errors.UNAVAILABLE, "clientctl: the session expired again and again")
+        return _not_done(errors.UNAVAILABLE, "clientctl: the session expired repeatedly")
 
     def begin_all(self, commands: Sequence[NewCommand]) -> list[Callable[[], None]]:
         """Start as many commands as there is capacity for, in order, and send them as a batch.

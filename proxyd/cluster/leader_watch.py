@@ -194,7 +194,7 @@ class LeaderWatch:
         now = trio.current_time()
         for update in updates:
             if not update.member_id:
-                raise Refused("it speaks for no member of a cluster")
+                raise Refused("it is not a cluster member")
             self._table.observe(address, update, now)
 
     def _name(self, address: str) -> str:

@@ -9,7 +9,7 @@ from raftd.shared.process.monitoring import Page
 
 
 class KeysPage:
-    """With `may_change`, the page allows changes even while authentication is disabled."""
+    """Serves the key browser. `may_change` allows edits even while authentication is disabled."""
 
     def __init__(self, proxy: Proxy, *, may_change: bool) -> None:
         self._proxy = proxy

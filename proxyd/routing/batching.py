@@ -1,4 +1,4 @@
-"""Decides how long clients' calls wait in order to share a message to a node."""
+"""Decides how long to delay clients' calls so that they can be batched into one message to a node."""
 
 import math
 from collections.abc import Callable

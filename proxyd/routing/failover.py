@@ -17,13 +17,13 @@ _T = TypeVar("_T")
 
 
 def next_node(candidates: Iterable[NodeView], failed: Container[int]) -> NodeView | None:
-    """Return the first candidate whose member id is not among the failed; None means it is time to
-    `pause`."""
+    """Return the first candidate that has not failed yet, or None if the caller should `pause`."""
     return next((view for view in candidates if view.member_id not in failed), None)
 
 
 async def pause(table: LeaderTable, deadline: float = math.inf) -> None:
-    """Wait before the next pass over the nodes, but not beyond a change of the table or the deadline."""
+    """Wait before the next pass over the nodes. Return early if the leader table changes or the deadline
+    passes."""
     pause_s = config.RETRY_PAUSE_S * random.uniform(*config.REDIAL_JITTER)
     with trio.move_on_at(min(deadline, trio.current_time() + pause_s)):
         await table.wait_change()

@@ -204,8 +204,8 @@ class KeepAlives:
                 await pause(self._table)
 
     async def _follow(self, link: NodeLink) -> bool:
-        """Use a stream until it ends or the leader changes. Return True if it ended with a refusal that
-        answered a renewal, so that the others can be resent at once."""
+        """Serve renewals on one stream until it ends or the leader changes. Return True if the stream ended
+        because the node refused one lease; the other renewals can then be resent immediately."""
         is_answered = False
         with self._table.as_long_as(lambda: self._table.leader_address() in (None, link.address)):
             async with trio.open_nursery() as nursery:

@@ -75,7 +75,7 @@ class KeysService:
     async def _differences(
         self, request: keys_pb2.ChangedRequest | keys_pb2.TakeBackRequest, revision: int, call: Any
     ) -> Differences:
-        """Raises Status."""
+        """Return the keys that differ between the request's past revision and `revision`. Raises Status."""
         keys, where = _CallersKeys(self._kv, call), (request.key, request.range_end or None)
         past = request.past_revision
         try:

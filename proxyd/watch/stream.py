@@ -29,7 +29,7 @@ from raftd.shared.transport.service import Service
 from raftd.shared.transport.stream import ServedStream, ends_its_call
 
 TOO_MANY_TEXT = "proxyd: too many watches"
-STALLED_TEXT = f"proxyd: the client took no events for {config.WATCH_STALLED_S:.0f} s"
+STALLED_TEXT = f"proxyd: the client read no events for {config.WATCH_STALLED_S:.0f} s"
 
 
 class WatchStream(WatchFrontend):

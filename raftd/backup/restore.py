@@ -38,7 +38,7 @@ def fill_from(store: Store, path: Path, *, has_digest: bool = True, bump_revisio
             return False  # restored earlier, and still waiting for the other members
         if present is not None:
             raise StoreRefused(
-                f"data directory {store.directory} was restored from another snapshot than {path}, or with "
+                f"data directory {store.directory} was restored from a snapshot other than {path}, or with "
                 "another --bump-revision: begin with an empty directory"
             )
         if missing := missing_bytes(store, 2 * path.stat().st_size):

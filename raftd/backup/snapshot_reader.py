@@ -68,7 +68,7 @@ def checked_digest(path: Path, *, is_stored: bool = True) -> bytes:
     except OSError as error:
         raise NotRestorable(f"cannot read {path}: {error.strerror}") from None
     if is_stored and stored != digest.digest():
-        raise NotRestorable(f"{path} is not a whole snapshot: its digest does not match; save it again")
+        raise NotRestorable(f"{path} is not a complete snapshot: its digest does not match; save it again")
     return digest.digest()
 
 

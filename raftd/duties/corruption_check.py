@@ -212,9 +212,9 @@ class CorruptionCheck:
             await run_read(self._node.read, flushed)
             path = await trio.to_thread.run_sync(_save_snapshot, self._store)
         except (Status, CorruptRecord, OSError) as error:
-            log.error("the data that are being replaced could not be saved", reason=str(error))
+            log.error("the data being replaced could not be saved", reason=str(error))
         else:
-            log.warning("the data that are being replaced were saved as a snapshot", file=str(path))
+            log.warning("the data being replaced was saved as a snapshot", file=str(path))
 
 
 def _save_snapshot(store: Store) -> Path:

@@ -16,7 +16,7 @@ from raftd.store import ClusterIdentity, Member, MemberRole
 
 @dataclass(frozen=True, slots=True)
 class Situation:
-    """What the leader knows that bears on a change."""
+    """The leader's view of the cluster, as needed to validate a membership change."""
 
     reachable: Collection[int]
     """The members that the leader is in contact with, including itself."""

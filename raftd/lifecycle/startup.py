@@ -49,13 +49,13 @@ async def run(configuration: NodeConfiguration, daemon: Daemon) -> int:
     security = await trio.to_thread.run_sync(Security, configuration)
     security.clients.warn_if_unrestricted()
     for flag, given, taken in configuration.lowered():
-        log.warning("an option is above what a member can take", option=flag, given=given, taken=taken)
+        log.warning("an option exceeds the supported maximum", option=flag, given=given, taken=taken)
     daemon.on_reload.append(security.reload)
     status, damage = None, Damage()
     while status is None:
         status = await _run_once(configuration, security, daemon, damage)
         if status is None and damage.lost:
-            daemon.status("rejoining the cluster: the data are damaged")
+            daemon.status("rejoining the cluster: the data is damaged")
             daemon.ready()
             replacing = partial(replaced, configuration, security.dial, damage.lost)
             new_configuration = await unless_stopped(daemon, replacing)
@@ -106,7 +106,7 @@ async def _run_once(
     if node.writer_hangs:
         log.error("the disk hangs: stopping without closing the data directory")
         return EXIT_FAILURE
-    log.warning("a read is not done yet: stopping without closing the data directory")
+    log.warning("a read is still running: stopping without closing the data directory")
     return EXIT_FAILURE if restarts else EXIT_OK
 
 
@@ -138,7 +138,7 @@ def _member_name(configuration: NodeConfiguration, store: Store) -> str:
     is_free = store.identity.cluster_id is None
     if is_free or known in (name, None) or {name, known} <= configuration.members.keys():
         return name
-    log.warning("the data are of a member with another name, which it keeps", given=name, name=known)
+    log.warning("the data directory has a different member name: keeping that name", given=name, name=known)
     return known
 
 
@@ -148,7 +148,7 @@ def _upgrade(store: Store) -> None:
     rewrite(store, link_step)
     if versions:
         seconds = round(time.monotonic() - started_s, 1)
-        log.info("data of an earlier release carried over", versions=versions, seconds=seconds)
+        log.info("migrated the data of an earlier release", versions=versions, seconds=seconds)
 
 
 async def _serve_peers(

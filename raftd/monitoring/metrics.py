@@ -33,9 +33,13 @@ def disk_metrics(store: Store) -> Iterator[Metric]:
     running_s = time.monotonic() - began_s if began_s is not None else 0.0
     yield gauge("raftd_sync_under_way_seconds", "How long the current sync has taken so far.", running_s)
     space = store.space()
-    yield gauge("etcd_mvcc_db_total_size_in_bytes", "Pages that the data have ever used.", space.size_bytes)
-    yield gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Pages that the data use now.", space.used_bytes)
-    yield gauge("raftd_data_free_bytes", "Free on the data directory's file system.", space.free_bytes)
+    yield gauge(
+        "etcd_mvcc_db_total_size_in_bytes", "Size of the pages ever allocated for data.", space.size_bytes
+    )
+    yield gauge(
+        "etcd_mvcc_db_total_size_in_use_in_bytes", "Size of the pages that hold data now.", space.used_bytes
+    )
+    yield gauge("raftd_data_free_bytes", "Free space on the data directory's file system.", space.free_bytes)
 
 
 class NodeMetrics:
@@ -134,7 +138,7 @@ class NodeMetrics:
         yield gauge("raftd_corrupt", about, self._alarms.own_data.is_raised)
         yield gauge("raftd_leases", "Leases.", checksums["leases"].keys)
         yield gauge(
-            "raftd_sessions", "Sessions of clients, kept for exactly-once.", checksums["sessions"].keys
+            "raftd_sessions", "Client sessions, kept to deduplicate retries.", checksums["sessions"].keys
         )
 
     def _clients(self) -> Iterator[Metric]:

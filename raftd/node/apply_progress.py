@@ -1,4 +1,4 @@
-"""Tracks how far this node's tables have come."""
+"""Tracks which log entries this node has submitted for applying, applied, and flushed."""
 
 from collections import deque
 

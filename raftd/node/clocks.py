@@ -41,8 +41,8 @@ class TurnClock:
         """Return the ticks since the last call."""
         now = trio.current_time()
         late_s = now - self._due_at
-        # A short pause of this process is not silence of the others, so it does not count. A pause longer
-        # than an election timeout does: the others have noticed it.
+        # A short stall of this process must not count as silence from the peers. A stall longer than an
+        # election timeout does count, because the peers have noticed it.
         if 0 < late_s < self._config.election_timeout_ticks * self._config.tick_ms / 1000:
             self.ticked_at += late_s
         # Round up slightly, so that a wake-up at exactly the due time sees its tick.

@@ -355,7 +355,7 @@ class Node:
         for step in arrived:
             step()
         if self.raft.has_lost_entries:
-            raise Damaged(LOST_TEXT)  # a vote from this node could lose them for the cluster
+            raise Damaged(LOST_TEXT)  # this node's vote could make the cluster lose those entries
         if self.raft.has_other_history:
             raise StoreRefused(OTHER_HISTORY_TEXT)  # this node may hold the only copy of the newest data
         if ticks := self._clock.passed_ticks():

@@ -52,15 +52,16 @@ class Read(Generic[R]):
     min_revision: int = 0
     """For read-your-writes."""
     min_applied_index: int = 0
-    """Likewise, and it also covers writes that make no revision."""
+    """Like `min_revision`, but also covers writes that create no revision."""
     deadline: float = math.inf
-    """On Trio's clock. It is lifted when execution starts."""
+    """On Trio's clock. Reset to infinity when execution starts."""
     client: Hashable = None
     """Clients are served round-robin."""
     has_capacity: Callable[[], bool] = lambda: True
     """Backpressure: while it returns False, the read waits for `ReadScheduler.resume`."""
     internal: bool = False
-    """The read serves this process: it is not counted, and runs even if the node's data are wrong."""
+    """Issued by the node itself: it is not counted, and runs even if the node's data is known to be
+    corrupt."""
     abandoned: bool = False
     """Set by a caller that no longer waits; `done` is then not called."""
 

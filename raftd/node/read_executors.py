@@ -28,7 +28,8 @@ OnApplyThread = Callable[[Callable[[WriteTransaction], None]], None]
 
 
 class Executor(Enum):
-    """Each but the event loop has a queue of its own, so that cheap reads never wait behind costly ones."""
+    """Where a read runs. Every executor except the event loop has its own queue, so that cheap reads never
+    wait behind costly ones."""
 
     EVENT_LOOP = "event loop"
     APPLY_THREAD = "apply thread"
@@ -96,7 +97,7 @@ class ReadBatch:
         except FATAL_STORE_ERRORS:
             raise
         except Exception as error:
-            # Fail this read only. If it ended the node, the client's retries would end the other nodes too.
+            # Fail only this read. If it crashed the node, the client's retries would crash the others too.
             return error
 
 
@@ -117,8 +118,8 @@ class ReadExecutors:
         return any(not batch.has_ended for batch in self._in_threads)
 
     def run_inline(self, batch: ReadBatch) -> None:
-        """Run a batch on the event loop. After an error of the store it has no outcomes: a worker will meet
-        the same error, and end the node instead of the caller's task."""
+        """Run a batch on the event loop. After a store error the batch has no outcomes and is retried on a
+        worker, where the same error stops the node rather than the caller's task."""
         with suppress(Exception), self._store.read() as transaction:
             has_ranges = any(read.cost is not Cost.POINT for read in batch.reads)
             batch.run(transaction, has_ranges and transaction.count(KEYS) > config.INLINE_RANGE_TABLE_KEYS)

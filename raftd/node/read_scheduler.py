@@ -36,8 +36,8 @@ from raftd.store import CorruptRecord, Store
 
 
 class ReadScheduler:
-    """Invariant: until it is finished, once, a read is in exactly one of `_arrived`, `_rounds`, `_waiting`,
-    `_held`, an executor's queue or a running batch."""
+    """Invariant: each read finishes exactly once. Until then it is in exactly one of `_arrived`, `_rounds`,
+    `_waiting`, `_held`, an executor's queue or a running batch."""
 
     def __init__(
         self, store: Store, tables: ApplyProgress, on_apply_thread: OnApplyThread, wake: Callable[[], None]
@@ -114,7 +114,7 @@ class ReadScheduler:
         self._start([read for read in reads if not read.confirms_only])
 
     def dispatch(self) -> None:
-        """Start the waiting reads whose state has arrived."""
+        """Start the waiting reads whose required state is now available."""
         tables = self._tables
         progress = (tables.submitted_index, tables.applied_revision, tables.flushed_index)
         if progress == self._progress:
@@ -165,7 +165,7 @@ class ReadScheduler:
             nursery.start_soon(self._serve, Executor.LARGE_WORKER, 1)
 
     def _start(self, reads: Sequence[Read[Any]], budget: Budget = Budget.INLINE) -> None:
-        """Hand each read whose state has arrived to its executor, and park the others."""
+        """Hand each read whose required state is available to its executor, and park the others."""
         if not reads:
             return
         ready: list[Read[Any]] = []
@@ -192,7 +192,8 @@ class ReadScheduler:
             self._start(inline[len(batch.outcomes) :], Budget.WORKER)
 
     def _has_state(self, read: Read[Any]) -> bool:
-        """Return True if the read can start. Otherwise ask for what it lacks, if this node can supply it."""
+        """Return True if the read can start. Otherwise trigger the apply or flush that it is waiting for, if
+        possible."""
         tables = self._tables
         if read.min_applied_index > tables.submitted_index:
             return False

@@ -56,7 +56,7 @@ def _check_fields(kind: int, serialized: bytes, limits: Limits) -> None:
         case Kind.REGISTER | Kind.CLOSE:
             pass
         case _:
-            raise Status(errors.INVALID_ARGUMENT, f"a command of kind {kind} is not for clients to send")
+            raise Status(errors.INVALID_ARGUMENT, f"a command of kind {kind} cannot be sent by clients")
 
 
 Get = tuple[int, bytes, int]

@@ -29,7 +29,7 @@ from raftd.watch.publisher import Publisher
 from raftd.watch.range_index import KeyRange, key_range
 
 TOO_MANY_TEXT = f"raftd: a stream carries at most {config.MAX_STREAM_WATCHES} watches"
-STALLED_TEXT = f"raftd: the client took no events for {config.WATCH_STALLED_S:.0f} s"
+STALLED_TEXT = f"raftd: the client read no events for {config.WATCH_STALLED_S:.0f} s"
 
 
 class Watch:

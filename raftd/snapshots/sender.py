@@ -23,7 +23,7 @@ from raftd.store import Store
 
 log = get_logger()
 
-STALLED_TEXT = f"raftd: the client took nothing of the snapshot for {config.SNAPSHOT_STALLED_S:.0f} s"
+STALLED_TEXT = f"raftd: the client stopped reading the snapshot for {config.SNAPSHOT_STALLED_S:.0f} s"
 
 
 @dataclass(slots=True)

@@ -474,7 +474,7 @@ class Store:
             self.state.member_id = self.identity.member_id  # it may have joined a cluster since
         if self.state.member_id != self.identity.member_id:
             raise StoreRefused(
-                f"{self.data.path} and {self.log.path} are not of the same member: put the whole directory "
+                f"{self.data.path} and {self.log.path} belong to different members: put the whole directory "
                 "back as it was, or continue without this member"
             )
         applied_index, position = self.state.applied_index, self.position

@@ -101,7 +101,7 @@ class Member:
                 if ended.done():
                     if isinstance(error := ended.exception(), Exception):
                         raise without_groups(error)
-                    raise RuntimeError(f"node {member.name} has ended before it served")
+                    raise RuntimeError(f"node {member.name} exited before it was ready")
             raise TimeoutError(f"node {self.name} does not serve after {START_S:g} s")
 
     @property

@@ -103,7 +103,7 @@ class EventBuffer:
         except FATAL_STORE_ERRORS:
             raise
         except Exception as error:
-            log_failure("watchers that lack the compacted events are cancelled", error)
+            log_failure("watchers that missed the compacted events are cancelled", error)
 
     def _keep_before(self, transaction: Reader, entry: Entry) -> None:
         self._add_gap(State.load(transaction).revision)

@@ -217,7 +217,7 @@ async def test_an_endpoint_that_does_not_serve_is_named_and_the_run_done_without
         )
     assert status == 0
     assert "5 in all" in output
-    assert "Warning: no server of ours or etcd's at 127.0.0.1:1" in complaint
+    assert "Warning: no raftd, proxyd or etcd server at 127.0.0.1:1" in complaint
 
 
 @pytest.mark.processes
@@ -226,7 +226,7 @@ async def test_a_missing_server_is_reported_in_one_line(protocol: str) -> None:
     status, output, complaint = await bench("put", "--endpoints", "127.0.0.1:1", "--protocol", protocol)
     assert (status, output) == (1, "")
     assert len(complaint.splitlines()) == 1
-    assert "no server of ours or etcd's at 127.0.0.1:1" in complaint
+    assert "no raftd, proxyd or etcd server at 127.0.0.1:1" in complaint
 
 
 @pytest.mark.processes

@@ -38,7 +38,7 @@ def test_a_correct_history_has_no_problems() -> None:
         ([write(0, 5)], [(0, 5), (0, 6)], "k: write 0 was applied 2 times"),
         ([write(0)], [(0, 5), (0, 6)], "k: write 0 was applied 2 times"),
         ([write(0, 5)], [(0, 6)], "k: write 0 is at revision 6, not at 5 as acknowledged"),
-        ([write(0, not_done=True)], [(0, 5)], "k: write 0 was said to be not done and is there"),
+        ([write(0, not_done=True)], [(0, 5)], "k: write 0 was reported as not done, but exists"),
         ([write(0, 5)], [(0, 5), (7, 6)], "k: holds a value that nobody wrote: b'7 ...'"),
         ([write(0, 5)], [], "k: write 0 was acknowledged and is lost"),
     ],

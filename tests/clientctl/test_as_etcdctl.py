@@ -210,7 +210,7 @@ def test_the_old_api_is_refused(clientctl: CommandLine, monkeypatch: pytest.Monk
     """A script for it would else read other data."""
     monkeypatch.setenv("ETCDCTL_API", "2")
     assert clientctl("etcdctl", "get", "k") == (128, b"")
-    assert clientctl.stderr == "Error: ETCDCTL_API=2: there is no API but 3\n"
+    assert clientctl.stderr == "Error: ETCDCTL_API=2: only API version 3 is supported\n"
     assert clientctl("get", "k", "--prefix") == (0, b"")
 
 

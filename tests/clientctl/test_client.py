@@ -492,5 +492,5 @@ async def test_arguments_that_make_no_sense(autojump_clock: MockClock) -> None:
             await client.get("k", order="foo")
         with pytest.raises(TypeError, match="not NoneType"):
             await client.put(None, "v")
-        with pytest.raises(ValueError, match="within one another"):
+        with pytest.raises(ValueError, match="levels of nested transactions"):
             await client.execute_txn(deep)

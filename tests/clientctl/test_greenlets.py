@@ -83,7 +83,10 @@ def test_ctrl_c_ends_the_program(kind: str, endpoint: str, tmp_path: object) -> 
 @pytest.mark.parametrize(
     ("program", "reason"),
     [
-        (f"from clientctl.sync import Client; {PATCHES['gevent']}; Client([address])", "first of all"),
+        (
+            f"from clientctl.sync import Client; {PATCHES['gevent']}; Client([address])",
+            "monkey patching first",
+        ),
         (f"{PATCHES['gevent']}; from raftd.testing import Cluster; Cluster(1)", "servers need real threads"),
     ],
 )

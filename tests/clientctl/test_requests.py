@@ -116,7 +116,7 @@ def test_invalid_arguments_get_clear_errors() -> None:
     for data in (None, 1, bytearray(b"k")):
         with pytest.raises(TypeError, match="bytes or str, and not"):
             put_request(data, b"")
-    with pytest.raises(TypeError, match="Compare is no operation"):
+    with pytest.raises(TypeError, match="Compare is not a transaction operation"):
         txn_request([], [Compare()])
 
 
@@ -132,5 +132,5 @@ def test_nested_transactions() -> None:
     innermost.responses.add().response_put.prev_kv.key = b"k"
     assert TxnRequest.FromString(request.SerializeToString()) == request
     assert TxnResponse.FromString(reply.SerializeToString()) == reply
-    with pytest.raises(ValueError, match="within one another"):
+    with pytest.raises(ValueError, match="levels of nested transactions"):
         txn_request([], [request])

@@ -125,9 +125,9 @@ def test_missing_parents_are_created(tmp_path: Path) -> None:
 
 
 def test_a_link_is_followed(tmp_path: Path) -> None:
-    """To a larger disk, for example. If that is missing, no empty directory takes its place."""
+    """For example to a larger disk. If the target is missing, no empty directory is created instead."""
     (tmp_path / "data").symlink_to("real")
-    assert f"is a link to {tmp_path / 'real'}, which is not there" in refusal(tmp_path / "data")
+    assert f"is a link to {tmp_path / 'real'}, which does not exist" in refusal(tmp_path / "data")
     assert not (tmp_path / "real").exists()
     (tmp_path / "real").mkdir()
     with open_member(tmp_path / "data"):

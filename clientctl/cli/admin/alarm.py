@@ -37,7 +37,7 @@ def _disarm(settings: Settings) -> int:
     cleared, left = with_client(settings, disarm)
     _show(settings, cleared)
     for alarm in left.alarms:
-        say(f"{_line(alarm)}is still raised: the member's data exceed its quota, or its disk is full")
+        say(f"{_line(alarm)}is still raised: the member's data exceeds its quota, or its disk is full")
     return settings.not_done if left.alarms else DONE
 
 

@@ -119,7 +119,7 @@ def _report_verdict(measured: "Measured", load: Load) -> bool:
     ]
     _show(*lines)
     if not has_passed and measured.cpu_utilization > _CPU_SATURATED:
-        say("This program was short of processor time itself, so the cluster may be faster than it seems.")
+        say("This program was itself limited by CPU, so the cluster may be faster than it seems.")
     return has_passed
 
 

@@ -169,7 +169,7 @@ async def replaced(client: "Client", lost: "Member") -> "MemberAddResponse":
             # next endpoint reports that its URLs already exist.
             if error.code != errors.UNAVAILABLE or endpoint == endpoints[-1]:
                 raise
-    raise AssertionError("a member that is alone cannot be removed")
+    raise AssertionError("the only member cannot be removed")
 
 
 def _other_endpoints(

@@ -73,7 +73,7 @@ def _holders(function: _Decorated) -> _Decorated:
             ),
             ("--proxy", "NAME=HOST[,HOST]", "A proxyd, and the hosts at which clients dial it."),
             ("--client", "NAME", "A client that may read and write keys."),
-            ("--admin", "NAME", "A client that may also hash histories and move the leader."),
+            ("--admin", "NAME", "A client that may also manage members, snapshots and alarms."),
         )
     ):
         function = click.option(flag, multiple=True, metavar=metavar, help=f"{about} May be repeated.")(

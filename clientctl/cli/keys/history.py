@@ -160,7 +160,7 @@ def _undelete(
     else:
         found = with_client(settings, find_changes)
     if found is None:
-        say_error("nothing was deleted, as far as the history goes")
+        say_error("nothing was deleted, within the retained history")
         return settings.negative
     if not found.keys:
         at = found.past_revision

@@ -57,7 +57,7 @@ _PUT = combined(
     _KEY,
     click.argument("value", required=False, callback=parse_bytes),
     _PREV_KV,
-    click.option("--ignore-value", is_flag=True, help="Keep the value, and make a new version."),
+    click.option("--ignore-value", is_flag=True, help="Write a new version with the current value."),
     click.option("--ignore-lease", is_flag=True, help="Keep the lease."),
     click.option(
         "--lease",

@@ -40,7 +40,9 @@ _WATCH = combined(
     FROM_KEY,
     click.option("--rev", type=INT64, default=0, help="Start at this revision; 0: now."),
     click.option("--prev-kv", is_flag=True, help="Show the previous key and value too."),
-    click.option("--progress-notify", is_flag=True, help="Show the server's revision while nothing changes."),
+    click.option(
+        "--progress-notify", is_flag=True, help="Show the server's revision periodically while idle."
+    ),
 )
 
 

@@ -52,7 +52,7 @@ class _Changed(NamedTuple):
 
 
 class RangeScan:
-    """A scan of etcd's (key, range_end) at `revision`, which `View.readable` has returned. `is_page` means
+    """A scan of etcd's (key, range_end) at `revision`, which must come from `View.readable`. `is_page` means
     that only the first few keys are needed."""
 
     def __init__(

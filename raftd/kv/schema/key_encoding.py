@@ -168,8 +168,8 @@ def count(reader: Reader, start: bytes, end: bytes | None, has_links: bool) -> i
 def columns(
     reader: Reader, start: bytes, end: bytes | None, has_links: bool
 ) -> Iterator[tuple[Sequence[bytes], Sequence[Any]]]:
-    """Like `walk` over table `keys`, in batches. With `has_links`, batches that contain a link are walked row
-    by row."""
+    """Yield the same rows as `walk` does for table `keys`, but in batches. If `has_links` is set, a batch
+    that contains a trie link is expanded row by row."""
     if end is not None and end <= start:
         return
     for physicals, values in reader.scan_columns(KEYS, *bounds(start, end)):

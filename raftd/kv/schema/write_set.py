@@ -36,7 +36,7 @@ class Change:
 
 class WriteSet(NamedTuple):
     """The changes and replies of one client's consecutive commands, stored by column. A column that holds
-    only defaults is empty, so plain puts need three."""
+    only defaults is left empty, so plain puts need only three columns."""
 
     session: int
     first_outstanding: int

@@ -29,7 +29,7 @@ def refusal(request: Request) -> Status:
     if (int(wanted[1]), int(wanted[2])) != (major, minor - 1):
         return Status(*errors.DOWNGRADE_TARGET, outcome=NOT_DONE_OUTCOME)
     text = (
-        f"raftd: etcd {major}.{minor - 1} cannot open these data: run `clientctl snapshot save FILE`, and "
+        f"raftd: etcd {major}.{minor - 1} cannot open this data: run `clientctl snapshot save FILE`, and "
         "`etcdctl snapshot restore FILE` there"
     )
     return Status(errors.FAILED_PRECONDITION, text, NOT_DONE_OUTCOME)

@@ -19,7 +19,7 @@ from raftd.shared.errors import Status
 
 
 class TokenRenewals:
-    """Every node runs `run`."""
+    """Batches token renewals into log commands. `run` must be running on every node."""
 
     def __init__(self, node: Node, writes: Writes) -> None:
         self._node = node

@@ -117,7 +117,7 @@ def _leaf_elements(data: mmap.mmap | bytes, begin: int, end: int) -> Iterator[tu
             flags, offset, key_bytes, value_bytes = LEAF_ELEMENT.unpack_from(data, at)
             key_at, value_at = at + offset, at + offset + key_bytes
             if value_at + value_bytes > end:
-                raise NotBolt("a row lies beyond its page")
+                raise NotBolt("a row extends beyond its page")
             yield flags, bytes(data[key_at:value_at]), bytes(data[value_at : value_at + value_bytes])
     except struct.error:
         raise NotBolt("a page is cut off") from None

@@ -167,4 +167,4 @@ def meaning_of_reset(code: int) -> tuple[int, str]:
 def _meaning(response: Response) -> tuple[int, str]:
     code = _CODES_OF_HTTP.get(response.http_status, UNKNOWN)
     content = response.content_type or "no content"
-    return code, f"no answer of a gRPC server: HTTP status {response.http_status}, {content}"
+    return code, f"not a gRPC response: HTTP status {response.http_status}, {content}"

@@ -111,7 +111,7 @@ class Connection(Generic[T]):
             if self._rest:
                 data = self._rest + data
             if not self.is_greeted and len(data) > 4 and (data[3] != frames.SETTINGS or data[4] & frames.ACK):
-                raise Failure(ErrorCode.PROTOCOL_ERROR, "the first frame brings no settings")
+                raise Failure(ErrorCode.PROTOCOL_ERROR, "the first frame is not SETTINGS")
             self._rest = self._take_frames(data)
         except Failure as failure:
             self._fail(failure)
@@ -295,7 +295,7 @@ class Connection(Generic[T]):
 
     def _take_continuation(self, number: int, flags: int, payload: bytes) -> None:
         if self._block is None or self._block[0] != number:
-            raise Failure(ErrorCode.PROTOCOL_ERROR, "a header block is continued that was not begun")
+            raise Failure(ErrorCode.PROTOCOL_ERROR, "CONTINUATION without a header block")
         _, first_flags, parts = self._block
         parts.append(payload)
         if len(parts) > CONTINUATIONS_MAX or sum(map(len, parts)) > HEADER_BLOCK_BYTES_MAX:
@@ -345,7 +345,7 @@ class Connection(Generic[T]):
                 raise Failure(ErrorCode.PROTOCOL_ERROR, f"frames of at most {value} bytes")
             self.outgoing.frame_bytes = value
         elif name == Setting.ENABLE_PUSH and value > 1:
-            raise Failure(ErrorCode.PROTOCOL_ERROR, "push is neither on nor off")
+            raise Failure(ErrorCode.PROTOCOL_ERROR, "invalid value for SETTINGS_ENABLE_PUSH")
 
     def _take_window(self, number: int, payload: bytes) -> None:
         _check(len(payload) == 4, True, "a window is malformed")

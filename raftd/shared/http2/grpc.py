@@ -310,9 +310,9 @@ def _why_malformed(headers: Headers, pseudo: frozenset[bytes]) -> str:
             continue
         regular = True
         if name in _CONNECTION_SPECIFIC or (name == b"te" and value != b"trailers"):
-            return "a header of HTTP/1.1 is there"
+            return "a connection-specific HTTP/1.1 header is present"
         if _NAME.fullmatch(name) is None or _BREAKS.search(value) is not None:
-            return "a header has characters that it may not have"
+            return "a header contains invalid characters"
     return ""
 
 

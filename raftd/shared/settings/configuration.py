@@ -199,7 +199,7 @@ class Foreign:
         return flag in self.renamed or flag in self.without_effect or flag in self.refused
 
 
-OVERRULED: Final = "--config-file counts alone, as in etcd"
+OVERRULED: Final = "--config-file overrides it, as in etcd"
 NOTHING_FOREIGN: Final = Foreign("", {}, {}, {}, {})
 SWITCHED_OFF: Final = frozenset({"", "false", "off", "0", "0s"})
 

@@ -76,7 +76,7 @@ def check_trio() -> None:
     if not _IS_TRIO_READY:
         raise RuntimeError(
             "gevent or eventlet have replaced the threads of this process after the import of clientctl: "
-            "call their monkey patching first of all"
+            "apply their monkey patching first"
         )
     if _real_epoll is None:
         raise RuntimeError("with gevent or eventlet clientctl needs a system with epoll, such as Linux")

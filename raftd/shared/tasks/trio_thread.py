@@ -19,7 +19,7 @@ from raftd.shared.tasks import greenlets
 
 _T = TypeVar("_T")
 
-FORKED_TEXT = "this was opened before the process was forked, and stays the parent's: open another one"
+FORKED_TEXT = "this was opened before the process was forked, and belongs to the parent: open a new one"
 
 
 class ThreadEnded(RuntimeError):

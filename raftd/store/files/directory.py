@@ -59,7 +59,7 @@ def resolve_symlink(directory: Path) -> Path:
         return directory
     target = directory.resolve()
     if not target.exists():  # a disk may be missing; do not create an empty directory
-        raise StoreRefused(f"data directory {directory} is a link to {target}, which is not there")
+        raise StoreRefused(f"data directory {directory} is a link to {target}, which does not exist")
     return target
 
 
@@ -154,12 +154,12 @@ def _check_directory(directory: Path) -> None:
     foreign = sorted(set(names) - {*_OWN_FILES, *_IGNORED})
     if _ETCD_DIRECTORY in names:
         raise StoreRefused(
-            f"data directory {directory} holds the data of an etcd: name an empty directory, and take the "
-            "data over with --restore and a file from `etcdctl snapshot save`"
+            f"data directory {directory} holds the data of an etcd: name an empty directory, "
+            "and import the data with --restore and a file from `etcdctl snapshot save`"
         )
     if foreign:
         # It may be a home directory or the root of a disk, so leave its permissions alone.
-        event = "the data directory has other files, too"
+        event = "the data directory contains unrelated files"
         log.warning(event, directory=str(directory), file=foreign[0], files=len(foreign))
     elif found.st_mode & _PRIVATE:
         directory.chmod(0o700)

@@ -32,7 +32,7 @@ from raftd.shared.transport.tls.handshake_errors import FAILED, explained
 
 _Result = TypeVar("_Result")
 CredentialsSource = TlsCredentials | Callable[[], Awaitable[TlsCredentials]] | None
-"""A function is called for each new connection, so that renewed certificates are picked up."""
+"""If this is a function, it is called for each new connection, so that renewed certificates are picked up."""
 _CLOSED: Final = "the channel was closed"
 
 

@@ -227,7 +227,7 @@ class ServedConnection:
             if not grpc.is_compression(request.compression):
                 raise Status(UNIMPLEMENTED, f"no compression {request.compression!r} here")
             if self._http2.outgoing.unsent_bytes > options.CONNECTION_UNSENT_BYTES:
-                raise Status(RESOURCE_EXHAUSTED, "too many replies wait for this client")
+                raise Status(RESOURCE_EXHAUSTED, "too many replies are queued for this client")
             method = route.method
             if server.refuses_all or (server.refuses_streams and method.is_stream):
                 raise stopping()

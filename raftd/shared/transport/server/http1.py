@@ -85,7 +85,8 @@ class Http1Connection:
             self._idle.cancel()
 
     def ask_to_reconnect(self) -> None:
-        """Close when idle. A request in flight may finish until this is called again."""
+        """Close the connection once it is idle. The first call lets a request in flight finish; a second call
+        does not."""
         if self._is_stopping:
             self.close()
         self.stop()

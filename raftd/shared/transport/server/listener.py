@@ -16,7 +16,7 @@ from raftd.shared.transport.options import REFUSAL_WINDOW_S
 from raftd.shared.transport.server.descriptors import Priority, first_reserved
 
 ACCEPTS_PER_ROUND: Final = 16
-"""Their TLS handshakes take about 20 ms."""
+"""Connections accepted before yielding to other tasks; their TLS handshakes take about 20 ms in total."""
 
 
 class Listener(trio.abc.Listener[trio.SocketStream]):

@@ -115,7 +115,7 @@ class Guard:
             caller = self._verified_identity(path, certificate, self.certificates)
             subject = caller if claimed is None else self._forwarded_identity(path, caller, claimed, user)
         if subject.role not in ALLOWED_ROLES.get(path, ()):
-            refusal = self._refuse(path, "the role has no right to this method", subject)
+            refusal = self._refuse(path, "the role may not call this method", subject)
             raise admin_needed(subject.role) if Role.ADMIN in ALLOWED_ROLES.get(path, ()) else refusal
         # The common name of an ordinary peer certificate need not be its member's name.
         return None if subject.role is Role.NODE and not subject.cluster else subject
@@ -170,12 +170,12 @@ class Guard:
             raise self._refuse(path, f"certificate: it is for another cluster, not {cluster}", identity)
         if identity.role not in self._roles:
             wanted = ", ".join(sorted(self._roles))
-            raise self._refuse(path, f"certificate: wrong role, let in here: {wanted}", identity)
+            raise self._refuse(path, f"certificate: wrong role, allowed here: {wanted}", identity)
         return identity
 
     def _forwarded_identity(self, path: str, caller: Identity, claimed: str | bytes, user: str) -> Identity:
         if caller.role is not Role.PROXY:
-            raise self._refuse(path, "only a proxy may name whom it calls for", caller, claimed=claimed)
+            raise self._refuse(path, "only a proxy may forward a client's identity", caller, claimed=claimed)
         try:
             identity = claimed_client(claimed if isinstance(claimed, str) else repr(claimed), user)
         except ValueError as error:

@@ -186,7 +186,7 @@ def _read_key(path: Path) -> bytes:
         copy = _systemd_copy(path)
         if copy is None:
             raise CertificateRefused(
-                f"cannot read {path}: it is not for us; see its owner and mode"
+                f"cannot read {path}: permission denied; check its owner and mode"
             ) from None
         return copy
     except OSError as error:
@@ -212,7 +212,7 @@ def _check_match(path: Path, key_path: Path, certificate: x509.Certificate, key:
     try:
         private = serialization.load_pem_private_key(key, password=None)
     except (ValueError, TypeError, UnsupportedAlgorithm):
-        raise CertificateRefused(f"{key_path} holds no key in PEM without a password") from None
+        raise CertificateRefused(f"{key_path} holds no unencrypted PEM key") from None
     form = (serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
     if private.public_key().public_bytes(*form) != certificate.public_key().public_bytes(*form):
         copied = not os.access(key_path, os.R_OK)
@@ -224,7 +224,9 @@ def _check_time(path: Path, certificate: x509.Certificate, now: datetime) -> Non
     if why := validity_error(certificate.not_valid_before_utc, certificate.not_valid_after_utc, now):
         if now < certificate.not_valid_before_utc:
             raise NotValidYet(f"{path}: {why}; is this machine's clock behind?")
-        raise CertificateRefused(f"{path}: {why}; renew it, by clientctl certs renew if that has made it")
+        raise CertificateRefused(
+            f"{path}: {why}; renew it (with clientctl certs renew, if it was issued by clientctl)"
+        )
 
 
 def _check_usage(path: Path, certificate: x509.Certificate, usage: Usage) -> None:
