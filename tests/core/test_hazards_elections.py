@@ -117,7 +117,7 @@ def test_a_leader_that_steps_down_keeps_its_vote() -> None:
 
 
 def test_nobody_votes_where_a_leader_is_known() -> None:
-    """The term is decided; a late request of it changes nothing (hazard 5)."""
+    """The term already has a leader, so a late vote request for it changes nothing (hazard 5)."""
     cluster = Cluster(3)
     cluster[1].step(2, Heartbeat(1, 0, 1))
     assert RequestVoteReply(1, False, False) in cluster.ask(1, 3, RequestVote(1, 0, 0, False, False))

@@ -9,9 +9,9 @@ test` and of `make campaign`. After each step the properties of the paper's Figu
     images.py       tells when two cores are in the same state
     messages.py     the set of all messages that were sent
     moves.py        what a node can do with the messages that it may get
-    search.py       all states of the cluster, the nearest first
+    search.py       all states of the cluster, breadth first
     properties.py   what must hold
-    story.py        the way to a fault, as a golden script
+    story.py        the path to a fault, as a golden script
 
 A state is left out only if another one that is visited allows all that it does:
 

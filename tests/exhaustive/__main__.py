@@ -2,7 +2,7 @@
 
 python -m tests.exhaustive --terms 1 --entries 2         empty logs, one election, two proposals
 python -m tests.exhaustive --logs 1,2/1/1,3 --terms 1    from given logs: the terms of each node's entries
-python -m tests.exhaustive --mutant VotesTwiceInATerm    a broken core, and the shortest way to its fault
+python -m tests.exhaustive --mutant VotesTwiceInATerm    a broken core, and the shortest path to its fault
 """
 
 import argparse

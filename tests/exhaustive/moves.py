@@ -13,7 +13,7 @@ class ClusterStep(NamedTuple):
 
 
 class Moves(NamedTuple):
-    """What a node in one state can do with the messages that it may get."""
+    """The steps that a node in one state can take, given the messages available to it."""
 
     changes: list[Move]
     """Steps that change its state."""
@@ -56,8 +56,8 @@ class NodeMoves:
 
 
 def with_answers(changes: Sequence[ClusterStep], nodes: Sequence[NodeMoves]) -> list[ClusterStep]:
-    """Return these steps, each of which changes a node, and between them those that only bring forth a
-    message which a later one delivers."""
+    """Return these state-changing steps, interleaved with the steps that only produce the messages they
+    deliver."""
     states = [node.states.first for node in nodes]
     sent = 0
     taken: list[tuple[ClusterStep, int]] = []

@@ -62,7 +62,7 @@ class Broken(Exception):
 
 
 class _Shortest(Random):
-    """Always the shortest wait."""
+    """Always chooses the shortest timeout."""
 
     def randrange(self, start: int, stop: int | None = None, step: int = 1) -> int:
         return start
@@ -152,7 +152,7 @@ class NodeStates:
         node = self._node
         core, disk = node.core, node.disk
         for job in disk.queued:
-            # To send a message twice, or in another order, is no more than the network does with it.
+            # The network already duplicates and reorders messages, so only the set of messages matters.
             job.after = list({_typed(envelope): envelope for envelope in job.after}.values())
         oldest = self._scope.TICKS["election_timeout_ticks"]
         key = (
@@ -184,7 +184,7 @@ class NodeStates:
     # Steps.
 
     def own_moves(self, state: int) -> list[Move]:
-        """Return all that this node can do without a message."""
+        """Return the steps that this node can take without receiving a message."""
         return [move for step in OWN_STEPS if (move := self.move(state, step)) is not None]
 
     def move(self, state: int, step: Step) -> Move | None:

@@ -12,7 +12,7 @@ from raftd.core.ready import Role
 
 
 class View(NamedTuple):
-    """What the properties say something about in one node."""
+    """The part of a node's state that the properties refer to."""
 
     role: Role
     term: int

@@ -1,4 +1,4 @@
-"""Visits the states that a cluster can reach within a scope, the nearest first."""
+"""Visits the states that a cluster can reach within a scope, breadth first."""
 
 from array import array
 from collections.abc import Callable
@@ -21,14 +21,14 @@ NODE_MASK = (1 << NODE_BITS) - 1
 
 
 class Found(NamedTuple):
-    """A property that does not hold, and a shortest way there."""
+    """A violated property, and a shortest path to the violation."""
 
     broken: str
     way: list[ClusterStep]
 
 
 class Search:
-    """A state of the cluster is the state of each node, all in one number, and the set of all messages."""
+    """A cluster state consists of all node states, packed into one number, and the set of sent messages."""
 
     def __init__(
         self,
@@ -65,7 +65,7 @@ class Search:
         return len(self._found_from)
 
     def combinations(self) -> set[tuple[int, ...]]:
-        """Return which states the nodes have had at the same time."""
+        """Return the combinations of node states that were reached."""
         return {tuple((state >> shift) & NODE_MASK for shift in self._shifts) for state in self._largest}
 
     def summary(self) -> str:
@@ -99,7 +99,7 @@ class Search:
     def _visit(
         self, state: int, sent: int, number: int, following: list[tuple[int, int, int]]
     ) -> Found | None:
-        """Add the states that one step leads to, and that are new, to `following`."""
+        """Add the unvisited successors of a state to `following`."""
         taken: list[ClusterStep] = []
         try:
             for position, shift in enumerate(self._shifts):
@@ -128,7 +128,7 @@ class Search:
         return None
 
     def _spent(self, state: int) -> int:
-        """Return the replies that can change nothing any more."""
+        """Return the replies that can no longer have any effect."""
         spent = 0
         for node, shift in zip(self.nodes, self._shifts, strict=True):
             view = node.states.views[(state >> shift) & NODE_MASK]
@@ -136,8 +136,8 @@ class Search:
         return spent
 
     def _is_known(self, state: int, sent: int) -> bool:
-        """True if the nodes were in this state with at least these messages: whatever can follow now could
-        follow then."""
+        """True if these node states were visited with a superset of these messages, which subsumes this
+        state."""
         return any(sent | largest == largest for largest in self._largest.get(state, ()))
 
     def _note(self, state: int, sent: int) -> None:
@@ -145,8 +145,8 @@ class Search:
         self._largest[state] = [*(other for other in smaller if sent | other != sent), sent]
 
     def _answered(self, state: int, sent: int) -> int:
-        """Return all messages that are sent once each node has taken all steps that do not change it. To take
-        them at once rules out nothing."""
+        """Return the sent messages after every node has taken all steps that leave its state unchanged.
+        Taking those steps eagerly excludes no behaviour."""
         before = -1
         while before != sent:
             before = sent

@@ -59,7 +59,7 @@ def test_the_nearest_states_with_slow_disks(record_property: Callable[[str, obje
 
 
 def test_nothing_is_lost_by_leaving_states_out() -> None:
-    """A search that leaves nothing out brings the nodes into the same states."""
+    """An unpruned search reaches the same node states."""
     search = Search(Scope(nodes=2, terms=1, entries=0))
     assert search.run() is None
     first = tuple(node.states.first for node in search.nodes)
@@ -104,7 +104,7 @@ def test_replies_that_are_left_out_change_nothing() -> None:
     ids=lambda value: getattr(value, "__name__", ""),
 )
 def test_a_broken_core_is_found(mutant: type[Mutant], scope: Scope) -> None:
-    """The way there is a golden script, at whose end the simulation's checker finds the fault too."""
+    """The path to the violation is a golden script, at whose end the simulation's checker finds it too."""
     search = Search(scope, make_raft=mutant)
     found = search.run()
     assert found is not None

@@ -95,7 +95,7 @@ class Administrator(Actor):
             await trio.sleep(RETRY_S)
 
     async def _try(self, call: Awaitable[Any]) -> Any:
-        """Return the answer; after a failure None, and not at once."""
+        """Return the reply, or None after a failure and a pause."""
         try:
             return await call
         except KeyValueError as error:

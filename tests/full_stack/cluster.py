@@ -53,12 +53,12 @@ class Cluster:
 
     @property
     def leader(self) -> str | None:
-        """The node that believes to lead in the highest term."""
+        """The node that considers itself the leader in the highest term."""
         leaders = {self.servers[name].term_led: name for name in self.nodes}
         return leaders[max(leaders)] if any(leaders) else None
 
     def server_in(self, role: str) -> str:
-        """Return the server that has a role or name; any node, if none has."""
+        """Return the server with this role or name, or any node if there is none."""
         name = self.leader if role == "leader" else role
         followers = [node for node in self.nodes if node != self.leader]
         return name if name in self.servers else self._random.choice(followers or self.nodes)

@@ -47,7 +47,7 @@ class Replicas:
         StateMachine.apply = apply_and_compare
 
     def events(self) -> list[Event]:
-        """Return all that the store has had, whatever is compacted by now."""
+        """Return all events that the store has ever had, including compacted ones."""
         return [Event.FromString(event) for effect in self._effects.values() for event in effect.events]
 
     def forget(self) -> None:

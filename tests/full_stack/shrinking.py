@@ -9,7 +9,8 @@ ATTEMPTS_MAX = 400
 
 
 def shrink(script: Script, fails: Callable[[Script], bool]) -> Script:
-    """Return a script that `fails` too. Within `ATTEMPTS_MAX`, no single step or setting of it can go."""
+    """Return a shorter script that still `fails`. It is minimal in its steps and settings, unless
+    `ATTEMPTS_MAX` is reached first."""
     attempts, before = 0, None
     while script != before:
         before = script

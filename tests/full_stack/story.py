@@ -70,7 +70,7 @@ class Story:
         self.report.problem = self.report.problem or Problem(kind, _short(text))
 
     def _logged(self, _logger: object, level: str, fields: dict[str, Any]) -> NoReturn:
-        """Take a line of a server's log. An error is a problem, even if the server gets over it."""
+        """Handle a line of a server's log. An error counts as a problem, even if the server recovers."""
         name, event = name_of(self._world.running.host), fields.pop("event")
         if level in ("error", "critical") and not event.startswith(self.expected_errors):
             self.fail(event, fields.get("exc_info") or fields.get("exception") or f"{name}: {fields}")

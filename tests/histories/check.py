@@ -20,7 +20,8 @@ PROBLEMS_MAX = 20
 
 @dataclass(slots=True)
 class Verdict:
-    """`problems` is empty if the store kept its word. The others count revisions by their cause."""
+    """`problems` is empty if the store kept its guarantees. The other fields count revisions by their
+    cause."""
 
     problems: list[str] = field(default_factory=list)
     answered_writes: int = 0

@@ -1,7 +1,5 @@
-"""A lease lasts as long as promised unless it is revoked, and its keys are deleted with it.
-
-One whose time was over may be renewed after all: a new leader gives each lease its full time again.
-"""
+"""A lease lasts as long as promised unless it is revoked, and its keys are deleted with it. An overdue lease
+may still be renewed, because a new leader restarts every lease at its full TTL."""
 
 import math
 from collections import defaultdict
@@ -81,7 +79,7 @@ def _lease_of(call: Call) -> int:
 
 
 def _promise(call: Call, history: History) -> float:
-    """Return until when the answer to a call says that its lease lasts."""
+    """Return the time until which a reply guarantees its lease."""
     ttl = getattr(call.response, "TTL", 0)
     return min(call.begun + ttl, history.next_jump(call.begun)) if ttl > 0 else -math.inf
 

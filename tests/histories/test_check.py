@@ -1,4 +1,4 @@
-"""The checker accepts what a correct store may do, and names each way of breaking a promise."""
+"""The checker accepts every correct history, and reports each kind of violation."""
 
 import pytest
 

@@ -44,7 +44,7 @@ class Unanswered:
         ]
 
     def _match(self, revision: int, tried: set[Call]) -> bool:
-        """Take a free call, or one whose revision can do with another."""
+        """Match an unmatched call, or one whose revision can be rematched (an augmenting path)."""
         for call in sorted(self._candidates[revision], key=lambda call: call in self.made):
             if call not in tried:
                 tried.add(call)

@@ -68,7 +68,7 @@ class Other:
         self.opened: list[int] = []
 
     def exchange(self) -> list:
-        """Carry bytes both ways until both are silent; return the events of ours."""
+        """Transfer bytes in both directions until both sides are idle; return our side's events."""
         events = []
         while True:
             to_ours, to_h2 = self.h2.data_to_send(), wire.sent_bytes(self.ours)
@@ -96,7 +96,7 @@ class Other:
         self.h2.increment_flow_control_window(more)
 
     def send_some(self, stream: int, data: bytes, padding: int | None) -> bytes:
-        """Send what the windows of ours allow; return the rest."""
+        """Send as much as our windows allow; return the rest."""
         window = min(self.h2.local_flow_control_window(stream), self.h2.max_outbound_frame_size)
         size = min(len(data), window - (0 if padding is None else padding + 1))
         if size > 0:
@@ -106,7 +106,7 @@ class Other:
 
 
 def assert_windows_agree(other: Other, streams: list[int]) -> None:
-    """What ours believes it may send is what h2 has granted."""
+    """Our send windows equal what h2 has granted."""
     assert other.ours.outgoing.window == other.h2.inbound_flow_control_window
     for stream in streams:
         if (found := other.ours.streams.get(stream)) is not None:

@@ -34,7 +34,7 @@ def test_messages_are_cut_anywhere(messages, cuts) -> None:
 
 @given(st.lists(st.binary(max_size=60), max_size=6), st.lists(st.integers(0, 400)))
 def test_large_messages_may_stay_in_parts(messages, cuts) -> None:
-    """Whatever has come with them, and however they were cut."""
+    """Regardless of what arrives with them, and of how they are split."""
     with mock.patch.object(grpc, "PARTS_FROM_BYTES", grpc._PART_BYTES + 30):
         whole = b"".join(map(message, messages))
         positions = [0, *sorted(min(cut, len(whole)) for cut in cuts), len(whole)]
@@ -69,7 +69,7 @@ def test_chunked_messages_keep_their_order_in_a_stream() -> None:
 
 @pytest.mark.parametrize("compress", [gzip.compress, zlib.compress])
 def test_compressed_messages(compress) -> None:
-    """With or without grpc-encoding: both forms say themselves which they are."""
+    """With or without grpc-encoding: both formats are self-describing."""
     whole = compress(b"abc" * 100)
     assert grpc.MessageReader(300).feed(message(whole, True)) == [b"abc" * 100]
     for bad in (whole[:-1], whole + b"a", b"", b"abc"):

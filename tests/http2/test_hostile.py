@@ -1,4 +1,4 @@
-"""What hostile or broken clients cost: each has a named bound and a clear end."""
+"""Hostile or broken clients: each attack hits a named limit and ends with a clear error."""
 
 import zlib
 
@@ -132,7 +132,7 @@ def test_compressed_bombs() -> None:
     bomb = message(zlib.compress(bytes(MESSAGE_BYTES_MAX + 1)), True)
     events = server().receive(headers() + data(bomb))
     assert events[-1].status.code == RESOURCE_EXHAUSTED
-    # Many that are each small enough, and whose reader sleeps.
+    # Many messages, each within the limit, that nobody reads.
     bomb = message(zlib.compress(bytes(MESSAGE_BYTES_MAX)), True)
     events = server().receive(headers(block=REQUEST) + data(bomb) * 50)
     taken = [event for event in events if type(event) is Received]

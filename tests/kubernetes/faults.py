@@ -1,5 +1,4 @@
-"""What happens to a cluster while a control plane works on it: its processes fail one after the other, and
-come back."""
+"""Faults injected while a control plane runs: the cluster's processes fail one at a time, and come back."""
 
 import os
 import shutil
@@ -49,7 +48,7 @@ FAULTS = (kill_leader, freeze_leader, kill_proxy, freeze_proxy, replace_follower
 
 
 async def happen(cluster: LocalCluster, told: Callable[[str], None]) -> None:
-    """Let one fault follow the other until cancelled; each is over before that."""
+    """Inject faults one after another until cancelled, healing each before the next."""
     faults: cycle[Callable[[LocalCluster], Awaitable[None]]] = cycle(FAULTS)
     for fault in faults:
         await trio.sleep(PAUSE_S)

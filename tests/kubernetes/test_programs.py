@@ -63,14 +63,14 @@ async def restored(cluster: LocalCluster, directory: Path) -> dict[str, Any]:
 
 
 async def passed(seconds: float) -> None:
-    """Wait so long by a clock that continues while this process gets no processor time."""
+    """Wait this long, on a clock that keeps running while this process is descheduled."""
     end = time.monotonic() + seconds
     while (left := end - time.monotonic()) > 0:  # noqa: ASYNC110 - not Trio's clock here
         await trio.sleep(min(left, 1.0))
 
 
 async def endure(directory: Path, endpoints: Sequence[str], seconds: float) -> Trial:
-    """Let a control plane work for so long while members fail, and check what is there then."""
+    """Run a control plane for this long while members fail, then check the resulting objects."""
     async with running_cluster(directory / "cluster", proxies=2, tls=True) as cluster:
         await cluster.until_serving()
         servers = [cluster.process(name).client_url for name in endpoints]

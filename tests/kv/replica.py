@@ -109,14 +109,14 @@ class Replica:
         raise AssertionError(request)
 
     def _range(self, request: rpc_pb2.RangeRequest) -> rpc_pb2.RangeResponse:
-        """Read, and also as the thread that applies entries would: both must say the same."""
+        """Read by both the normal and the apply thread's path, which must agree."""
         reply = b"".join(self.machine.range(self.transaction, request))
         small = self.inline(self.machine.range, request)
         assert small is None or b"".join(small) == reply
         return rpc_pb2.RangeResponse.FromString(reply)
 
     def _read_txn(self, request: rpc_pb2.TxnRequest) -> rpc_pb2.TxnResponse:
-        """Read, and also executed as a command: both must say the same and change nothing."""
+        """Run the transaction as a read and as a command; both must agree and change nothing."""
         try:
             reply = b"".join(self.machine.read_txn(self.transaction, request))
             small = self.inline(self.machine.read_txn, request)

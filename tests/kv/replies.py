@@ -13,7 +13,7 @@ _SORT_FIELDS = ("key", "version", "create_revision", "mod_revision", "value")
 
 
 def comparable(request: Message, response: Message) -> Message:
-    """The response without what belongs to the answering node or depends on the time. Changes it in place."""
+    """Strip the fields that depend on the answering node or on the time. Modifies the response in place."""
     header = response.header
     for field in ("cluster_id", "member_id", "raft_term"):
         header.ClearField(field)
@@ -45,13 +45,13 @@ def _settle_ties_of_txn(request: rpc_pb2.TxnRequest, response: rpc_pb2.TxnRespon
 
 
 def _settle_ties(request: rpc_pb2.RangeRequest, response: rpc_pb2.RangeResponse) -> None:
-    """etcd's sort is not stable: put equal ones in order of their keys, and those at the cut have no name."""
+    """etcd's sort is not stable: order ties by key, and blank out the ties at the limit."""
     if request.sort_target == rpc_pb2.RangeRequest.KEY:
         return
     field = _SORT_FIELDS[request.sort_target]
 
     def sorted_by(kv: kv_pb2.KeyValue) -> object:
-        # With keys_only the value that decided is gone; then nothing but the set of keys can be compared.
+        # With keys_only the sort value is missing from the reply, so only the set of keys can be compared.
         return b"" if request.keys_only and field == "value" else getattr(kv, field)
 
     groups = [list(group) for _, group in itertools.groupby(response.kvs, key=sorted_by)]

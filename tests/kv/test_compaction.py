@@ -113,7 +113,7 @@ def test_reads_are_refused_at_once_and_versions_go_later() -> None:
 
 @pytest.mark.parametrize("revision", [22, 23, 24])
 def test_a_deleted_key_leaves_nothing(revision: int) -> None:
-    """The delete itself stands until a compaction beyond it, so that a watch from there sees it."""
+    """The tombstone stays until a compaction passes it, so that a watch from its revision sees it."""
     replica = filled()
     compact(replica, revision)
     finish(replica)
@@ -196,7 +196,7 @@ def test_what_one_compaction_costs_does_not_depend_on_what_is_stored() -> None:
 
 
 def test_an_interrupted_compaction_resumes_from_its_stored_position() -> None:
-    """Hazard 31: what was not committed is applied again, from the state that was."""
+    """Hazard 31: entries that were not flushed are applied again, starting from the flushed state."""
     limits = SMALL_STEPS
     replica = filled(limits)
     compact(replica, 23)
@@ -216,7 +216,7 @@ def test_an_interrupted_compaction_resumes_from_its_stored_position() -> None:
 
 
 def test_an_entry_says_that_a_compaction_is_due() -> None:
-    """Any entry does: so a new leader learns it from the first one it applies."""
+    """Every entry does, so a new leader learns of it from the first one that it applies."""
     replica = filled()
     request = rpc_pb2.CompactionRequest(revision=20).SerializeToString()
     payload = encode_payload(0, [group_of(Kind.COMPACT, 0, 0, request)])

@@ -125,7 +125,7 @@ def digest_on_lmdb(seed: int, directory: Path, entries_per_commit: int) -> str:
 @pytest.mark.sample("1")
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_memory_and_lmdb_hold_the_same(seed: int, tmp_path: Path) -> None:
-    """Whatever the commits: an entry sees what earlier ones wrote, committed or not."""
+    """Regardless of flushes: an entry sees what earlier ones wrote, flushed or not."""
     expected = digest_in_memory(seed)
     for entries_per_commit in (1, 50):
         directory = tmp_path / f"{entries_per_commit}"
@@ -183,7 +183,7 @@ def random_batches(seed: int) -> list[tuple[int, list[tuple[int, rpc_pb2.PutRequ
 
 
 def data_of(replica: Replica) -> dict[str, dict[bytes, Any]]:
-    """All but the results that sessions keep, whose form depends on how commands came."""
+    """All tables except the sessions' stored results, whose layout depends on how commands were batched."""
     return {
         name: rows for name, rows in replica.tables().items() if name not in (SESSIONS, SESSION_AGES, RESULTS)
     }

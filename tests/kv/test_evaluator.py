@@ -58,7 +58,8 @@ HOT_KEYS = (b"a", b"b", b"c", b"h", b"a/1", b"a\0", b"long" * 130)
 
 
 class Log:
-    """As much of Raft as `Proposals` asks. It refuses now and then, also what it seemed to take."""
+    """The part of Raft that `Proposals` uses. It occasionally refuses a proposal, even after reporting
+    capacity for it."""
 
     role = Role.LEADER
 
@@ -78,8 +79,8 @@ class Log:
 
 
 class Leader:
-    """A node that leads, and beside it one that executes each command when it is applied. Entries are
-    committed, applied, and committed to the disk at random times."""
+    """A leader that evaluates commands, next to a reference replica that executes each at apply time. Entries
+    are committed, applied and flushed at random times."""
 
     def __init__(self, seed: int, *, logs_write_sets: bool) -> None:
         self.random = Random(seed)
@@ -215,7 +216,7 @@ class Leader:
         self.log.entries.append(Entry(len(self.log.entries) + 2, TERM, kind, b"members"))
 
     def lead_again(self) -> None:
-        """As if the node had lost its office, and had got it back before anybody else wrote."""
+        """Simulate losing the leadership and regaining it before anybody else has written."""
         self.decisions.on_step_down()
         self.append(EntryKind.NOOP)
 
@@ -255,7 +256,7 @@ class Leader:
         self.machine.background_step(self.random.choice((self.tables, self.expected_tables)))
 
     def check(self) -> None:
-        """Both have the same tables once nothing is left to do later."""
+        """Both have the same tables once all background work has finished."""
         for tables in (self.tables, self.expected_tables):
             while self.machine.background_step(tables):
                 pass
@@ -297,7 +298,7 @@ def test_evaluating_ahead_equals_executing_at_apply_time(seed: int, logs_write_s
 
 
 def test_an_outcome_is_written_once() -> None:
-    """An entry that came to the tables twice would find another revision than its leader."""
+    """An entry that was applied twice would see a different revision than its leader did."""
     replica = Replica()
     payload = encode_payload(0, (), 1, [WriteSet(0, 0, (0,), (b"k",), (b"v",))])
     replica.apply_entry(Entry(2, 1, EntryKind.COMMANDS, payload))
@@ -306,7 +307,7 @@ def test_an_outcome_is_written_once() -> None:
 
 
 def test_nothing_is_looked_up_in_tables_that_may_be_on_disk() -> None:
-    """The leader's Trio thread would wait for it. Puts that need no look are evaluated all the same."""
+    """A lookup would block the leader's Trio thread. Puts that need no lookup are still evaluated."""
     cache = LeaderCache(nullcontext)
     decisions = Evaluator(LIMITS, cache)
     decisions.on_elected(0)

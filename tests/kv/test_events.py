@@ -73,7 +73,8 @@ def test_an_event_is_what_etcd_shows(replica: Replica) -> None:
 
 
 def test_below_the_compacted_revision_nothing_is_shown(replica: Replica) -> None:
-    """At once, when asked, and not with the first event; from the compacted revision on all is there."""
+    """The error is raised by the call, not by the first iteration. From the compacted revision on, all events
+    are available."""
     replica.call(rpc_pb2.CompactionRequest(revision=4))
     while True:
         for first in (-5, 0, 2, 3):
@@ -160,7 +161,7 @@ def is_wanted(change: Change, wanted: EventFilter) -> bool:
 @pytest.mark.sample(first=5)
 @pytest.mark.parametrize("seed", seeds(20, 1000))
 def test_wanted_changes_are_found(seed: int) -> None:
-    """Those of one key, and deletes of a range, as a look through the whole history finds them."""
+    """Filtering by one key, or by the deletes in a range, finds the same events as a full scan."""
     dice = random.Random(seed)
     at_once = dice.choice([0, 100])  # deletions of ranges go in steps, or not
     replica = Replica(Limits(compaction_step_rows=5, eager_delete_keys_max=at_once, deletion_step_rows=1))

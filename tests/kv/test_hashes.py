@@ -35,7 +35,7 @@ def compact(replica: Replica, revision: int) -> None:
 
 
 def test_the_sums_of_etcd() -> None:
-    """The answers of etcd 3.4.23 for this history; -1 is no error there, and the sum of nothing."""
+    """etcd 3.4.23's answers for this history; revision -1 is not an error there, but the hash of nothing."""
     replica = filled()
     sums = {revision: hash_kv(replica, revision) for revision in (2, 7, 14, 0)}
     assert sums == {2: 1750265556, 7: 731356876, 14: 1256078535, 0: 1256078535}
@@ -68,7 +68,8 @@ def test_the_sum_does_not_see_how_far_a_compaction_is(compacted: int) -> None:
 
 @pytest.mark.parametrize("compacted", range(1, 14, 3))
 def test_a_sum_in_steps(compacted: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Writes and steps of the compaction between its steps change nothing; another compaction ends it."""
+    """Writes and compaction steps between hashing steps do not affect the hash; a new compaction aborts
+    it."""
     replica = filled()
     compact(replica, compacted)
     expected = hash_kv(replica, 14)

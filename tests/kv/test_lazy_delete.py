@@ -162,7 +162,7 @@ def test_watchers_do_not_see_a_deletion_that_was_rolled_back(monkeypatch: pytest
 
 
 def look_anywhere(random: Random, seen: Reader, expected: Reader) -> None:
-    """Every way to read gives the same, between any two rows."""
+    """All read paths agree, for ranges between any two rows."""
     for table in (KEYS, HISTORY, REVISIONS, LEASE_KEYS):
         rows = [key for key, _ in expected.scan(table, b"", None)]
         bounds = sorted(

@@ -28,13 +28,13 @@ def directory(tmp_path):
 
 
 def single_step():
-    """Return what `rewrite` calls, which carries on for one commit."""
+    """Return the step function for `rewrite`, which advances by one flush."""
     steps = iter([upgrade_step, lambda _: 0])
     return lambda transaction: next(steps)(transaction)
 
 
 def test_an_interrupted_upgrade_resumes(directory, tmp_path, monkeypatch):
-    """Each time the program is ended after one more commit."""
+    """The program is stopped after one more flush each time."""
     monkeypatch.setattr(migration, "STEP_ROWS", 50)
     with Store.open(directory, tables=TABLES, runtime=tmp_path) as store, store.read() as reader:
         with pytest.raises(NewerFormat):

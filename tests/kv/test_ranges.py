@@ -200,7 +200,7 @@ def test_a_snapshot_does_not_move(replica: Replica) -> None:
 
 
 def test_a_reply_that_would_be_too_large_is_refused() -> None:
-    """What is looked at and not sent does not count."""
+    """Rows that are scanned but not returned do not count."""
     replica = Replica(Limits(max_reply_bytes=30))
     for key in (b"a", b"b", b"c"):
         replica.call(PutRequest(key=key, value=b"v"))

@@ -176,7 +176,7 @@ def test_compares_are_joined_by_and_and_none_is_true() -> None:
 
 
 def test_a_failed_transaction_leaves_every_table_as_it_was() -> None:
-    """The last operation cannot be done, so the first is not."""
+    """The last operation fails, so the first has no effect."""
     replica = Replica()
     replica.call(PutRequest(key=b"a"))
     before = {table: rows for table, rows in replica.tables().items() if table != "state"}
@@ -235,8 +235,7 @@ TOO_MUCH = [
 def test_an_oversized_transaction_returns_nothing_and_changes_nothing(
     request_: TxnRequest | DeleteRangeRequest,
 ) -> None:
-    """Each node composes the reply when it applies the command: it could end all of them, and again at each
-    restart."""
+    """Every node builds the reply at apply time, so it could crash all of them, and again at each restart."""
     replica = Replica(FEW_BYTES)
     for number in range(4):
         replica.call(PutRequest(key=b"k%d" % number, value=LARGE))
@@ -277,7 +276,7 @@ def test_a_read_is_refused_only_for_what_it_would_send() -> None:
 
 
 def test_where_a_transaction_may_write_rows_count_for_more() -> None:
-    """Everybody waits while it is applied, and nobody while it is read."""
+    """A transaction that writes blocks the apply thread; a read-only one does not."""
     replica = Replica(Limits(max_read_bytes=2500, applied_row_bytes=1000))
     for number in range(4):
         replica.call(PutRequest(key=b"k%d" % number))

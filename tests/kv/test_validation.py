@@ -1,5 +1,4 @@
-"""Bad requests: etcd's codes and texts, in etcd's order, and nothing written (issue: "clear error, nothing
-lost")."""
+"""Invalid requests get etcd's codes and texts, checked in etcd's order, and write nothing."""
 
 from collections.abc import Callable
 

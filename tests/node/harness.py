@@ -37,7 +37,7 @@ T = TypeVar("T")
 
 
 class InlineWriter:
-    """Runs each job at once: write, apply, commit, report."""
+    """Runs each job immediately: write, apply, flush, report."""
 
     def __init__(self, store: Store, apply: Apply, done: Callable[[list[Report]], None]) -> None:
         self._store = store
@@ -67,7 +67,7 @@ class InlineWriter:
 
 
 class LazyWriter(InlineWriter):
-    """Applies what nobody waits for together with the next thing that somebody does."""
+    """Defers entries that nobody waits for until the next one that somebody does wait for."""
 
     def __init__(self, store: Store, apply: Apply, done: Callable[[list[Report]], None]) -> None:
         super().__init__(store, apply, done)
@@ -208,7 +208,7 @@ async def nodes_of(
 
 
 async def submit(node: Node, kind: int, request: bytes) -> Sequence[Result] | Refusal:
-    """One command of no session, and what it came to."""
+    """Submit one command without a session, and return its result."""
     ended = trio.Event()
     answers: list[Sequence[Result] | Refusal] = []
 

@@ -4,7 +4,7 @@ options.
 First the hub alone, then a real cluster of three: very many watchers of one prefix on its leader, in
 processes of their own; one event after the other; for each how long until the last watcher has it, how much
 processor time the node spent on it, and how long at worst another call to that node took meanwhile. That call
-takes the way that heartbeats take, through the same two threads, so it stands for how late one of them is.
+takes the path that heartbeats take, through the same two threads, so it stands for how late one of them is.
 """
 
 import argparse

@@ -100,7 +100,7 @@ class Member:
         return reply.kvs[0].value if reply.kvs else None
 
     async def flush_tables(self) -> None:
-        """Return when all that is applied is on this member's disk."""
+        """Wait until everything applied on this member is flushed."""
         await run_read(self.node.read, Read(read_nothing, cost=Cost.SCAN))
 
     async def stop(self) -> None:
@@ -109,7 +109,7 @@ class Member:
         await self.ended.wait()
 
     def hear(self, links: Any) -> None:
-        """Puts this member's ear between its node and its links."""
+        """Insert this member's message filter between its node and its links."""
         send = links.send
 
         def filtered(envelopes: Sequence[Envelope]) -> None:
@@ -141,7 +141,7 @@ class Members:
         member.ended.set()
 
     async def leader(self) -> Member:
-        """Waits until all that run agree on one."""
+        """Wait until all running members agree on a leader."""
         running = [member for member in self.all if not member.process.shutdown_requested.is_set()]
         await until(
             lambda: (
@@ -158,7 +158,7 @@ class Members:
 
 
 async def until(condition: Callable[[], object], *members: Member) -> None:
-    """Waits for a condition on what changes without telling."""
+    """Poll until the condition holds."""
     with trio.fail_after(BOUND_S):
         while not condition():
             with trio.move_on_after(0.001):
@@ -166,7 +166,7 @@ async def until(condition: Callable[[], object], *members: Member) -> None:
 
 
 class _Watched(startup.Server):
-    """Tells its member of itself."""
+    """Registers itself with its `Member`."""
 
     members: Mapping[str, Member]
 
@@ -197,7 +197,8 @@ def configurations(directory: Path, ports: PortGuard, count: int, **options: Any
 async def serving(
     directory: Path, count: int, *, started: int | None = None, **options: Any
 ) -> AsyncIterator[Members]:
-    """A cluster of `count`, of which the first `started` run (all, if not said), serve and know a leader."""
+    """A cluster of `count` members. The first `started` (by default all) are running, serve and know a
+    leader."""
     ports = PortGuard()
     members = [Member(configuration) for configuration in configurations(directory, ports, count, **options)]
     _Watched.members = {it.configuration.name: it for it in members}
@@ -216,7 +217,7 @@ async def serving(
                         await member.process.is_ready.wait()
                     await made.leader()
             yield made
-            # All members stop at once, so the leader would wait in vain for a successor.
+            # All members stop at once, so the leader must not wait for a successor.
             patch.setattr(config, "SHUTDOWN_TRANSFER_S", 0.0)
             patch.setattr(config, "SHUTDOWN_SETTLE_S", 0.0)
             for member in members[:started]:

@@ -71,7 +71,7 @@ async def test_nobody_forms_before_all_have_answered() -> None:
         one.members["n2"] = "http://127.0.0.1:1"
         async with trio.open_nursery() as nursery:
             nursery.start_soon(form)
-            # While n1 asks in vain, others get their answers from it.
+            # n1 answers the others while it is still waiting for their answers.
             late.members["n2"] = "http://127.0.0.1:1"
             await late.introductions.form()
             assert not formed.is_set()

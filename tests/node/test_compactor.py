@@ -97,7 +97,7 @@ async def test_a_new_leader_resumes_a_compaction(tmp_path: Path, autojump_clock:
 
 
 class PatientWriter(InlineWriter):
-    """Reports a commit only if it was asked for."""
+    """Reports a flush only if one was requested."""
 
     def __init__(self, store: Store, apply: Apply, done: Callable[[list[Report]], None]) -> None:
         def report(reports: list[Report]) -> None:
@@ -130,7 +130,7 @@ async def test_space_is_reclaimed_soon(tmp_path: Path, autojump_clock: MockClock
 
 
 class BusyNode:
-    """A leader with old versions for so many steps, whose answers are late."""
+    """A slow leader with enough old versions for this many compaction steps."""
 
     def __init__(self, steps: int, answer_s: float) -> None:
         self.leads, self.tables, self.applied = True, self, list[Any]()

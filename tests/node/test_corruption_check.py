@@ -49,7 +49,7 @@ def test_the_majority_hash_wins(voters: tuple[int, ...], sums: Any, expected: An
 
 
 def replace_value(directory: Path, old: bytes, new: bytes) -> None:
-    """As a disk does that has lost a write: the record is another one, and whole."""
+    """Simulate a lost write: the record has a different value but a valid checksum."""
 
     def other(row_key: bytes, record: bytes) -> bytes:
         row = decode_row(REVISIONS, row_key, record)
@@ -103,7 +103,7 @@ async def alarms(member: Member, **request: Any) -> set[int]:
 async def test_a_member_in_the_minority_gets_the_others_data(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, change: Callable[[Path], None], leads: bool
 ) -> None:
-    """Also the leader, and without an end of the service."""
+    """Even if it is the leader, and without an outage."""
     monkeypatch.setattr(config, "REPAIR_CHECK_S", 0.02)
     monkeypatch.setattr(config, "COMPARISON_PAUSES", 0.0)
     async with serving(tmp_path, 3) as members:
@@ -210,7 +210,7 @@ async def test_no_writes_while_no_majority_agrees(tmp_path: Path) -> None:
 
 
 async def test_an_older_release_raises_no_alarm(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """During an upgrade nothing is said, even if the others differ."""
+    """No alarm is raised during an upgrade, even if the other members differ."""
     async with serving(tmp_path, 3) as members:
         member, older = await members.followers()
         await member.put(b"key", b"right")

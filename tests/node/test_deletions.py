@@ -1,4 +1,4 @@
-"""Deletions of very many keys on real nodes, which carry them out in steps."""
+"""Lazy deletion on real nodes."""
 
 from pathlib import Path
 
@@ -46,7 +46,7 @@ async def count(member: Member, **options: int) -> int:
 
 
 async def sums(members: list[Member]) -> set[tuple[int, int]]:
-    """HashKV of each, once it has all that was answered."""
+    """Return each node's HashKV, once it has applied all acknowledged writes."""
     for member in members:
         await count(member)
     replies = [await it.call(MAINTENANCE["HashKV"], rpc_pb2.HashKVRequest()) for it in members]
@@ -73,7 +73,7 @@ async def test_a_watch_gets_them_all_before_what_comes_later(tmp_path: Path, may
 
 
 async def test_the_keys_are_gone_at_once_and_for_good(tmp_path: Path, may_resume: list[bool]) -> None:
-    """For every reader, through restarts, and while others write in their place."""
+    """For every reader, across restarts, and while new keys are written into the range."""
     async with serving(tmp_path, 3) as members:
         leader, (follower, _) = await members.leader(), await members.followers()
         await fill(leader)

@@ -109,7 +109,7 @@ def test_a_broken_file_is_named(tmp_path: Path) -> None:
 
 
 def test_a_configuration_file_counts_alone(tmp_path: Path) -> None:
-    """As with etcd. Variables are often left over. What etcd does not have still counts."""
+    """As in etcd, where stale variables are common. Options that etcd lacks still apply."""
     (tmp_path / "etcd.yml").write_text("name: file\n")
     (tmp_path / "raftd.toml").write_text('name = "file"\n')
     left_over = {"ETCD_NAME": "left-over", "ETCD_DATA_DIR": "/left/over", "ETCD_UNKNOWN": "x"}

@@ -30,7 +30,7 @@ def opened(directory: Path) -> Store:
 
 
 def write_up_to(store: Store, last: int) -> None:
-    """Entries that change nothing, committed to the tables."""
+    """Apply and flush entries that change nothing."""
     with writing(store, apply=lambda transaction, applied: b"") as writer:
         entries = [entry(index) for index in range(store.position.last_index + 1, last + 1)]
         writer.submit(entries=entries, committed=entries)
@@ -51,7 +51,8 @@ def copy(tmp_path: Path) -> Path:
 
 
 class Leader:
-    """Answers each request by the next of `answers`: an error at once, or so many bytes and then the end."""
+    """Answers each request with the next of `answers`: an immediate error, or this many bytes followed by the
+    end of the stream."""
 
     def __init__(self, copy: Path, answers: Sequence[Status | int], copy_ids: Sequence[int] = ()) -> None:
         self._content = copy.read_bytes()
@@ -157,7 +158,7 @@ async def test_a_node_that_has_got_further_keeps_its_data(tmp_path: Path, copy: 
 async def test_a_check_that_is_cancelled_has_ended(
     tmp_path: Path, copy: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The next start in this process must find nobody at work on its files."""
+    """No thread may still be using the files when the node restarts in this process."""
     check, limiter = snapshot.crc_of_file, trio.to_thread.current_default_thread_limiter()
 
     def cancel_first(path: Path, *args: Callable[[], None]) -> int:

@@ -12,7 +12,7 @@ from tests.node.read_harness import harness
 
 
 async def answered_at_once(it, **options):
-    """Return which of the reads has an answer when `release` returns."""
+    """Return which of the reads are answered immediately."""
     threads = {}
 
     def run(name):

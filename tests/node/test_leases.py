@@ -41,7 +41,7 @@ class Cluster:
                 self.ended_at.setdefault(change.lease.id, trio.current_time())
 
     async def end_of(self, lease_id: int) -> float:
-        """Reads nothing: the clock leaps while a thread reads."""
+        """Does not read, because the virtual clock would jump while a thread reads."""
         with trio.fail_after(1000):
             await self.nodes.until(lambda: lease_id in self.ended_at)
         return self.ended_at[lease_id]
@@ -154,7 +154,7 @@ async def test_a_leader_that_is_cut_off_renews_nothing(tmp_path: Path, autojump_
 
 
 async def test_a_leader_that_is_cut_off_revokes_nothing(tmp_path: Path, autojump_clock: MockClock) -> None:
-    """Hazard 38: what it proposes names its term and never comes to be in a later one."""
+    """Hazard 38: its revocation carries its term, and has no effect in a later one."""
     async with cluster_of(tmp_path) as cluster:
         await cluster.grant(1)
         old = await cluster.lose_leader()

@@ -70,7 +70,7 @@ def test_urls_that_nobody_can_reach(urls: list[str]) -> None:
 
 
 def test_an_address_is_kept_as_the_flags_of_its_node_spell_it() -> None:
-    """Else the node that was added would not be let in."""
+    """Otherwise the added node would be refused."""
     spelled = "http://10.0.0.4:2380"
     added = change("ADD", peer_urls=[f"{spelled}/"])
     assert added.member(NEW_ID).peer_urls == (spelled,)
@@ -140,8 +140,8 @@ def test_only_added_members_can_join() -> None:
 
 
 def test_a_member_is_spoken_to_as_soon_as_the_log_names_it() -> None:
-    """After a restart the tables may lack the change, on which Raft counts: without that member perhaps no
-    leader could be elected that would commit it."""
+    """After a restart the tables may lack a change that Raft already uses. Without that member, the cluster
+    may be unable to elect a leader to commit the change."""
     added = change("ADD", peer_urls=["http://10.0.0.4:2380"])
     entry = Entry(9, 2, EntryKind.MEMBERSHIP, encode_membership(added))
     membership = Membership(CLUSTER, StateMachine(), MemoryTransaction(TABLES), [entry])

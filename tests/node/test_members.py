@@ -163,7 +163,7 @@ async def test_the_cluster_learns_changed_addresses(tmp_path: Path) -> None:
 
 
 async def test_all_members_move_at_once(tmp_path: Path) -> None:
-    """To another network, for example. Nobody can reach anybody where the cluster knows them to be."""
+    """For example to another network: no member is reachable at the address that the cluster knows."""
     ports = PortGuard()
     async with serving(tmp_path, 3) as members:
         await members.all[0].put(b"key", b"value")
@@ -321,8 +321,7 @@ async def test_a_wiped_member_is_let_in_again_by_one_command(tmp_path: Path) -> 
 
 
 async def test_a_linearizable_list_needs_a_majority(tmp_path: Path) -> None:
-    """Without one nobody knows whether the members are still the same; what this node knows it says all the
-    same."""
+    """Without a majority the list may be stale. A serializable list still returns what this node knows."""
     async with serving(tmp_path, 3) as members:
         first, *others = members.all
         for linearizable in (True, False):

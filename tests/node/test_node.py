@@ -77,7 +77,8 @@ async def test_a_put_is_answered_before_it_is_applied(tmp_path: Path, autojump_c
 
 
 async def test_a_new_leader_applies_all_that_was_before_it(tmp_path: Path, autojump_clock: MockClock) -> None:
-    """Though nobody waits for any of it: till then it does not know what was acknowledged, nor the leases."""
+    """Even though nobody waits for those entries: until then it knows neither the acknowledged writes nor the
+    leases."""
     async with running_nodes(tmp_path, writer=LazyWriter) as nodes:
         old = await nodes.leader()
         await submit(old, Kind.PUT, put(b"k", b"v"))
@@ -110,7 +111,8 @@ async def test_a_follower_refuses_and_nothing_is_done(tmp_path: Path, autojump_c
 async def test_proposals_of_an_isolated_leader_are_reported_as_overwritten(
     tmp_path: Path, autojump_clock: MockClock
 ) -> None:
-    """Hazard 87: a command whose entry was replaced surely never happened; until then nothing is said."""
+    """Hazard 87: a command whose entry was overwritten certainly never happened; until then it gets no
+    answer."""
     async with running_nodes(tmp_path) as nodes:
         old = await nodes.leader()
         await submit(old, Kind.PUT, put(b"k", b"kept"))
@@ -145,7 +147,8 @@ async def test_the_log_says_why_a_leader_gave_up(tmp_path: Path, autojump_clock:
 
 
 async def test_turns_that_come_late_depose_nobody(tmp_path: Path, autojump_clock: MockClock) -> None:
-    """On a busy machine a node may not run for most of an election timeout: it could not hear then."""
+    """On a busy machine a node may be descheduled for most of an election timeout, and receives nothing
+    meanwhile."""
     async with running_nodes(tmp_path) as nodes:
         leader = await nodes.leader()
         term = leader.raft.term
@@ -183,7 +186,7 @@ async def test_an_idle_node_sleeps(
 async def test_a_leader_that_was_stopped_for_longer_steps_down(
     tmp_path: Path, autojump_clock: MockClock
 ) -> None:
-    """Hazard 84: the others have gone on without it."""
+    """Hazard 84: the others have continued without it."""
     async with running_nodes(tmp_path) as nodes:
         leader = await nodes.leader()
         autojump_clock.jump(0.4)

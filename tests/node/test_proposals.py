@@ -32,7 +32,7 @@ from tests.node.measure_leader import measure
 
 @dataclass
 class Log:
-    """As much of Raft as `Proposals` asks: appends, or refuses."""
+    """The part of Raft that `Proposals` uses: it appends or refuses."""
 
     role: Role = Role.LEADER
     term: int = 1
@@ -53,7 +53,7 @@ class Log:
 
 
 class Client:
-    """Submits, and keeps what each submission came to."""
+    """Submits commands and records their results."""
 
     def __init__(self) -> None:
         self.decisions = Evaluator(LIMITS, LeaderCache(nullcontext))
@@ -96,7 +96,7 @@ def results(*bodies: bytes) -> list[Result]:
 def client() -> Iterator[Client]:
     made = Client()
     yield made
-    # What is accounted for is returned in the end, whatever happened.
+    # All accounted capacity is released in the end, whatever happened.
     made.log.role, made.log.refused = Role.FOLLOWER, NotLeader(None, 9)
     made.propose()
     for entry in made.log.entries:
@@ -216,7 +216,7 @@ def test_puts_are_answered_when_they_are_committed() -> None:
 
 
 def test_only_the_committed_entry_is_answered() -> None:
-    """Hazard 87: another leader's at the same index says nothing of what this one proposed there."""
+    """Hazard 87: another leader's entry at the same index says nothing about the result of this leader's."""
     client = PutClient()
     client.submit("known", b"1")
     client.propose()
@@ -260,7 +260,7 @@ def test_two_terms_may_wait_for_one_index(client: Client, survivor: int) -> None
 
 
 def test_what_was_not_proposed_can_be_withdrawn(client: Client) -> None:
-    """Hazard 92: a caller whose time is over gets a certain answer, and its command costs nothing more."""
+    """Hazard 92: a caller that times out gets a definite outcome, and its command causes no further work."""
     client.log.refused = Overloaded(5)
     early = client.submit("early", b"1")
     client.submit("other", b"2")

@@ -35,7 +35,8 @@ async def test_a_slow_scan_does_not_delay_points(mock_clock: MockClock) -> None:
 
 
 async def test_scans_run_beside_each_other_time_and_again(mock_clock: MockClock) -> None:
-    """As many as may, also after quiet: a task that sleeps through its wake-up would be lost for good."""
+    """Up to the limit, even after an idle period: a task that missed its wake-up would be lost
+    permanently."""
     async with harness() as it:
         for turn in range(3):
             meeting = threading.Barrier(config.MAX_CONCURRENT_SCANS)
@@ -65,7 +66,7 @@ async def test_a_batch_is_bounded_in_bytes(mock_clock: MockClock, monkeypatch: p
 async def test_a_client_with_many_reads_delays_only_itself(
     mock_clock: MockClock, monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
-    """Hazard 95: clients take turns, also where the bytes of one end a batch."""
+    """Hazard 95: clients are served round-robin, even when one client's bytes end a batch."""
     monkeypatch.setattr(config, "MAX_READ_BATCH_BYTES", 0)
     monkeypatch.setattr(config, "MAX_CONCURRENT_SCANS", 1)  # or threads would overtake one another
     order: list[str] = []
@@ -85,7 +86,7 @@ async def test_a_client_with_many_reads_delays_only_itself(
 
 
 async def test_a_read_withdrawn_during_another_answer_is_counted_once(mock_clock: MockClock) -> None:
-    """Else the bound on pending reads would come to mean less and less."""
+    """Otherwise the count of pending reads would drift, and its limit with it."""
     async with harness() as it:
         leaving = it.read("leaving", linearizable=False)
 
@@ -142,7 +143,7 @@ async def test_too_many_are_refused_at_once(mock_clock: MockClock, monkeypatch: 
 
 
 async def test_a_read_that_goes_wrong_ends_alone(mock_clock: MockClock) -> None:
-    """Else one client could end one node after another with one request."""
+    """Otherwise one request could crash one node after another."""
 
     def refuse(*_) -> bytes:
         raise Status(*errors.FUTURE_REVISION)
@@ -164,7 +165,7 @@ async def test_a_read_that_goes_wrong_ends_alone(mock_clock: MockClock) -> None:
 
 
 async def test_a_storage_error_ends_the_node(mock_clock: MockClock) -> None:
-    """Hazard 61: it says nothing of the request and all of the disk."""
+    """Hazard 61: the fault is in the disk, not in the request."""
 
     def fail(*_) -> bytes:
         raise lmdb.DiskError("cannot read")
@@ -177,7 +178,7 @@ async def test_a_storage_error_ends_the_node(mock_clock: MockClock) -> None:
 
 
 async def test_a_thread_that_is_left_behind_is_known(mock_clock: MockClock) -> None:
-    """A scan may outlast the time there is to stop; the store must not be closed under it."""
+    """A scan may outlast the shutdown timeout; the store must not be closed while it runs."""
     reading, release = threading.Event(), threading.Event()
 
     def hold(*_) -> bytes:

@@ -31,7 +31,7 @@ def lose(record: bytes) -> None: ...
 
 
 def change_row(directory: Path, key: bytes, change: Callable[[bytes], bytes | None]) -> None:
-    """Change the row of a key in the table `keys`, behind the back of raftd."""
+    """Change a key's row in the table `keys`, bypassing raftd."""
     with lmdb.open(str(directory / "data.mdb"), subdir=False, max_dbs=32, lib_version=0) as database:
         handle = database.open_db(b"keys", create=False)
         with database.begin(write=True) as transaction, transaction.cursor(handle) as cursor:
@@ -110,8 +110,8 @@ async def test_a_lone_node_has_nobody_to_ask(tmp_path: Path) -> None:
 
 
 async def test_a_member_that_lost_acknowledged_entries_rejoins_as_a_new_member(tmp_path: Path) -> None:
-    """Its directory is an older copy, such as that of a machine's image: its leader speaks of entries that it
-    does not have."""
+    """Its directory is an older copy, such as a machine image, so it lacks entries that the leader knows it
+    acknowledged."""
     async with serving(tmp_path, 3) as members:
         follower = (await members.followers())[0]
         await follower.put(b"key", b"value")
@@ -252,7 +252,8 @@ async def test_a_node_without_its_log_rejoins_as_a_new_member(tmp_path: Path, ha
 
 
 async def test_a_member_is_not_replaced_while_its_node_runs(tmp_path: Path) -> None:
-    """Another node may have been given its name by mistake. Nor is one while the rest is no majority."""
+    """Another node may have been given its name accidentally. A member is not replaced either while the
+    others are not a majority."""
     async with serving(tmp_path, 3) as members:
         leader, (one, other) = await members.leader(), await members.followers()
         request = MemberChange(action=MemberChange.REPLACE, name=one.configuration.name)

@@ -158,7 +158,7 @@ async def about_to_end(
 
 
 def propose(member: Member, payload: bytes, kind: EntryKind = EntryKind.COMMANDS) -> None:
-    """Past all that checks what may appear in the log."""
+    """Propose a payload directly, bypassing all validation."""
     node = member.node
     node._arrived.append(lambda: void(node.raft.propose(payload, kind)))
     node._clock.wake()
@@ -210,7 +210,7 @@ def test_each_end_has_its_line_and_exit_status(
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    """Also from the depth of nurseries."""
+    """Even if the error is raised inside nested nurseries."""
 
     async def run(configuration: object, process: object) -> int:
         raise ExceptionGroup("", [ExceptionGroup("", [error])])
@@ -232,8 +232,7 @@ def test_each_end_has_its_line_and_exit_status(
 async def test_a_writer_that_hangs_keeps_the_directory_open(
     tmp_path: Path, ports: PortGuard, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Hazard 18: a sync in flight must not lose the database under its feet. The end of the process does
-    that."""
+    """Hazard 18: the database must not be closed during a sync; the process's exit closes it."""
     closed: list[Store] = []
 
     async def hang(writer: WriterThread) -> bool:
@@ -248,7 +247,7 @@ async def test_a_writer_that_hangs_keeps_the_directory_open(
 
 
 async def test_data_is_verified_on_request(tmp_path: Path, ports: PortGuard) -> None:
-    """Hazard 75: an older value of a key has a right checksum; only reading everything tells."""
+    """Hazard 75: a stale value has a valid checksum, so only a full verification detects it."""
     (alone,) = configurations(tmp_path, ports, 1)
     verified = replace(alone, verify_data=True)
     assert await run_until_ready(alone) == shell.EXIT_OK
@@ -294,7 +293,7 @@ async def test_a_lone_member_of_three_is_alive(tmp_path: Path, monkeypatch: pyte
 
 
 async def test_a_sync_that_hangs_stops_the_watchdog_pings(tmp_path: Path) -> None:
-    """Hazard 18: nothing else would tell, the process idles."""
+    """Hazard 18: nothing else would reveal it, since the process looks idle."""
     async with serving(tmp_path, 3) as members:
         member = (await members.followers())[0]
         store = member.node._store

@@ -39,7 +39,8 @@ async def refused(member: Member, *arguments: Any, **options: Any) -> tuple[int,
 
 @pytest.fixture
 def early_answers(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nodes answer so long before a call's deadline that the answer arrives, however busy the machine is."""
+    """Make nodes answer early enough before a call's deadline that the answer arrives even on a busy
+    machine."""
     monkeypatch.setattr(limits, "DEADLINE_MARGIN_S", 0.4)
 
 
@@ -75,7 +76,7 @@ async def test_writes_and_reads_through_every_node(tmp_path: Path) -> None:
 
 
 async def test_a_local_read_sees_all_that_its_node_has_applied(tmp_path: Path) -> None:
-    """Also what the tables on disk may not have for another second."""
+    """Including entries that are not flushed yet."""
     async with serving(tmp_path, 1) as members:
         member = await members.leader()
         for _ in range(5):
@@ -100,7 +101,7 @@ async def test_a_client_that_stays_at_one_node_sees_what_it_wrote(tmp_path: Path
 
 
 async def test_a_large_transaction_is_checked_off_the_trio_thread(tmp_path, monkeypatch):
-    """To check 32,000 operations takes 0.3 s, in which a leader would lose its office."""
+    """Validating 32,000 operations takes 0.3 s, long enough to lose the leadership."""
     checked_by = []
 
     def check_txn(request, limits):
@@ -179,7 +180,7 @@ async def test_a_padded_request_may_still_be_too_large(tmp_path: Path) -> None:
 
 
 async def test_a_hash_is_of_all_that_is_applied(tmp_path: Path) -> None:
-    """A compaction changes no revision; its tables wait for their commit like any others."""
+    """A compaction creates no revision, but its changes wait for a flush like any others."""
     async with serving(tmp_path, 1) as members:
         (member,) = members.all
         for revision in range(2, 6):
@@ -247,7 +248,7 @@ async def test_one_node_left_of_three(tmp_path: Path, early_answers: None) -> No
 
 
 async def test_an_unknown_outcome_is_reported_as_unknown(tmp_path: Path, early_answers: None) -> None:
-    """Hazards 82, 87: what is in a log when the time is over may yet be done."""
+    """Hazards 82, 87: a command that is in a log at its deadline may still be executed."""
     async with serving(tmp_path, 3) as members:
         leader, followers = await members.leader(), await members.followers()
         for follower in followers:
@@ -392,7 +393,8 @@ class Updates:
 
 
 async def test_the_leader_table_is_pushed(tmp_path: Path) -> None:
-    """The current view at once, with the members; each change; a sign of life in between; that it leaves."""
+    """The current view and members arrive at once, followed by each change, heartbeats in between, and the
+    node's shutdown."""
     async with serving(tmp_path, 3) as members:
         leader, followers = await members.leader(), await members.followers()
         watched = followers[0]

@@ -411,7 +411,7 @@ async def test_too_much_at_once_is_certainly_not_done(
 async def test_a_client_that_takes_no_replies_waits(
     tmp_path: Path, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Hazard 93: what a node keeps for it is bounded, however little each result holds; nothing is lost."""
+    """Hazard 93: the memory held for it is bounded, however small each result is, and nothing is lost."""
     monkeypatch.setattr(replies, "REPLY_BYTES_MAX", 1_000)
     async with running_nodes(tmp_path) as nodes, stream_to(await nodes.leader()) as client:
         total, bound_bytes = 2_000, 10_000
@@ -437,7 +437,7 @@ async def test_a_client_that_takes_no_replies_waits(
 async def test_a_message_of_very_many_batches_lets_others_run(
     tmp_path: Path, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Heartbeats among them: a leader that takes such a message in one go is one no more."""
+    """Including heartbeats: a leader that handled such a message without yielding would be deposed."""
     monkeypatch.setattr(limits, "BATCHES_AT_ONCE", 10)
     async with running_nodes(tmp_path) as nodes, stream_to(await nodes.leader()) as client:
         at_turns: list[int] = []

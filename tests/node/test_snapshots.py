@@ -16,7 +16,7 @@ from raftd.store import Store
 
 
 class Client:
-    """Takes so many parts of a snapshot, and then nothing more."""
+    """Reads this many parts of a snapshot, and then stalls."""
 
     deadline = None
 

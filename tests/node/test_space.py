@@ -334,7 +334,7 @@ async def test_monitoring_shows_the_alarm(tmp_path: Path, disks: dict[str, Space
 async def fill(member: Member) -> None:
     for number in range(1000):
         await member.put(b"%d" % number, bytes(MIB // 8))
-        await member.get(b"%d" % number)  # has the tables committed
+        await member.get(b"%d" % number)  # flushes the tables
 
 
 async def test_deleting_and_compacting_ends_the_alarm(
@@ -366,7 +366,7 @@ def test_a_small_disk_need_not_have_as_much_left() -> None:
 
 
 def test_a_larger_disk_takes_more_data() -> None:
-    """There is no size at which a little more makes it worse."""
+    """The usable space never shrinks as the disk grows."""
 
     def taken(disk: int) -> int:
         """The data in MiB that it takes until the alarm."""
@@ -384,7 +384,8 @@ def test_a_larger_disk_takes_more_data() -> None:
 
 
 def test_low_space_is_checked_more_often() -> None:
-    """At the speed for which the usual interval is made, never more than half of the free space can go."""
+    """At the write rate that the default interval assumes, at most half of the free space is used between
+    checks."""
     alarm = SpaceAlarm(config.QUOTA_BYTES)
     speed = config.RESERVED_BYTES / config.SPACE_CHECK_S
     for free in (40, 200, 512, 1024, 5000):

@@ -166,7 +166,7 @@ def test_only_watchers_of_a_large_deletion_wait_for_it() -> None:
 
 
 def test_from_now_means_after_what_this_node_has_applied() -> None:
-    """Hazard 41: a client that has seen its put acknowledged does not see it again as news."""
+    """Hazard 41: a watch does not deliver a put that was acknowledged before it was created."""
     bench = Bench()
     bench.write(b"k")  # applied, not yet published
     client = Client(bench)
@@ -303,7 +303,7 @@ def test_only_what_is_wanted_is_read(
 
 
 def test_a_compaction_takes_nothing_that_was_read_before_it() -> None:
-    """Of a large deletion, who watched it gets all events; who asks for it only now may not."""
+    """Existing watchers get all events of a large deletion; watchers created later may not."""
     bench = Bench()
     client = Client(bench)
     client.watch(b"a", b"b", watch_id=1)
@@ -341,7 +341,7 @@ def test_what_is_kept_can_be_watched(start: int, canceled: bool) -> None:
 
 
 def test_a_compaction_ahead_of_the_reading_is_reported_to_all() -> None:
-    """Hazard 41: what was not read before it was removed is never passed over in silence."""
+    """Hazard 41: events that were compacted before they were read are never skipped silently."""
     bench = Bench()
     client = Client(bench)
     client.watch(b"k")

@@ -75,7 +75,7 @@ DONE = Result(body=b"body")
 async def test_the_wait_for_an_unreachable_leader_ends_at_the_deadline(
     autojump_clock: MockClock,
 ) -> None:
-    """Known by its heartbeats, but the way there is down: surely not done, and it ends (hazard 92)."""
+    """The leader's heartbeats arrive, but the link to it is down: the write fails as not done (hazard 92)."""
     process = Process(replies=[Status(*errors.LEADER_CHANGED, outcome=NOT_DONE_OUTCOME)])
     assert await process.fail() == (*errors.TIMEOUT, NOT_DONE_OUTCOME)
     assert len(process.forwarded) > 1

@@ -146,7 +146,7 @@ class LocalCluster:
             return None
 
     async def leader(self) -> str:
-        """The name of the node that calls itself leader and that a majority follows."""
+        """The name of the node that considers itself the leader and that a majority follows."""
         with trio.fail_after(BOUND_S):
             while True:
                 statuses = {name: await self.status(name) for name in self.names}
@@ -179,7 +179,8 @@ async def start_cluster(
     tls: bool = False,
     python: str = sys.executable,
 ) -> LocalCluster:
-    """Start a launcher on `directory` and wait until all serve; when it ends instead, fail with its words."""
+    """Start a launcher on `directory` and wait until all servers are ready; if it exits, fail with its
+    output."""
     directory.mkdir(parents=True, exist_ok=True)
     log = directory / "launcher.log"
     log.write_bytes(b"")

@@ -29,8 +29,7 @@ FAILURE, USAGE, STORAGE_REFUSED = 1, 2, 3
 
 
 def one_line(ended: Ended) -> str:
-    """Return the one line that a program says to the person who started it, beside its log; a traceback is
-    none."""
+    """Return the single error line that a program prints besides its log; a traceback does not qualify."""
     assert "Traceback" not in ended.stdout + ended.stderr, ended
     lines = {line for line in ended.stderr.splitlines() if line.startswith(("raftd: ", "proxyd: "))}
     assert len(lines) == 1, ended

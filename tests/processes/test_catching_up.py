@@ -98,7 +98,8 @@ async def test_keys_leases_and_sessions_are_there(tmp_path: Path) -> None:
 
 
 async def test_killed_again_and_again(tmp_path: Path, kills: int | None) -> None:
-    """The member at a system call, or the leader that sends; each ends with all data everywhere."""
+    """Either the member is killed at a system call, or the sending leader is. In the end all members have all
+    data."""
     rounds = range(kills or ROUNDS)
     for first in rounds[::ROUNDS_OF_A_CLUSTER]:
         await kill_often(tmp_path / f"{first}", rounds[first : first + ROUNDS_OF_A_CLUSTER])
@@ -131,8 +132,7 @@ async def kill_often(directory: Path, rounds: range) -> None:
 
 
 async def restart_and_die(cluster: LocalCluster, name: str, strace: str, number: int) -> None:
-    """Start the member, which is killed at one of its system calls, ever later; unless it has caught up
-    before."""
+    """Restart the member repeatedly, killing it at a later system call each time, until it has caught up."""
     system_call = MOMENTS[number % len(MOMENTS)]
     nth = 1 + number // len(MOMENTS) * 3
     prefix = (strace, "-D", "-f", "--seccomp-bpf", "-qq", "-o", "/dev/null")

@@ -99,7 +99,7 @@ def of_files(cluster: LocalCluster, name: str, kind: str) -> Issued:
 
 
 def clients(cluster: LocalCluster) -> list[Caller]:
-    """Who comes to a client port, of a node or of a proxy."""
+    """The kinds of caller at a client port, of a node or of a proxy."""
     kept = CertificateDirectory(certificates_of(cluster.directory))
     token = kept.show()[0][2].cluster
     authority = kept.authority("client")

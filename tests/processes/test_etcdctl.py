@@ -30,7 +30,8 @@ class Etcdctl:
         return await run(*argv, stdin=stdin.encode(), environ={"ETCDCTL_API": "3"})
 
     async def __call__(self, *arguments: str, stdin: str = "") -> str:
-        """Its output, after it has succeeded in silence on stderr; "~" stands for the prefix."""
+        """Run a command, assert that it succeeds with empty stderr, and return its output; "~" stands for the
+        prefix."""
         ended = await self.run(*(word.replace("~", self.prefix) for word in arguments), stdin=stdin)
         assert (ended.status, ended.stderr) == (0, ""), ended
         return ended.stdout.replace(self.prefix, "~")
@@ -54,7 +55,7 @@ class Etcdctl:
 
 
 class Running:
-    """An etcdctl that runs, and what it has said so far."""
+    """A running etcdctl and its output so far."""
 
     def __init__(self, process: trio.Process, prefix: str) -> None:
         self.process = process
@@ -66,7 +67,7 @@ class Running:
         await self.process.stdin.send_all(line.replace("~", self._prefix).encode() + b"\n")
 
     async def until(self, text: str) -> None:
-        """Until it has said it; "~" stands for the prefix."""
+        """Wait until it has printed this text; "~" stands for the prefix."""
         assert self.process.stdout is not None
         with trio.fail_after(BOUND_S):
             while text not in self.stdout:

@@ -122,8 +122,7 @@ def mixture(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Mixture]
 
 
 def test_a_rolling_upgrade(mixture: Mixture) -> None:
-    """The leader is of either release at some stage. The earlier one refuses data that has been carried
-    over."""
+    """Each release is the leader at some stage. The earlier one refuses migrated data."""
     for release, names in ((mixture.earlier, ("n1", "n2", "p1")), (mixture.present, ("n3", "p2"))):
         for name in names:
             mixture.start(release, name)

@@ -42,10 +42,9 @@ async def renew(channel: Channel, lease: int) -> LeaseKeepAliveResponse:
 
 
 class WatchTalk:
-    """One watch stream. Checks what must hold whatever is watched: nothing is said of a watch before it was
-    created, the events of one revision come together, and revisions never go back (hazard 41). The headers'
-    revisions neither, where `is_ours`: etcd 3.4 says 0 where a watch was overtaken by a compaction.
-    """
+    """One watch stream. Checks the invariants of every watch: no response precedes its creation, the events
+    of one revision arrive together, and revisions never decrease (hazard 41). With `is_ours`, header
+    revisions never decrease either; etcd 3.4 sends 0 when a compaction overtakes a watch."""
 
     def __init__(self, channel: Channel, *, is_ours: bool) -> None:
         self._channel = channel

@@ -1,4 +1,4 @@
-"""The shape of the code, as docs/architecture.md draws it: who may import whom, how long a thing may get."""
+"""Enforces the structure that docs/architecture.md describes: import rules and size limits."""
 
 import ast
 import re
@@ -49,7 +49,7 @@ UPPER_LAYERS = (
 )
 FILES_IN_FOLDER_MAX = 20
 
-# What a state machine that must be the same on every node, and a core without clock and I/O, have no use for.
+# Modules that the deterministic state machine and the pure core must not import.
 CORE_BANNED = {
     *("asyncio", "datetime", "io", "logging", "os", "pathlib", "secrets", "selectors", "signal", "socket"),
     *("ssl", "subprocess", "sys", "threading", "time", "uuid"),
@@ -234,8 +234,8 @@ def test_no_exception_is_swallowed_unseen() -> None:
 
 
 def test_nothing_is_raised_where_a_group_is_caught() -> None:
-    """Python below 3.11.4, Debian's for one, wraps what an `except*` raises into a group of its own, so that
-    nobody recognises it: note it, and raise it behind."""
+    """Python before 3.11.4, such as Debian's, wraps an exception raised in `except*` in a new group, which
+    callers do not recognise. Save the exception and raise it after the block."""
     for module, path in python_modules():
         for node in nodes(path):
             if isinstance(node, ast.TryStar):

@@ -1,4 +1,4 @@
-"""Rules for the modules that setup.py compiles, so that they do the same there."""
+"""Rules that make the modules in setup.py behave the same when compiled."""
 
 import ast
 import importlib
@@ -74,7 +74,7 @@ async def test_every_module_on_the_hot_path_is_compiled(tmp_path):
 
 
 def lazy_expressions(tree):
-    """Yield the generator expressions that are not read to their end where they stand."""
+    """Yield the generator expressions that are not consumed immediately."""
     read_at_once = set()
     nodes = list(ast.walk(tree))
     for node in nodes:
@@ -96,8 +96,8 @@ def lazy_expressions(tree):
 
 
 def test_generator_expressions_are_read_at_once():
-    """The compiler makes lists of them: code that expects an iterator would begin again and again, and a
-    table would be read whole. A generator function stays what it is."""
+    """The compiler turns them into lists, so code that expects an iterator would restart it, and a table
+    would be read in full. Generator functions are not affected."""
     modules = list(compiled_modules())
     assert len(modules) > 150
     found = [(path.name, line) for path in modules for line in lazy_expressions(ast.parse(path.read_text()))]
@@ -116,8 +116,8 @@ def named_tuples(thing):
 
 
 def test_what_msgspec_checks_keeps_its_types():
-    """The compiler makes `tuple` of `tuple[bytes, ...]`, and drops bounds: a node would let anything into its
-    log."""
+    """The compiler erases `tuple[bytes, ...]` to `tuple` and drops constraints, so a node would accept
+    anything into its log."""
     users = [path for path in (ROOT / "raftd").rglob("*.py") if "import msgspec" in path.read_text()]
     checked = set()
     for path in users:

@@ -11,7 +11,7 @@ BURST_GAP_S = config.CALL_AWAITED_S / (config.CALLS_PER_BURST + 1)
 
 
 class Steps(trio.abc.Instrument):
-    """Counts how often the task of the gathering runs."""
+    """Counts how often the batch window's task runs."""
 
     count = 0
 

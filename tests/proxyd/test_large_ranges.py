@@ -152,7 +152,7 @@ async def test_a_transaction_with_a_large_range_takes_the_same_path(setting):
 
 @pytest.mark.parametrize("serializable", [False, True])
 async def test_a_reply_that_is_too_large_for_the_stream_comes_by_a_call_of_its_own(setting, serializable):
-    """Nobody knows from the request how large the values are."""
+    """The request does not reveal how large the values are."""
     whole = Chunks([RangeResponse(header=ResponseHeader(revision=99)).SerializeToString(), b"x" * 10])
     for node in setting.cluster.nodes.values():
         node.refusal_of_reads = errors.REPLY_TOO_LARGE
@@ -167,8 +167,8 @@ async def test_a_reply_that_is_too_large_for_the_stream_comes_by_a_call_of_its_o
 
 
 def read_in_parts(setting, refusal=None):
-    """The nodes name a border, and then answer each part with a key of its own. `refusal` is what the first
-    part gets. Returns the calls: member and request."""
+    """The nodes return a split point, and then one key for each part. `refusal` is the error for the first
+    part. Returns the calls as (member, request)."""
     calls = []
 
     def answer(member_id, data):
@@ -214,7 +214,7 @@ async def test_a_part_that_a_node_cannot_read_goes_to_another(setting):
 
 
 async def test_a_range_is_read_whole_if_its_revision_is_compacted_meanwhile(setting):
-    """Its client has named none."""
+    """Its client did not ask for a specific revision."""
     calls = read_in_parts(setting, errors.COMPACTED)
     reply = await setting.proxy.kv.range(WHOLE.SerializeToString(), FakeCall())
     assert [kv.key for kv in RangeResponse.FromString(bytes(reply)).kvs] == [b"a"]

@@ -56,7 +56,8 @@ async def test_an_answered_read_is_not_kept(autojump_clock: MockClock, setting: 
 async def test_only_the_reads_of_many_clients_wait_for_each_other(
     autojump_clock: MockClock, setting: Setting, clients: int
 ) -> None:
-    """Those who were answered together come back one by one. Who reads alone afterwards is late once."""
+    """Clients that were answered together return one by one. A lone reader after that is delayed only
+    once."""
 
     async def read_on(number: int) -> float:
         await setting.get(b"k")
@@ -219,7 +220,7 @@ async def test_serializable_reads_never_go_back_in_time(autojump_clock: MockCloc
 async def test_a_linearizable_read_binds_later_serializable_ones(
     autojump_clock: MockClock, setting: Setting
 ) -> None:
-    """Hazard 40: what one node has shown, another may not take back."""
+    """Hazard 40: a later read at another node must not return an older state."""
     setting.cluster.revision = 42
     await setting.get(b"k")
     reply = await setting.get(b"k", serializable=True)

@@ -83,7 +83,8 @@ async def test_a_command_that_another_proxy_had_sent_is_not_executed_again(
 async def test_results_go_to_the_stream_on_which_the_client_spoke_last(
     autojump_clock: MockClock, setting: Setting
 ) -> None:
-    """It has given up a stream whose end the proxy has not seen yet, and repeats what it is owed."""
+    """The client has abandoned a stream whose end the proxy has not seen yet, and resends its unanswered
+    commands."""
     before = FakeClient(setting)
     session = await before.register()
     setting.cluster.nodes[1].deaf = True
@@ -173,7 +174,7 @@ async def test_nodes_learn_which_client_calls(
     reads_of_a_busy_client: int,
     clients_known: int,
 ) -> None:
-    """So that one who asks much does not starve the others there. Callers who ask little count as one."""
+    """So that a busy client does not starve the others at the node. Clients with few reads count as one."""
     monkeypatch.setattr(config, "READS_OF_A_BUSY_CLIENT", reads_of_a_busy_client)
     request = RangeRequest(key=b"k").SerializeToString()
     clients = [FakeClient(setting) for _ in range(3)]
@@ -295,7 +296,7 @@ async def test_a_blocked_stream_resumes_when_its_session_advances_elsewhere(
     after = FakeClient(setting)
     await after.send(session, put(1), put(2))
     await before.handler.done.wait()
-    # What the old stream had still to say is not heard, and its end takes nothing along.
+    # The old stream's remaining requests are ignored, and its end affects nothing else.
     assert len(setting.proxy.leader_link.pipeline) == 2
     setting.cluster.nodes[1].deaf = False
     setting.cluster.nodes[1].break_sessions()
@@ -373,7 +374,7 @@ async def test_one_message_in_sixteen_is_measured(autojump_clock: MockClock, cli
 async def test_measuring_continues_after_a_command_without_an_answer(
     autojump_clock: MockClock, setting: Setting
 ) -> None:
-    """Its client has gone on with the session elsewhere."""
+    """Its client has resumed the session elsewhere."""
     durations = Latencies()
     sample = StreamSample(durations)
     sample.begins(1, 1, alone=True)

@@ -54,7 +54,7 @@ def test_the_highest_term_wins() -> None:
 
 
 def test_a_stale_leader_does_not_come_back_when_the_new_one_is_lost() -> None:
-    """A leader that was cut off still believes in its old term: its word counts no more."""
+    """A leader that was cut off still reports its old term, which is ignored."""
     table = LeaderTable()
     say(table, N1, 5, 1)
     say(table, N3, 6, 3)

@@ -27,7 +27,7 @@ def one_by_one(monkeypatch: pytest.MonkeyPatch) -> None:
 async def test_answers_are_not_kept_for_a_client_that_takes_none(
     autojump_clock: MockClock, setting: Setting
 ) -> None:
-    """Hazard 93: they are dropped and asked for again, in portions that the client has capacity for."""
+    """Hazard 93: the results are dropped, and the reads are repeated as the client has capacity."""
     size, many = 1000, 4 * STREAM_MESSAGES
     budget = setting.proxy.relay.memory_budget
     budget.each_bytes_min, budget.each_bytes_max = 1, 10 * size
@@ -74,7 +74,7 @@ async def test_what_was_dropped_does_not_wait_for_other_reads(
 
 
 async def test_what_all_clients_leave_untaken_is_bounded(autojump_clock: MockClock, setting: Setting) -> None:
-    """Hazard 93. Who takes his answers is served meanwhile."""
+    """Hazard 93. Clients that do read their results are served meanwhile."""
     size, clients = 1000, 8
     budget = setting.proxy.relay.memory_budget
     budget.each_bytes_min, budget.each_bytes_max, budget.all_bytes_max = 1, 10 * size, 20 * size

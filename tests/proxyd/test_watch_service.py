@@ -37,7 +37,7 @@ async def test_created_comes_first_with_the_present_revision(
 
 
 async def test_from_now_on_shows_nothing_from_before(autojump_clock: MockClock, setting: Setting) -> None:
-    """Whatever had been written when a client asked is past, even if its node has yet to tell of it."""
+    """Writes from before the watch request are not delivered, even if the node has not reported them yet."""
     first, second = WatchClient(setting), WatchClient(setting)
     await first.create(b"a")
     await wait_all_tasks_blocked()
@@ -206,7 +206,8 @@ async def test_no_progress_before_what_the_client_has_seen(
 
 
 async def test_an_answer_is_not_to_an_earlier_question(autojump_clock: MockClock, setting: Setting) -> None:
-    """What a client had read when it asked is included, however late the node answers others."""
+    """Progress covers everything that the client had read when it asked, however late the node answers
+    earlier requests."""
     first, second = WatchClient(setting), WatchClient(setting)
     await first.create(b"a")
     await second.create(b"a")

@@ -78,7 +78,7 @@ async def test_filters_are_each_clients_own(autojump_clock: MockClock, setting: 
 
 
 async def test_previous_values_only_to_those_who_asked(autojump_clock: MockClock, setting: Setting) -> None:
-    """One who asks later than the others changes nothing for them, and nobody misses anything."""
+    """A later watcher that asks for them does not affect the others, and no event is lost."""
     plain, previous = WatchClient(setting), WatchClient(setting)
     await plain.create(b"a")
     setting.cluster.write(b"a", b"1")
@@ -221,7 +221,7 @@ async def test_a_follower_that_hears_no_leader_serves_no_watches(
 
 
 async def test_the_next_node_may_be_behind(autojump_clock: MockClock, setting: Setting) -> None:
-    """Hazard 40: what a client has seen it is not shown again, by no node."""
+    """Hazard 40: no node delivers an event that the client has already seen."""
     client = WatchClient(setting)
     await client.create(b"a")
     written = [setting.cluster.write(b"a") for _ in range(6)]
@@ -350,7 +350,7 @@ def put(revision: int) -> Event:
 
 
 def test_a_node_that_repeats_itself_changes_nothing() -> None:
-    """Neither for those who were there, nor in what is kept for those who come."""
+    """Neither for the existing watchers, nor in the cache for later ones."""
     feed = Feed((b"a", b""), 1, Kept(), prev_kv=False)
     early, late = Shown(), Shown()
     feed.join(ClientWatch(early, 0, feed.key_range, 1))
@@ -363,7 +363,7 @@ def test_a_node_that_repeats_itself_changes_nothing() -> None:
 
 
 def test_a_paused_watch_remembers_how_far_its_feed_had_come() -> None:
-    """A compaction of what was none of its business must not end it."""
+    """A compaction of revisions without events in its range must not cancel it."""
     feed = Feed((b"a", b""), 1, Kept(), prev_kv=False)
     sink = Shown()
     watch = ClientWatch(sink, 0, feed.key_range, 1)
@@ -391,7 +391,8 @@ async def test_a_node_that_is_lost_after_it_was_chosen(autojump_clock: MockClock
 async def test_a_node_is_left_when_another_one_has_been_better_for_a_while(
     autojump_clock: MockClock, setting: Setting, monkeypatch: pytest.MonkeyPatch, patience_s: int
 ) -> None:
-    """One that collects a million events seems bad for some seconds, and the next one starts over."""
+    """A node that is collecting a million events looks unhealthy for some seconds, and the next one would
+    start over."""
     sources = setting.proxy.shared_watches.upstream._sources
     chosen = sources.choose()
     assert chosen is not None
@@ -410,8 +411,8 @@ async def test_a_node_is_left_when_another_one_has_been_better_for_a_while(
 async def test_a_watch_is_not_carried_from_node_to_node_if_each_is_lost(
     autojump_clock: MockClock, setting: Setting, from_the_past: bool, order_of_tasks: int
 ) -> None:
-    """One node is lost before anybody knows, a second one proves it, the third stays. Others' watches go
-    on."""
+    """The first lost node may be chance and the second confirms it, so the third is spared. Other watches
+    continue."""
     other, poisonous = WatchClient(setting), WatchClient(setting)
     await other.create(b"a")
     nodes = setting.cluster.nodes.values()
@@ -429,7 +430,7 @@ async def test_a_watch_is_not_carried_from_node_to_node_if_each_is_lost(
 
 
 async def test_a_watch_that_no_node_can_serve(autojump_clock: MockClock, setting: Setting) -> None:
-    """The node says why, and the others would meet the same."""
+    """The node reports the reason, and the other nodes would fail in the same way."""
     other, broken = WatchClient(setting), WatchClient(setting)
     await other.create(b"a")
     for node in setting.cluster.nodes.values():

@@ -84,7 +84,7 @@ async def test_writes_of_several_clients_leave_together(autojump_clock: MockCloc
 async def test_a_lone_clients_write_leaves_at_once(
     autojump_clock: MockClock, setting: Setting, answer_s: float
 ) -> None:
-    """Also when others have written before: then one write is late, by a part of what its answer takes."""
+    """Even after a burst from other clients; then one write is delayed by a fraction of its response time."""
     setting.cluster.nodes[1].answers_after_s = answer_s
     for _ in range(40):
         await setting.put(b"first")
@@ -192,7 +192,7 @@ async def test_resent_to_the_new_leader_under_the_same_number(
 
 
 async def test_a_redirected_write_follows_the_table(autojump_clock: MockClock, setting: Setting) -> None:
-    """The old leader says that it leads no more before the table says who does."""
+    """The old leader reports that it has stepped down before the table names its successor."""
     setting.cluster.nodes[1].leader = 0
     put = setting.start(setting.put, b"k")
     await trio.sleep(0.3)
@@ -350,9 +350,9 @@ async def test_closing_ends_the_sessions(autojump_clock: MockClock, setting: Set
 
 
 async def test_what_is_too_large_shares_no_stream(autojump_clock: MockClock, setting: Setting) -> None:
-    """Hazard 90: what fits into our message limit as it is does not once it is wrapped; a node would end the
-    stream, and everybody's operations with it, again and again. A write goes to the leader by itself, which
-    says if it takes that."""
+    """Hazard 90: a request that just fits the message limit exceeds it once wrapped. The node would then end
+    the shared stream, with everybody's operations, at each retry. So such a write goes to the leader in a
+    call of its own, and the leader decides whether to accept it."""
     leader = setting.cluster.nodes[1]
     leader.unary_replies["Put"] = lambda request: PutResponse().SerializeToString()
     for size in (REQUEST_BYTES_MAX, RECEIVE_BYTES - 4):

@@ -1,4 +1,5 @@
-"""Puts a bug into a copy of the project, or into simulated clusters, and says what notices it."""
+"""Injects a bug into a copy of the project, or into simulated clusters, and reports which check detects
+it."""
 
 import re
 import shutil
@@ -32,7 +33,7 @@ PYTEST = ("-m", "pytest", "-q", "-x", "-p", "no:cacheprovider", "-m", "not proce
 
 
 class Verdict(NamedTuple):
-    """What has caught a bug, and after how much; None if nothing has."""
+    """The check that caught a bug, and the effort it took; None if the bug was missed."""
 
     caught_by: str | None
     after: str

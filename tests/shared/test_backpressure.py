@@ -22,7 +22,7 @@ from tests.shared.service import BIDIRECTIONAL, BOUND_S, KV, PEER, UNARY, batch,
 SMALL = batch(b"do")
 LARGE = batch(b"x" * 64 * 1024)
 
-# What waits on the way: a queue on each side, a batch that was taken from one, and HTTP/2's windows.
+# Buffered in transit: a queue on each side, a batch taken from one of them, and HTTP/2's windows.
 MESSAGES_IN_FLIGHT = 4 * STREAM_MESSAGES + 2 * STREAM_WINDOW // (5 + SMALL.ByteSize())
 BYTES_IN_FLIGHT = 4 * STREAM_BYTES + 2 * STREAM_WINDOW
 
@@ -92,7 +92,7 @@ async def test_a_client_that_does_not_read_holds_back_the_handler(message: peer_
             sent = await pusher.blocked(channel)
             assert 0 < sent <= MESSAGES_IN_FLIGHT
             assert sent * message.ByteSize() <= BYTES_IN_FLIGHT + message.ByteSize()
-            # Once it reads, more comes, and nothing was lost or doubled on the way.
+            # Once it reads, the writer resumes, and nothing was lost or duplicated.
             got = 0
             while got <= sent:
                 got += len(await stream.receive_all())
@@ -262,7 +262,7 @@ async def test_calls_cancelled_at_random_moments_leave_nothing_behind(method: Me
 
 
 async def test_a_burst_on_one_connection_does_not_starve_others() -> None:
-    """A leader with 8,000 puts before it has to hear its followers in between."""
+    """A leader with 8,000 pending puts must still receive its followers' messages."""
     here, there = socket.socketpair()
     there.setblocking(False)
     for end, option in ((here, socket.SO_SNDBUF), (there, socket.SO_RCVBUF)):

@@ -50,8 +50,8 @@ async def test_a_channel_connects_again_by_itself() -> None:
 
 @pytest.mark.parametrize("method", [UNARY, BIDIRECTIONAL], ids=["unary", "stream"])
 async def test_a_failed_call_is_not_kept(method: MethodDescriptor) -> None:
-    """As long as there is a call, its channel continues connecting, ten times a second, closed or not:
-    whoever dials a dead server must not need the garbage collector to be rid of it."""
+    """While a call exists, its channel keeps reconnecting ten times a second, even if closed. A call to a
+    dead server must therefore be freed without the garbage collector."""
     async with hosting() as host:
         pass
     gc.collect()

@@ -302,7 +302,7 @@ async def test_systemd_is_notified(program: Path, systemd: Systemd) -> None:
         await it.logged("serving")
         it.process.send_signal(signal.SIGTERM)
         assert await it.process.wait() == 0
-        # The next sign of life is not due for a quarter of an hour.
+        # The next watchdog ping is not due for a quarter of an hour.
         assert sorted([await systemd.told() for _ in range(4)]) == [
             *("READY=1", "STATUS=follower term 7", "STOPPING=1", "WATCHDOG=1")
         ]
@@ -325,7 +325,7 @@ async def test_an_unhealthy_daemon_stops_watchdog_pings_and_says_why(program: Pa
         told = []
         while "STOPPING=1" not in told:
             told.append(await systemd.told())
-        # At most the one from before it ailed.
+        # At most the one ping from before it became unhealthy.
         assert told.count("WATCHDOG=1") <= 1
 
 

@@ -87,7 +87,7 @@ async def test_a_page_that_is_no_http():
 
 
 async def test_a_silent_client_is_cut_off(monkeypatch):
-    """Or says it too slowly, or half of it."""
+    """Likewise a client that sends its first bytes too slowly, or only some of them."""
     monkeypatch.setattr(options, "STREAM_OPENING_S", 0.05)
     async with hosting() as host:
         for said in (b"", b"P", b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", b"GE"):
@@ -114,7 +114,7 @@ async def test_refused_connections_are_logged_with_their_address():
 
 
 async def test_a_server_that_hangs_is_unavailable(monkeypatch):
-    """Hazard 84. The system takes its connections; it itself says nothing."""
+    """Hazard 84. The kernel accepts its connections, but the process never answers."""
     monkeypatch.setattr("raftd.shared.transport.client.channel.CONNECT_S", 0.05)
     silent = trio.socket.socket()
     with silent:

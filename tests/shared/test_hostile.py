@@ -32,7 +32,7 @@ def random_bytes(seed: int) -> bytes:
     ],
 )
 async def test_nonsense_on_the_port_disturbs_nobody(said: bytes) -> None:
-    """grpc hangs up on it; who speaks HTTP/2 at the same time notices nothing."""
+    """The server closes that connection, and concurrent HTTP/2 clients are unaffected."""
     async with hosting_and_calling() as (host, channel), channel.stream(BIDIRECTIONAL) as stream:
         await stream.send(batch())
         await stream.receive_all()

@@ -104,7 +104,7 @@ class Listener:
         await self.certificates.reload()
 
     async def put(self, issued: Issued | None, metadata: dict[str, str] | None = None) -> Identity | None:
-        """Who the handler believes to be called by. Raises Status."""
+        """Return the caller's identity as the handler sees it. Raises Status."""
         async with connect(self.address, credentials=self.credentials(issued), isolated=True) as channel:
             await channel.unary(UNARY, PUT, metadata=metadata, timeout=BOUND_S)
         identity = self.host.calls[-1].identity
@@ -279,7 +279,7 @@ async def test_a_client_names_what_is_wrong_with_the_server(listener: Listener, 
         "uns[a-z]+ certificate purpose": issue(listener.servers, Role.NODE, "n1", purposes=(CALLING,)),
     }
     for reason, own in cases.items():
-        # Past our own check of what we show, which would not let these be served.
+        # Bypass our own check of the certificates that we present, which would refuse these.
         credentials = TlsCredentials(own.chain_pem, own.key_pem, authority_pem(listener.callers))
         listener.certificates.material = replace(listener.certificates.material, credentials=credentials)
         async with listener.running():
@@ -392,7 +392,7 @@ class EarlierClock(LaterClock):
 async def test_a_clock_that_jumps_ends_no_connection(
     listener: Listener, clock: type[LaterClock], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A time that it keeps counts after a while (hazard 83)."""
+    """A jump is accepted once it has lasted for a while (hazard 83)."""
     alice = issue(listener.callers)
     credentials, steady = listener.credentials(alice), listener.certificates.steady_time
     async with (

@@ -113,7 +113,7 @@ class Changes:
             return _without(present, leader.node_id)
         return _without(present, random.choice(removable)) if removable else None
 
-    # What has come of it.
+    # Results of changes.
 
     def applied(self, membership: Membership) -> None:
         """A node has applied an entry that names members; the first one to do so shows what has changed."""
@@ -129,7 +129,7 @@ class Changes:
         else:
             marks["member added"] += 1
 
-    # The way of a new node.
+    # A new node's steps to membership.
 
     def _join(self, node_id: int) -> None:
         """It asks leaders for a snapshot, until one that knows it as a member gives it."""

@@ -137,7 +137,7 @@ class Checker:
         self._check_counted(node, term)
 
     def _check_counted(self, node: "Node", term: int) -> None:
-        """What a leader counts on has survived the restart."""
+        """The entries that a leader counts as replicated have survived the restart."""
         log = node.disk.log
         for peer, view in self.views.items():
             index = view.matches.get(node.node_id, 0)
@@ -231,7 +231,8 @@ class Checker:
             require(2 * heard > len(view.members.voters), "Contact", node, "leads, but has heard only", heard)
 
     def changes(self, node: "Node") -> None:
-        """It is about to append new members: what it has committed so far was by the old ones."""
+        """The node is about to append a membership change; everything committed so far used the old
+        members."""
         view = self.views[node.node_id]
         if node.core.commit_index != view.commit_index:
             self._commit_advanced(node, view, node.core.commit_index)

@@ -61,7 +61,7 @@ class Clients:
         return answer
 
     def _writer(self, process: "Process", applied_index: int | None = None) -> Writer:
-        """Return the decisions of the process that runs now on this node, which has applied so much."""
+        """Return the evaluator of this node's current process, given the entries that it has applied."""
         node = process.node
         key = node.node_id, node.starts
         if key not in self._writers:
@@ -83,7 +83,7 @@ class Clients:
         self._simulation.stepped(process)
 
     def applied(self, process: "Process", entry: Entry) -> None:
-        """Answers the client that waits at this node for what stands at the entry's index."""
+        """Answer the client that waits at this node for the entry's index."""
         core = process.node.core
         writer = self._writer(process, entry.index - 1)
         if writer.applied(entry, core.term, leads=core.role is Role.LEADER):

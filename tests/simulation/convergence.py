@@ -75,7 +75,7 @@ def _members(simulation: "Simulation") -> "list[Process]":
 
 
 def _undisputed_leader(processes: "list[Process]") -> "Process | None":
-    """The one node that all, itself included, take for the leader of one term."""
+    """The node that all nodes, including itself, consider the leader of the same term."""
     if not all(process.node.is_up for process in processes):
         return None  # A new member has no data yet.
     cores = [process.node.core for process in processes]

@@ -16,7 +16,7 @@ _EVALUATED = re.compile(rb"c\d+@(\d+)")
 
 
 class Writer:
-    """The decisions of one process. Each entry with a client's payload makes one revision."""
+    """The leader-side evaluation of one process. Each entry with a client's payload creates one revision."""
 
     def __init__(self, make_decisions: type[Evaluator], committed: list[Entry]) -> None:
         """`committed` are the entries that the process has applied when it starts."""
@@ -28,7 +28,7 @@ class Writer:
         """Index and term of each entry that this process has proposed, and if it was evaluated."""
 
     def evaluate(self, payload: bytes) -> bytes:
-        """Return the payload with what it will come to, if that is known."""
+        """Return the payload with its predicted revision, if that is known."""
         evaluated = self._evaluator.evaluate(self._group(payload))
         return payload if evaluated is None else b"%b@%d" % (payload, self._evaluator.revision or 0)
 
@@ -53,7 +53,7 @@ class Writer:
         self._soft_state = soft_state[:2]
 
     def applied(self, entry: Entry, term: int, *, leads: bool) -> bool:
-        """Check what an entry has come to. Return True if it was evaluated."""
+        """Check an entry's revision against its prediction. Return True if it was evaluated."""
         if entry.kind is EntryKind.COMMANDS:
             self._revision += 1
         elif entry.kind is EntryKind.NOOP and leads and entry.term == term:

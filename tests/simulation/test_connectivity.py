@@ -129,7 +129,7 @@ def test_five_nodes_in_every_undirected_graph(chunk: int) -> None:
 @pytest.mark.parametrize("leader", [1, 2, 3])
 @pytest.mark.parametrize("victim", [1, 2, 3])
 def test_one_hung_disk_stops_nobody(node_count: int, leader: int, victim: int) -> None:
-    """Hazard 18: a leader that can no longer write gives way, a follower is done without."""
+    """Hazard 18: a leader that can no longer write steps down, and a stuck follower is not needed."""
     simulation = cluster_led_by(leader, node_count, seed=victim)
     simulation.slow_disk(victim, factor=10**6, duration=10**9)
     run_for(simulation, 10 * TIMEOUT)

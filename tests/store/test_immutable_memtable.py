@@ -1,4 +1,4 @@
-"""Rows on their way to LMDB are sorted in small steps."""
+"""Rows that are being flushed to LMDB are sorted in small steps."""
 
 import pytest
 from hypothesis import given

@@ -148,7 +148,8 @@ def test_what_is_not_as_it_was_sent_is_not_installed(tmp_path: Path, sent: Path,
 @needs_strace
 @pytest.mark.parametrize("system_call", ["unlink", "rename", "fsync", "fdatasync", "pwrite64"])
 def test_killed_at_each_system_call(tmp_path: Path, sent: Path, system_call: str) -> None:
-    """The start that puts it in place leaves the old state or the new one, wherever it ends."""
+    """Wherever the start that installs the snapshot is killed, it leaves either the old state or the new
+    one."""
     with open_member(tmp_path / "before") as store:
         write(store, entry(2, b"mine=1"))
         lay_ready(tmp_path / "before", sent, store.identity.member_id)

@@ -24,7 +24,7 @@ class Links:
         self.delay_line = DelayLine(network.hub)
 
     def dropping(self, ways: Iterable[Way], condition: str = "") -> AbstractAsyncContextManager[None]:
-        """Drop the packets on these ways that meet a condition of nftables."""
+        """Drop the packets on these links that match an nftables condition."""
         pairs = ", ".join(f"{_address(source)} . {_address(target)}" for source, target in ways)
         rule = f"ip saddr . ip daddr {{ {pairs} }} {condition} drop"
         return self._filtering("bridge", ["prerouting", "output"], rule)

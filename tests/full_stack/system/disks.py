@@ -36,7 +36,7 @@ class Disks:
         """By inode."""
 
     def wait(self) -> None:
-        """Take the time of a sync."""
+        """Sleep for the duration of a sync."""
         process = self._world.running
         threads.sleep(process.random.uniform(*SYNC_S) + self.delays_s.get(process.host, 0.0))
 
@@ -53,7 +53,7 @@ class Disks:
         self._unsynced.pop(inode, None)
 
     def lose_power(self, directory: Path) -> None:
-        """Take back the writes to the journal that were not synced."""
+        """Discard the journal writes that were not synced."""
         if (journal := directory / JOURNAL_FILE).exists():
             with journal.open("r+b") as file:
                 for overwritten in reversed(self._unsynced.pop(journal.stat().st_ino, [])):

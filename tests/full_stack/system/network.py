@@ -1,5 +1,5 @@
-"""TCP between simulated machines. Bytes come in order, late and in any pieces. Over a link that is cut they
-wait, until it heals or their sender gives up."""
+"""TCP between simulated machines. Bytes arrive in order, delayed and split arbitrarily. On a cut link they
+wait until it heals or the sender gives up."""
 
 import errno
 import os
@@ -40,7 +40,7 @@ class Segment(NamedTuple):
 
 @dataclass
 class Link:
-    """The way from one machine to another."""
+    """The one-directional link from one machine to another."""
 
     random: Random
     cuts: int = 0
@@ -98,7 +98,7 @@ class Network:
             listener.close()
 
     def reset(self, host: str) -> None:
-        """Break all connections of a machine. What is on its way is lost."""
+        """Reset all connections of a machine. Data in flight is lost."""
         for socket in self.sockets:
             if host in (socket.process.host, socket.peer.process.host):
                 socket.fail(errno.ECONNRESET)
@@ -165,7 +165,7 @@ class Socket(_Endpoint):
         network.sockets.append(self)
 
     def detach_socket(self, dead_after_s: int) -> Self:
-        """Leave Trio's stream, and begin with keepalives."""
+        """Detach from Trio's stream, and start keepalives."""
         self._is_taken_over, self._dead_after_s = True, dead_after_s
         self._probe()
         return self

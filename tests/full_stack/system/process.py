@@ -66,7 +66,7 @@ class Process(trio.abc.Clock):
         self.wake()
 
     def start_clock(self) -> None:
-        """The world's time runs already."""
+        """Does nothing: the world's clock is already running."""
 
     def current_time(self) -> float:
         return self._uptime_s + self.world.now
@@ -86,7 +86,7 @@ class Process(trio.abc.Clock):
         self.world.after(delay_s, partial(self._execute, code))
 
     def wake(self) -> None:
-        """Let Trio look at what it waits for."""
+        """Wake Trio, so that it polls what it is waiting for."""
         if not self._is_awake:
             self._is_awake = True
             self.schedule(self._round, self.round_s and self._scheduler.uniform(0, self.round_s))

@@ -46,7 +46,7 @@ def product_modules() -> list[ModuleType]:
 
 def install(world: World, network: Network, disks: Disks) -> None:
     """Let the product's modules that have been imported run in this world."""
-    gc.disable()  # it would end generators at times that the seed does not tell
+    gc.disable()  # it would finalize generators at times that the seed does not determine
     time.monotonic = time.perf_counter = threading._time = lambda: world.running.current_time()
     _install_chance(world)
     _install_threads(world)
@@ -62,7 +62,7 @@ def _replace(real: object, simulated: object) -> None:
 
 
 class _OrderedSet(set):
-    """Yields what was added in that order, instead of by addresses and hashes."""
+    """A set that iterates in insertion order, independent of addresses and hashes."""
 
     def __init__(self, *items: object) -> None:
         super().__init__(*items)

@@ -40,7 +40,7 @@ class Thread(greenlet.greenlet):
         self._ending.wait_for(lambda: self.dead, None)
 
     def wake(self, delay_s: float = 0.0) -> None:
-        """End the present or the coming pause after this time."""
+        """End the current or the next pause after this delay."""
         delay_s += self._process.thread_delays_s.get(self.name, 0.0)
         self._process.schedule(partial(self._resume, self._pauses), delay_s)
 
@@ -62,7 +62,7 @@ class Thread(greenlet.greenlet):
 
 
 def sleep(seconds: float) -> None:
-    """Let others run for so long. The Trio thread continues at once."""
+    """Let other threads run for this long. The Trio thread continues at once."""
     if isinstance(thread := greenlet.getcurrent(), Thread):
         thread.pause(seconds)
 
@@ -87,7 +87,7 @@ class Waiters:
         self._threads: list[Thread] = []
 
     def wait_for(self, holds: Callable[[], object], timeout_s: float | None) -> bool:
-        """False if the time is over before it holds."""
+        """Return False on timeout."""
         while not holds():
             if timeout_s is not None and timeout_s <= 0:
                 return False

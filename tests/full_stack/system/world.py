@@ -1,4 +1,4 @@
-"""Simulated time, and the order of all that happens in it."""
+"""Simulated time, and the order of all events."""
 
 import heapq
 import itertools
@@ -24,15 +24,15 @@ class World:
         self._numbers = itertools.count()
 
     def random(self, purpose: str) -> Random:
-        """Return random numbers that do not depend on how many were used for other purposes. So a script from
-        which a step is left out stays close to its history."""
+        """Return an independent random stream for one purpose, so that removing a step from a script changes
+        its history only slightly."""
         return Random(f"{self._seed} {purpose}")
 
     def after(self, seconds: float, happen: Callable[[], object]) -> None:
         heapq.heappush(self._events, (self.now + seconds, next(self._numbers), happen))
 
     def run(self, seconds: float) -> None:
-        """Let so much time pass."""
+        """Advance the simulation by this much time."""
         end = self.now + seconds
         while self._events and self._events[0][0] <= end:
             self.now, _, happen = heapq.heappop(self._events)

@@ -26,7 +26,7 @@ def _between(these: list[Machine], those: list[str]) -> list[Way]:
 
 
 def _all_but(scene: Scene, are_linked: Callable[[int, int], bool]) -> list[Way]:
-    """Return the ways between the victims, except between those whose numbers are linked."""
+    """Return the links between the victims, except between those whose numbers are linked."""
     pairs = permutations(enumerate(_names(scene.victims)), 2)
     return [(source, target) for (one, source), (other, target) in pairs if not are_linked(one, other)]
 
