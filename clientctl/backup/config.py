@@ -10,7 +10,7 @@ COMPRESSION_LEVEL: Final = 1
 
 SEGMENT_BYTES_MAX: Final = 16 << 20
 """The watch is not read while this many bytes of changes wait. A revision is never split."""
-SEGMENT_SHARE: Final = 0.6
+SEGMENT_SHARE: Final = 0.5
 """A segment is cut after this share of the interval. The rest is left for storing it."""
 OBSERVATION_WAIT_S: Final = 1.0
 """How long a segment waits for a cluster that is slow to list its leases."""

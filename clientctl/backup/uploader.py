@@ -236,8 +236,8 @@ class Uploader:
                     rested_at = trio.current_time() + config.SNAPSHOT_REST_FACTOR * took_s
                 if self._base and self._clock() >= self._verify_at_ms:
                     await self._verify(recorder, self._base)
-                    await run_sync(delete_expired, self._repository, self._policy, self._clock())
                     self._verify_at_ms = self._clock() + round(self._policy.verify_interval_s * 1000)
+                    await run_sync(delete_expired, self._repository, self._policy, self._clock())
                     self._health.succeeded(activity)
             except _FAILURES as error:
                 await trio.sleep(self._health.failed(activity, error, config.MAINTENANCE_PAUSE_MAX_S))

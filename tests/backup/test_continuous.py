@@ -90,6 +90,7 @@ async def test_every_revision_restores_to_the_hash_of_the_server(either, backup)
         backup.restore(last + 1)
 
 
+@pytest.mark.slow
 async def test_verification_follows_compaction(either, backup):
     async with Client([either]) as client, backup.running(client) as health:
         for everything in (False, True):
@@ -102,6 +103,7 @@ async def test_verification_follows_compaction(either, backup):
     assert problems(backup) == []
 
 
+@pytest.mark.slow
 async def test_a_time_has_its_keys_leases_and_users(either, backup):
     """A lease that has ended since must not take its keys out of the past."""
     async with Client([either]) as client, backup.running(client) as health:
