@@ -14,7 +14,7 @@ from raftd.store.log.journal import Journal
 from raftd.store.meta.records import decode_entry, encode_entry, log_key, seal, unseal
 from raftd.store.snapshot import copy_tables, crc_of_file, stage_snapshot
 from raftd.store.tables import row_encoding
-from tests.decoders.trial import ClusterUnderTest
+from tests.decoders.trial import Target
 from tests.kv.replica import Replica
 from tests.store.directories import TABLES, entry, open_member, write
 
@@ -42,22 +42,22 @@ client-transport-security:
 """
 
 
-def subjects(folder: Path) -> list[ClusterUnderTest]:
+def subjects(folder: Path) -> list[Target]:
     """`folder` is empty, and holds their files."""
     record, _ = encode_entry(77, ENTRY)
     (row,), _ = row_encoding.encode_rows([b"key"], [[1, b"value", {b"a": 2}]])
     return [
-        ClusterUnderTest(
+        Target(
             "records of the log", [record], lambda data: decode_entry(300, 77, data), (StoreRefused,), True
         ),
-        ClusterUnderTest(
+        Target(
             "rows of tables",
             [row],
             lambda data: row_encoding.decode_row("keys", b"key", data),
             (StoreRefused,),
             True,
         ),
-        ClusterUnderTest(
+        Target(
             "records of meta",
             [seal(STATE, [70_000, [["keys", 3, 1 << 63]]])],
             lambda data: unseal(STATE, data, 2),
@@ -74,7 +74,7 @@ def subjects(folder: Path) -> list[ClusterUnderTest]:
     ]
 
 
-def _records_of_a_store(folder: Path) -> list[ClusterUnderTest]:
+def _records_of_a_store(folder: Path) -> list[Target]:
     """The same records where they lie in the databases of an open store, read as a server reads them."""
     folder.mkdir()
     store = open_member(folder / "data")
@@ -100,12 +100,12 @@ def _records_of_a_store(folder: Path) -> list[ClusterUnderTest]:
         return store.load_entries(20, 1)
 
     return [
-        ClusterUnderTest("rows in a store", [row], read_row, (StoreRefused,), True),
-        ClusterUnderTest("log entries in a store", [record], read_entry, (StoreRefused,), True),
+        Target("rows in a store", [row], read_row, (StoreRefused,), True),
+        Target("log entries in a store", [record], read_entry, (StoreRefused,), True),
     ]
 
 
-def _journal(folder: Path) -> ClusterUnderTest:
+def _journal(folder: Path) -> Target:
     """A crash may cut records off at the end, but none may change or be missing before others."""
     folder.mkdir()
     journal = Journal(folder)
@@ -121,10 +121,10 @@ def _journal(folder: Path) -> ClusterUnderTest:
         found = journal.read(3)
         assert found == bodies[: len(found)], "another record is taken"
 
-    return ClusterUnderTest("the journal", [sample], read, (StoreRefused,))
+    return Target("the journal", [sample], read, (StoreRefused,))
 
 
-def _tables_of_a_member(folder: Path) -> ClusterUnderTest:
+def _tables_of_a_member(folder: Path) -> Target:
     """A copy of the tables, as one member sends it to another."""
     folder.mkdir()
     with open_member(folder / "sender") as store:
@@ -140,12 +140,12 @@ def _tables_of_a_member(folder: Path) -> ClusterUnderTest:
         stage_snapshot(receiver, TABLES, 1, 29, 1, crc)
         (receiver / SNAPSHOT_FILE).unlink()
 
-    return ClusterUnderTest(
+    return Target(
         "copies of a member's tables", [(folder / "copy").read_bytes()], take, (StoreRefused,), True
     )
 
 
-def _snapshot_of_etcd(file: Path, *, is_checked: bool) -> ClusterUnderTest:
+def _snapshot_of_etcd(file: Path, *, is_checked: bool) -> Target:
     """Without the check of its digest, as `--skip-hash-check` leaves it out, a damaged one may mean something
     else."""
     replica = Replica()
@@ -160,12 +160,12 @@ def _snapshot_of_etcd(file: Path, *, is_checked: bool) -> ClusterUnderTest:
         return list(restored_rows(file, checked_digest(file, is_stored=is_checked)))
 
     name = "etcd's snapshots" + ("" if is_checked else ", unchecked")
-    return ClusterUnderTest(name, [file.read_bytes()], restore, (NotRestorable,), is_checked)
+    return Target(name, [file.read_bytes()], restore, (NotRestorable,), is_checked)
 
 
-def _options(file: Path, sample: bytes) -> ClusterUnderTest:
+def _options(file: Path, sample: bytes) -> Target:
     def read(data: bytes) -> None:
         file.write_bytes(data)
         read_options(file)
 
-    return ClusterUnderTest(f"options in {file.suffix[1:].upper()}", [sample], read, (ConfigurationError,))
+    return Target(f"options in {file.suffix[1:].upper()}", [sample], read, (ConfigurationError,))

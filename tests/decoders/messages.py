@@ -14,7 +14,7 @@ from raftd.shared.pb.session_pb2 import Reply, Request
 from raftd.shared.session_stream import messages as session
 from raftd.shared.session_stream.fast_codec import plain_get, plain_put
 from raftd.shared.session_stream.kinds import Kind
-from tests.decoders.trial import ClusterUnderTest
+from tests.decoders.trial import Target
 from tests.http2 import wire
 from tests.kv.replica import Replica
 from tests.kv.test_parser import is_read_as_by_protobuf, update
@@ -109,7 +109,7 @@ def _samples_of_http2() -> list[bytes]:
     return [call, wire.SETTINGS + ping + call, window + wire.headers(3) + wire.headers(5, wire.ENDED), ping]
 
 
-def subjects() -> list[ClusterUnderTest]:
+def subjects() -> list[Target]:
     batch = session.Batch.of(7, 5, [session.Command(5, Kind.PUT, b"a put", 300)])
     requests = [session.encode_request([batch, batch]).SerializeToString()]
     written = session.Written(7, (4, 6), 90, rpc_pb2.PutResponse().SerializeToString())
@@ -119,21 +119,21 @@ def subjects() -> list[ClusterUnderTest]:
     by_hand += [update().SerializeToString(), rpc_pb2.PutRequest(key=b"k", lease=300).SerializeToString()]
     refused = (DecodeError, Status)
     return [
-        ClusterUnderTest(
+        Target(
             "peer messages",
             [codec.encode(PEER_MESSAGES), codec.encode(PEER_MESSAGES[:1])],
             codec.decode,
             (codec.MalformedMessage,),
         ),
-        ClusterUnderTest("session requests", requests, _requests_of_session, refused),
-        ClusterUnderTest("session replies", replies, _replies_of_session, refused),
-        ClusterUnderTest("requests read by hand", by_hand, _read_by_hand, ()),
+        Target("session requests", requests, _requests_of_session, refused),
+        Target("session replies", replies, _replies_of_session, refused),
+        Target("requests read by hand", by_hand, _read_by_hand, ()),
         *(
-            ClusterUnderTest(type(it).__name__, [it.SerializeToString()], _executed(type(it)), refused)
+            Target(type(it).__name__, [it.SerializeToString()], _executed(type(it)), refused)
             for it in REQUESTS
         ),
         *(
-            ClusterUnderTest(
+            Target(
                 f"JSON of {type(it).__name__}",
                 [encoding.render(it).encode()],
                 _parsed(type(it)),
@@ -141,8 +141,8 @@ def subjects() -> list[ClusterUnderTest]:
             )
             for it in REQUESTS
         ),
-        ClusterUnderTest("HTTP/2 at a server", _samples_of_http2(), _http2_server, ()),
-        ClusterUnderTest(
+        Target("HTTP/2 at a server", _samples_of_http2(), _http2_server, ()),
+        Target(
             "HTTP/2 at a client", [wire.headers(block=wire.RESPONSE), *_samples_of_http2()], _http2_client, ()
         ),
     ]

@@ -9,7 +9,7 @@ from random import SystemRandom
 
 import pytest
 
-from tests.decoders.trial import ClusterUnderTest, Failed, try_out
+from tests.decoders.trial import Failed, Target, try_out
 
 ROOT = Path(__file__).parents[2]
 INPUTS = 200
@@ -38,6 +38,6 @@ def test_new_damaged_inputs(campaign_seconds: float, record_property: Callable[[
 def test_a_decoder_without_a_check_fails() -> None:
     """One that raises what it does not name, and one that takes what it should refuse."""
     with pytest.raises(Failed, match="raises: ValueError: "):
-        try_out(ClusterUnderTest("raises", [b"12345"], int, (TypeError,)), 100, 0)
+        try_out(Target("raises", [b"12345"], int, (TypeError,)), 100, 0)
     with pytest.raises(Failed, match="takes: a damaged record is taken: "):
-        try_out(ClusterUnderTest("takes", [b"12345"], bytes, (), is_sealed=True), 100, 0)
+        try_out(Target("takes", [b"12345"], bytes, (), is_sealed=True), 100, 0)

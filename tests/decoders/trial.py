@@ -17,7 +17,7 @@ MEMORY_MAX_BYTES = 256 << 20
 
 
 @dataclass(frozen=True, slots=True)
-class ClusterUnderTest:
+class Target:
     """A decoder with valid inputs, and the errors by which it refuses others."""
 
     name: str
@@ -41,7 +41,7 @@ class Failed(AssertionError):
     input."""
 
 
-def try_out(subject: ClusterUnderTest, inputs: int, seed: int) -> Outcome:
+def try_out(subject: Target, inputs: int, seed: int) -> Outcome:
     """Raises Failed."""
     random = Random(f"{subject.name} {seed}")
     contents = [subject.decode(sample) for sample in subject.samples]

@@ -7,7 +7,7 @@ from raftd.shared.pb.kv_pb2 import Event
 from tests.histories.access import access_problems
 from tests.histories.leases import Leases
 from tests.histories.locks import lock_problems
-from tests.histories.model import KEY_REQUESTS, EntryApplier, reports_change, without_headers
+from tests.histories.model import KEY_REQUESTS, Execution, reports_change, without_headers
 from tests.histories.records import Call, History, one_line
 from tests.histories.revisions import BrokenSequence, Revisions
 from tests.histories.sightings import Sightings
@@ -74,7 +74,7 @@ def _answer_problem(call: Call, revisions: Revisions, sightings: Sightings) -> s
     found = revision - 1 if wrote else revision
     if found not in revisions.keys or revision > revisions.last:
         return f"lost, the store ends at revision {revisions.last}"
-    execution = EntryApplier(call.request, revisions, found)
+    execution = Execution(call.request, revisions, found)
     if execution.response != without_headers(call.response):
         return f"wrong answer, {one_line(execution.response)} is right"
     if wrote and execution.events != revisions.changes[revision]:

@@ -29,7 +29,7 @@ COMPARED_FIELDS = {
 }
 
 
-class EntryApplier:
+class Execution:
     """The `response`, without headers, and the `events` of a request that finds the store at `revision`."""
 
     def __init__(self, request: Message, revisions: Revisions, revision: int) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from google.protobuf.message import Message
 
 from raftd.shared.pb import rpc_pb2 as rpc
-from tests.histories.model import EntryApplier, content
+from tests.histories.model import Execution, content
 from tests.histories.records import Call, History, Outcome
 from tests.histories.revisions import Revisions
 from tests.histories.sightings import Sightings
@@ -40,7 +40,7 @@ class Unanswered:
             call
             for call in self._by_value[max(event.kv.value for event in events)]
             if call.begun <= self._sightings.known_at(revision)
-            and EntryApplier(call.request, self._revisions, revision - 1).events == events
+            and Execution(call.request, self._revisions, revision - 1).events == events
         ]
 
     def _match(self, revision: int, tried: set[Call]) -> bool:

@@ -35,7 +35,7 @@ CLUSTER = 77
 PEER = peer_pb2.DESCRIPTOR.services_by_name["Peer"].methods_by_name
 
 
-class Ears:
+class FakeNode:
     """Stands in for the node: keeps what the links deliver."""
 
     def __init__(self) -> None:
@@ -67,7 +67,7 @@ class Peer:
 
     def __init__(self, node_id: int, cluster_id: int = CLUSTER) -> None:
         self.node_id = node_id
-        self.ears = Ears()
+        self.node = FakeNode()
         self.identity = PeerIdentity(node_id, cluster_id)
         self.links: PeerLinks
         me = Member(node_id, f"n{node_id}", ("http://p:1",), ("http://c:1",))
@@ -75,7 +75,7 @@ class Peer:
 
     def join(self, addresses: dict[int, str]) -> None:
         self.links = PeerLinks(
-            self.identity, addresses, self.ears.receive, self.ears.lose, self.ears.restored.append
+            self.identity, addresses, self.node.receive, self.node.lose, self.node.restored.append
         )
         writes = Writes(None, self.links, 300)
         self.service.parts = MemberParts(self.links, writes, None, None, None, None, None)
@@ -83,10 +83,10 @@ class Peer:
     async def say_until_heard(self, to: "Peer", message: Message) -> None:
         """Raft repeats what is lost while streams come up; so does this."""
         with trio.fail_after(60):
-            while (self.node_id, message) not in to.ears.heard:
+            while (self.node_id, message) not in to.node.heard:
                 self.links.send([Envelope(to.node_id, message)])
                 with trio.move_on_after(0.05):
-                    await to.ears.news.wait()
+                    await to.node.news.wait()
 
 
 @asynccontextmanager
@@ -109,8 +109,8 @@ async def test_questions_and_answers_arrive() -> None:
     async with linked(one, two):
         await one.say_until_heard(two, Heartbeat(3, 9, 1))
         two.links.send([Envelope(1, HeartbeatReply(3, 1))])
-        await one.ears.until(1)
-        assert one.ears.heard == [(2, HeartbeatReply(3, 1))]
+        await one.node.until(1)
+        assert one.node.heard == [(2, HeartbeatReply(3, 1))]
 
 
 async def test_a_peer_that_has_moved_is_reached_by_the_streams_that_it_dials() -> None:
@@ -125,7 +125,7 @@ async def test_a_peer_that_has_moved_is_reached_by_the_streams_that_it_dials() -
         for message in (RequestVote(5, 1, 0, False, False), AppendEntries(5, 0, 0, 0, ())):
             await one.say_until_heard(two, message)
         # A leader must tell a peer with an older disk so, before it catches that peer up on any stream.
-        assert one.ears.restored == [2]
+        assert one.node.restored == [2]
         nursery.cancel_scope.cancel()
 
 
@@ -148,14 +148,14 @@ async def test_entries_arrive_in_order() -> None:
     async with linked(one, two):
         first = AppendEntries(3, 0, 0, 0, (Entry(1, 3, EntryKind.NOOP, b""),))
         await one.say_until_heard(two, first)
-        heard = len(two.ears.heard)
+        heard = len(two.node.heard)
         sent = [
             AppendEntries(3, index, 3, 0, (Entry(index + 1, 3, EntryKind.COMMANDS, b"x" * 50_000),))
             for index in range(1, 20)
         ]
         one.links.send([Envelope(2, message) for message in sent])
-        await two.ears.until(heard + len(sent))
-        assert [message for _, message in two.ears.heard[heard:]] == sent
+        await two.node.until(heard + len(sent))
+        assert [message for _, message in two.node.heard[heard:]] == sent
 
 
 async def test_a_broken_stream_is_reported() -> None:
@@ -170,8 +170,8 @@ async def test_a_broken_stream_is_reported() -> None:
             await two.say_until_heard(one, Heartbeat(1, 0, 0))
             second.cancel_scope.cancel()
         with trio.fail_after(60):
-            while one.ears.broken != [2]:
-                await one.ears.news.wait()
+            while one.node.broken != [2]:
+                await one.node.news.wait()
         nursery.cancel_scope.cancel()
 
 
@@ -204,7 +204,7 @@ async def test_strangers_are_refused_and_counted(metadata: dict[str, str], reaso
                     await stream.receive_all()
             assert refused.value.code == errors.FAILED_PRECONDITION
             assert one.links.counters["peer_streams_refused"] == before + 1
-        assert not [message for _, message in one.ears.heard if message.term == 99]
+        assert not [message for _, message in one.node.heard if message.term == 99]
 
 
 async def test_a_malformed_message_is_dropped_and_counted() -> None:
@@ -220,8 +220,8 @@ async def test_a_malformed_message_is_dropped_and_counted() -> None:
         async with channel.stream(PEER["Control"], metadata=named) as stream:
             await stream.send(peer_pb2.Batch(messages=b"noise"))
             await stream.send(peer_pb2.Batch.FromString(encode([RequestVote(5, 1, 0, False, False)])))
-            await one.ears.until(1)
-    assert one.ears.heard == [(2, RequestVote(5, 1, 0, False, False))]
+            await one.node.until(1)
+    assert one.node.heard == [(2, RequestVote(5, 1, 0, False, False))]
     assert one.links.counters["peer_messages_malformed"] == 1
 
 

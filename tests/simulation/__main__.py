@@ -9,7 +9,7 @@ import argparse
 import sys
 import time
 
-from tests.simulation.campaign import STEPS, HistoryFailed, TableChecksum, run_seed, script, trace_digest
+from tests.simulation.campaign import STEPS, HistoryFailed, Tally, run_seed, script, trace_digest
 from tests.support.arguments import count, positive, seeds
 
 
@@ -31,7 +31,7 @@ def _arguments() -> argparse.Namespace:
 def main() -> int:
     arguments = _arguments()
     whole_journal = arguments.script or arguments.digest
-    tally = TableChecksum()
+    tally = Tally()
     failed = []
     started = time.monotonic()
     for seed in arguments.seeds or [arguments.seed]:

@@ -50,7 +50,7 @@ class HistoryFailed(AssertionError):
 
 
 @dataclass(slots=True)
-class TableChecksum:
+class Tally:
     """The sum of the events in a number of histories."""
 
     histories: int = 0
@@ -115,8 +115,8 @@ def report_failure(simulation: Simulation, steps: int, node_count: int | None, e
     )
 
 
-def run_seeds(seeds: Iterable[int], steps: int = STEPS, node_count: int | None = None) -> TableChecksum:
-    tally = TableChecksum()
+def run_seeds(seeds: Iterable[int], steps: int = STEPS, node_count: int | None = None) -> Tally:
+    tally = Tally()
     for seed in seeds:
         tally.add(run_seed(seed, steps, node_count))
     return tally

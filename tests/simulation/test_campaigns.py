@@ -12,7 +12,7 @@ from tests.auth import differential as auth_differential
 from tests.kv import differential as state_machine
 from tests.kv.etcd import RealEtcd
 from tests.processes import differential as cluster
-from tests.simulation.campaign import HistoryFailed, TableChecksum, run_seed
+from tests.simulation.campaign import HistoryFailed, Tally, run_seed
 from tests.simulation.mutants import MUTANTS, Mutant
 
 pytestmark = pytest.mark.campaign
@@ -35,7 +35,7 @@ def new_seeds(seconds: float) -> Iterator[int]:
 def test_new_histories(
     worker: int, campaign_seconds: float, record_property: Callable[[str, object], None]
 ) -> None:
-    tally = TableChecksum()
+    tally = Tally()
     for seed in new_seeds(campaign_seconds):
         tally.add(run_seed(seed))
     record_property("simulation", tally.counts())
