@@ -76,7 +76,7 @@ test-oldest: $(UV)
 	@$(BIN)/python -m venv --clear $(OLDEST)
 	@VIRTUAL_ENV=$(OLDEST) $(UV) pip install --quiet --resolution lowest-direct --editable '.[dev]'
 	@$(OLDEST)/bin/python -m pytest --quiet --dist loadgroup --numprocesses auto -k 'not powershell' $(ARGS) \
-	  tests/clientctl/test_command_line.py tests/clientctl/test_verbs.py tests/shared/test_tls.py tests/testing
+	  tests/clientctl/cli/test_command_line.py tests/clientctl/cli/test_verbs.py tests/shared/tls/test_tls.py tests/testing
 
 MINUTES ?= 10
 campaign: $(READY)

@@ -20,7 +20,7 @@ from raftd.shared.pb import auth_pb2 as auth
 from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.transport.client.channel import connect
 from tests.auth.authentication import METHODS
-from tests.clientctl.real_etcd import start_etcd, until_it_serves
+from tests.clientctl.at_etcd.real_etcd import start_etcd, until_it_serves
 from tests.kv.operations import KEYS, random_request
 from tests.kv.replies import comparable
 from tests.node.serving import BOUND_S, serving

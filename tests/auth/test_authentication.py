@@ -29,8 +29,8 @@ from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.service import path_of
 from tests.auth.authentication import ANSWERS, METHODS, answers
 from tests.auth.differential import compare
-from tests.clientctl.real_etcd import NEEDS_ETCD, start_etcd, until_it_serves
-from tests.clientctl.test_etcd_auth import STEPS
+from tests.clientctl.at_etcd.real_etcd import NEEDS_ETCD, start_etcd, until_it_serves
+from tests.clientctl.at_etcd.test_etcd_auth import STEPS
 from tests.node.serving import BOUND_S, serving
 
 WATCH = rpc.DESCRIPTOR.services_by_name["Watch"].methods_by_name["Watch"]

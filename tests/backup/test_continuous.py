@@ -23,7 +23,7 @@ from raftd.store import StoreRefused
 from raftd.testing import Cluster
 from tests.auth.test_authentication import a_server
 from tests.backup.uploading import BOUND_S, Backup, until
-from tests.clientctl.real_etcd import NEEDS_ETCD, free_ports, start_etcd, until_it_serves
+from tests.clientctl.at_etcd.real_etcd import NEEDS_ETCD, free_ports, start_etcd, until_it_serves
 from tests.shared.http import get
 
 AUTH = auth_pb2.DESCRIPTOR.services_by_name["Auth"].methods_by_name

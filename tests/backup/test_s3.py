@@ -16,7 +16,7 @@ from clientctl.client import Client
 from raftd.testing import Cluster
 from tests.backup.test_continuous import problems, write
 from tests.backup.uploading import Backup
-from tests.clientctl.real_etcd import free_ports
+from tests.clientctl.at_etcd.real_etcd import free_ports
 from tests.processes.cluster import until_text
 
 pytestmark = [pytest.mark.needs("minio", "boto3"), pytest.mark.xdist_group("s3")]

@@ -18,7 +18,7 @@ from clientctl.etcd3.watch import WatchResponse
 from clientctl.watch import Stage
 from raftd.testing import Cluster
 
-PROGRAM = Path(__file__).parents[1] / "processes" / "python_etcd3.py"
+PROGRAM = Path(__file__).parents[1] / "processes" / "stock_clients" / "python_etcd3.py"
 
 
 @pytest.fixture(scope="module")

@@ -8,7 +8,7 @@ from clientctl.client import Client
 from clientctl.errors import LeaseLost
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from tests.clientctl.watch_servers import History, WatchNetwork, WatchServer
+from tests.clientctl.watch.watch_servers import History, WatchNetwork, WatchServer
 
 
 def client_of(*servers: WatchServer) -> Client:

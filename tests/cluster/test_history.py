@@ -12,7 +12,7 @@ from clientctl.errors import NotDone
 from clientctl.history import Change, differences, history, take_back
 from raftd.shared.pb.rpc_pb2 import StatusResponse
 from tests.auth.test_authentication import a_server, run
-from tests.clientctl.real_etcd import start_etcd, until_it_serves
+from tests.clientctl.at_etcd.real_etcd import start_etcd, until_it_serves
 from tests.node.serving import BOUND_S
 
 each_path = pytest.mark.parametrize(

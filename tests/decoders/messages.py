@@ -17,7 +17,7 @@ from raftd.shared.session_stream.kinds import Kind
 from tests.decoders.trial import Target
 from tests.http2 import wire
 from tests.kv.replica import Replica
-from tests.kv.test_parser import is_read_as_by_protobuf, update
+from tests.kv.requests.test_parser import is_read_as_by_protobuf, update
 
 ENTRY = raft.Entry(5, 2, raft.EntryKind.COMMANDS, b"payload")
 PEER_MESSAGES = (

@@ -41,7 +41,7 @@ from raftd.shared.pb import rpc_pb2
 from tests.kv.invariants import check_tables
 from tests.kv.operations import LEASES, random_compaction, random_delete_range, random_put, random_txn
 from tests.kv.replica import Replica, one_by_one
-from tests.kv.test_validation import op_get, op_put, txn
+from tests.kv.requests.test_validation import op_get, op_put, txn
 from tests.support.memory_transaction import MemoryTransaction
 
 LIMITS = Limits(

@@ -13,7 +13,7 @@ import trio
 from bench.clusters import process
 from clientctl.client import Client
 from clientctl.errors import KeyValueError
-from tests.clientctl.real_etcd import free_ports, start_etcd, until_it_serves
+from tests.clientctl.at_etcd.real_etcd import free_ports, start_etcd, until_it_serves
 from tests.processes.cluster import BOUND_S, LocalCluster
 
 pytestmark = [pytest.mark.processes, pytest.mark.needs("etcd")]

@@ -2,7 +2,7 @@
 
 `surface-COMMIT.json` lists the public names with their parameters, and the flags of every command, as they
 were at that commit. Something new needs no entry there; something that is gone fails here. The data
-directories of the same releases are in `tests/node/test_releases.py`.
+directories of the same releases are in `tests/node/lifecycle/test_releases.py`.
 """
 
 import importlib

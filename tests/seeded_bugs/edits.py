@@ -133,7 +133,7 @@ EDITS = (
         "raftd/duties/lease_countdown.py",
         "now_ms + _ms(lease) + grace_ms",
         "now_ms + grace_ms",
-        "tests/node/test_lease_countdown.py",
+        "tests/node/duties/test_lease_countdown.py",
     ),
     Edit(
         40,
@@ -149,7 +149,7 @@ EDITS = (
         "raftd/watch/hub.py",
         "if change.revision < self.next_revision:",
         "if change.revision < self.next_revision - 1:",
-        "tests/node/test_watch_hub.py",
+        "tests/node/watch/test_watch_hub.py",
     ),
     Edit(
         43,
@@ -213,7 +213,7 @@ EDITS = (
         "clientctl/session_stream/pending.py",
         "if now >= self.totals.nearest:\n            self.expire(now)\n        if now < self",
         "if now < self",
-        "tests/clientctl/test_pending.py",
+        "tests/clientctl/session_stream/test_pending.py",
     ),
     Edit(
         94,
@@ -229,7 +229,7 @@ EDITS = (
         "clientctl/session_stream/pending.py",
         "max(self._backoff_s * 2, self.limits.pause_min_s)",
         "max(self._backoff_s, self.limits.pause_min_s)",
-        "tests/clientctl/test_pending.py",
+        "tests/clientctl/session_stream/test_pending.py",
     ),
     Edit(
         33,
@@ -237,7 +237,7 @@ EDITS = (
         "raftd/kv/auth/policy.py",
         "_names: dict[str, str | None] = field(default_factory=dict, init=False,",
         "_names: dict[str, str | None] = field(default_factory=dict,",
-        "tests/kv/test_authorization.py",
+        "tests/kv/requests/test_authorization.py",
     ),
     Edit(
         34,
@@ -245,7 +245,7 @@ EDITS = (
         "raftd/duties/alarms.py",
         "if divergence is None or alarm.has_diverged",
         "if True or alarm.has_diverged",
-        "tests/node/test_divergence.py",
+        "tests/node/duties/test_divergence.py",
     ),
     Edit(
         34,
@@ -253,7 +253,7 @@ EDITS = (
         "raftd/kv/apply.py",
         "is_ahead=revision > payload.revision",
         "is_ahead=False",
-        "tests/node/test_divergence.py",
+        "tests/node/duties/test_divergence.py",
     ),
     Edit(
         0,
@@ -261,7 +261,7 @@ EDITS = (
         "raftd/shared/transport/server/grpc_server.py",
         "if guard.expires_soon(served.certificate):",
         "if False:",
-        "tests/shared/test_tls.py",
+        "tests/shared/tls/test_tls.py",
     ),
     Edit(
         0,
@@ -309,7 +309,7 @@ EDITS = (
         "raftd/shared/process/monitoring.py",
         "exchange.check_host(self._hosts)",
         "pass",
-        "tests/shared/test_browsers.py",
+        "tests/shared/gateway/test_browsers.py",
     ),
     Edit(
         0,
@@ -317,7 +317,7 @@ EDITS = (
         "raftd/shared/gateway/origin_checks.py",
         ' or (scheme == "https" and _hostname(origin) in allowed)',
         "",
-        "tests/shared/test_browsers.py",
+        "tests/shared/gateway/test_browsers.py",
     ),
     Edit(
         0,
@@ -325,7 +325,7 @@ EDITS = (
         "raftd/shared/etcd/lock_recipe.py",
         "compare=[is_oldest], failure=",
         "success=",
-        "tests/node/test_locks.py",
+        "tests/node/services/test_locks.py",
     ),
     Edit(
         0,
@@ -397,7 +397,7 @@ EDITS = (
         "raftd/services/auth/passwords.py",
         "self._verified[hashed] = digest",
         "pass",
-        "tests/node/test_passwords.py",
+        "tests/node/services/test_passwords.py",
     ),
     Edit(
         0,
@@ -405,7 +405,7 @@ EDITS = (
         "raftd/services/auth/passwords.py",
         "self._queues.setdefault(key, _Queue())",
         "self._queues.setdefault(key := key if key[0] == 'connection' else key[:1], _Queue())",
-        "tests/node/test_passwords.py",
+        "tests/node/services/test_passwords.py",
     ),
     Edit(
         0,
@@ -413,7 +413,7 @@ EDITS = (
         "raftd/kv/mvcc/store.py",
         "if key_encoding.are_short([physical]):\n                _, end",
         "if False:\n                _, end",
-        "tests/kv/test_renewals.py",
+        "tests/kv/requests/test_renewals.py",
     ),
     Edit(
         0,
@@ -421,7 +421,7 @@ EDITS = (
         "raftd/kv/auth/policy.py",
         'asked = range_of(key, b"")',
         "pass",
-        "tests/kv/test_renewals.py",
+        "tests/kv/requests/test_renewals.py",
     ),
     Edit(
         0,

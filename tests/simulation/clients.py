@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 from raftd.core.messages import Entry
 from raftd.core.ready import Role, SoftState
 from tests.simulation.checker import require
-from tests.simulation.decisions import Writer
+from tests.simulation.evaluation import Writer
 
 if TYPE_CHECKING:
     from tests.simulation.node import Node

@@ -11,7 +11,7 @@ import pytest
 from tests.auth import differential as auth_differential
 from tests.kv import differential as state_machine
 from tests.kv.etcd import RealEtcd
-from tests.processes import differential as cluster
+from tests.processes.stock_clients import differential as cluster
 from tests.simulation.campaign import HistoryFailed, Tally, run_seed
 from tests.simulation.mutants import MUTANTS, Mutant
 

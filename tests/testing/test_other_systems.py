@@ -22,7 +22,7 @@ import sys
 from pathlib import Path
 import trio
 from raftd.shared.transport.tls.identity import Role
-from tests.shared.test_tls import Listener, issue
+from tests.shared.tls.test_tls import Listener, issue
 async def main():
     listener = Listener(Path(sys.argv[1]))
     async with listener.running():

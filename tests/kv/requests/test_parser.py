@@ -1,0 +1,133 @@
+"""The leader's own parser of writes agrees with protobuf, and accepts only what passes etcd's checks."""
+
+from random import Random
+
+import pytest
+
+from raftd.kv.evaluate.operations import DELETE, PUT, RANGE
+from raftd.kv.evaluate.parser import OPERATIONS_MAX, parse_single_key_write
+from raftd.kv.limits import LIMITS
+from raftd.kv.requests.validation import check_delete_range, check_put, check_txn
+from raftd.services.request_decoding import check_command
+from raftd.shared.errors import TOO_MANY_OPERATIONS, Status
+from raftd.shared.etcd.transactions import is_read_only
+from raftd.shared.pb import rpc_pb2
+from raftd.shared.session_stream.fast_codec import begins_with_write
+from raftd.shared.session_stream.messages import Kind
+from tests.kv.operations import random_delete_range, random_put, random_txn
+from tests.kv.requests.test_validation import op_get, op_put, txn
+
+OPERANDS = ("version", "create_revision", "mod_revision", "value", "lease")
+KINDS = {"request_range": RANGE, "request_put": PUT, "request_delete_range": DELETE}
+REQUESTS = {
+    Kind.PUT: (rpc_pb2.PutRequest, check_put),
+    Kind.DELETE_RANGE: (rpc_pb2.DeleteRangeRequest, check_delete_range),
+    Kind.TXN: (rpc_pb2.TxnRequest, check_txn),
+}
+
+
+def update(revision=7, value=b"v"):
+    request = txn(op_put(b"k", value=value), failure=(op_get(b"k"),))
+    request.compare.add(key=b"k", target=rpc_pb2.Compare.MOD, mod_revision=revision)
+    return request
+
+
+def as_message(operation):
+    if operation.kind == RANGE:
+        return rpc_pb2.RangeRequest(key=operation.key)
+    if operation.kind == DELETE:
+        return rpc_pb2.DeleteRangeRequest(key=operation.key, prev_kv=operation.prev_kv)
+    return rpc_pb2.PutRequest(**{name: getattr(operation, name) for name in fields_of(rpc_pb2.PutRequest)})
+
+
+def fields_of(message):
+    return [field.name for field in message.DESCRIPTOR.fields]
+
+
+def is_read_as_by_protobuf(kind, data):
+    """Return True if the request is read at all."""
+    write = parse_single_key_write(kind, data)
+    if write is None:
+        return False
+    request_type, check = REQUESTS[kind]
+    request = request_type.FromString(data)
+    check(request, LIMITS)
+    if kind != Kind.TXN:
+        assert (write.compares, [as_message(it) for it in write.success], write.failure) == (
+            [],
+            [request],
+            [],
+        )
+        return True
+    for ours, theirs in zip(write.compares, request.compare, strict=True):
+        assert not theirs.range_end
+        operands = {name: getattr(theirs, name) for name in OPERANDS}
+        assert ours.operand == operands.pop(OPERANDS[theirs.target])
+        assert not any(operands.values())
+        for name in ("key", "result", "target"):
+            assert getattr(ours, name) == getattr(theirs, name)
+    for ours, theirs in zip(
+        [*write.success, None, *write.failure], [*request.success, None, *request.failure], strict=True
+    ):
+        if ours is not None:
+            name = theirs.WhichOneof("request")
+            if name == "request_range":
+                theirs.request_range.serializable = False
+            assert (ours.kind, as_message(ours)) == (KINDS[name], getattr(theirs, name))
+    return True
+
+
+def random_request(random):
+    kind, request = random.choice(
+        (
+            (Kind.PUT, random_put(random)),
+            (Kind.DELETE_RANGE, random_delete_range(random)),
+            (Kind.TXN, random_txn(random, 9)),
+            (Kind.TXN, update(random.getrandbits(random.randrange(1, 64)), bytes(random.randrange(300)))),
+        )
+    )
+    return kind, request.SerializeToString()
+
+
+def damaged(random, data):
+    at = random.randrange(len(data) + 1)
+    other = random.choice((b"", b"\0", b"\x80", b"\x80\0", random.randbytes(1), data[:at]))
+    return data[:at] + other + data[at + random.choice((0, 1, 1, 2, len(data))) :]
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_valid_and_damaged_requests_are_read_as_by_protobuf_or_not_at_all(seed):
+    random, read, damaged_and_read = Random(seed), 0, 0
+    for _ in range(300):
+        kind, data = random_request(random)
+        read += is_read_as_by_protobuf(kind, data)
+        damaged_and_read += sum(is_read_as_by_protobuf(kind, damaged(random, data)) for _ in range(20))
+    assert read > 100
+    assert damaged_and_read > 100
+
+
+@pytest.mark.parametrize("revision", [0, 1, 127, 128, 1 << 14, (1 << 63) - 1])
+@pytest.mark.parametrize("value_bytes", [0, 100, 200, 1 << 14, 1 << 20])
+def test_the_updates_of_kubernetes_are_read(revision, value_bytes):
+    data = update(revision, bytes(value_bytes)).SerializeToString()
+    assert is_read_as_by_protobuf(Kind.TXN, data)
+    assert begins_with_write(data)
+
+
+def test_a_transaction_of_very_many_operations_is_not_read():
+    puts = [op_put(b"%d" % number) for number in range(OPERATIONS_MAX + 1)]
+    assert parse_single_key_write(Kind.TXN, txn(*puts[1:]).SerializeToString()).size == OPERATIONS_MAX
+    assert parse_single_key_write(Kind.TXN, txn(*puts).SerializeToString()) is None
+    with pytest.raises(Status, match=TOO_MANY_OPERATIONS[1]):
+        check_command(Kind.TXN, txn(*puts[:129]).SerializeToString())
+
+
+def test_no_read_is_taken_for_a_write():
+    random, writes = Random(1), 0
+    for _ in range(1000):
+        request = random_txn(random, 9)
+        data = request.SerializeToString()
+        writes += begins_with_write(data)
+        assert not (begins_with_write(data) and is_read_only(request))
+        assert begins_with_write(damaged(random, data)) in (True, False)
+    assert writes > 100
