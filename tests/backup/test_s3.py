@@ -32,6 +32,7 @@ class Relay(BaseHTTPRequestHandler):
         self.server.requests.append(f"{self.command} {self.path}")
         fault = self.server.faults.pop() if self.command == "PUT" and self.server.faults else ""
         if fault == "cut":
+            self.close_connection = True
             return
         if fault in ("throttle", "swallow"):
             status, headers = (503 if fault == "throttle" else 200), []
@@ -102,6 +103,7 @@ async def test_a_backup_survives_throttling_and_broken_uploads(relay, tmp_path, 
         async with Client(cluster.endpoints) as client:
             for _ in range(10):  # incompressible, so that the snapshot is uploaded in parts
                 await client.put("large", os.urandom(1 << 20))
+            await write(client, 1)
             async with backup.running(client) as health:
                 for fault in ("throttle", "cut", "garble", "swallow"):
                     relay.faults.append(fault)
