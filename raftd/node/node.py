@@ -25,7 +25,13 @@ from raftd.kv.auth.policy import POLICY_VERSION
 from raftd.kv.evaluate.evaluator import Evaluator
 from raftd.kv.evaluate.leader_cache import LeaderCache
 from raftd.kv.mvcc.store import View
-from raftd.kv.schema.log_entry import PAYLOAD_FORMAT, USERS_FORMAT, WRITE_SETS_FORMAT, Applied
+from raftd.kv.schema.log_entry import (
+    PAYLOAD_FORMAT,
+    RENEWALS_FORMAT,
+    USERS_FORMAT,
+    WRITE_SETS_FORMAT,
+    Applied,
+)
 from raftd.node.apply_progress import ApplyProgress
 from raftd.node.clocks import ClusterClock, QuorumWatch, TurnClock
 from raftd.node.proposals import Proposals, Submission
@@ -269,7 +275,12 @@ class Node:
     @property
     def knows_renewals(self) -> bool:
         """True if all members can read commands of kind RENEW_TOKENS, or the log has one already."""
-        return self.policy.version >= POLICY_VERSION or self._links.payload_format >= PAYLOAD_FORMAT
+        return self.policy.version >= POLICY_VERSION or self._links.payload_format >= RENEWALS_FORMAT
+
+    @property
+    def knows_token_keys(self) -> bool:
+        """True if all members can read users that name a token key."""
+        return self.policy.version >= POLICY_VERSION and self._links.payload_format >= PAYLOAD_FORMAT
 
     @property
     def is_settled(self) -> bool:

@@ -75,7 +75,13 @@ def test_a_write_that_is_done_twice_is_noticed() -> None:
 @pytest.mark.processes
 @pytest.mark.parametrize(
     "name",
-    ["unknown_leader", "unknown_leader_while_joining", "watch_while_enabling", "token_check_while_enabling"],
+    [
+        "unknown_leader",
+        "unknown_leader_while_joining",
+        "watch_while_enabling",
+        "token_check_while_enabling",
+        "token_at_lagging_node",
+    ],
 )
 def test_a_story_that_once_failed(name: str) -> None:
     simulate("--replay", STORIES / f"{name}.txt")

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import Any, Final, NamedTuple, Self
 
-from raftd.kv.schema.log_entry import NewerFormat
+from raftd.kv.schema.log_entry import FINGERPRINT_DIGITS, NewerFormat
 from raftd.kv.schema.metadata import POLICY_KEY, STATE, State
 from raftd.kv.schema.tables import Reader
 from raftd.shared.etcd.key_ranges import KeyRange, covers, joined, range_of
@@ -23,7 +23,6 @@ the first one of kind RENEW_TOKENS. Since version 2 an empty range is permitted 
 may contain NUL, disabling authentication revokes all tokens, and the policy may be larger."""
 POLICIES_CACHED: Final = 4
 _SEPARATOR: Final = "\0"
-_FINGERPRINT_DIGITS: Final = 16
 
 
 class Access(IntEnum):
@@ -94,16 +93,19 @@ class Policy:
             version,
         )
 
-    def signed_in(self, name: str) -> str:
-        """Return the `user` string for someone who has presented a password or a token."""
-        return f"{name}{_SEPARATOR}{_fingerprint(self.users[name])}"
+    def signed_in(self, name: str, *, with_token_key: bool = False) -> str:
+        """Return the `user` string for someone who has presented a password or a token. A new password
+        invalidates it, and `with_token_key` so does a new token key. A node that lags may still admit such a
+        token, so the check is repeated where the request is executed."""
+        key = _fingerprint(self.token_key) if with_token_key else ""
+        return f"{name}{_SEPARATOR}{_fingerprint(self.users[name].password)}{key}"
 
     def certified(self, name: str) -> str:
         """Return the `user` string for someone who is identified by a certificate."""
         return f"{name}{_SEPARATOR}" if _SEPARATOR in name else name
 
     def _split(self, user: str) -> tuple[str, str]:
-        """Return a user's name, and the fingerprint of the password that was presented, if any."""
+        """Return a user's name, and the fingerprints of `signed_in`, if any."""
         split = str.rpartition if self.version >= POLICY_VERSION and _SEPARATOR in user else str.partition
         name, _, fingerprint = split(user, _SEPARATOR)
         return name, fingerprint
@@ -114,14 +116,15 @@ class Policy:
         return name
 
     def name_of(self, user: str) -> str | None:
-        """Return a user's name; None if the password has changed since `signed_in` or the user was deleted. A
-        bare name is returned as it is."""
+        """Return a user's name; None if the user was deleted or the result of `signed_in` is no longer valid.
+        A bare name is returned as it is."""
         if user not in self._names:
             if len(self._names) >= NAME_CACHE_SIZE:
                 self._names.clear()
             name, fingerprint = self._split(user)
             is_stale = fingerprint and (
-                name not in self.users or _fingerprint(self.users[name]) != fingerprint
+                name not in self.users
+                or user != self.signed_in(name, with_token_key=len(fingerprint) > FINGERPRINT_DIGITS)
             )
             self._names[user] = None if is_stale else name
         return self._names[user]
@@ -156,9 +159,9 @@ class Policy:
         return permitted_ranges
 
 
-def _fingerprint(user: User) -> str:
-    """Return a fingerprint that distinguishes a user's passwords without revealing them."""
-    return hashlib.sha256(user.password).hexdigest()[:_FINGERPRINT_DIGITS]
+def _fingerprint(secret: bytes) -> str:
+    """Return a fingerprint that distinguishes password hashes, or token keys, without revealing them."""
+    return hashlib.sha256(secret).hexdigest()[:FINGERPRINT_DIGITS]
 
 
 class Policies:

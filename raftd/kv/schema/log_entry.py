@@ -46,8 +46,12 @@ WRITE_SETS_FORMAT: Final = 5
 """The format of entries with write sets."""
 USERS_FORMAT: Final = 6
 """The format of entries with users."""
-PAYLOAD_FORMAT: Final = 7
-"""The newest format: the shape of format 6, with commands of kind RENEW_TOKENS."""
+RENEWALS_FORMAT: Final = 7
+"""The shape of format 6, with commands of kind RENEW_TOKENS."""
+PAYLOAD_FORMAT: Final = 8
+"""The newest format: the same shape, with users that name the key which signed their token."""
+FINGERPRINT_DIGITS: Final = 16
+"""After a NUL, a user may have the fingerprint of a password, and then that of a token key."""
 _FORMAT_AT: Final = 1
 """The offset of the format number in a payload, after the array's header."""
 
@@ -61,6 +65,7 @@ _COMPACTING: Final = tuple(
         (COMMANDS_FORMAT, (0, ())),
         (WRITE_SETS_FORMAT, (0, (), 0, ())),
         (USERS_FORMAT, (0, (), 0, (), ())),
+        (RENEWALS_FORMAT, (0, (), 0, (), ())),
         (PAYLOAD_FORMAT, (0, (), 0, (), ())),
     )
 )
@@ -122,6 +127,7 @@ _DECODERS: Final[Mapping[int, msgspec.msgpack.Decoder[tuple[Any, ...]]]] = {
     COMMANDS_FORMAT: _commands,
     WRITE_SETS_FORMAT: _with_write_sets,
     USERS_FORMAT: _payload,
+    RENEWALS_FORMAT: _payload,
     PAYLOAD_FORMAT: _payload,
 }
 
@@ -191,11 +197,18 @@ def encode_payload(
     kinds = b"".join([group.kinds for group in groups])
     fields = (Kind.COMPACT in kinds, cluster_time_ms, groups, revision, write_sets, users)
     # Use the oldest format that suffices, which members of earlier releases can read.
-    if Kind.RENEW_TOKENS in kinds:
+    if any(map(_names_token_key, users)):
         return pack((PAYLOAD_FORMAT, *fields))
+    if Kind.RENEW_TOKENS in kinds:
+        return pack((RENEWALS_FORMAT, *fields))
     if any(users) or Kind.AUTH in kinds:
         return pack((USERS_FORMAT, *fields))
     return pack((WRITE_SETS_FORMAT, *fields[:5]) if write_sets else (COMMANDS_FORMAT, *fields[:3]))
+
+
+def _names_token_key(user: str) -> bool:
+    _, separator, fingerprints = user.rpartition("\0")
+    return bool(separator) and len(fingerprints) > FINGERPRINT_DIGITS
 
 
 def compacts(payload: bytes) -> bool:

@@ -286,7 +286,8 @@ class Authenticator:
         if found is None:
             return None
         name, expires_s = found
-        return self._cache(token, _Token(policy.token_key, policy.signed_in(name), expires_s))
+        user = policy.signed_in(name, with_token_key=self._node.knows_token_keys)
+        return self._cache(token, _Token(policy.token_key, user, expires_s))
 
     def _cache(self, token: str, known: _Token) -> _Token:
         if len(self._tokens) >= config.TOKENS_CACHED:

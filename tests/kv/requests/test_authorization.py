@@ -8,7 +8,7 @@ import pytest
 from raftd.core.messages import Entry, EntryKind
 from raftd.kv.auth import policy as policies
 from raftd.kv.auth.commands import encode_change
-from raftd.kv.auth.policy import Access, Permission, Policy, User
+from raftd.kv.auth.policy import POLICY_VERSION, Access, Permission, Policy, User
 from raftd.kv.evaluate.evaluator import Evaluator
 from raftd.kv.evaluate.leader_cache import LeaderCache
 from raftd.kv.limits import LIMITS
@@ -215,3 +215,15 @@ def test_a_password_is_checked_once_for_many_keys(monkeypatch):
     assert len(marked) == 1
     changed = Policy(True, 3, {"ann": User(b"other", ("r",))}, its.roles)
     assert changed.name_of(ann) is None
+
+
+@pytest.mark.parametrize("token_key", [b"", b"next key"])
+def test_a_user_admitted_under_an_earlier_token_key_is_refused(token_key):
+    before = replace(policy(Permission(READ, b"a", b"b")), token_key=b"key", version=POLICY_VERSION)
+    after = replace(before, token_key=token_key)
+    ann = before.signed_in("ann", with_token_key=True)
+    assert before.permits(ann, READ, b"a")
+    assert not after.permits(ann, READ, b"a")
+    assert (after.name_of(ann), after.owner_of(ann)) == (None, "ann")
+    # Entries of earlier formats must apply as they always did.
+    assert after.permits(before.signed_in("ann"), READ, b"a")

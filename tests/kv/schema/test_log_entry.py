@@ -67,6 +67,16 @@ def test_an_entry_has_the_oldest_format_that_can_hold_it(kind: Kind, version: in
     assert decode_payload(payload).groups == groups
 
 
+@pytest.mark.parametrize(
+    ("user", "version"),
+    [("a" * 40, 6), ("a\0" + "f" * 16, 6), ("a\0" + "f" * 32, 8), ("a\0" + "b" * 32 + "\0", 6)],
+)
+def test_only_a_user_with_a_token_key_needs_format_8(user, version):
+    payload = encode_payload(0, [Group.of(0, 0, [Command(Kind.PUT, 0, b"")])], users=[user])
+    assert payload[1] == version
+    assert list(decode_payload(payload).users) == [user]
+
+
 @pytest.mark.parametrize("number", [0, 1, 1 << 32, U64])
 def test_a_payload_survives_its_encoding(number: int) -> None:
     commands = [Command(kind, number, bytes(range(256))) for kind in Kind if kind < Kind.AUTH]
