@@ -20,10 +20,9 @@ from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from functools import partial
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar, cast
+from typing import Concatenate, ParamSpec, Self, TypeVar
 
 import trio
-from google.protobuf.message import Message
 
 from clientctl import cache, election
 from clientctl import client as trio_client
@@ -31,11 +30,11 @@ from clientctl.config import ELECTION_TTL_S, LOCK_TTL_S, STALE_AFTER_S, TIMEOUT_
 from clientctl.errors import ClientClosed, KeyValueError
 from clientctl.internal.background_client import Background, PerProcess, documented_as, with_arguments
 from clientctl.internal.thread_safe_handles import Lease, Lock, OpenCache, OpenElection, usable
-from clientctl.requests import Data, put_request, range_request
+from clientctl.requests import Data
 from clientctl.tls import Tls
 from clientctl.watch import Watch as WatchOnTrio
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
-from raftd.shared.pb.rpc_pb2 import Compare, PutRequest, RangeRequest, TxnResponse, WatchResponse
+from raftd.shared.pb.rpc_pb2 import Compare, TxnResponse, WatchResponse
 from raftd.shared.tasks.trio_thread import Entered, TrioThread
 
 _P = ParamSpec("_P")
@@ -51,37 +50,6 @@ def _wrap_call(
     @documented_as(method)
     def wait(client: "Client", /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
         return client.thread.wait(partial(method, client.on_trio, *args, **kwargs))
-
-    return wait
-
-
-def _wrap_with_fast_path(
-    method: Callable[Concatenate[trio_client.Client, _P], Awaitable[_R]],
-    build: Callable[..., PutRequest | RangeRequest],
-) -> Callable[Concatenate["Client", _P], _R]:
-    """Like `_wrap_call`, with a fast path that needs no Trio task. GAIN
-
-    `build` makes the request from the method's arguments.
-    """
-    in_task = _wrap_call(method)
-
-    @documented_as(method)
-    def wait(client: "Client", /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
-        on_trio = client.on_trio
-        if not on_trio._operations.is_connected:
-            return in_task(client, *args, **kwargs)
-        options: dict[str, Any] = dict(kwargs)
-        timeout = options.pop("timeout", None)
-        try:
-            request = build(*args, **options)
-        except TypeError:
-            return in_task(client, *args, **kwargs)  # an option such as `ttl`, or a wrong one
-
-        def begin(finish: Callable[[Message | Exception | None], None]) -> Callable[[], None]:
-            return on_trio._operations.begin_one(request, on_trio._deadline(timeout), finish)
-
-        reply = client.thread.wait_for_callback(begin)
-        return in_task(client, *args, **kwargs) if reply is None else cast(_R, reply)
 
     return wait
 
@@ -209,8 +177,8 @@ class Client:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    put = _wrap_with_fast_path(trio_client.Client.put, put_request)
-    get = _wrap_with_fast_path(trio_client.Client.get, range_request)
+    put = _wrap_call(trio_client.Client.put)
+    get = _wrap_call(trio_client.Client.get)
     delete = _wrap_call(trio_client.Client.delete)
     get_pages = _wrap_iterator(trio_client.Client.get_pages)
     every = _wrap_iterator(trio_client.Client.every)

@@ -20,7 +20,7 @@ from clientctl.session_stream.session import Session, how_many_fit
 from raftd.shared import errors
 from raftd.shared.etcd.transactions import is_serializable
 from raftd.shared.limits import REQUEST_BYTES_MAX
-from raftd.shared.pb.rpc_pb2 import PutRequest, PutResponse, RangeRequest, RangeResponse, TxnRequest
+from raftd.shared.pb.rpc_pb2 import RangeRequest, TxnRequest
 from raftd.shared.session_stream.messages import Kind, Outcome, ReadResult, Result
 
 Callback = Callable[[bytes | KeyValueError], None]
@@ -99,53 +99,6 @@ class Operations:
 
     # Callback-based operations
 
-    @property
-    def is_connected(self) -> bool:
-        """True while there is a session stream. Any thread may read it."""
-        return self._pipeline.connected
-
-    def begin_one(
-        self,
-        request: PutRequest | RangeRequest,
-        deadline: float,
-        finish: Callable[[Message | Exception | None], None],
-    ) -> Callable[[], None]:
-        """Start a put or a linearizable read, and return a function that withdraws it.
-
-        `finish` gets the reply or the exception. It gets None if nothing was done, and `write` or `read` has
-        to be used instead, for instance to wait for capacity or to retry.
-        """
-        serialized = request.SerializeToString()
-
-        def finish_with(reply: Message, result: Result | ReadResult, error: KeyValueError | None) -> None:
-            try:
-                finish(None if _needs_retry(result) else self._parse_reply(reply, result.body, error))
-            except Exception as failure:
-                finish(failure)
-
-        if isinstance(request, PutRequest):
-            command = (
-                Kind.PUT,
-                serialized,
-                deadline,
-                lambda it: finish_with(PutResponse(), it, error_of_result(it)),
-            )
-            for withdraw in self._session.begin_all([command]):
-                self._driver.wake()
-                return withdraw
-        elif (
-            not request.serializable
-            and len(serialized) <= REQUEST_BYTES_MAX
-            and how_many_fit([len(serialized)], self._pipeline.has_capacity)
-        ):
-            self._driver.wake()
-            read = WaitingRead(0, serialized, False, 0, deadline)
-            return self._pipeline.begin_read(
-                read, lambda it: finish_with(RangeResponse(), it, error_of_read(it))
-            )
-        finish(None)
-        return lambda: None
-
     def begin_writes(self, kind: Kind, writes: Sequence[CallbackRequest], deadline: float) -> int:
         """Start as many commands as there is capacity for, in order, and return their number.
 
@@ -204,13 +157,6 @@ class Operations:
 
     def _with_reason(self, error: KeyValueError) -> KeyValueError:
         return _with_reason(error, self._driver.timeout_reason())
-
-
-def _needs_retry(result: Result | ReadResult) -> bool:
-    """True if an operation was certainly not done, for a reason that `write` and `read` handle."""
-    if isinstance(result, Result) and result.outcome in (Outcome.UNKNOWN, Outcome.SESSION_EXPIRED):
-        return result.outcome == Outcome.SESSION_EXPIRED
-    return result.code == errors.UNIMPLEMENTED or (result.code, result.text) == errors.INVALID_AUTH_TOKEN
 
 
 def _within_size_limit(operation: CallbackRequest) -> bool:

@@ -10,7 +10,6 @@ import random
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
 from typing import TypeVar, cast
 
 import outcome
@@ -188,12 +187,12 @@ class Pipeline:
         if not self.has_capacity(size):
             return ReadResult(0, *(self.refusal or errors.TIMEOUT))
 
-        return await result_of(partial(self.begin_read, WaitingRead(0, request, txn, min_revision, deadline)))
+        def begin(finish: Callable[[ReadResult], None]) -> Callable[[], None]:
+            read = WaitingRead(0, request, txn, min_revision, deadline)
+            number = self.take_reads([read], lambda results: finish(results[0]))
+            return lambda: self._withdraw_read(number)
 
-    def begin_read(self, read: WaitingRead, finish: Callable[[ReadResult], None]) -> Callable[[], None]:
-        """Add one read, for which there is capacity. Return a function that withdraws it."""
-        number = self.take_reads([read], lambda results: finish(results[0]))
-        return partial(self._withdraw_read, number)
+        return await result_of(begin)
 
     def _withdraw_read(self, number: int) -> None:
         self._pending.reads.withdraw(number)

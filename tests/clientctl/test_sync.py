@@ -3,7 +3,6 @@
 import _thread
 import pydoc
 import re
-import signal
 import socket
 import threading
 from collections.abc import Iterator
@@ -206,43 +205,8 @@ def test_a_user_is_served_while_authentication_is_off(endpoint_of_either, first)
         assert client.put("k", "v").header.revision
 
 
-def test_puts_and_gets_need_no_task(client, monkeypatch):
-    client.put("a", "0")
-    with monkeypatch.context() as patch:
-        patch.setattr(client.thread, "start", lambda _: pytest.fail("a task was started"))
-        assert client.put("a", "1", prev_kv=True, timeout=30).prev_kv.value == b"0"
-        assert client.get("a", prefix=True).kvs[0].value == b"1"
-        with pytest.raises(InvalidRequest, match="key not found"):
-            client.put("missing", ignore_value=True)
-    # These take the task.
-    assert client.put("b", "2", ttl=60).header.revision == client.get("b").kvs[0].mod_revision
-    assert client.get("b", consistency="serializable").count == 1
-    with pytest.raises(TypeError, match=r"Client\.get"):
-        client.get("b", unknown=1)
-
-
 def test_a_put_continues_in_a_new_session_when_its_own_has_expired(cluster, client):
     client.put("a", "1")
     cluster.advance_clock(3600)
     client.put("a", "2")
     assert client.get("a").kvs[0].version == 2
-
-
-def test_ctrl_c_withdraws_an_operation_without_a_task(client):
-    withdrawn = threading.Event()
-
-    def begin(_):
-        signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
-        return withdrawn.set
-
-    with pytest.raises(KeyboardInterrupt):
-        client.thread.wait_for_callback(begin)
-    assert withdrawn.wait(60)
-
-
-def test_closing_ends_an_operation_without_a_task(cluster):
-    client = Client([cluster.endpoint])
-    closer = threading.Thread(target=client.close)
-    with pytest.raises(ClientClosed):
-        client.thread.wait_for_callback(lambda _: closer.start() or (lambda: None))
-    closer.join()

@@ -180,23 +180,13 @@ class Connection(Generic[T]):
             return
         if flags & frames.PADDED:
             payload = _without_padding(payload)
-            size = len(payload)
         ended = stream.has_ended_there = bool(flags & frames.END_STREAM)
         if stream.is_refused:
             return
-        if (
-            size > 4
-            and payload[0] == 0
-            and stream.reader is NOTHING_READ
-            and int.from_bytes(payload[1:5], "big") == size - 5 <= self.message_bytes_max
-        ):  # fast path: exactly one whole message
-            stream.untaken_bytes += size - 5
-            self._events.append(Received(stream, [payload[5:]], ended))
-        else:
-            self._take_parts(stream, payload, ended)
+        self._take_messages(stream, payload, ended)
 
-    def _take_parts(self, stream: Stream, payload: bytes, ended: bool) -> None:
-        """Handle a DATA frame that is not exactly one message."""
+    def _take_messages(self, stream: Stream, payload: bytes, ended: bool) -> None:
+        """Pass on the messages that a DATA frame completes."""
         if stream.reader is NOTHING_READ:
             stream.reader = MessageReader(self.message_bytes_max, as_chunks=stream.as_chunks)
         held = stream.reader.held_bytes

@@ -70,8 +70,6 @@ class TrioThread:
         self._nursery: trio.Nursery
         self._token: trio.lowlevel.TrioToken
         self._over = threading.Event()
-        self._callers: set[Callable[[Exception], None]] = set()
-        """The callbacks of the operations that `wait_for_callback` has started."""
         has_started = threading.Event()
         if greenlets.are_threads_replaced():
             run = partial(trio.lowlevel.spawn_system_task, self._run, has_started, context=context)
@@ -90,8 +88,6 @@ class TrioThread:
                 self._nursery.cancel_scope.cancel()
         finally:
             self._over.set()
-            for finish in list(self._callers):
-                finish(self._ended())
 
     @property
     def is_inherited(self) -> bool:
@@ -104,15 +100,12 @@ class TrioThread:
         """True in a forked child and during interpreter shutdown, where waiting for the thread would hang."""
         return self.is_inherited or sys.is_finalizing()
 
-    def _check_running(self) -> None:
+    def start(self, function: Callable[[], Awaitable[_T]]) -> Future[_T]:
+        """Run an async function as a task. Cancelling the returned future cancels the task."""
         if self.is_inherited:
             raise RuntimeError(FORKED_TEXT)
         if self._over.is_set() or sys.is_finalizing():
             raise self._ended()
-
-    def start(self, function: Callable[[], Awaitable[_T]]) -> Future[_T]:
-        """Run an async function as a task. Cancelling the returned future cancels the task."""
-        self._check_running()
         result: Future[_T] = Future()
         scope = trio.CancelScope()
 
@@ -160,52 +153,6 @@ class TrioThread:
             return result.result()
         finally:
             result.cancel()
-
-    def wait_for_callback(
-        self, begin: Callable[[Callable[[_T | Exception], None]], Callable[[], None]]
-    ) -> _T:
-        """Run a callback-based operation, which needs no task, and return or raise its result.
-
-        `begin` gets the callback, and returns a function that withdraws the operation. Ctrl-C calls that.
-        """
-        self._check_running()
-        pending = threading.Lock()
-        pending.acquire()
-        results: list[_T | Exception] = []
-        withdrawals: list[Callable[[], None]] = []
-
-        def finish(result: _T | Exception) -> None:
-            if finish in self._callers:
-                self._callers.remove(finish)
-                results.append(result)
-                pending.release()
-
-        def start() -> None:
-            self._callers.add(finish)
-            try:
-                if self._over.is_set():
-                    raise self._ended()
-                withdrawals.append(begin(finish))
-            except Exception as error:
-                finish(error)
-
-        def withdraw() -> None:
-            if finish in self._callers:
-                self._callers.remove(finish)
-                withdrawals[0]()
-
-        try:
-            self._token.run_sync_soon(start)
-            pending.acquire()
-        except trio.RunFinishedError:
-            raise self._ended() from None
-        except BaseException:
-            self.call_soon(withdraw)
-            raise
-        result = results.pop()
-        if isinstance(result, Exception):
-            raise result
-        return result
 
     def stop_soon(self) -> None:
         """Ask the thread and all its tasks to stop, without waiting. Safe to call from any thread, including
