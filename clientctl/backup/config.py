@@ -14,6 +14,8 @@ SEGMENT_SHARE: Final = 0.5
 """A segment is cut after this share of the interval. The rest is left for storing it."""
 OBSERVATION_WAIT_S: Final = 1.0
 """How long a segment waits for a cluster that is slow to list its leases."""
+STOP_WAIT_S: Final = 5.0
+"""How long a stopping uploader tries to store its last changes."""
 HEARTBEAT_S: Final = 60.0
 """An idle cluster gets an empty segment this often, as evidence that nothing has changed."""
 MARKS_MAX: Final = 1024

@@ -1,5 +1,6 @@
 """Tells whether a cluster continues a timeline, was restored from one, or is a stranger."""
 
+from functools import partial
 from itertools import takewhile
 from pathlib import Path
 
@@ -57,14 +58,17 @@ def descends_from(repository: Repository, timeline: Timeline, snapshot: Path, re
         if shared is None or shared > revision:
             return False
 
-        def includes_ours(replay: Replay) -> bool:
+        def includes_ours(last: int, replay: Replay) -> bool:
             theirs = replay.versions()
-            ours = takewhile(lambda row: revision_of(row[0]) <= shared, file.rows(VERSIONS))
+            ours = takewhile(lambda row: revision_of(row[0]) <= last, file.rows(VERSIONS))
             return all(row in theirs for row in ours if row[1])  # both are sorted, and `in` consumes
 
-        try:
-            return replayed(repository, timeline, Moment(shared), includes_ours)[0]
-        except StorageError:
-            raise
-        except BackupError:
-            return False
+        # If damage hides that revision, a later snapshot stands in.
+        for last in [shared, *(it.revision for it in timeline.snapshots if shared < it.revision <= revision)]:
+            try:
+                return replayed(repository, timeline, Moment(last), partial(includes_ours, last))[0]
+            except StorageError:
+                raise
+            except BackupError:
+                continue
+        return False

@@ -64,8 +64,7 @@ class Recorder:
             nursery.start_soon(self._receive)
             nursery.start_soon(self._observe)
             while True:
-                with trio.move_on_after(self._period_s + config.OBSERVATION_WAIT_S):
-                    await self._is_due.wait()
+                await self._until_due()
                 self._is_due = trio.Event()
                 end = self._end
                 await self._store()
@@ -80,6 +79,17 @@ class Recorder:
         with suppress(Overtaken):  # the watch may be ahead of the tip, and reports it otherwise
             return await check_continues(self._client, self.tip, self._last_row)
         return (await current_header(self._client)).revision
+
+    async def _until_due(self) -> None:
+        """Wait for the next cut. If cancelled, first store what has been received."""
+        try:
+            with trio.move_on_after(self._period_s + config.OBSERVATION_WAIT_S):
+                await self._is_due.wait()
+        except trio.Cancelled:
+            if self._batches:
+                with trio.move_on_after(config.STOP_WAIT_S, shield=True):
+                    await self._store()
+            raise
 
     def _stop(self, error: Exception) -> None:
         self._end = self._end or error

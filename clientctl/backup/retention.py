@@ -4,7 +4,7 @@ from collections.abc import Iterable
 
 from clientctl.backup.catalog import Timeline, timelines_of
 from clientctl.backup.config import DAY_S, Policy
-from clientctl.backup.objects import SEGMENT, SNAPSHOT, VERIFIED, Entry
+from clientctl.backup.objects import FAILED, SEGMENT, SNAPSHOT, VERIFIED, Entry
 from clientctl.backup.repository import Repository
 from clientctl.backup.storage import PARTIAL
 
@@ -13,15 +13,19 @@ def expired(timeline: Timeline, policy: Policy, now_ms: int) -> list[Entry]:
     """Return the objects that no kept moment needs, oldest first.
 
     Everything stays from the last snapshot before `keep_s`, or from the last verified one if that is older.
+    A snapshot that has failed a verification replaces no other object.
     """
     # A check's `after` and `begin_ms` are the position of the snapshot that it was replayed from.
     verified = [(it.after, it.begin_ms) for it in timeline.of_kind(VERIFIED)]
-    old = [it.position for it in timeline.snapshots if it.end_ms <= now_ms - policy.keep_s * 1000]
+    failed = {(it.after, it.begin_ms) for it in timeline.of_kind(FAILED)}
+    sound = [it for it in timeline.snapshots if it.position not in failed]
+    old = [it.position for it in sound if it.end_ms <= now_ms - policy.keep_s * 1000]
     if not verified or not old:
         return []
     base = min(max(old), max(verified))
-    kept = _first_of_each(timeline.snapshots, DAY_S, policy.keep_daily, now_ms)
-    kept |= _first_of_each(timeline.snapshots, 7 * DAY_S, policy.keep_weekly, now_ms)
+    preferred = [*sound, *timeline.snapshots]
+    kept = _first_of_each(preferred, DAY_S, policy.keep_daily, now_ms)
+    kept |= _first_of_each(preferred, 7 * DAY_S, policy.keep_weekly, now_ms)
     return [it for it in timeline.entries if _needed_until(it) < base and it not in kept]
 
 

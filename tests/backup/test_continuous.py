@@ -10,6 +10,7 @@ import trio
 from clientctl.backup import config
 from clientctl.backup.errors import BackupError, StorageError
 from clientctl.backup.objects import FAILED
+from clientctl.backup.recorder import Recorder
 from clientctl.backup.snapshot_file import VERSIONS, SnapshotFile
 from clientctl.backup.storage import Directory
 from clientctl.backup.uploader import OtherCluster
@@ -279,6 +280,35 @@ async def test_a_restored_cluster_begins_a_new_timeline(client, backup, bump_rev
     if not bump_revision:
         with pytest.raises(BackupError, match="is in timelines 1 and 2"):
             backup.restore(revision + 1)
+
+
+@pytest.mark.slow
+async def test_a_restored_cluster_is_recognised_despite_a_damaged_old_snapshot(client, backup):
+    async with backup.running(client):
+        await write(client, 1)
+        await backup.caught_up()
+        backup.time_ms += config.DAY_S * 1000
+        await until(backup.health, lambda: len(backup.timeline().snapshots) > 1)
+    (backup.path / backup.timeline().snapshots[0].name).write_bytes(b"damaged")
+    with cluster_from(backup.restore()[0]) as cluster:
+        async with Client(cluster.endpoints) as restored, backup.running(restored):
+            assert backup.timeline().id.number == 2
+
+
+async def test_a_stopped_uploader_stores_what_it_has_received(client, backup, monkeypatch):
+    take = Recorder._take
+    async with trio.open_nursery() as nursery:
+
+        def take_and_stop(recorder, response):
+            take(recorder, response)
+            if response.events:
+                nursery.cancel_scope.cancel()
+
+        monkeypatch.setattr(Recorder, "_take", take_and_stop)
+        nursery.start_soon(backup.uploader(client, interval_s=1000).run)
+        await until(backup.health, lambda: backup.health.complete_ms)
+        await client.put("last", "write")
+    assert backup.restore()[1].revision == 2
 
 
 @pytest.mark.slow

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from clientctl.backup.catalog import Timeline
 from clientctl.backup.config import DAY_S, Policy
-from clientctl.backup.objects import SEGMENT, SNAPSHOT, VERIFIED, Entry, TimelineId
+from clientctl.backup.objects import FAILED, SEGMENT, SNAPSHOT, VERIFIED, Entry, TimelineId
 from clientctl.backup.retention import expired
 
 ID = TimelineId(1, 1)
@@ -48,3 +48,14 @@ def test_everything_since_the_last_verified_snapshot_stays():
 def test_the_end_of_an_abandoned_timeline_stays():
     (span,) = left_of(history(), now_ms=10 * NOW_MS).spans()
     assert (span.first, span.last) == (history().snapshots[-1], history().segments[-1])
+
+
+def test_a_snapshot_that_failed_its_verification_replaces_nothing():
+    daily, base = (history().snapshots[hour // 6] for hour in (24 * 90, 24 * 97 - 6))
+    failed = [replace(it, kind=FAILED) for it in (daily, base)]
+    left = left_of(Timeline(ID, [*history().entries, *failed]))
+    assert left.without({base.name}).has(base.revision + 1)
+    assert [it.end_ms // HOUR_MS for it in left.snapshots if it.end_ms // HOUR_MS // 24 == 90] == [
+        24 * 90 + 6
+    ]
+    assert expired(left, Policy(), NOW_MS) == []
