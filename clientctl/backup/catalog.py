@@ -57,7 +57,10 @@ class Timeline:
         return spans
 
     def has(self, revision: int) -> bool:
-        return any(span.first.revision <= revision <= span.last.revision for span in self.spans())
+        return self.covers(revision, revision)
+
+    def covers(self, after: int, revision: int) -> bool:
+        return any(span.first.revision <= after and revision <= span.last.revision for span in self.spans())
 
     def chain(self, revision: int, time_ms: int | None = None) -> tuple[Entry, list[Entry]]:
         """Return the newest snapshot, not later than `time_ms`, and the segments that lead from it to

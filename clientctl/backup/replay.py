@@ -5,7 +5,7 @@ OSError if a local file fails.
 """
 
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -51,8 +51,28 @@ def find_moment(
     repository: Repository, timeline: Timeline, revision: int | None, time_ms: int | None
 ) -> Moment:
     """Return the moment with this revision, or else at this time, or else the newest."""
-    if revision is not None:
-        return Moment(revision)
+    moment = _moment_at(repository, timeline, time_ms) if revision is None else Moment(revision)
+    reached = max(
+        (it.last.revision for it in timeline.spans() if it.first.revision <= moment.revision), default=0
+    )
+    lost = _lost_after(repository, timeline, reached) if 0 < reached <= moment.revision else None
+    if lost and (reached < moment.revision or (time_ms is not None and lost.begin_ms <= time_ms)):
+        raise BackupError(f"{lost.name} is missing; --rev {reached} restores everything before it")
+    return moment
+
+
+def _lost_after(repository: Repository, timeline: Timeline, revision: int) -> Entry | None:
+    """Return the absent object that cuts off the next segment from a span that ends at `revision`."""
+    following = next((it for it in timeline.segments if it.after > revision), None)
+    if following and not timeline.has(following.revision):
+        with suppress(Damaged):
+            lost = Entry.parse(repository.get_record(following, Segment).previous)
+            if lost and all(it.name != lost.name for it in timeline.entries):
+                return lost
+    return None
+
+
+def _moment_at(repository: Repository, timeline: Timeline, time_ms: int | None) -> Moment:
     entries = timeline.of_kind(SNAPSHOT, SEGMENT)
     revision = max((it.revision for it in entries if is_by(it, time_ms)), default=0)
     if time_ms is None:

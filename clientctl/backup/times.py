@@ -2,7 +2,7 @@
 
 import re
 import time
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from typing import Final
 
 _UNITS_S: Final = {
@@ -47,17 +47,19 @@ def parse_time(text: str, present_ms: int) -> int:
 
 
 def _parse_moment(text: str, present_ms: int) -> datetime:
-    iso = re.sub(r" *(UTC|z)$", "Z", text)
+    iso = re.sub(r" *(UTC|GMT)$", "Z", text.upper())
+    iso = re.sub(r"(^|[T ])(\d:)", r"\g<1>0\2", iso, count=1)
     if re.fullmatch(r"\d{4}-\d\d-\d\d", iso):
         raise ValueError(f"{text!r} is a whole day: add a time, as in {text}T14:32")
     if re.match(r"\d\d?[/.]\d\d?[/.]", iso):
         raise ValueError(f"{text!r} may begin with the day or with the month: write YYYY-MM-DD")
     try:
-        if clock := re.match(r"(\d\d?):", iso):
-            iso = "0" * (2 - len(clock[1])) + iso
-            zone = datetime.fromisoformat(f"2000-01-01T{iso}").tzinfo
-            iso = f"{datetime.fromtimestamp(present_ms / 1000, zone).date()}T{iso}"
-        if not re.search(r"\d[T ]\d", iso):
+        if clock := re.fullmatch(r"(?:TODAY +|(YESTERDAY) +)?(\d\d:.*)", iso):
+            zone = datetime.fromisoformat(f"2000-01-01T{clock[2]}").tzinfo
+            today = datetime.fromtimestamp(present_ms / 1000, zone).date()
+            iso = f"{today - timedelta(days=bool(clock[1]))}T{clock[2]}"
+        # Python would read a fraction of an hour or a minute as one of a second.
+        if not re.search(r"\d[T ]\d", iso) or re.search(r"[T ]\d\d(:?\d\d)?[.,]", iso):
             raise ValueError
         moment = datetime.fromisoformat(iso)
     except ValueError:

@@ -3,7 +3,7 @@
 from trio.to_thread import run_sync
 
 from clientctl.backup.catalog import Timeline
-from clientctl.backup.errors import BackupError
+from clientctl.backup.errors import BackupError, Damaged
 from clientctl.backup.objects import Segment
 from clientctl.backup.replay import Moment, Replay, replayed
 from clientctl.backup.repository import Repository
@@ -37,13 +37,28 @@ async def differences(
     return Differences(*keys, moment.revision, revision, sorted(found, key=lambda it: it.key))
 
 
-def last_deletion(repository: Repository, timeline: Timeline, keys: Range) -> int:
+def before_deletions(repository: Repository, timeline: Timeline, keys: Range) -> list[Moment]:
+    """Return the moments that may precede the last deletion in the range, newest first: the one before the
+    last recorded deletion, and those before each later gap. Blocks."""
+    deleted_at = _last_deletion(repository, timeline, keys)
+    ends = [it.last.revision for it in reversed(timeline.spans()[:-1]) if it.last.revision >= deleted_at]
+    return [Moment(it) for it in [*ends, deleted_at - 1] if it > 0]
+
+
+def _last_deletion(repository: Repository, timeline: Timeline, keys: Range) -> int:
     """Return the revision of the newest deletion in the range; 0 if there is none. Blocks."""
     for count, entry in enumerate(reversed(timeline.segments)):
         repository.progress("Searching for the deletion", count, len(timeline.segments))
         if entry.after == entry.revision:
             continue
-        for batch in reversed(repository.get_record(entry, Segment).batches):
+        try:
+            batches = repository.get_record(entry, Segment).batches
+        except Damaged:
+            timeline = timeline.without({entry.name})
+            if timeline.covers(entry.after, entry.revision):
+                continue
+            raise
+        for batch in reversed(batches):
             for event in reversed(WatchResponse.FromString(batch.response).events):
                 if event.type == Event.DELETE and _contains(keys, event.kv.key):
                     return event.kv.mod_revision

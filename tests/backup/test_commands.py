@@ -6,15 +6,18 @@ deletion of app/, and the key last at revision 6.
 
 import json
 import shutil
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from clientctl.backup.objects import Segment
+from clientctl.backup.objects import SNAPSHOT, Segment
+from clientctl.backup.replay import Moment
 from clientctl.backup.repository import Repository
 from clientctl.backup.snapshot_file import SnapshotFile
 from clientctl.backup.storage import Directory
 from clientctl.backup.times import format_time
+from clientctl.backup.undelete import before_deletions
 from clientctl.main import run
 from raftd.testing import Cluster
 
@@ -57,12 +60,13 @@ def test_a_time_selects_the_last_write_seen_by_then(clientctl):
 
 @pytest.mark.parametrize("harm", [Path.unlink, lambda path: path.write_bytes(path.read_bytes()[:-1])])
 def test_a_bad_object_is_named_and_what_precedes_it_is_restored(clientctl, harm):
-    name = segment_of(5).name
+    name, to = segment_of(5).name, format_time(segment_of(5).end_ms)
     harm(Path("b", name))
     status, said = clientctl("backup verify b")
     assert (status, name in said) == (1, True)
-    status, said = clientctl("backup restore b out.db")
-    assert (status, "--rev 4 restores everything before" in said) == (3, True)
+    for moment in ("", "--rev 5", f"--to {to}"):
+        status, said = clientctl(f"backup restore b out.db {moment}")
+        assert (status, name in said, "--rev 4 restores everything before" in said) == (3, True, True)
     assert [it.name for it in Path().iterdir()] == ["b"]
     assert clientctl("backup restore b out.db --rev 4")[0] == 0
 
@@ -90,6 +94,30 @@ def test_a_folder_comes_back_into_a_cluster_without_that_history(clientctl):
         assert [it.key for it in client.get("app/", prefix=True).kvs] == [b"app/a"]
 
 
+def test_a_deletion_in_a_short_gap_is_undone_and_a_time_in_it_is_warned_of(clientctl):
+    repository, lost, last = Repository(Directory(Path("b"))), segment_of(5), segment_of(6)
+    clientctl("backup restore b 6.db")
+    for entry in repository.timelines()[0].entries:
+        if entry.revision > 4:
+            repository.storage.delete(entry.name)
+    repository.put_file(replace(last, kind=SNAPSHOT, after=6, begin_ms=last.end_ms), Path("6.db"))
+    to = f"--to {format_time(lost.end_ms)}"
+    assert "the backup has no record between" in clientctl(f"backup restore b out.db {to}")[1]
+    with Cluster() as cluster:
+        undelete = f"--endpoints {cluster.endpoint} undelete --prefix app/ --from b --yes"
+        assert clientctl(undelete) == (0, "put app/a\nput app/b\n2 keys are as they were at revision 4\n")
+        assert "the backup has no record between" in clientctl(f"{undelete} {to}")[1]
+
+
+def test_the_search_for_a_deletion_passes_a_damaged_segment_that_has_a_twin(clientctl):
+    repository, entry = Repository(Directory(Path("b"))), segment_of(5)
+    twin = repository.put_record(
+        replace(entry, end_ms=entry.end_ms + 1), repository.get_record(entry, Segment)
+    )
+    Path("b", twin.name).write_bytes(b"damaged")
+    assert before_deletions(repository, repository.timelines()[0], (b"app/a", b"")) == [Moment(4)]
+
+
 @pytest.mark.parametrize(
     ("line", "status", "text"),
     [
@@ -101,6 +129,8 @@ def test_a_folder_comes_back_into_a_cluster_without_that_history(clientctl):
         ("backup restore b out.db --rev 3 --to 2024-01-01T00:00Z", 2, "exclude each other"),
         ("backup restore b out.db --to 2020-01-01T00:00Z", 3, "the backup begins after"),
         ("backup restore b out.db --timeline 2", 3, "there is no timeline 2"),
+        ("backup run ftp://b --snapshot-interval 1d", 3, "give a directory or s3://"),
+        ("backup run b --interval 0s", 2, "not a positive duration"),
         ("backup run b --keep forever", 2, "not a duration"),
         ("backup run b --listen-metrics-url 6381", 2, "not a URL"),
         ("undelete key --to 2024-01-01T00:00Z", 2, "need --from"),

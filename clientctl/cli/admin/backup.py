@@ -3,7 +3,7 @@
 import shlex
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -38,6 +38,14 @@ def _parsed(parse: Callable[[str], Any]) -> Callable[[click.Context, click.Param
             raise click.BadParameter(str(error), context, parameter) from None
 
     return callback
+
+
+def _parse_interval(text: str) -> float:
+    """Like `parse_duration`, but also with days and weeks."""
+    with suppress(ValueError):
+        if seconds := parse_span(text):
+            return seconds
+    return parse_duration(text)
 
 
 def _parse_metrics_url(url: str) -> str:
@@ -76,12 +84,12 @@ def add_commands(group: click.Group) -> None:
         return click.option(flag, type=click.IntRange(0), default=number, metavar="N", help=about)
 
     flags = combined(
-        duration("--interval", default.interval_s, "How far the backup may be behind", parse_duration),
+        duration("--interval", default.interval_s, "How far the backup may be behind", _parse_interval),
         duration(
-            "--snapshot-interval", default.snapshot_interval_s, "Time between snapshots", parse_duration
+            "--snapshot-interval", default.snapshot_interval_s, "Time between snapshots", _parse_interval
         ),
         duration(
-            "--verify-interval", default.verify_interval_s, "Time between verifications", parse_duration
+            "--verify-interval", default.verify_interval_s, "Time between verifications", _parse_interval
         ),
         duration("--keep", default.keep_s, "Keep every moment for this long, such as 7d", parse_span),
         count("--keep-daily", default.keep_daily, "Keep a snapshot for each of this many days"),
@@ -267,7 +275,7 @@ def _restore(
         timelines = repository.timelines()
         chosen = choose_timeline(timelines, timeline, rev, to)
         restored = restore(repository, chosen, find_moment(repository, chosen, rev, to), file)
-    _warn(restored, to)
+    _warn(chosen, restored, to)
     bump = max(it.entries[-1].revision for it in timelines) - restored.revision + config.BUMP_MARGIN
     name = shlex.quote(str(file))
     write_line(
@@ -280,11 +288,22 @@ def _restore(
     return DONE
 
 
-def _warn(restored: "Restored", to: int | None) -> None:
+def warn_of_gap(timeline: "Timeline", revision: int, to: int) -> None:
+    """Warn if `revision`, the last one recorded before `to`, may not have been the cluster's by then."""
+    from clientctl.backup.objects import SEGMENT, SNAPSHOT
+
+    entries = timeline.of_kind(SNAPSHOT, SEGMENT)
+    seen_ms = max(min(it.end_ms, to) for it in entries if it.begin_ms <= to)
+    is_cut_off = revision < entries[-1].revision and not timeline.covers(revision, revision + 1)
+    if to - seen_ms > (0 if is_cut_off else 2 * config.HEARTBEAT_S * 1000):
+        say(f"the backup has no record between {format_time(seen_ms)} and {format_time(to)}")
+
+
+def _warn(timeline: "Timeline", restored: "Restored", to: int | None) -> None:
     for damaged in restored.bypassed:
         say(f"{damaged}; other objects were used instead")
-    if to is not None and to - restored.seen_ms > 2 * config.HEARTBEAT_S * 1000:
-        say(f"the backup has no record between {format_time(restored.seen_ms)} and {format_time(to)}")
+    if to is not None:
+        warn_of_gap(timeline, restored.revision, to)
     if restored.stale_auth_ms is not None:
         say(f"users and roles are those of {format_time(restored.stale_auth_ms)}; they changed after that")
 

@@ -181,7 +181,7 @@ def _find_in_backup(
 ) -> "Differences | None":
     from clientctl.backup.catalog import choose_timeline
     from clientctl.backup.replay import Moment, find_moment
-    from clientctl.backup.undelete import differences, last_deletion
+    from clientctl.backup.undelete import before_deletions, differences
 
     if rev and to is not None:
         raise click.UsageError("--to and --rev exclude each other")
@@ -193,10 +193,14 @@ def _find_in_backup(
 
         # The newest state comes first, because the deletion may not have reached the backup yet.
         found = compare(find_moment(repository, chosen, rev or None, to))
-        if not rev and to is None and not found.deleted().keys:
-            if not (deleted_at := last_deletion(repository, chosen, keys)):
+        if to is not None:
+            backup.warn_of_gap(chosen, found.past_revision, to)
+        elif not rev and not found.deleted().keys:
+            if not (moments := before_deletions(repository, chosen, keys)):
                 return None
-            found = compare(Moment(deleted_at - 1))
+            for moment in moments:
+                if (found := compare(moment)).deleted().keys:
+                    break
     return found if exactly else found.deleted()
 
 
