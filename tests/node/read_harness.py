@@ -43,7 +43,7 @@ class Harness:
         """The state that the apply thread sees."""
         self.apply_thread_jobs = 0
         self.rounds = []
-        self.raft = SimpleNamespace(leader=1, read_index=self.rounds.append)
+        self.raft = SimpleNamespace(leader=1, voters=(1,), read_index=self.rounds.append)
         self.tables = SimpleNamespace(
             submitted_index=0, flushed_index=0, applied_revision=1, flushed_revision=1
         )

@@ -204,3 +204,27 @@ async def test_a_withdrawn_read_is_not_answered(mock_clock: MockClock) -> None:
         assert len(it.reads) == 0
         assert not it.answers
         assert it.data.opened == 0
+
+
+@pytest.mark.parametrize(("read_index", "answer"), [(5, b"as of 5"), (6, b"as of 6")])
+async def test_a_speculative_get_counts_only_if_it_has_seen_the_read_index(read_index, answer):
+    async with harness() as it:
+        it.raft.voters = (1, 2, 3)
+        it.advance(5, 4)
+        it.ask("get", lambda reader, budget: b"as of %d" % it.tables.submitted_index, needs_flush=False)
+        token = it.begin_round()
+        assert (it.apply_thread_jobs, it.answers) == (1, {})
+        it.advance(6, 4)
+        it.end_round(token, read_index)
+        await it.all_answered("get")
+        assert (it.answers["get"], len(it.reads)) == (answer, 0)
+
+
+async def test_a_speculative_get_is_discarded_with_its_round(mock_clock):
+    async with harness() as it:
+        it.raft.voters = (1, 2, 3)
+        it.advance(5, 4)
+        it.ask("get", lambda reader, budget: b"stale", needs_flush=False)
+        it.end_round(it.begin_round(), None)
+        await wait_all_tasks_blocked()
+        assert (it.apply_thread_jobs, it.answers) == (1, {})
