@@ -67,6 +67,13 @@ class SharedLink:
                 else self._selector.on_not_leader(hint.client_urls)
             )
 
+    async def get_by(self, deadline: float) -> Link | None:
+        """Like `get`, but return None if there is no connection by `deadline`, on Trio's clock."""
+        if self._link is None:
+            with trio.CancelScope(deadline=deadline):
+                await self.get()
+        return self._link
+
     async def get(self) -> Link:
         """Return the connection; wait until there is one."""
         while self._link is None:

@@ -50,9 +50,7 @@ async def attempt(
     """Like `call`, for any function that takes a connection and the remaining seconds."""
     pause_s = limits.redial_pause_min_s
     while True:
-        link = None
-        with trio.CancelScope(deadline=deadline):
-            link = await shared_link.get()
+        link = await shared_link.get_by(deadline)
         if link is None or trio.current_time() >= deadline:
             raise not_done(*errors.TIMEOUT)
         try:

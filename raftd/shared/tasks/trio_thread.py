@@ -102,33 +102,8 @@ class TrioThread:
 
     def start(self, function: Callable[[], Awaitable[_T]]) -> Future[_T]:
         """Run an async function as a task. Cancelling the returned future cancels the task."""
-        if self.is_inherited:
-            raise RuntimeError(FORKED_TEXT)
-        if self._over.is_set() or sys.is_finalizing():
-            raise self._ended()
         result: Future[_T] = Future()
-        scope = trio.CancelScope()
-
-        async def run() -> None:
-            try:
-                with scope:
-                    _finish(result, await function())
-            except Exception as error:
-                _fail(result, error)
-            finally:
-                if not result.done():
-                    _fail(result, self._ended())
-
-        def begin() -> None:
-            try:
-                self._nursery.start_soon(run)
-            except RuntimeError:  # the thread is shutting down
-                _fail(result, self._ended())
-
-        try:
-            self._token.run_sync_soon(begin)
-        except trio.RunFinishedError:
-            raise self._ended() from None
+        scope = self._spawn(function, partial(_finish, result), partial(_fail, result))
 
         def ended(_: Future[_T]) -> None:
             if result.cancelled():
@@ -136,6 +111,45 @@ class TrioThread:
 
         result.add_done_callback(ended)
         return result
+
+    def _spawn(
+        self,
+        function: Callable[[], Awaitable[_T]],
+        finish: Callable[[_T], None],
+        fail: Callable[[Exception], None],
+    ) -> trio.CancelScope:
+        """Run an async function as a task, which calls either `finish` or `fail`. Return the task's scope."""
+        if self.is_inherited:
+            raise RuntimeError(FORKED_TEXT)
+        if self._over.is_set() or sys.is_finalizing():
+            raise self._ended()
+        scope = trio.CancelScope()
+
+        async def run() -> None:
+            is_done = False
+            try:
+                with scope:
+                    value = await function()
+                    is_done = True
+                    finish(value)
+            except Exception as error:
+                is_done = True
+                fail(error)
+            finally:
+                if not is_done:
+                    fail(self._ended())
+
+        def begin() -> None:
+            try:
+                self._nursery.start_soon(run)
+            except RuntimeError:  # the thread is shutting down
+                fail(self._ended())
+
+        try:
+            self._token.run_sync_soon(begin)
+        except trio.RunFinishedError:
+            raise self._ended() from None
+        return scope
 
     def call_soon(self, function: Callable[[], object]) -> None:
         """Schedule a call on the thread. Does nothing once the thread has ended, or in a forked child."""
@@ -145,7 +159,24 @@ class TrioThread:
 
     def wait(self, function: Callable[[], Awaitable[_T]]) -> _T:
         """Run an async function and return its result. Ctrl-C cancels it."""
-        return self.wait_for(self.start(function))
+        # A bare lock: a future's condition variable costs a blocking get several percent.
+        pending = threading.Lock()
+        pending.acquire()
+        results: list[_T | Exception] = []
+
+        def finish(result: _T | Exception) -> None:
+            results.append(result)
+            pending.release()
+
+        scope = self._spawn(function, finish, finish)
+        try:
+            pending.acquire()
+        except BaseException:
+            self.call_soon(scope.cancel)
+            raise
+        if isinstance(results[0], Exception):
+            raise results.pop()
+        return results[0]
 
     def wait_for(self, result: Future[_T]) -> _T:
         """Wait for a future from `start`. Ctrl-C cancels it."""
