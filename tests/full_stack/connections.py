@@ -52,12 +52,12 @@ class Library(Client):
 
     async def call(self, request: Message, timeout: float, _credentials: Credentials) -> Message:
         try:
-            return await self._call(request, timeout)
+            return await self._dispatch(request, timeout)
         except KeyValueError as error:
             self._account.was_rejected |= errors.AUTH_FAILED.text in error.text
             raise
 
-    async def _call(self, request: Message, timeout: float) -> Message:
+    async def _dispatch(self, request: Message, timeout: float) -> Message:
         match request:
             case rpc.PutRequest():
                 return await self.execute_put(request, timeout=timeout)

@@ -47,6 +47,9 @@ def end(stage: Stage) -> None:
             _check_health(stage)
         stage.wait_until(partial(_have_watches_ended, stage))
     _judge(stage)
+    if stage.uploader and not stage.story.report.problem:
+        stage.uploader.begin(partial(stage.uploader.check, Revisions(stage.replicas.events())))
+        stage.finish_steps("a continuous backup does not catch up")
     if stage.operator.backup and not stage.story.report.problem:
         restore(stage, stage.operator.backup)
 

@@ -4,7 +4,14 @@ import re
 from random import Random
 
 from tests.full_stack import bounds
-from tests.full_stack.addresses import ADMINISTRATOR, GRPC_CLIENTS, JSON_CLIENTS, OPERATOR, USER_ADMIN
+from tests.full_stack.addresses import (
+    ADMINISTRATOR,
+    GRPC_CLIENTS,
+    JSON_CLIENTS,
+    OPERATOR,
+    UPLOADER,
+    USER_ADMIN,
+)
 from tests.full_stack.faults import Faults
 from tests.full_stack.plots import PLOTS
 from tests.full_stack.script import Script, Setting, Step
@@ -23,6 +30,7 @@ FEATURES = {
     "backups": 0.2,
     "health": 0.3,
     "recipes": 0.25,
+    "continuous backup": 0.15,
 }
 """The share of the seeds that draws each, independently of the others."""
 EVENTS = {
@@ -30,6 +38,7 @@ EVENTS = {
     USER_ADMIN: ({"users"}, (0, 5)),
     OPERATOR: ({"alarms", "defragmentation", "backups", "health"}, (2, 4)),
     TIME: ({"jumps"}, (1, 3)),
+    UPLOADER: ({"continuous backup"}, (1, 3)),
 }
 """The features with which a subject takes steps, and how many it takes."""
 SCALES = (1,) * 9 + (3,)

@@ -5,7 +5,15 @@ from collections.abc import Callable
 from functools import partial
 
 from tests.full_stack.actor import Actor
-from tests.full_stack.addresses import ADMINISTRATOR, CLIENTS, MACHINES, NODES_MAX, OPERATOR, USER_ADMIN
+from tests.full_stack.addresses import (
+    ADMINISTRATOR,
+    CLIENTS,
+    MACHINES,
+    NODES_MAX,
+    OPERATOR,
+    UPLOADER,
+    USER_ADMIN,
+)
 from tests.full_stack.administrator import Administrator
 from tests.full_stack.bounds import ALWAYS, OTHERS, SHORT_LOG
 from tests.full_stack.clients import Knowledge
@@ -15,6 +23,7 @@ from tests.full_stack.maintenance import Operator
 from tests.full_stack.recipes import RecipeClient
 from tests.full_stack.replicas import Replicas
 from tests.full_stack.script import Script, Step
+from tests.full_stack.uploader import BackupService
 from tests.full_stack.user_admin import UserAdmin
 from tests.full_stack.vocabulary import NODES, PROXIES, understand
 
@@ -24,7 +33,13 @@ LOOK_S = 0.02
 QUORUM_LOST_S = 0.9
 """A node gives up on its quorum no sooner after a fault."""
 TIME = "time"
-SUBJECTS = {ADMINISTRATOR: Administrator, USER_ADMIN: UserAdmin, OPERATOR: Operator, TIME: Time}
+SUBJECTS = {
+    ADMINISTRATOR: Administrator,
+    USER_ADMIN: UserAdmin,
+    OPERATOR: Operator,
+    UPLOADER: BackupService,
+    TIME: Time,
+}
 SUBJECTS |= dict.fromkeys(CLIENTS, RecipeClient)
 """The class with the sentences of each subject. The steps of all others are `Faults`."""
 
@@ -62,6 +77,7 @@ class Stage:
         self.user_admin, self.operator = UserAdmin(cluster), Operator(cluster)
         self.administrator = Administrator(cluster)
         self.clients: dict[str, RecipeClient] = {}
+        self.uploader: BackupService | None = None
 
     def open(self) -> None:
         """Start the servers, and begin the story when all listen and one leads."""
@@ -86,13 +102,15 @@ class Stage:
         self.wait(max(0.0, step.at - self.story.now))
         self.story.report.lines.append(str(step))
         sentence, blanks = understand(SUBJECTS.get(step.who, Faults), step.words)
-        if step.who not in (*CLIENTS, USER_ADMIN, TIME):
+        if step.who not in (*CLIENTS, USER_ADMIN, UPLOADER, TIME):
             history = self.cluster.history
             history.has_quorum_until = min(history.has_quorum_until, self.story.now + QUORUM_LOST_S)
         if step.who == TIME:
             self.story.count("jumps of time")
             sentence.method(self.time, **blanks)
         elif step.who in SUBJECTS:
+            if step.who == UPLOADER and self.uploader is None:
+                self.uploader = BackupService(self.cluster)
             actor = self.client(step.who) if step.who in CLIENTS else self._actors()[step.who]
             actor.begin(partial(sentence.method, actor, **blanks))
         else:
@@ -129,4 +147,5 @@ class Stage:
         return [name for name, actor in self._actors().items() if actor.unfinished]
 
     def _actors(self) -> dict[str, Actor]:
-        return self.clients | {it.name: it for it in (self.administrator, self.user_admin, self.operator)}
+        others = (self.administrator, self.user_admin, self.operator, self.uploader)
+        return self.clients | {it.name: it for it in others if it}

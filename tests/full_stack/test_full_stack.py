@@ -55,6 +55,10 @@ def test_all_features_work_together() -> None:
     assert [sign for sign in signs if sign not in story] == []
 
 
+def test_a_continuous_backup_survives_a_failover():
+    assert "uploader: verified revision" in simulate("--replay", STORIES / "continuous_backup.txt")
+
+
 @pytest.mark.slow
 def test_all_features_together_are_deterministic() -> None:
     first, second = (simulate("--replay", STORIES / "features.txt", hash_seed=it) for it in ("1", "2"))
