@@ -151,10 +151,15 @@ class UserProxies:
             del user.calls[call]
             user.used_at = trio.current_time()
         if path in _SWITCHES:  # the caller's next call is routed by the leader table
-            with trio.move_on_after(config.AUTH_SWITCH_S):
-                while self._table.has_users != _SWITCHES[path]:
-                    await self._table.wait_change()
+            await self._table_shows(has_users=_SWITCHES[path])
         return reply
+
+    async def _table_shows(self, *, has_users: bool) -> bool:
+        """Wait briefly until the leader table shows authentication as on or off. Return True if it does."""
+        with trio.move_on_after(config.AUTH_SWITCH_S):
+            while self._table.has_users != has_users:
+                await self._table.wait_change()
+        return self._table.has_users == has_users
 
     def _known_user(self, call: Call) -> _User | None:
         """Return the call's user, or None if a node must check its credentials first."""
@@ -171,7 +176,13 @@ class UserProxies:
         if token:
             name = named_in(token)
             await self._check(name or "", metadata := {TOKEN_METADATA: token})
-            return self._anonymous if name is None else await self._user(token, metadata)
+            if name is not None:
+                return await self._user(token, metadata)
+            # The node ignored the token, but may have restarted and not know the users yet. Nothing would end
+            # an anonymous stream then, so its client would never sign in.
+            if call.method.is_stream and not await self._table_shows(has_users=False):
+                raise Status(*errors.USERS_CHANGED, errors.NOT_DONE_OUTCOME)
+            return self._anonymous
         if identity is not None and identity.user:
             await self._check(identity.user, certified := forwarded(identity) or {})
             return await self._user(identity, certified)

@@ -147,8 +147,9 @@ class Upstream:
     def renew(self, feed: Feed) -> None:
         """Recreate a feed's watch from its next revision, for example because its options have changed."""
         self._stop(feed)
-        self._to_create[feed] = None
-        self._work.set()
+        if feed not in self._suspects:  # those are created later, one at a time
+            self._to_create[feed] = None
+            self._work.set()
 
     def ask_progress(self) -> int:
         """Request progress for the feeds. Return the request's number."""

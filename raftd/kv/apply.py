@@ -51,10 +51,8 @@ from raftd.shared.errors import (
     FUTURE_REVISION,
     INVALID_ARGUMENT,
     OK,
-    PERMISSION_DENIED_ERROR,
     RESOURCE_EXHAUSTED,
     UNKNOWN,
-    USER_EMPTY,
     Status,
 )
 from raftd.shared.pb import rpc_pb2, session_pb2
@@ -161,8 +159,11 @@ class EntryApplier:
         return results
 
     def _register(self, sequence: int) -> ResultFields:
-        if self.policy.enabled and self.policy.name_of(self._user) not in self.policy.users:
-            return Result(0, sequence, *(PERMISSION_DENIED_ERROR if self._user else USER_EMPTY))
+        if self.policy.enabled:
+            try:
+                Authorizer(self.policy, self._user, None).check_signed_in()
+            except Status as refused:
+                return Result(0, sequence, refused.code, refused.text)
         session_id = self._position
         self._sessions.register(session_id, self.policy.owner_of(self._user))
         body = session_pb2.Registered(session=session_id).SerializeToString()

@@ -231,7 +231,7 @@ def test_two_at_once_do_not_forget_each_others_serials(made: Certs) -> None:
         (("--client", "authorities"), 3, "folder"),
         (("--client", "alice=host"), 2, "name alone"),
         (("--node", "n1"), 2, "NAME=HOST"),
-        (("--node", "n1="), 3, "hosts"),
+        (("--node", "n1="), 3, "host names"),
         (("--node", "n1=https://host"), 3, "without port"),
         (("--node", "n1=host:2379"), 3, "without port"),
     ],

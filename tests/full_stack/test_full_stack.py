@@ -85,6 +85,9 @@ def test_a_write_that_is_done_twice_is_noticed() -> None:
         "watch_while_enabling",
         "token_check_while_enabling",
         "token_at_lagging_node",
+        "sign_in_at_restarted_node",
+        "token_revoked_while_checked",
+        "suspect_watch_renewed",
     ],
 )
 def test_a_story_that_once_failed(name: str) -> None:

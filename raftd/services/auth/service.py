@@ -179,10 +179,10 @@ class Auth:
         return auth_pb2.AuthRoleListResponse(header=header, roles=sorted(policy.roles))
 
     async def _policy_of_user(self, call: Call) -> Policy:
-        """Return the latest policy. Raises Status if the call was admitted anonymously and authentication has
-        been enabled since."""
+        """Return the latest policy. Raises Status if, since the call was admitted, its token has been revoked
+        or authentication has been enabled."""
         policy = await self._policy(call)
-        if policy.enabled and not call.user:
+        if policy.enabled and not policy.name_of(call.user):
             raise Status(*errors.USERS_CHANGED, outcome=errors.NOT_DONE_OUTCOME)
         return policy
 

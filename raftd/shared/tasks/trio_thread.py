@@ -174,9 +174,13 @@ class TrioThread:
         except BaseException:
             self.call_soon(scope.cancel)
             raise
-        if isinstance(results[0], Exception):
-            raise results.pop()
-        return results[0]
+        result = results.pop()
+        if isinstance(result, Exception):
+            try:
+                raise result
+            finally:
+                del result  # otherwise its traceback would keep the caller's client alive in a cycle
+        return result
 
     def wait_for(self, result: Future[_T]) -> _T:
         """Wait for a future from `start`. Ctrl-C cancels it."""
