@@ -20,7 +20,7 @@ from raftd.shared.pb import rpc_pb2 as rpc
 from tests.histories.facts import Facts
 from tests.histories.model import content
 from tests.histories.records import Call, Credentials, History, Watch, one_line
-from tests.histories.revisions import Revisions
+from tests.histories.revisions import EMPTY_REVISION, Revisions
 from tests.histories.sightings import Sightings
 from tests.histories.unanswered import values_written
 
@@ -129,6 +129,8 @@ def _success_problem(facts: Facts, call: Call, keys_of_lease: Iterable[bytes]) -
     begun = -math.inf if getattr(call.request, "serializable", False) else call.begun
     if isinstance(call.response, rpc.LeaseKeepAliveResponse) and call.response.TTL <= 0:
         return None
+    if begun == -math.inf and call.response.header.revision == EMPTY_REVISION:
+        return None  # a restarted node may still be at a state from before the history enabled authentication
     is_permitted = permits(facts, any, call.credentials, needs, begun, call.ended)
     is_wrong = not is_permitted or _is_revoked(facts, call.credentials, begun, call.ended)
     return "a forbidden call succeeds" if is_wrong else None
