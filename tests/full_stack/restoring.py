@@ -4,6 +4,7 @@ Proxies and clients keep running. The keys must be those of one revision of the 
 served again, and every watch must end.
 """
 
+import math
 from functools import partial
 
 from clientctl.errors import KeyValueError
@@ -25,7 +26,9 @@ def restore(stage: Stage, backup: Backup) -> None:
     for name in cluster.nodes:
         cluster.servers[name].lose_data()
     stage.replicas.forget()
-    cluster.history.facts.roll_back(backup.begun, backup.ended, story.now)
+    # Without a quorum, a node saves the state that it has.
+    is_stale = backup.ended > cluster.history.has_quorum_until
+    cluster.history.facts.roll_back(-math.inf if is_stale else backup.begun, backup.ended, story.now)
     cluster.restore_options = {"restore": backup.path, "bump_revision": BUMP_REVISION, "mark_compacted": True}
     for name in cluster.first_nodes:
         cluster.servers[name].start()
