@@ -31,7 +31,7 @@ FILES = (
 INSTALLED = f"""
 from importlib.resources import files
 assert all(files(name).joinpath("py.typed").is_file() for name in {PACKAGES})
-assert files("proxyd").joinpath("status_page.html").is_file()
+assert files("proxyd.pages").joinpath("status_page.html").is_file()
 """
 TEST = """
 def test_fixtures(etcd, etcd_cluster):
