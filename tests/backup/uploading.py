@@ -61,7 +61,7 @@ class Backup:
     async def caught_up(self, health: Health | None = None) -> int:
         """Wait until the present state is stored, with its leases. Return a time at which it held."""
         health = health or self.health
-        for _ in range(2):  # the first poll may have been under way
+        for _ in range(2):  # the first poll may have been in flight
             asked_ms = self.clock()
             await until(health, lambda: health.complete_ms > asked_ms)  # noqa: B023
         return self.clock()

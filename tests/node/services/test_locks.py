@@ -43,7 +43,7 @@ async def unlock(member: Member, key: bytes) -> None:
 
 
 async def waiting(member: Member, name: bytes, count: int) -> None:
-    """Until so many are in the queue."""
+    """Wait until the queue has this many entries."""
     request = rpc_pb2.RangeRequest(key=name + b"/", range_end=name + b"0", count_only=True)
     method = rpc_pb2.DESCRIPTOR.services_by_name["KV"].methods_by_name["Range"]
     with trio.fail_after(BOUND_S):
