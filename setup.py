@@ -15,7 +15,6 @@ from setuptools.command.build_ext import build_ext
 
 ROOT = Path(__file__).parent
 COMPILED = (
-    "clientctl/session_stream",
     "proxyd/cluster",
     "proxyd/routing",
     "proxyd/services",
@@ -27,8 +26,10 @@ COMPILED = (
     "raftd/services",
     "raftd/shared/frontend",
     "raftd/shared/http2",
+    "raftd/shared/pipeline",
     "raftd/shared/session_stream",
     "raftd/shared/transport",
+    "raftd/shared/unary",
     "raftd/shared/encoding/protobuf_wire.py",
     "raftd/store",
     "raftd/watch",
@@ -43,6 +44,7 @@ INTERPRETED = {
     "raftd/kv/mvcc/range_tombstone.py": "mypyc has no abstract dataclasses",
     "raftd/node/read.py": "mypyc has no generic dataclasses",
     "raftd/services/locks/wait_queue.py": "mypyc has no asynchronous generators",
+    "raftd/shared/pipeline/limits.py": "its classes are public, and programs may subclass them",
     "raftd/shared/session_stream/messages.py": "msgspec reads the types of the fields",
     "raftd/shared/transport/client/channel.py": "mypyc has no asynchronous generators",
     "raftd/shared/transport/server/http1.py": "h11 gives bytearrays that it calls bytes",

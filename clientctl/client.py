@@ -59,8 +59,6 @@ from clientctl.requests import (
     watch_request,
 )
 from clientctl.schedule import Schedule, Times
-from clientctl.session_stream.pipeline import Pipeline
-from clientctl.session_stream.session import Session
 from clientctl.tls import Tls
 from clientctl.watch import Watch
 from raftd.shared import errors
@@ -87,6 +85,8 @@ from raftd.shared.pb.rpc_pb2 import (
     TxnResponse,
     WatchCreateRequest,
 )
+from raftd.shared.pipeline.pipeline import Pipeline
+from raftd.shared.pipeline.session import Session
 from raftd.shared.session_stream.messages import Kind
 
 _Reply = TypeVar("_Reply", bound=Message)

@@ -6,6 +6,7 @@ have happened, or may still happen for a short while. Reads only fail with `NotD
 
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.errors import never_sent as never_sent
 from raftd.shared.session_stream.messages import Outcome, ReadResult, Result
 
 # These codes reject the request itself, so a retry would not help.
@@ -120,16 +121,6 @@ def error_of_unary_write(status: Status) -> KeyValueError:
 def not_done(code: int, text: str) -> NotDone:
     """Return the exception for an operation that had no effect."""
     return InvalidRequest(code, text) if code in _INVALID else NotDone(code, text)
-
-
-def never_sent(status: Status) -> bool:
-    """True if the call failed for lack of a connection, so that no server saw it.
-
-    The text alone is no proof, because a server may forward another server's error. The transport therefore
-    marks its own errors with an outcome.
-    """
-    unavailable = status.code == errors.UNAVAILABLE and status.outcome == errors.NOT_DONE_OUTCOME
-    return unavailable and status.text.startswith("failed to connect")
 
 
 def _rejected_before_execution(status: Status) -> bool:

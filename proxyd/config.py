@@ -6,8 +6,8 @@ The flags are in `proxyd.options`.
 
 from typing import Final
 
-from clientctl.config import PipelineLimits, SessionLimits
 from raftd.shared.limits import KIB, MIB
+from raftd.shared.pipeline.limits import PipelineLimits
 
 # Nodes (proxyd.cluster.leader_watch, proxyd.cluster.leader_table).
 MAX_ENDPOINTS: Final = 64
@@ -29,44 +29,12 @@ MAX_ENTRIES_BEHIND: Final = 1_000
 """A node that is further behind the highest known commit index gets reads only if no other node can serve
 them."""
 
-# Writes (proxyd.cluster.leader_link, proxyd.routing.writes).
-WRITE_LIMITS: Final = PipelineLimits(operations_max=32_768, bytes_max=64 * MIB)
-SESSION_LIMITS: Final = SessionLimits(window_operations_max=4_096, window_bytes_max=8 * MIB)
-MAX_OWN_SESSIONS: Final = 16
-SESSION_OPERATIONS: Final = 512
-"""Unary writes in flight in one of proxyd's own sessions before the next session is used; half a window."""
-SESSION_CLOSE_S: Final = 0.2
-WRITE_BATCH_MAX: Final = 256
-"""A batch of this many unary writes is sent without waiting for more."""
-
-# Batching of unary calls (proxyd.routing.batching).
-BATCH_WAIT_S: Final = 0.02
-BUSY_BATCH_WAIT_S: Final = 0.04
-"""A batch is sent after a node's average response time, clamped to this range, even if more calls are
-arriving."""
-CALL_AWAITED_S: Final = 0.001
-BUSY_CALL_AWAITED_S: Final = 0.01
-CALL_AWAITED_PART: Final = 0.25
-"""A batch that is smaller than recent ones waits for more calls. The wait is this fraction of a node's
-response time, clamped to this range. A busy cluster, whose cost is mostly per message, then gets fewer
-messages."""
-CALLS_PER_BURST: Final = 4
-"""If this many calls arrive during that wait, it is repeated."""
-LATEST_ANSWER_PART: Final = 0.125
-"""The weight of the latest sample in the moving average of response times."""
-
 # Reads (proxyd.cluster.node_link, proxyd.routing.reads).
 READ_LIMITS: Final = PipelineLimits(operations_max=16_384, bytes_max=32 * MIB)
 MAX_READS_TOGETHER: Final = 128
 """Reads in one message to a node; further ones go to the next node."""
 MAX_WAITING_READS: Final = 16_384
 """The limit on reads that are waiting because no node can serve them."""
-READ_MESSAGES_UNANSWERED: Final = 2
-"""Messages with unary reads that may be in flight, one for each follower. Further reads are batched until one
-is answered."""
-READ_BATCH_MIN: Final = 12
-READ_BATCH_MAX: Final = 48
-"""If at least the minimum number of reads was in flight, the next reads are batched, up to the maximum."""
 READS_OF_A_BUSY_CLIENT: Final = 16
 """A client with more reads in flight is scheduled round robin with other clients at the nodes."""
 KEYS_OF_A_SMALL_RANGE: Final = 1000

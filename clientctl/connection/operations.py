@@ -14,13 +14,13 @@ from clientctl.connection import unary
 from clientctl.connection.pipeline_driver import PipelineDriver
 from clientctl.connection.shared_link import SharedLink
 from clientctl.errors import KeyValueError, error_of_read, error_of_result
-from clientctl.session_stream.pipeline import Pipeline
-from clientctl.session_stream.reads import WaitingRead
-from clientctl.session_stream.session import Session, how_many_fit
 from raftd.shared import errors
 from raftd.shared.etcd.transactions import is_serializable
 from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.pb.rpc_pb2 import RangeRequest, TxnRequest
+from raftd.shared.pipeline.pipeline import Pipeline
+from raftd.shared.pipeline.reads import WaitingRead
+from raftd.shared.pipeline.session import Session, how_many_fit
 from raftd.shared.session_stream.messages import Kind, Outcome, ReadResult, Result
 
 Callback = Callable[[bytes | KeyValueError], None]

@@ -4,9 +4,9 @@ import trio
 
 from clientctl.connection.link import SESSION_STREAM, Link
 from clientctl.connection.shared_link import SharedLink
-from clientctl.session_stream.pipeline import DriveResult, Pipeline
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.pipeline.pipeline import DriveResult, Pipeline
 
 
 class PipelineDriver:

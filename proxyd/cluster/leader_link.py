@@ -11,20 +11,20 @@ from contextlib import suppress
 import trio
 
 from clientctl.connection.link import SESSION_STREAM
-from clientctl.session_stream.pipeline import Pipeline
-from proxyd import config
 from proxyd.cluster.dial import Dial
 from proxyd.cluster.leader_table import Leader, LeaderTable
 from proxyd.cluster.node_link import end_if_refused, redial_pause_s
 from raftd.shared.errors import Status
+from raftd.shared.pipeline.pipeline import Pipeline
 from raftd.shared.transport.stream import MessageStream, StreamEnded
+from raftd.shared.unary.limits import WRITE_LIMITS
 
 
 class LeaderLink:
     """`pipeline` accepts commands at any time; `run` sends them while a leader is known."""
 
     def __init__(self, table: LeaderTable, dial: Dial) -> None:
-        self.pipeline = Pipeline(config.WRITE_LIMITS)
+        self.pipeline = Pipeline(WRITE_LIMITS)
         self._table = table
         self._dial = dial
         self._maintained: set[str] = set()

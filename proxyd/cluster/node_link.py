@@ -14,16 +14,16 @@ from typing import Any, Protocol
 import trio
 from google.protobuf.descriptor import MethodDescriptor
 
-from clientctl.config import COMMAND_BYTES_OVERHEAD
 from clientctl.connection.link import SESSION_STREAM
-from clientctl.session_stream.pipeline import Pipeline
-from clientctl.session_stream.reads import FinishReads, WaitingRead
 from proxyd import config
 from proxyd.cluster.dial import Channel, Dial
 from proxyd.cluster.permanent_errors import Refused, ignore, is_permanent
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.limits import SMALL_REPLIES
+from raftd.shared.pipeline.limits import COMMAND_BYTES_OVERHEAD
+from raftd.shared.pipeline.pipeline import Pipeline
+from raftd.shared.pipeline.reads import FinishReads, WaitingRead
 from raftd.shared.transport.stream import MessageStream
 
 MOVED = (errors.UNAVAILABLE, "proxyd: the node does not answer")

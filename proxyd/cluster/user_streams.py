@@ -11,15 +11,15 @@ import trio
 from google.protobuf.descriptor import MethodDescriptor
 
 from clientctl.connection.link import SESSION_STREAM
-from clientctl.session_stream.pipeline import Pipeline
-from proxyd import config
 from proxyd.cluster.dial import Channel
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.node_link import MOVED, NodeLink, end_if_refused, redial_pause_s
 from proxyd.cluster.permanent_errors import Refused
 from raftd.shared.errors import Status
 from raftd.shared.limits import SMALL_REPLIES
+from raftd.shared.pipeline.pipeline import Pipeline
 from raftd.shared.transport.stream import MessageStream
+from raftd.shared.unary.limits import WRITE_LIMITS
 
 
 class UserLink(NodeLink):
@@ -94,7 +94,7 @@ class UserLeaderLink:
     """Sends one user's commands to the leader, like `LeaderLink`."""
 
     def __init__(self, table: LeaderTable, links: Mapping[str, UserLink]) -> None:
-        self.pipeline = Pipeline(config.WRITE_LIMITS)
+        self.pipeline = Pipeline(WRITE_LIMITS)
         self._table = table
         self._links = links
 

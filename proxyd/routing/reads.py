@@ -18,7 +18,6 @@ from typing import Final
 
 import trio
 
-from clientctl.session_stream.reads import FinishReads, WaitingRead
 from proxyd import config
 from proxyd.cluster.leader_table import LeaderTable, NodeView
 from proxyd.cluster.node_link import NodeLink
@@ -32,6 +31,7 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.http2.chunks import Serialized, beginning
 from raftd.shared.limits import REQUEST_BYTES_MAX
+from raftd.shared.pipeline.reads import FinishReads, WaitingRead
 from raftd.shared.session_stream.messages import ReadResult
 from raftd.shared.tasks.future import Future
 

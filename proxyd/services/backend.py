@@ -105,7 +105,8 @@ class ClusterBackend:
             # Too large for a shared stream, so call the leader directly and let it decide. Without a session,
             # the outcome is unknown if the connection is lost.
             return await self._nodes.call_leader(_MAY_BE_LARGE[kind], request, call, again=False)
-        reply = await self._writes.execute(kind, request, call)
+        check_leader_wanted(self._table, call.metadata)
+        reply = await self._writes.execute(kind, request, call.deadline, call.peer)
         if kind is Kind.COMPACT:  # the leader table would learn of it only after this reply
             self._table.compacted(rpc_pb2.CompactionRequest.FromString(request).revision)
         return reply

@@ -12,10 +12,6 @@ from typing import Final
 import trio
 from google.protobuf.message import DecodeError
 
-from clientctl.config import COMMAND_BYTES_OVERHEAD
-from clientctl.session_stream.commands import Results
-from clientctl.session_stream.pipeline import Pipeline
-from clientctl.session_stream.reads import WaitingRead
 from proxyd import config
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.routing.connection_state import ConnectionState
@@ -28,6 +24,10 @@ from raftd.shared.etcd.transactions import is_serializable
 from raftd.shared.frontend.session_stream import SessionFrontend
 from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.pb import rpc_pb2, session_pb2
+from raftd.shared.pipeline.commands import Results
+from raftd.shared.pipeline.limits import COMMAND_BYTES_OVERHEAD
+from raftd.shared.pipeline.pipeline import Pipeline
+from raftd.shared.pipeline.reads import WaitingRead
 from raftd.shared.session_stream.messages import (
     Batch,
     Command,

@@ -39,7 +39,9 @@ from raftd.services.locks.wait_queue import KeyQueues
 from raftd.services.peer import MemberParts, PeerService
 from raftd.services.response_header import Headers
 from raftd.services.session_stream import SessionStreams
+from raftd.services.session_writes import SessionWrites
 from raftd.services.unary import Unary
+from raftd.services.unary_gets import UnaryGets
 from raftd.services.watch import Watch
 from raftd.services.writes import Writes
 from raftd.shared import limits
@@ -159,6 +161,13 @@ class Server:
         self._members = Cluster(
             self.node, self.membership, self._links, self._changes, self._writes, self._headers
         )
+        self._make_client_paths()
+
+    def _make_client_paths(self) -> None:
+        node, writes, headers = self.node, self._writes, self._headers
+        self._streams = SessionStreams(node, writes, self._state_machine, headers, self.membership)
+        self._session_writes = SessionWrites(node, self._links, writes, self._streams, headers)
+        self._gets = UnaryGets(node, writes, headers)
 
     def _peer_links(self, identity: PeerIdentity) -> PeerLinks:
         return PeerLinks(
@@ -187,6 +196,7 @@ class Server:
             for part in (
                 *(*duties, self._renewals, self._ttl_queries, self._publisher, self._pacing),
                 *(self._copies, self._fetcher, self._defragmenter, self._token_renewals),
+                *(self._session_writes, self._gets),
             ):
                 nursery.start_soon(supervise, part.run, is_fatal_store_error)
             self._peer_service.parts = MemberParts(
@@ -197,6 +207,7 @@ class Server:
                 self._members,
                 self._alarms,
                 self._comparison,
+                self._streams,
             )
             nursery.start_soon(self._track_membership)
             nursery.start_soon(self._publish_urls)
@@ -277,21 +288,22 @@ class Server:
         node = self.node
         headers = self._headers
         state_machine = self._state_machine
-        unary = Unary(node, self._writes, headers)
+        unary = Unary(node, self._writes, self._session_writes, headers)
         queues = KeyQueues(unary, state_machine, self._publisher)
         backend = NodeBackend(
+            node,
             unary,
             self._writes,
+            self._session_writes,
+            self._gets,
             self._renewals,
             self._ttl_queries,
-            state_machine,
             headers,
-            lambda: node.revision,
         )
         alarms = AlarmCalls(self._alarms, self._links, self.membership, self._writes, node.raft.node_id)
         services = [
-            KV(backend).service(),
-            Lease(backend).service(),
+            KV(backend, backend.kv_starts).service(),
+            Lease(backend, backend.lease_starts).service(),
             Lock(queues).service(),
             Election(queues).service(),
             Watch(
@@ -303,7 +315,7 @@ class Server:
                 is_restored=bool(restored_from(self._store)),
                 progress_s=self._config.watch_progress_s,
             ).service(),
-            SessionStreams(node, self._writes, state_machine, headers, self.membership).service(),
+            self._streams.service(),
             LeaderTable(
                 node, self.membership, self._config.election_timeout_ms, self._counters, alarms.raised
             ).service(),

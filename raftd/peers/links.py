@@ -51,7 +51,11 @@ snapshot, and needs the address to fetch it. Not sent by earlier releases."""
 _PAYLOAD_KEY = "raftd-payload"
 """The newest entry format that the sender can read. If absent, it is `COMMANDS_FORMAT`."""
 
+_COMMANDS_KEY = "raftd-commands"
+"""Present if the sender serves `Peer.Commands`. Not sent by earlier releases."""
+
 _PEER = peer_pb2.DESCRIPTOR.services_by_name["Peer"].methods_by_name
+COMMANDS = _PEER["Commands"]
 
 
 class Plane(StrEnum):
@@ -97,6 +101,8 @@ class _Peer:
     """The random id of the process that dialed last, to detect two processes with the same identity."""
     knows_changes: bool = True
     """False if the peer's release does not support membership changes."""
+    takes_commands: bool = True
+    """False if the peer's release does not serve `Peer.Commands`."""
     payload_format: int | None = None
     """The newest entry format that the peer can read; None until it has connected."""
 
@@ -227,6 +233,11 @@ class PeerLinks:
         formats = [peer.payload_format or COMMANDS_FORMAT for peer in self._peers.values()]
         return min(formats, default=PAYLOAD_FORMAT)
 
+    @property
+    def all_take_commands(self) -> bool:
+        """True unless a member is known to run a release that does not serve `Peer.Commands`."""
+        return all(peer.takes_commands for peer in self._peers.values())
+
     def too_old_for_large_requests(self) -> bool:
         """True if a member runs a release that would refuse to apply requests above etcd's default limits.
         Those releases are recognized by their older entry format."""
@@ -304,6 +315,7 @@ class PeerLinks:
             "raftd-format": str(config.PEER_FORMAT),
             _MEMBERS_KEY: str(self._members_index),
             _PAYLOAD_KEY: str(PAYLOAD_FORMAT),
+            _COMMANDS_KEY: "true",
             _PROCESS_KEY: self._process,
             _ADDRESS_KEY: self._identity.address,
         }
@@ -360,6 +372,7 @@ class PeerLinks:
                 f"this is node {self._identity.node_id:x}, not {fields['receiver']:x}: was its data wiped?"
             )
         peer = self._peer_for(fields["sender"], metadata.get(_MEMBERS_KEY, ""))
+        peer.takes_commands = _COMMANDS_KEY in metadata
         payload_format = metadata.get(_PAYLOAD_KEY, "")
         peer.payload_format = int(payload_format) if payload_format.isdecimal() else COMMANDS_FORMAT
         if call.identity is not None and peer.name and call.identity.name != peer.name:
@@ -402,6 +415,13 @@ class PeerLinks:
                 log.warning("malformed message dropped", peer=f"{peer.node_id:x}", reason=str(malformed))
                 continue
             self._receive(peer.node_id, messages)
+
+    def commands(self, leader: int) -> AbstractAsyncContextManager[DialedStream]:
+        """Open a session stream to the leader. Raises Status."""
+        peer = self._peers.get(leader)
+        if peer is None or peer.channel is None:
+            raise Status(*errors.LEADER_CHANGED, outcome=errors.NOT_DONE_OUTCOME)
+        return peer.channel.stream(COMMANDS, metadata=self._metadata(peer))
 
     async def forward(
         self, leader: int, request: peer_pb2.ForwardRequest, deadline: float

@@ -1,52 +1,95 @@
 """The node's backend for the frontend's unary calls, on leaders and followers alike.
 
-Requests are validated before they cost a log entry. A write becomes a command without a session, so a stock
-client that retries gets at-least-once semantics, as with etcd. Keepalives and TTL queries go to the leader.
+Common calls take the same fast path as in a proxy, without a task (`raftd.shared.unary`). Keepalives and TTL
+queries go to the leader.
 """
 
-from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from raftd import config
-from raftd.kv import StateMachine
 from raftd.kv.requests.lessor import UNKNOWN_LEASE_TTL_S
 from raftd.kv.schema.tables import Reader
+from raftd.node.node import Node
 from raftd.node.read import Budget, Cost, Read
 from raftd.services.keepalive_forwarding import KeepAliveForwarder
 from raftd.services.reads import range_read, txn_read
 from raftd.services.response_header import Headers
+from raftd.services.session_writes import SessionWrites
 from raftd.services.unary import Unary
+from raftd.services.unary_gets import UnaryGets
 from raftd.services.writes import Writes
+from raftd.shared import limits
+from raftd.shared.frontend.kv import read_only_txn
 from raftd.shared.frontend.parsing import off_trio_if_large, parse
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.limits import MIN_REVISION, RANGE_PARTS
 from raftd.shared.pb import rpc_pb2
+from raftd.shared.session_stream.fast_codec import begins_with_write, plain_get
 from raftd.shared.session_stream.messages import Kind
 from raftd.shared.transport.call import Call
+from raftd.shared.transport.service import Start
 
 DIGITS_MAX: Final = 19
 
 
 class NodeBackend:
-    """See `raftd.shared.frontend.backend.Backend`."""
+    """See `raftd.shared.frontend.backend.Backend`. `kv_starts` and `lease_starts` hold the fast-path
+    handlers, by method name."""
 
     def __init__(
         self,
+        node: Node,
         unary: Unary,
         writes: Writes,
+        session_writes: SessionWrites,
+        gets: UnaryGets,
         renewals: KeepAliveForwarder,
         ttl_queries: KeepAliveForwarder,
-        state_machine: StateMachine,
         headers: Headers,
-        applied_revision: Callable[[], int],
     ) -> None:
+        self._node = node
+        self._session_writes = session_writes
+        self._gets = gets
         self._unary = unary
         self._writes = writes
         self._renewals = renewals
         self._ttl_queries = ttl_queries
-        self._state_machine = state_machine
+        self._state_machine = node.state_machine
         self._headers = headers
-        self._applied_revision = applied_revision
+        self.kv_starts: dict[str, Start] = {
+            "Range": self._start_range,
+            "Put": partial(session_writes.start, Kind.PUT),
+            "DeleteRange": partial(session_writes.start, Kind.DELETE_RANGE),
+            "Txn": self._start_txn,
+        }
+        self.lease_starts: dict[str, Start] = {
+            "LeaseGrant": partial(session_writes.start, Kind.LEASE_GRANT),
+            "LeaseRevoke": partial(session_writes.start, Kind.LEASE_REVOKE),
+        }
+
+    # The fast path, without a task.
+
+    def _start_range(self, request: bytes, call: Call) -> bool:
+        if not self._node.has_leader:
+            return False
+        if (get := plain_get(request)) is not None and not get[1]:
+            self._gets.add(get[0], call, False)
+        else:
+            self._unary.start_read(self._read_of(parse(rpc_pb2.RangeRequest, request), call), call)
+        return True
+
+    def _start_txn(self, request: bytes, call: Call) -> bool:
+        if len(request) > limits.CHECKED_AT_ONCE_BYTES and not begins_with_write(request):
+            return False
+        if (parsed := read_only_txn(request)) is None:
+            return self._session_writes.start(Kind.TXN, request, call)
+        if self._node.has_leader:
+            self._unary.start_read(self._read_of(parsed, call), call)
+            return True
+        return False
+
+    # With a task: HTTP calls, and calls that must wait for something.
 
     async def write(self, kind: Kind, request: bytes, call: Call) -> bytes:
         self._unary.check_leader_wanted(call)
@@ -56,6 +99,11 @@ class NodeBackend:
         self, request: bytes, parsed: rpc_pb2.RangeRequest | rpc_pb2.TxnRequest, call: Call
     ) -> Serialized:
         self._unary.check_leader_wanted(call)
+        read = await off_trio_if_large((request,), self._read_of, parsed, call)
+        return await self._unary.read_any(read, call.deadline)
+
+    def _read_of(self, parsed: rpc_pb2.RangeRequest | rpc_pb2.TxnRequest, call: Call) -> Read[Serialized]:
+        """Validate a request, and return its read. Raises Status."""
         machine = self._state_machine
         if isinstance(parsed, rpc_pb2.RangeRequest):
             parts = _metadata_number(call, RANGE_PARTS)
@@ -63,12 +111,10 @@ class NodeBackend:
                 machine, parsed, call.user, parts=parts, large_bytes=config.LARGE_RANGE_CALL_BYTES
             )
         else:
-            read = await off_trio_if_large(
-                (request,), txn_read, machine, parsed, call.user, self._unary.limits
-            )
+            read = txn_read(machine, parsed, call.user, self._unary.limits)
         read.client = call.peer
         read.min_revision = _metadata_number(call, MIN_REVISION)
-        return await self._unary.read_any(read, call.deadline)
+        return read
 
     async def renew(self, leases: list[int], call: Call) -> list[rpc_pb2.LeaseKeepAliveResponse]:
         if not self._unary.is_unrestricted(call.user):
@@ -80,7 +126,7 @@ class NodeBackend:
             leases = leases[: int(await self._unary.answered(read, call.deadline))]
         # Take the revision first: a lease that was alive at one revision must not be reported alive at a
         # later one.
-        header = self._headers.header(self._applied_revision())
+        header = self._headers.header(self._node.revision)
         deadline = self._writes.deadline(call.deadline)
         ttls = await self._renewals.ask(leases, deadline)
         return [

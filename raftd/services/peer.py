@@ -17,6 +17,7 @@ from raftd.peers.bootstrap import Introductions
 from raftd.peers.links import PeerLinks, Plane
 from raftd.services.admin.cluster import Cluster
 from raftd.services.request_decoding import check_command
+from raftd.services.session_stream import SessionStreams
 from raftd.services.writes import Writes
 from raftd.shared import errors
 from raftd.shared.errors import NOT_DONE_OUTCOME, Status
@@ -39,6 +40,7 @@ class MemberParts(NamedTuple):
     cluster: Cluster
     alarms: Alarms
     comparison: CorruptionCheck
+    sessions: SessionStreams
 
 
 class PeerService:
@@ -54,6 +56,7 @@ class PeerService:
             {
                 "Control": self.control,
                 "Data": self.data,
+                "Commands": self.commands,
                 "Forward": self.forward,
                 "Leases": self.leases,
                 "Snapshot": self.snapshot,
@@ -70,6 +73,9 @@ class PeerService:
 
     async def data(self, call: Call) -> None:
         await self._joined().links.accept(Plane.DATA, call)
+
+    async def commands(self, call: Call) -> None:
+        await self._for_member(call).sessions.member_stream(call)
 
     async def forward(self, request: peer_pb2.ForwardRequest, call: Call) -> peer_pb2.ForwardReply:
         """Execute a forwarded command, or reply that this node is not the leader. A command travels at most

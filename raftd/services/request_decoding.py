@@ -83,10 +83,10 @@ def plain_gets(
 
 def check_batch(batch: Batch, limits: Limits = ADMITTED) -> tuple[Group, Sequence[Result]]:
     """Return the valid commands of a batch, and error results for the rest."""
-    session, refused = batch.session, []
+    session, refused, bytes_max = batch.session, [], limits.max_request_bytes
     sequences, kinds, keys, requests = [], [], [], []
     for sequence, kind, request in zip(batch.sequences, batch.kinds, batch.requests, strict=True):
-        put = plain_put(request) if kind == _PUT and session else None
+        put = plain_put(request) if kind == _PUT and session and len(request) <= bytes_max else None
         try:
             key, logged = (b"", _checked(session, kind, request, limits)) if put is None else put
         except Status as status:

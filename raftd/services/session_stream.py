@@ -43,6 +43,7 @@ from raftd.shared.session_stream.messages import (
     Outcome,
     ReadResult,
     Result,
+    batches_of,
     named,
 )
 from raftd.shared.session_stream.messages import Read as ReadRequest
@@ -80,6 +81,10 @@ class SessionStreams:
 
     async def stream(self, call: Call) -> None:
         await SessionStream(self, call).serve()
+
+    async def member_stream(self, call: Call) -> None:
+        """Serve the stream of a member, which may be this node itself."""
+        await MemberStream(self, call).serve()
 
 
 class SessionStream(SessionFrontend):
@@ -161,7 +166,13 @@ class SessionStream(SessionFrontend):
         for part, size_bytes in in_entries(group):
             self._pending_commands += 1
             done = partial(self._finish, self._epoch, part)
-            self._node.submit(Submission(part, size_bytes, done, self._user))
+            self._node.submit(Submission(part, size_bytes, done, self._user_of(group)))
+
+    def _user_of(self, group: Group) -> str:
+        return self._user
+
+    def _header_prefix(self) -> bytes:
+        return self._service.headers.prefix
 
     def _start_reads(self, reads: Sequence[ReadRequest]) -> bool:
         gets, others = plain_gets(reads)
@@ -258,10 +269,9 @@ class SessionStream(SessionFrontend):
         elif isinstance(answer, Refusal):
             self._redirect_to_leader()
         elif isinstance(answer, Written):
-            self._replies.add_written(answer._replace(header=self._service.headers.prefix))
+            self._replies.add_written(answer._replace(header=self._header_prefix()))
             self._schedule()
-        elif group.session:
-            prefix = self._service.headers.prefix
+        elif group.session and (prefix := self._header_prefix()):
             results = [
                 (session, sequence, code, text, prefix + body if code == OK else body, outcome)
                 for session, sequence, code, text, body, outcome in answer
@@ -341,3 +351,30 @@ class SessionStream(SessionFrontend):
             if self._pending_commands and not self._node.leads:
                 self._redirect_to_leader()
             await changed.wait()
+
+
+class MemberStream(SessionStream):
+    """The stream on which a member sends its clients' writes. The member has authenticated them, and adds its
+    own header to their replies."""
+
+    def __init__(self, service: SessionStreams, stream: ServedStream) -> None:
+        super().__init__(service, stream)
+        self._users: dict[int, str] = {}
+        """The users of the current message's batches, by `_sender`."""
+
+    def _batches(self, request: session_pb2.Request) -> list[Batch]:
+        batches = batches_of(request)
+        users = zip(batches, request.users, strict=False)
+        self._users = {_sender(batch.session, batch.sequences): user for batch, user in users}
+        return batches
+
+    def _user_of(self, group: Group) -> str:
+        return self._users.get(_sender(group.session, group.sequences), "")
+
+    def _header_prefix(self) -> bytes:
+        return b""
+
+
+def _sender(session: int, sequences: Sequence[int]) -> int:
+    """Identify a batch by its session or, if it registers one, by its only command."""
+    return session or -sequences[0]

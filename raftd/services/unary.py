@@ -3,6 +3,7 @@ header to the reply."""
 
 import math
 from dataclasses import replace
+from functools import partial
 
 import trio
 
@@ -12,13 +13,13 @@ from raftd.node.node import Node
 from raftd.node.read import R, Read, run_read
 from raftd.services.request_decoding import assign_lease_id, check_command
 from raftd.services.response_header import Headers
+from raftd.services.session_writes import SessionWrites
 from raftd.services.writes import Writes
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.frontend.backend import check_leader_wanted
 from raftd.shared.frontend.parsing import off_trio_if_large
 from raftd.shared.http2.chunks import Serialized
-from raftd.shared.pb import rpc_pb2
 from raftd.shared.session_stream.messages import Kind
 from raftd.shared.transport.call import Call
 
@@ -27,12 +28,11 @@ class Unary:
     """Requests and replies are serialized messages. Every method may raise Status, which for a write carries
     an outcome."""
 
-    def __init__(self, node: Node, writes: Writes, headers: Headers) -> None:
+    def __init__(self, node: Node, writes: Writes, session_writes: SessionWrites, headers: Headers) -> None:
         self._node = node
         self._writes = writes
         self._headers = headers
-        self._written_revision = 0
-        """The highest revision returned for a write through this node."""
+        self._session_writes = session_writes
 
     @property
     def limits(self) -> Limits:
@@ -40,7 +40,7 @@ class Unary:
         return self._writes.limits
 
     async def write(self, kind: Kind, request: bytes, deadline: float = math.inf, user: str = "") -> bytes:
-        """Execute a command of `user` without a session. `deadline` is the caller's, on Trio's clock."""
+        """Execute a command of `user`. `deadline` is the caller's, on Trio's clock."""
         try:
             await off_trio_if_large((request,), check_command, kind, request, self._writes.limits)
         except Status as refused:
@@ -49,13 +49,7 @@ class Unary:
 
     async def write_checked(self, kind: Kind, request: bytes, deadline: float, user: str) -> bytes:
         """Like `write`, for a request that is already validated and in its logged form."""
-        result = await self._writes.execute(kind, request, self._writes.deadline(deadline), user)
-        if result.code != errors.OK:
-            raise Status(result.code, result.text, errors.NOT_DONE_OUTCOME)
-        # The header is field 1 of the reply to any write.
-        revision = rpc_pb2.CompactionResponse.FromString(result.body).header.revision
-        self._written_revision = max(self._written_revision, revision)
-        return self._headers.complete(result.body)
+        return await self._session_writes.write(kind, request, deadline, user)
 
     async def read(self, read: Read[bytes], deadline: float = math.inf) -> bytes:
         """Execute a read. As in etcd, a serializable read sees at least the writes made through this node, so
@@ -77,10 +71,29 @@ class Unary:
 
     async def answered(self, read: Read[R], deadline: float) -> R:
         """Execute a read and return its result without adding the header."""
-        if not read.linearizable:
-            read.min_revision = max(read.min_revision, self._written_revision)
-        read.deadline = self._writes.deadline(deadline)
+        self._prepare(read, deadline)
         return await run_read(self._node.read, read)
+
+    def start_read(self, read: Read[Serialized], call: Call) -> None:
+        """Like `read_any`, for a call without a task."""
+        self._prepare(read, call.deadline)
+        read.done = partial(self._finish_read, call)
+        call.withdraw = partial(setattr, read, "abandoned", True)
+        self._node.read(read)
+
+    def _finish_read(self, call: Call, answer: Serialized | Exception) -> None:
+        try:
+            if isinstance(answer, Exception):
+                call.fail(answer)
+            else:
+                call.finish(self._headers.complete_any(answer))
+        except Exception as error:  # it must not end the node's turn
+            call.fail(error)
+
+    def _prepare(self, read: Read[R], deadline: float) -> None:
+        if not read.linearizable:
+            read.min_revision = max(read.min_revision, self._session_writes.revision)
+        read.deadline = self._writes.deadline(deadline)
 
     def is_unrestricted(self, user: str) -> bool:
         """True if a user may do everything, as far as this node knows."""

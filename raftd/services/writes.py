@@ -1,9 +1,9 @@
-"""Submits a single write to the log, either on this node or by forwarding it to the leader.
+"""Submits a command without a session to the log, either on this node or by forwarding it to the leader.
 
-A forwarded command travels at most one hop, which rules out loops: a node that is not the leader rejects it.
-A command is retried only if it was certainly not executed. If it may be in some log, the caller waits until
-the deadline, after which the outcome is unknown. Used by the unary services, and by the peer service for
-forwarded commands.
+This is for changes of users and tokens, and for clients' writes while a member is too old for
+`raftd.services.session_writes`. A forwarded command travels at most one hop, which rules out loops: a node
+that is not the leader rejects it. A command is retried only if it was certainly not executed. If it may be in
+some log, the caller waits until the deadline, after which the outcome is unknown.
 """
 
 import trio

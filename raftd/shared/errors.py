@@ -201,3 +201,13 @@ WRONG_DATA: Final = Error(
     "raftd: the data of this node differ from the others': it is replacing them",
 )
 WATCH_CANCELED: Final = Error(CANCELLED, "etcdserver: watch canceled")
+
+
+def never_sent(status: Status) -> bool:
+    """True if the call failed for lack of a connection, so that no server saw it.
+
+    The text alone is no proof, because a server may forward another server's error. The transport therefore
+    marks its own errors with an outcome.
+    """
+    unavailable = status.code == UNAVAILABLE and status.outcome == NOT_DONE_OUTCOME
+    return unavailable and status.text.startswith("failed to connect")

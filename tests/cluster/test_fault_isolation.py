@@ -44,13 +44,20 @@ from tests.node.serving import BOUND_S, Process
 PACKAGES = {
     "raftd": (
         "raftd.shared.frontend",
+        "raftd.shared.unary",
         "raftd.services",
         "raftd.watch",
         "raftd.kv.requests.ranges",
         "raftd.kv.mvcc.range_scan",
         "raftd.kv.mvcc.events",
     ),
-    "proxyd": ("raftd.shared.frontend", "proxyd.services", "proxyd.routing", "proxyd.watch"),
+    "proxyd": (
+        "raftd.shared.frontend",
+        "raftd.shared.unary",
+        "proxyd.services",
+        "proxyd.routing",
+        "proxyd.watch",
+    ),
 }
 
 
@@ -217,10 +224,12 @@ SERVES_ALL = {
     "raftd.watch.event_buffer.EventBuffer.add",
     "raftd.watch.event_buffer.EventBuffer.keep_before",
     "proxyd.routing.keepalives._Started.answered",
-    "proxyd.routing.writes.Writes._finish",
+    "raftd.shared.unary.writes.UnaryWrites._finish",
     "proxyd.routing.reads.Reads._answered",
-    "proxyd.routing.unary_reads.UnaryReads._send_if_few",
-    "proxyd.routing.unary_reads.UnaryReads._send",
+    "raftd.services.unary.Unary._finish_read",
+    "raftd.services.unary_gets.UnaryGets._finish",
+    "raftd.shared.unary.reads.ReadBatches._send_if_few",
+    "raftd.shared.unary.reads.ReadBatches._send",
     # These clean up after a call. What one of them leaves behind stays.
     "proxyd.watch.shared_watches.SharedWatches.catch_up_ended",
     "proxyd.watch.shared_watches.SharedWatches.detach",

@@ -64,10 +64,10 @@ BUGS = {
     "outcome-is-applied-twice": Bug("raftd.kv", "self._sessions.record_all(session, results)", "pass"),
     "session-forgets-executed-commands": Bug("raftd.kv", "sessions.record(session, result)", "pass"),
     "session-calls-an-unknown-outcome-not-done": Bug(
-        "clientctl", "Outcome.UNKNOWN if is_uncertain else Outcome.NOT_DONE", "Outcome.NOT_DONE"
+        "raftd.shared.pipeline", "Outcome.UNKNOWN if is_uncertain else Outcome.NOT_DONE", "Outcome.NOT_DONE"
     ),
     "proxy-calls-an-unknown-outcome-not-done": Bug(
-        "proxyd", "UNKNOWN_OUTCOME if result.outcome == Outcome.UNKNOWN else", "None or"
+        "raftd.shared.unary", "UNKNOWN_OUTCOME if result.outcome == Outcome.UNKNOWN else", "None or"
     ),
     "proxy-never-returns-to-a-node": Bug("proxyd", "self._maintained.remove(address)", "pass"),
     "proxy-resumes-a-watch-too-late": Bug(

@@ -156,6 +156,11 @@ class Members:
         leader = await self.leader()
         return [member for member in self.all if member is not leader]
 
+    async def register_sessions(self) -> None:
+        """Have each member register its session, by a write that changes nothing."""
+        for member in self.all:
+            await member.call(KV["DeleteRange"], rpc_pb2.DeleteRangeRequest(key=b"absent"))
+
 
 async def until(condition: Callable[[], object], *members: Member) -> None:
     """Poll until the condition holds."""

@@ -44,6 +44,7 @@ async def test_a_serving_node_is_ready_and_counts(tmp_path: Path) -> None:
     async with serving(tmp_path, 3) as members:
         leader = await members.leader()
         follower = (await members.followers())[0]
+        await members.register_sessions()
         async with pages(leader) as address, pages(follower) as of_follower:
             assert (await get(address, "/readyz?verbose")).text == (
                 "[+]progress ok\n[+]serializable_read ok\n[+]linearizable_read ok\n[+]data_corruption ok\n"

@@ -29,6 +29,7 @@ class FakeCall:
     deadline: float = math.inf
     peer: str = "ipv4:127.0.0.1:50000"
     metadata: Mapping[str, str] = field(default_factory=dict)
+    user: str = ""
     withdraw: Callable[[], None] | None = None
     ended: trio.Event = field(default_factory=trio.Event)
     answer: Any = None

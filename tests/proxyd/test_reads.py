@@ -21,6 +21,7 @@ from raftd.shared.pb.rpc_pb2 import (
     TxnRequest,
     TxnResponse,
 )
+from raftd.shared.unary import limits as unary_limits
 from tests.proxyd.conftest import FakeCall, Setting, call_unary
 
 
@@ -61,14 +62,14 @@ async def test_only_the_reads_of_many_clients_wait_for_each_other(
 
     async def read_on(number: int) -> float:
         await setting.get(b"k")
-        await trio.sleep(number * config.CALL_AWAITED_S / clients / 2)
+        await trio.sleep(number * unary_limits.CALL_AWAITED_S / clients / 2)
         began = trio.current_time()
         await setting.get(b"k")
         return trio.current_time() - began
 
     waited_s = [await it.wait() for it in [setting.start(read_on, number) for number in range(clients)]]
-    assert (max(waited_s) > 0) == (clients >= config.READ_BATCH_MIN)
-    assert max(waited_s) <= 2 * config.CALL_AWAITED_S + 1e-9  # until the burst has ended
+    assert (max(waited_s) > 0) == (clients >= unary_limits.READ_BATCH_MIN)
+    assert max(waited_s) <= 2 * unary_limits.CALL_AWAITED_S + 1e-9  # until the burst has ended
     await setting.get(b"k")
     alone = setting.start(setting.get, b"k")
     await alone.wait()
@@ -118,7 +119,7 @@ async def test_a_lagging_follower_is_left_out_and_taken_back(
 async def test_a_read_on_a_node_that_dies_is_answered_by_another(
     autojump_clock: MockClock, setting: Setting, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(config, "READ_MESSAGES_UNANSWERED", 4)
+    monkeypatch.setattr(unary_limits, "READ_MESSAGES_UNANSWERED", 4)
     setting.cluster.nodes[2].deaf = setting.cluster.nodes[3].deaf = True
     gets = []
     for _ in range(4):  # those that come together go to one node

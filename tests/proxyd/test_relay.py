@@ -19,6 +19,7 @@ from raftd.shared.session_stream.messages import (
     Read,
     encode_request,
 )
+from raftd.shared.unary import limits as unary_limits
 from tests.proxyd.conftest import Setting
 from tests.proxyd.relay_client import FakeClient, put
 
@@ -309,7 +310,7 @@ async def test_a_full_pipeline_refuses(autojump_clock: MockClock, client: FakeCl
     session = await client.register()
     client.setting.cluster.nodes[1].deaf = True
     pipeline = client.setting.proxy.leader_link.pipeline
-    count = config.WRITE_LIMITS.bytes_max // REQUEST_BYTES_MAX
+    count = unary_limits.WRITE_LIMITS.bytes_max // REQUEST_BYTES_MAX
     for sequence in range(1, count + 2):
         big = Command(sequence=sequence, kind=Kind.PUT, request=bytes(REQUEST_BYTES_MAX))
         await client.send(session, big)

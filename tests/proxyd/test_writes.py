@@ -7,13 +7,13 @@ import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from proxyd import config
 from raftd.shared import errors
 from raftd.shared.errors import NOT_DONE_OUTCOME, UNKNOWN_OUTCOME, Status
 from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.pb.rpc_pb2 import PutRequest, PutResponse
 from raftd.shared.session_stream.messages import Command, Kind, Result, encode_request
 from raftd.shared.transport.options import RECEIVE_BYTES
+from raftd.shared.unary import limits as unary_limits
 from tests.proxyd.conftest import FakeCall, Setting
 
 
@@ -48,7 +48,7 @@ async def put_all_at_once(setting: Setting, keys: Sequence[bytes]) -> None:
 async def test_a_full_session_is_followed_by_the_next(
     autojump_clock: MockClock, setting: Setting, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(config, "SESSION_OPERATIONS", 4)
+    monkeypatch.setattr(unary_limits, "SESSION_OPERATIONS", 4)
     await setting.put(b"first")
     await put_all_at_once(setting, [b"k%d" % i for i in range(10)])
     assert len(setting.cluster.sessions) == 3
@@ -59,7 +59,7 @@ async def test_a_session_that_is_full_in_bytes_is_followed_by_the_next(
     autojump_clock: MockClock, setting: Setting
 ) -> None:
     await setting.put(b"first")
-    size = config.SESSION_LIMITS.window_bytes_max // 8
+    size = unary_limits.SESSION_LIMITS.window_bytes_max // 8
     await put_all_at_once(setting, [b"k" * size] * 12)
     assert len(setting.cluster.sessions) == 2
     assert len(setting.cluster.executed) == 13
@@ -95,8 +95,8 @@ async def test_a_lone_clients_write_leaves_at_once(
         before = trio.current_time()
         await setting.put(b"k")
         delays.append(trio.current_time() - before - answer_s)
-    part_s = min(config.CALL_AWAITED_PART * answer_s, config.BUSY_CALL_AWAITED_S)
-    late_s = max(config.CALL_AWAITED_S, part_s)
+    part_s = min(unary_limits.CALL_AWAITED_PART * answer_s, unary_limits.BUSY_CALL_AWAITED_S)
+    late_s = max(unary_limits.CALL_AWAITED_S, part_s)
     assert late_s <= delays[0] + 1e-9 < 1.5 * late_s
     assert delays[1:] == [pytest.approx(0), pytest.approx(0)]
 
@@ -118,9 +118,9 @@ async def test_writes_that_come_at_a_steady_rate_hardly_wait(
 async def test_a_full_batch_is_sent_at_once(
     autojump_clock: MockClock, setting: Setting, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(config, "WRITE_BATCH_MAX", 4)
-    monkeypatch.setattr(config, "CALL_AWAITED_S", 1.0)
-    monkeypatch.setattr(config, "BATCH_WAIT_S", 1.0)
+    monkeypatch.setattr(unary_limits, "WRITE_BATCH_MAX", 4)
+    monkeypatch.setattr(unary_limits, "CALL_AWAITED_S", 1.0)
+    monkeypatch.setattr(unary_limits, "BATCH_WAIT_S", 1.0)
     await setting.put(b"first")
     node = setting.cluster.nodes[1]
     before = trio.current_time()
@@ -288,8 +288,8 @@ async def test_too_many_writes_are_refused_at_once(
     autojump_clock: MockClock, setting: Setting, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Hazard 95: what is pending is bounded, and what is refused is surely not done."""
-    monkeypatch.setattr(config, "SESSION_OPERATIONS", 2)
-    monkeypatch.setattr(config, "MAX_OWN_SESSIONS", 2)
+    monkeypatch.setattr(unary_limits, "SESSION_OPERATIONS", 2)
+    monkeypatch.setattr(unary_limits, "MAX_OWN_SESSIONS", 2)
     await setting.put(b"first")
     setting.cluster.nodes[1].deaf = True
     puts = [setting.start(setting.put, b"k%d" % i, 1.0) for i in range(4)]

@@ -210,10 +210,10 @@ EDITS = (
     Edit(
         92,
         "a write is sent after its deadline",
-        "clientctl/session_stream/pending.py",
+        "raftd/shared/pipeline/pending.py",
         "if now >= self.totals.nearest:\n            self.expire(now)\n        if now < self",
         "if now < self",
-        "tests/clientctl/session_stream/test_pending.py",
+        "tests/shared/pipeline/test_pending.py",
     ),
     Edit(
         94,
@@ -226,10 +226,10 @@ EDITS = (
     Edit(
         95,
         "pauses between repetitions do not grow",
-        "clientctl/session_stream/pending.py",
+        "raftd/shared/pipeline/pending.py",
         "max(self._backoff_s * 2, self.limits.pause_min_s)",
         "max(self._backoff_s, self.limits.pause_min_s)",
-        "tests/clientctl/session_stream/test_pending.py",
+        "tests/shared/pipeline/test_pending.py",
     ),
     Edit(
         33,

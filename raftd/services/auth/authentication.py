@@ -8,6 +8,7 @@ only certificate roles restrict what may be called.
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum
+from functools import partial
 from typing import Any, Final
 
 from raftd import config
@@ -28,7 +29,7 @@ from raftd.shared.etcd.token_format import token_in
 from raftd.shared.frontend.watch_rules import METHOD as WATCH_METHOD
 from raftd.shared.frontend.watch_rules import refuse_watches
 from raftd.shared.transport.call import Call
-from raftd.shared.transport.service import Handler, Service
+from raftd.shared.transport.service import Handler, Service, Start
 
 TOKEN_CACHED_BYTES: Final = 1024
 
@@ -140,7 +141,14 @@ class Authenticator:
                     method.path, handler, need, is_long=is_long, linearizable=linearizable
                 )
                 service.methods[name] = method, guarded
+                if name in service.starts:
+                    assert (need, is_long) == (Need.USER, False), f"{method.path} needs a task to be checked"
+                    service.starts[name] = partial(self._start, service.starts[name])
         return service
+
+    def _start(self, start: Start, request: bytes, call: Call) -> bool:
+        """Take the fast path if this node's policy admits the call. Otherwise its handler decides."""
+        return self._refusal(call, Need.USER, self._node.policy) is None and start(request, call)
 
     def _guarded(
         self, path: str, handler: Handler, need: Need, *, is_long: bool, linearizable: bool

@@ -46,7 +46,7 @@ class SessionFrontend(ABC):
             return requests
         if reads := reads_of(request):
             return None if len(reads) <= self._read_capacity() and self._start_reads(reads) else requests
-        batches = batches_of(request)
+        batches = self._batches(request)
         is_small = len(batches) == 1 and len(batches[0].kinds) <= self._commands_max
         return None if is_small and self._start_commands(batches[0]) else requests
 
@@ -58,7 +58,7 @@ class SessionFrontend(ABC):
             capacity = self._read_capacity()
             await self._take_reads(reads[:capacity])
             reads = reads[capacity:]
-        for number, batch in enumerate(batches_of(request), start=1):
+        for number, batch in enumerate(self._batches(request), start=1):
             for index, part in enumerate(batch.in_parts(self._commands_max)):
                 if index or number % limits.BATCHES_AT_ONCE == 0:
                     await trio.lowlevel.checkpoint()
@@ -71,6 +71,10 @@ class SessionFrontend(ABC):
             await self._capacity_freed.wait()
 
     # Implemented by nodes and proxies.
+
+    def _batches(self, request: Request) -> list[Batch]:
+        """Return the batches of the message that is handled next."""
+        return batches_of(request)
 
     def _is_full(self) -> bool:
         """True if no more requests are accepted until the client has consumed some replies."""

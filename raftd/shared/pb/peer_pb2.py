@@ -22,53 +22,54 @@ _runtime_version.ValidateProtobufRuntimeVersion(
 _sym_db = _symbol_database.Default()
 
 
+from raftd.shared.pb import session_pb2 as proto_dot_session__pb2
 
 
-DESCRIPTOR = _message_classes.POOL.AddSerializedFile(b'\n\x10proto/peer.proto\x12\nraftd.peer\"1\n\x05\x42\x61tch\x12\x10\n\x08messages\x18\x01 \x01(\x0c\x12\x16\n\x0enewer_messages\x18\x02 \x01(\x0c\"E\n\x0fSnapshotRequest\x12\x0f\n\x07\x63opy_id\x18\x01 \x01(\x04\x12\x0e\n\x06offset\x18\x02 \x01(\x04\x12\x11\n\tmin_index\x18\x03 \x01(\x04\"\x87\x01\n\x0cSnapshotPart\x12\x0f\n\x07\x63opy_id\x18\x01 \x01(\x04\x12\x12\n\nsize_bytes\x18\x02 \x01(\x04\x12\x0b\n\x03\x63rc\x18\x03 \x01(\r\x12\x1b\n\x13last_included_index\x18\x04 \x01(\x04\x12\x1a\n\x12last_included_term\x18\x05 \x01(\x04\x12\x0c\n\x04\x64\x61ta\x18\x06 \x01(\x0c\"c\n\x0e\x46orwardRequest\x12\x0c\n\x04kind\x18\x01 \x01(\r\x12\x14\n\x0cremaining_ms\x18\x02 \x01(\r\x12\x0e\n\x06sender\x18\x03 \x01(\x04\x12\x0f\n\x07request\x18\x04 \x01(\x0c\x12\x0c\n\x04user\x18\x05 \x01(\t\"\xae\x01\n\x0c\x46orwardReply\x12\x31\n\x07outcome\x18\x01 \x01(\x0e\x32 .raftd.peer.ForwardReply.Outcome\x12\x0c\n\x04\x63ode\x18\x02 \x01(\r\x12\x0c\n\x04text\x18\x03 \x01(\t\x12\x0c\n\x04\x62ody\x18\x04 \x01(\x0c\"A\n\x07Outcome\x12\x0b\n\x07\x44\x45\x43IDED\x10\x00\x12\x0c\n\x08NOT_DONE\x10\x01\x12\x0b\n\x07UNKNOWN\x10\x02\x12\x0e\n\nNOT_LEADER\x10\x03\"A\n\rLeasesRequest\x12\x0b\n\x03ids\x18\x01 \x03(\x03\x12\r\n\x05renew\x18\x02 \x01(\x08\x12\x14\n\x0cremaining_ms\x18\x03 \x01(\r\"/\n\x0bLeasesReply\x12\x12\n\nnot_leader\x18\x01 \x01(\x08\x12\x0c\n\x04ttls\x18\x02 \x03(\x12\"\xa7\x02\n\x0cMemberChange\x12/\n\x06\x61\x63tion\x18\x01 \x01(\x0e\x32\x1f.raftd.peer.MemberChange.Action\x12\n\n\x02id\x18\x02 \x01(\x04\x12\x11\n\tpeer_urls\x18\x03 \x03(\t\x12\x13\n\x0b\x63lient_urls\x18\x04 \x03(\t\x12\x12\n\nis_learner\x18\x05 \x01(\x08\x12\x0c\n\x04name\x18\x06 \x01(\t\x12\x14\n\x0c\x64irectory_id\x18\x07 \x01(\x04\x12\x15\n\rcluster_token\x18\x08 \x01(\t\x12\x14\n\x0cremaining_ms\x18\t \x01(\r\"M\n\x06\x41\x63tion\x12\x07\n\x03\x41\x44\x44\x10\x00\x12\n\n\x06REMOVE\x10\x01\x12\n\n\x06UPDATE\x10\x02\x12\x0b\n\x07PROMOTE\x10\x03\x12\x08\n\x04JOIN\x10\x04\x12\x0b\n\x07REPLACE\x10\x05\"k\n\x11MemberChangeReply\x12\x12\n\nnot_leader\x18\x01 \x01(\x08\x12\x0e\n\x06leader\x18\x02 \x01(\x04\x12\n\n\x02id\x18\x03 \x01(\x04\x12\x0f\n\x07members\x18\x04 \x01(\x0c\x12\x15\n\rmembers_index\x18\x05 \x01(\x04\"\xf0\x01\n\x0c\x41larmRequest\x12/\n\x06\x61\x63tion\x18\x01 \x01(\x0e\x32\x1f.raftd.peer.AlarmRequest.Action\x12\x0e\n\x06sender\x18\x02 \x01(\x04\x12\x11\n\tis_raised\x18\x03 \x01(\x08\x12$\n\x07verdict\x18\x04 \x01(\x0e\x32\x13.raftd.peer.Verdict\x12\x14\n\x0ckeeps_common\x18\x05 \x01(\x08\x12\x13\n\x0b\x65nds_common\x18\x06 \x01(\x08\";\n\x06\x41\x63tion\x12\x08\n\x04TELL\x10\x00\x12\x0c\n\x08\x41\x43TIVATE\x10\x01\x12\x0e\n\nDEACTIVATE\x10\x02\x12\t\n\x05JUDGE\x10\x03\"A\n\nAlarmReply\x12\x12\n\nnot_leader\x18\x01 \x01(\x08\x12\x0e\n\x06raised\x18\x02 \x03(\x04\x12\x0f\n\x07\x63orrupt\x18\x03 \x03(\x04\"\x1f\n\x0bHashRequest\x12\x10\n\x08revision\x18\x01 \x01(\x03\"5\n\tHashReply\x12\x0c\n\x04hash\x18\x01 \x01(\r\x12\x1a\n\x12\x63ompacted_revision\x18\x02 \x01(\x03\"\x9a\x01\n\x0fIdentifyRequest\x12\x15\n\rcluster_token\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x11\n\tmember_id\x18\x03 \x01(\x04\x12\x11\n\tpeer_urls\x18\x04 \x03(\t\x12\x13\n\x0b\x63lient_urls\x18\x05 \x03(\t\x12\x17\n\x0finitial_cluster\x18\x06 \x01(\t\x12\x0e\n\x06\x66ormat\x18\x07 \x01(\r\"l\n\rIdentifyReply\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x11\n\tmember_id\x18\x02 \x01(\x04\x12\x11\n\tpeer_urls\x18\x03 \x03(\t\x12\x13\n\x0b\x63lient_urls\x18\x04 \x03(\t\x12\x12\n\ncluster_id\x18\x05 \x01(\x04*1\n\x07Verdict\x12\n\n\x06\x41GREES\x10\x00\x12\x0b\n\x07\x44IFFERS\x10\x01\x12\r\n\tUNDECIDED\x10\x02\x32\xb2\x04\n\x04Peer\x12\x33\n\x07\x43ontrol\x12\x11.raftd.peer.Batch\x1a\x11.raftd.peer.Batch(\x01\x30\x01\x12\x30\n\x04\x44\x61ta\x12\x11.raftd.peer.Batch\x1a\x11.raftd.peer.Batch(\x01\x30\x01\x12\x43\n\x08Snapshot\x12\x1b.raftd.peer.SnapshotRequest\x1a\x18.raftd.peer.SnapshotPart0\x01\x12?\n\x07\x46orward\x12\x1a.raftd.peer.ForwardRequest\x1a\x18.raftd.peer.ForwardReply\x12<\n\x06Leases\x12\x19.raftd.peer.LeasesRequest\x1a\x17.raftd.peer.LeasesReply\x12H\n\rChangeMembers\x12\x18.raftd.peer.MemberChange\x1a\x1d.raftd.peer.MemberChangeReply\x12\x39\n\x05\x41larm\x12\x18.raftd.peer.AlarmRequest\x1a\x16.raftd.peer.AlarmReply\x12\x36\n\x04Hash\x12\x17.raftd.peer.HashRequest\x1a\x15.raftd.peer.HashReply\x12\x42\n\x08Identify\x12\x1b.raftd.peer.IdentifyRequest\x1a\x19.raftd.peer.IdentifyReplyb\x06proto3')
+DESCRIPTOR = _message_classes.POOL.AddSerializedFile(b'\n\x10proto/peer.proto\x12\nraftd.peer\x1a\x13proto/session.proto\"1\n\x05\x42\x61tch\x12\x10\n\x08messages\x18\x01 \x01(\x0c\x12\x16\n\x0enewer_messages\x18\x02 \x01(\x0c\"E\n\x0fSnapshotRequest\x12\x0f\n\x07\x63opy_id\x18\x01 \x01(\x04\x12\x0e\n\x06offset\x18\x02 \x01(\x04\x12\x11\n\tmin_index\x18\x03 \x01(\x04\"\x87\x01\n\x0cSnapshotPart\x12\x0f\n\x07\x63opy_id\x18\x01 \x01(\x04\x12\x12\n\nsize_bytes\x18\x02 \x01(\x04\x12\x0b\n\x03\x63rc\x18\x03 \x01(\r\x12\x1b\n\x13last_included_index\x18\x04 \x01(\x04\x12\x1a\n\x12last_included_term\x18\x05 \x01(\x04\x12\x0c\n\x04\x64\x61ta\x18\x06 \x01(\x0c\"c\n\x0e\x46orwardRequest\x12\x0c\n\x04kind\x18\x01 \x01(\r\x12\x14\n\x0cremaining_ms\x18\x02 \x01(\r\x12\x0e\n\x06sender\x18\x03 \x01(\x04\x12\x0f\n\x07request\x18\x04 \x01(\x0c\x12\x0c\n\x04user\x18\x05 \x01(\t\"\xae\x01\n\x0c\x46orwardReply\x12\x31\n\x07outcome\x18\x01 \x01(\x0e\x32 .raftd.peer.ForwardReply.Outcome\x12\x0c\n\x04\x63ode\x18\x02 \x01(\r\x12\x0c\n\x04text\x18\x03 \x01(\t\x12\x0c\n\x04\x62ody\x18\x04 \x01(\x0c\"A\n\x07Outcome\x12\x0b\n\x07\x44\x45\x43IDED\x10\x00\x12\x0c\n\x08NOT_DONE\x10\x01\x12\x0b\n\x07UNKNOWN\x10\x02\x12\x0e\n\nNOT_LEADER\x10\x03\"A\n\rLeasesRequest\x12\x0b\n\x03ids\x18\x01 \x03(\x03\x12\r\n\x05renew\x18\x02 \x01(\x08\x12\x14\n\x0cremaining_ms\x18\x03 \x01(\r\"/\n\x0bLeasesReply\x12\x12\n\nnot_leader\x18\x01 \x01(\x08\x12\x0c\n\x04ttls\x18\x02 \x03(\x12\"\xa7\x02\n\x0cMemberChange\x12/\n\x06\x61\x63tion\x18\x01 \x01(\x0e\x32\x1f.raftd.peer.MemberChange.Action\x12\n\n\x02id\x18\x02 \x01(\x04\x12\x11\n\tpeer_urls\x18\x03 \x03(\t\x12\x13\n\x0b\x63lient_urls\x18\x04 \x03(\t\x12\x12\n\nis_learner\x18\x05 \x01(\x08\x12\x0c\n\x04name\x18\x06 \x01(\t\x12\x14\n\x0c\x64irectory_id\x18\x07 \x01(\x04\x12\x15\n\rcluster_token\x18\x08 \x01(\t\x12\x14\n\x0cremaining_ms\x18\t \x01(\r\"M\n\x06\x41\x63tion\x12\x07\n\x03\x41\x44\x44\x10\x00\x12\n\n\x06REMOVE\x10\x01\x12\n\n\x06UPDATE\x10\x02\x12\x0b\n\x07PROMOTE\x10\x03\x12\x08\n\x04JOIN\x10\x04\x12\x0b\n\x07REPLACE\x10\x05\"k\n\x11MemberChangeReply\x12\x12\n\nnot_leader\x18\x01 \x01(\x08\x12\x0e\n\x06leader\x18\x02 \x01(\x04\x12\n\n\x02id\x18\x03 \x01(\x04\x12\x0f\n\x07members\x18\x04 \x01(\x0c\x12\x15\n\rmembers_index\x18\x05 \x01(\x04\"\xf0\x01\n\x0c\x41larmRequest\x12/\n\x06\x61\x63tion\x18\x01 \x01(\x0e\x32\x1f.raftd.peer.AlarmRequest.Action\x12\x0e\n\x06sender\x18\x02 \x01(\x04\x12\x11\n\tis_raised\x18\x03 \x01(\x08\x12$\n\x07verdict\x18\x04 \x01(\x0e\x32\x13.raftd.peer.Verdict\x12\x14\n\x0ckeeps_common\x18\x05 \x01(\x08\x12\x13\n\x0b\x65nds_common\x18\x06 \x01(\x08\";\n\x06\x41\x63tion\x12\x08\n\x04TELL\x10\x00\x12\x0c\n\x08\x41\x43TIVATE\x10\x01\x12\x0e\n\nDEACTIVATE\x10\x02\x12\t\n\x05JUDGE\x10\x03\"A\n\nAlarmReply\x12\x12\n\nnot_leader\x18\x01 \x01(\x08\x12\x0e\n\x06raised\x18\x02 \x03(\x04\x12\x0f\n\x07\x63orrupt\x18\x03 \x03(\x04\"\x1f\n\x0bHashRequest\x12\x10\n\x08revision\x18\x01 \x01(\x03\"5\n\tHashReply\x12\x0c\n\x04hash\x18\x01 \x01(\r\x12\x1a\n\x12\x63ompacted_revision\x18\x02 \x01(\x03\"\x9a\x01\n\x0fIdentifyRequest\x12\x15\n\rcluster_token\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x11\n\tmember_id\x18\x03 \x01(\x04\x12\x11\n\tpeer_urls\x18\x04 \x03(\t\x12\x13\n\x0b\x63lient_urls\x18\x05 \x03(\t\x12\x17\n\x0finitial_cluster\x18\x06 \x01(\t\x12\x0e\n\x06\x66ormat\x18\x07 \x01(\r\"l\n\rIdentifyReply\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x11\n\tmember_id\x18\x02 \x01(\x04\x12\x11\n\tpeer_urls\x18\x03 \x03(\t\x12\x13\n\x0b\x63lient_urls\x18\x04 \x03(\t\x12\x12\n\ncluster_id\x18\x05 \x01(\x04*1\n\x07Verdict\x12\n\n\x06\x41GREES\x10\x00\x12\x0b\n\x07\x44IFFERS\x10\x01\x12\r\n\tUNDECIDED\x10\x02\x32\xf0\x04\n\x04Peer\x12\x33\n\x07\x43ontrol\x12\x11.raftd.peer.Batch\x1a\x11.raftd.peer.Batch(\x01\x30\x01\x12\x30\n\x04\x44\x61ta\x12\x11.raftd.peer.Batch\x1a\x11.raftd.peer.Batch(\x01\x30\x01\x12\x43\n\x08Snapshot\x12\x1b.raftd.peer.SnapshotRequest\x1a\x18.raftd.peer.SnapshotPart0\x01\x12<\n\x08\x43ommands\x12\x16.raftd.session.Request\x1a\x14.raftd.session.Reply(\x01\x30\x01\x12?\n\x07\x46orward\x12\x1a.raftd.peer.ForwardRequest\x1a\x18.raftd.peer.ForwardReply\x12<\n\x06Leases\x12\x19.raftd.peer.LeasesRequest\x1a\x17.raftd.peer.LeasesReply\x12H\n\rChangeMembers\x12\x18.raftd.peer.MemberChange\x1a\x1d.raftd.peer.MemberChangeReply\x12\x39\n\x05\x41larm\x12\x18.raftd.peer.AlarmRequest\x1a\x16.raftd.peer.AlarmReply\x12\x36\n\x04Hash\x12\x17.raftd.peer.HashRequest\x1a\x15.raftd.peer.HashReply\x12\x42\n\x08Identify\x12\x1b.raftd.peer.IdentifyRequest\x1a\x19.raftd.peer.IdentifyReplyb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _message_classes.define(DESCRIPTOR, 'raftd.shared.pb.peer_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_VERDICT']._serialized_start=1758
-  _globals['_VERDICT']._serialized_end=1807
-  _globals['_BATCH']._serialized_start=32
-  _globals['_BATCH']._serialized_end=81
-  _globals['_SNAPSHOTREQUEST']._serialized_start=83
-  _globals['_SNAPSHOTREQUEST']._serialized_end=152
-  _globals['_SNAPSHOTPART']._serialized_start=155
-  _globals['_SNAPSHOTPART']._serialized_end=290
-  _globals['_FORWARDREQUEST']._serialized_start=292
-  _globals['_FORWARDREQUEST']._serialized_end=391
-  _globals['_FORWARDREPLY']._serialized_start=394
-  _globals['_FORWARDREPLY']._serialized_end=568
-  _globals['_FORWARDREPLY_OUTCOME']._serialized_start=503
-  _globals['_FORWARDREPLY_OUTCOME']._serialized_end=568
-  _globals['_LEASESREQUEST']._serialized_start=570
-  _globals['_LEASESREQUEST']._serialized_end=635
-  _globals['_LEASESREPLY']._serialized_start=637
-  _globals['_LEASESREPLY']._serialized_end=684
-  _globals['_MEMBERCHANGE']._serialized_start=687
-  _globals['_MEMBERCHANGE']._serialized_end=982
-  _globals['_MEMBERCHANGE_ACTION']._serialized_start=905
-  _globals['_MEMBERCHANGE_ACTION']._serialized_end=982
-  _globals['_MEMBERCHANGEREPLY']._serialized_start=984
-  _globals['_MEMBERCHANGEREPLY']._serialized_end=1091
-  _globals['_ALARMREQUEST']._serialized_start=1094
-  _globals['_ALARMREQUEST']._serialized_end=1334
-  _globals['_ALARMREQUEST_ACTION']._serialized_start=1275
-  _globals['_ALARMREQUEST_ACTION']._serialized_end=1334
-  _globals['_ALARMREPLY']._serialized_start=1336
-  _globals['_ALARMREPLY']._serialized_end=1401
-  _globals['_HASHREQUEST']._serialized_start=1403
-  _globals['_HASHREQUEST']._serialized_end=1434
-  _globals['_HASHREPLY']._serialized_start=1436
-  _globals['_HASHREPLY']._serialized_end=1489
-  _globals['_IDENTIFYREQUEST']._serialized_start=1492
-  _globals['_IDENTIFYREQUEST']._serialized_end=1646
-  _globals['_IDENTIFYREPLY']._serialized_start=1648
-  _globals['_IDENTIFYREPLY']._serialized_end=1756
-  _globals['_PEER']._serialized_start=1810
-  _globals['_PEER']._serialized_end=2372
+  _globals['_VERDICT']._serialized_start=1779
+  _globals['_VERDICT']._serialized_end=1828
+  _globals['_BATCH']._serialized_start=53
+  _globals['_BATCH']._serialized_end=102
+  _globals['_SNAPSHOTREQUEST']._serialized_start=104
+  _globals['_SNAPSHOTREQUEST']._serialized_end=173
+  _globals['_SNAPSHOTPART']._serialized_start=176
+  _globals['_SNAPSHOTPART']._serialized_end=311
+  _globals['_FORWARDREQUEST']._serialized_start=313
+  _globals['_FORWARDREQUEST']._serialized_end=412
+  _globals['_FORWARDREPLY']._serialized_start=415
+  _globals['_FORWARDREPLY']._serialized_end=589
+  _globals['_FORWARDREPLY_OUTCOME']._serialized_start=524
+  _globals['_FORWARDREPLY_OUTCOME']._serialized_end=589
+  _globals['_LEASESREQUEST']._serialized_start=591
+  _globals['_LEASESREQUEST']._serialized_end=656
+  _globals['_LEASESREPLY']._serialized_start=658
+  _globals['_LEASESREPLY']._serialized_end=705
+  _globals['_MEMBERCHANGE']._serialized_start=708
+  _globals['_MEMBERCHANGE']._serialized_end=1003
+  _globals['_MEMBERCHANGE_ACTION']._serialized_start=926
+  _globals['_MEMBERCHANGE_ACTION']._serialized_end=1003
+  _globals['_MEMBERCHANGEREPLY']._serialized_start=1005
+  _globals['_MEMBERCHANGEREPLY']._serialized_end=1112
+  _globals['_ALARMREQUEST']._serialized_start=1115
+  _globals['_ALARMREQUEST']._serialized_end=1355
+  _globals['_ALARMREQUEST_ACTION']._serialized_start=1296
+  _globals['_ALARMREQUEST_ACTION']._serialized_end=1355
+  _globals['_ALARMREPLY']._serialized_start=1357
+  _globals['_ALARMREPLY']._serialized_end=1422
+  _globals['_HASHREQUEST']._serialized_start=1424
+  _globals['_HASHREQUEST']._serialized_end=1455
+  _globals['_HASHREPLY']._serialized_start=1457
+  _globals['_HASHREPLY']._serialized_end=1510
+  _globals['_IDENTIFYREQUEST']._serialized_start=1513
+  _globals['_IDENTIFYREQUEST']._serialized_end=1667
+  _globals['_IDENTIFYREPLY']._serialized_start=1669
+  _globals['_IDENTIFYREPLY']._serialized_end=1777
+  _globals['_PEER']._serialized_start=1831
+  _globals['_PEER']._serialized_end=2455
 # @@protoc_insertion_point(module_scope)

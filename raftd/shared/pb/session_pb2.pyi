@@ -31,21 +31,27 @@ class Request(_message.Message):
 
     BATCHES_FIELD_NUMBER: _builtins.int
     READS_FIELD_NUMBER: _builtins.int
+    USERS_FIELD_NUMBER: _builtins.int
     batches: _builtins.bytes
     """[[session, first_outstanding, [sequence, ...], kinds, [request, ...], [remaining_ms, ...]], ...], one byte
     for each kind; empty for none.
     """
     reads: _builtins.bytes
     """[[id, request, txn, min_revision, remaining_ms, client], ...]; empty for none."""
+    @_builtins.property
+    def users(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Between members only: the authenticated user of each batch. Empty if all batches are anonymous."""
+
     def __init__(
         self,
         *,
         batches: _builtins.bytes = ...,
         reads: _builtins.bytes = ...,
+        users: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["batches", b"batches", "reads", b"reads"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["batches", b"batches", "reads", b"reads", "users", b"users"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

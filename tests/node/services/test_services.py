@@ -123,10 +123,11 @@ async def test_a_large_transaction_is_checked_off_the_trio_thread(tmp_path, monk
     writes.compare.add(key=b"a", range_end=b"b")  # or `check_txn` has nothing to check
     async with serving(tmp_path, 3) as members:
         leader, followers = await members.leader(), await members.followers()
+        await members.register_sessions()
         for member in (leader, followers[0]):
             assert len((await member.call(KV["Txn"], writes)).responses) == 128
             assert len((await member.call(KV["Txn"], reads)).responses) == 128
-    assert len(checked_by) == 5, "a forwarded one is checked by both nodes"
+    assert len(checked_by) == 4
     assert threading.current_thread() not in checked_by
 
 
@@ -251,6 +252,7 @@ async def test_an_unknown_outcome_is_reported_as_unknown(tmp_path: Path, early_a
     """Hazards 82, 87: a command that is in a log at its deadline may still be executed."""
     async with serving(tmp_path, 3) as members:
         leader, followers = await members.leader(), await members.followers()
+        await members.register_sessions()
         for follower in followers:
             follower.kept_back.add(AppendEntriesReply)
         put = rpc_pb2.PutRequest(key=b"k", value=b"v")
@@ -271,6 +273,7 @@ async def test_too_many_writes_are_refused_and_not_done(
     monkeypatch.setattr(config, "MAX_PENDING_COMMANDS", 4)
     async with serving(tmp_path, 3) as members:
         leader, followers = await members.leader(), await members.followers()
+        await members.register_sessions()
         for follower in followers:
             follower.kept_back.add(AppendEntriesReply)
         async with trio.open_nursery() as nursery:
@@ -292,6 +295,7 @@ async def test_too_many_writes_are_refused_and_not_done(
 async def test_a_client_that_vanishes_leaves_nothing(tmp_path: Path) -> None:
     async with serving(tmp_path, 3) as members:
         leader, followers = await members.leader(), await members.followers()
+        await members.register_sessions()
         for follower in followers:
             follower.kept_back.add(AppendEntriesReply)
         async with trio.open_nursery() as nursery:

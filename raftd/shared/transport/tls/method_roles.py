@@ -71,6 +71,7 @@ ALLOWED_ROLES: Final[Mapping[str, frozenset[Role]]] = {
         _NODES,
         "Control",
         "Data",
+        "Commands",
         "Forward",
         "Leases",
         "Identify",

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from clientctl.session_stream.session import Numbering
+from raftd.shared.pipeline.session import Numbering
 
 
 def test_first_outstanding_waits_for_the_lowest() -> None:

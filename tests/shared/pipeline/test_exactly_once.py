@@ -23,12 +23,12 @@ from hypothesis.stateful import (
     run_state_machine_as_test,
 )
 
-from clientctl.config import COMMAND_BYTES_OVERHEAD, PipelineLimits
-from clientctl.session_stream.commands import Results, each_of
-from clientctl.session_stream.pending import PendingOperations
-from clientctl.session_stream.session import Numbering
 from raftd.shared import errors
 from raftd.shared.pb.session_pb2 import Reply
+from raftd.shared.pipeline.commands import Results, each_of
+from raftd.shared.pipeline.limits import COMMAND_BYTES_OVERHEAD, PipelineLimits
+from raftd.shared.pipeline.pending import PendingOperations
+from raftd.shared.pipeline.session import Numbering
 from raftd.shared.session_stream.messages import Kind, Outcome, Result, encode_reply
 from tests.clientctl.model import Cluster, StoredSession, Upstream
 

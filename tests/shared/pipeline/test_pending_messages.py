@@ -2,10 +2,10 @@
 
 import pytest
 
-from clientctl.config import COMMAND_BYTES_OVERHEAD, REMAINING_MS_MAX, PipelineLimits
 from raftd.shared import errors
 from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.pb.session_pb2 import Request
+from raftd.shared.pipeline.limits import COMMAND_BYTES_OVERHEAD, REMAINING_MS_MAX, PipelineLimits
 from raftd.shared.session_stream.messages import (
     Batch,
     Command,
@@ -16,7 +16,7 @@ from raftd.shared.session_stream.messages import (
     encode_request,
 )
 from raftd.shared.transport.options import RECEIVE_BYTES
-from tests.clientctl.session_stream.pending import INF, add, add_read, answer, operations, sequences
+from tests.shared.pipeline.pending import INF, add, add_read, answer, operations, sequences
 from tests.support.session_messages import asked
 
 

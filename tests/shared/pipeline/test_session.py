@@ -7,11 +7,11 @@ import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from clientctl.config import SessionLimits
-from clientctl.session_stream.pipeline import Pipeline
-from clientctl.session_stream.session import Session
 from raftd.shared import errors
 from raftd.shared.pb.session_pb2 import Reply, Request
+from raftd.shared.pipeline.limits import SessionLimits
+from raftd.shared.pipeline.pipeline import Pipeline
+from raftd.shared.pipeline.session import Session
 from raftd.shared.session_stream.messages import Kind, Outcome, Result
 from tests.clientctl.model import Cluster
 from tests.support.session_messages import asked

@@ -2,7 +2,7 @@
 
 Each command arrives with the sequence number that its session assigned. It is retried under that number, on
 one stream after another, until its result arrives or its deadline passes. Called by
-`clientctl.session_stream.pending`.
+`raftd.shared.pipeline.pending`.
 
 Invariants:
 - A pending command is in exactly one of its session's `unsent` and `sent`; a finished one is in neither.
@@ -21,10 +21,10 @@ from itertools import chain, groupby, islice
 from operator import attrgetter, itemgetter
 from typing import Final
 
-from clientctl.config import COMMAND_BYTES_OVERHEAD, PipelineLimits
-from clientctl.session_stream.deadlines import is_too_late_to_retry, remaining_ms
-from clientctl.session_stream.totals import ReplySummary, Totals
 from raftd.shared import errors
+from raftd.shared.pipeline.deadlines import is_too_late_to_retry, remaining_ms
+from raftd.shared.pipeline.limits import COMMAND_BYTES_OVERHEAD, PipelineLimits
+from raftd.shared.pipeline.totals import ReplySummary, Totals
 from raftd.shared.session_stream.messages import Batch, Kind, Outcome, Result, Written
 
 PendingCommand = tuple[int, int, bytes, float]
@@ -66,6 +66,7 @@ class _Session:
     id: int
     finish: Finish
     stream_number: int
+    user: str = ""
     first_outstanding: int = 0
     unsent: dict[int, PendingCommand] = field(default_factory=dict)
     sent: dict[int, PendingCommand] = field(default_factory=dict)
@@ -82,7 +83,8 @@ class PendingCommands:
         self._totals = totals
         self._sessions: dict[int, _Session] = {}
         self._ready: OrderedDict[_Session, None] = OrderedDict()
-        self._registering: dict[int, Callable[[Result], None]] = {}
+        self._registering: dict[int, tuple[Callable[[Result], None], str]] = {}
+        """The callback and the user of each pending registration."""
         self._next_registration = 1
 
     def waiting_for(self, session_id: int, finish: Finish) -> int:
@@ -101,6 +103,7 @@ class PendingCommands:
         commands: Iterable[PendingCommand],
         finish: Finish,
         stream_number: int = 0,
+        user: str = "",
     ) -> None:
         """Add one or more commands of a session. From now on, all of the session's results go to `finish`.
 
@@ -112,7 +115,7 @@ class PendingCommands:
         """
         session = self._sessions.get(session_id)
         if session is None:
-            session = self._sessions[session_id] = _Session(session_id, finish, stream_number)
+            session = self._sessions[session_id] = _Session(session_id, finish, stream_number, user)
         if stream_number < session.stream_number:
             return
         if session.finish != finish:
@@ -140,17 +143,18 @@ class PendingCommands:
         """Record that a command, which has not been added yet, may already have entered the log."""
         self._sessions[session_id] = _Session(session_id, finish, 0, uncertain_attempts={number: 1})
 
-    def register(self, deadline: float, finish: Callable[[Result], None]) -> int:
+    def register(self, deadline: float, finish: Callable[[Result], None], user: str = "") -> int:
         """Queue a session registration. Returns its sequence number in session 0, for `withdraw`."""
         number = self._next_registration
         self._next_registration += 1
-        self._registering[number] = finish
+        self._registering[number] = finish, user
         self.take(0, 0, [(number, Kind.REGISTER, b"", deadline)], self._finish_registrations)
         return number
 
     def _finish_registrations(self, results: Results) -> None:
         for result in each_of(results):
-            self._registering.pop(result.sequence)(result)
+            finish, _ = self._registering.pop(result.sequence)
+            finish(result)
 
     def withdraw(self, session_id: int, number: int) -> None:
         """Drop a command whose caller has given up. It is not sent or retried."""
@@ -187,6 +191,12 @@ class PendingCommands:
                 self._ready[session] = None
                 break
         return batches, used
+
+    def user_of(self, batch: Batch) -> str:
+        """Return the user of a batch that `next_batches` has just returned."""
+        return (
+            self._sessions[batch.session].user if batch.session else self._registering[batch.sequences[0]][1]
+        )
 
     def _next_batch(self, session: _Session, now: float, used: int, capacity: int) -> tuple[Batch, int]:
         """Return up to `capacity` commands of one session that fit in the message, and the message's new

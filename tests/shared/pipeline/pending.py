@@ -2,11 +2,11 @@
 
 from collections.abc import Sequence
 
-from clientctl.config import PipelineLimits
-from clientctl.session_stream.commands import Finish, each_of
-from clientctl.session_stream.pending import PendingOperations
-from clientctl.session_stream.reads import WaitingRead
 from raftd.shared.pb.session_pb2 import Reply, Request
+from raftd.shared.pipeline.commands import Finish, each_of
+from raftd.shared.pipeline.limits import PipelineLimits
+from raftd.shared.pipeline.pending import PendingOperations
+from raftd.shared.pipeline.reads import WaitingRead
 from raftd.shared.session_stream.messages import Kind, Outcome, ReadResult, Result, encode_reply
 from tests.support.session_messages import asked
 

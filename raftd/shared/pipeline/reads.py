@@ -1,4 +1,4 @@
-"""Tracks pending reads, as a state machine without I/O. Called by `clientctl.session_stream.pending`.
+"""Tracks pending reads, as a state machine without I/O. Called by `raftd.shared.pipeline.pending`.
 
 Reads have no side effects, so they can be retried on any server at any time. Many callers share a stream and
 each chooses its own ids, so reads are renumbered here, and results are mapped back to the caller's ids.
@@ -10,10 +10,10 @@ import math
 from collections.abc import Callable, Collection, Iterable, Sequence
 from itertools import islice
 
-from clientctl.config import COMMAND_BYTES_OVERHEAD, PipelineLimits
-from clientctl.session_stream.deadlines import is_too_late_to_retry, remaining_ms
-from clientctl.session_stream.totals import ReplySummary, Totals
 from raftd.shared import errors
+from raftd.shared.pipeline.deadlines import is_too_late_to_retry, remaining_ms
+from raftd.shared.pipeline.limits import COMMAND_BYTES_OVERHEAD, PipelineLimits
+from raftd.shared.pipeline.totals import ReplySummary, Totals
 from raftd.shared.session_stream.messages import Read, ReadResult, named
 
 

@@ -22,9 +22,9 @@ Invariants:
   given up.
 - The window stays within `SessionLimits`. Callers wait, in order of arrival, while it is full.
 
-This module assigns the numbers and registers sessions; `clientctl.session_stream.pipeline` sends and retries.
-`clientctl.client` uses one session for its writes. proxyd keeps several on behalf of clients that have none,
-such as etcd's.
+This module assigns the numbers and registers sessions; `raftd.shared.pipeline.pipeline` sends and retries.
+`clientctl.client` uses one session for its writes. Nodes and proxies keep several on behalf of clients that
+have none, such as etcd's.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -35,12 +35,11 @@ from typing import Final, Generic, TypeVar
 
 import trio
 
-from clientctl.config import COMMAND_BYTES_OVERHEAD, SessionLimits
-from clientctl.session_stream.commands import Results, each_of
-from clientctl.session_stream.pipeline import Pipeline, result_of
 from raftd.shared import errors
-from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.pb.session_pb2 import Registered
+from raftd.shared.pipeline.commands import Results, each_of
+from raftd.shared.pipeline.limits import COMMAND_BYTES_OVERHEAD, SessionLimits
+from raftd.shared.pipeline.pipeline import Pipeline, result_of
 from raftd.shared.session_stream.messages import Kind, Outcome, Result
 
 _Waiter = TypeVar("_Waiter")
@@ -120,9 +119,12 @@ class Session:
     The server expires a session that is idle for too long, or when there are too many. Commands that
     certainly did not run are then retried in a new session. The others fail as unknown, because a retry under
     a new number could execute them twice.
+
+    Only nodes set `user`. For anybody else, the stream's credentials identify the user.
     """
 
-    def __init__(self, pipeline: Pipeline, limits: SessionLimits | None = None) -> None:
+    def __init__(self, pipeline: Pipeline, limits: SessionLimits | None = None, user: str = "") -> None:
+        self._user = user
         self._pipeline = pipeline
         self._limits = limits or SessionLimits()
         self._registration: _Registration | None = None
@@ -159,7 +161,7 @@ class Session:
         or UNKNOWN. Ignore its session and sequence fields. Raises only `trio.Cancelled`; an unsent command is
         then never sent, and the outcome of a sent one is unknown.
         """
-        if len(request) > REQUEST_BYTES_MAX:
+        if len(request) > self._pipeline.limits.request_bytes_max:
             return _not_done(*errors.REQUEST_TOO_LARGE)
         size = len(request) + COMMAND_BYTES_OVERHEAD
         for _ in range(self._limits.registrations_max):
@@ -187,7 +189,8 @@ class Session:
         registration = self._registration
         if registration is None:
             return []
-        sizes = list(takewhile(REQUEST_BYTES_MAX.__ge__, [len(request) for _, request, _, _ in commands]))
+        bytes_max = self._pipeline.limits.request_bytes_max
+        sizes = list(takewhile(bytes_max.__ge__, [len(request) for _, request, _, _ in commands]))
         count = how_many_fit(sizes, partial(self._has_capacity, registration))
         numbers = self._submit(registration, commands[:count]) if count else ()
         return [partial(self._withdraw, registration, number) for number in numbers]
@@ -223,7 +226,7 @@ class Session:
         numbers = registration.numbering.take(list(zip(callbacks, sizes, strict=True)))
         first_outstanding = registration.numbering.first_outstanding
         waiting = list(zip(numbers, kinds, requests, deadlines, strict=True))
-        self._pipeline.take(registration.id, first_outstanding, waiting, registration.finish)
+        self._pipeline.take(registration.id, first_outstanding, waiting, registration.finish, 0, self._user)
         return numbers
 
     def _withdraw(self, registration: _Registration, number: int) -> None:
@@ -301,7 +304,7 @@ class Session:
             left_s = max(deadline - trio.current_time(), self._limits.registration_timeout_min_s)
             ends_at = trio.current_time() + min(left_s, self._limits.registration_timeout_max_s)
             if self._pipeline.refusal is None:
-                self._pipeline.register(ends_at, self._finish_registration)
+                self._pipeline.register(ends_at, self._finish_registration, self._user)
             else:
                 self._attempt = None
                 attempt.failure = _not_done(*self._pipeline.refusal)

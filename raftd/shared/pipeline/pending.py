@@ -1,30 +1,25 @@
 """Tracks pending operations, as a state machine without I/O.
 
 It builds the session stream's requests and processes its replies. Callers pass in the time.
-`clientctl.session_stream.commands` and `clientctl.session_stream.reads` hold the two kinds of operations;
-`clientctl.session_stream.pipeline` drives this module.
+`raftd.shared.pipeline.commands` and `raftd.shared.pipeline.reads` hold the two kinds of operations;
+`raftd.shared.pipeline.pipeline` drives this module.
 """
 
 import math
 from collections.abc import Callable
 
-from clientctl.config import COMMAND_BYTES_OVERHEAD, PipelineLimits
-from clientctl.session_stream.commands import Ended, PendingCommands
-from clientctl.session_stream.deadlines import due_at
-from clientctl.session_stream.reads import EndedReads, PendingReads
-from clientctl.session_stream.totals import ReplySummary, Totals
-from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.pb.session_pb2 import Reply, Request
+from raftd.shared.pipeline.commands import Ended, PendingCommands
+from raftd.shared.pipeline.deadlines import due_at
+from raftd.shared.pipeline.limits import COMMAND_BYTES_OVERHEAD, PipelineLimits
+from raftd.shared.pipeline.reads import EndedReads, PendingReads
+from raftd.shared.pipeline.totals import ReplySummary, Totals
 from raftd.shared.session_stream.messages import Read, encode_request, read_results_of, results_of, written_of
-
-# A server ends the stream if it receives a larger message. One oversized operation would then fail all
-# others, on this stream and on every later one.
-_OPERATION_BYTES_MAX = REQUEST_BYTES_MAX + COMMAND_BYTES_OVERHEAD
 
 
 class PendingOperations:
     """All pending `commands` and `reads`. Before adding one, callers check `has_capacity`, which enforces
-    `limits`, and reject requests larger than REQUEST_BYTES_MAX.
+    `limits`, and reject requests above its `request_bytes_max`.
 
     `jitter` returns a factor in [0.5, 1] for the backoff.
     """
@@ -58,7 +53,8 @@ class PendingOperations:
 
         Reads are sent immediately. Commands are sent when as many are unsent as are in flight, or enough to
         be worth a message: Nagle's algorithm, counted in commands. So a lone command is not delayed, a few
-        callers share few messages, and very many callers keep every server busy.
+        callers share few messages, and very many callers keep every server busy. The pipeline limits the
+        delay to `hold_max_s`.
         """
         if self.reads.unsent:
             return True
@@ -85,8 +81,14 @@ class PendingOperations:
             # Reads get at most half of the message, so that neither kind starves the other.
             reads, used = self.reads.next_reads(now, self.limits.message_bytes_max // 2)
         batches, used = self.commands.next_batches(now, used)
-        assert used <= max(self.limits.message_bytes_max, _OPERATION_BYTES_MAX), f"a message of {used} bytes"
-        return encode_request(batches, reads)
+        # A server ends the stream if it receives a larger message. One oversized operation would then fail
+        # all others, on this stream and on every later one.
+        bytes_max = max(self.limits.message_bytes_max, self.limits.request_bytes_max + COMMAND_BYTES_OVERHEAD)
+        assert used <= bytes_max, f"a message of {used} bytes"
+        request = encode_request(batches, reads)
+        if any(users := [self.commands.user_of(batch) for batch in batches]):
+            request.users.extend(users)
+        return request
 
     def receive(self, reply: Reply, now: float) -> ReplySummary:
         """Process a reply from the current stream. Raises Status if it cannot be decoded."""

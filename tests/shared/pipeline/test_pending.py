@@ -4,13 +4,13 @@ from itertools import pairwise
 
 import pytest
 
-from clientctl.config import COMMAND_BYTES_OVERHEAD, DEADLINE_GRAIN_S, PipelineLimits
-from clientctl.session_stream.commands import Results, each_of
 from raftd.shared import errors
 from raftd.shared.pb.rpc_pb2 import PutResponse
 from raftd.shared.pb.session_pb2 import NotLeader
+from raftd.shared.pipeline.commands import Results, each_of
+from raftd.shared.pipeline.limits import COMMAND_BYTES_OVERHEAD, DEADLINE_GRAIN_S, PipelineLimits
 from raftd.shared.session_stream.messages import Kind, Outcome, ReadResult, Result, Written, encode_reply
-from tests.clientctl.session_stream.pending import INF, add, add_read, answer, operations, sequences
+from tests.shared.pipeline.pending import INF, add, add_read, answer, operations, sequences
 from tests.support.session_messages import asked
 
 

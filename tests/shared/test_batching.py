@@ -4,10 +4,10 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from proxyd import config
-from proxyd.routing.batching import BatchWindow
+from raftd.shared.unary import limits as unary_limits
+from raftd.shared.unary.batching import BatchWindow
 
-BURST_GAP_S = config.CALL_AWAITED_S / (config.CALLS_PER_BURST + 1)
+BURST_GAP_S = unary_limits.CALL_AWAITED_S / (unary_limits.CALLS_PER_BURST + 1)
 
 
 class Steps(trio.abc.Instrument):
@@ -16,7 +16,7 @@ class Steps(trio.abc.Instrument):
     count = 0
 
     def before_task_step(self, task):
-        self.count += task.name.endswith("Gathering.run")
+        self.count += task.name.endswith("BatchWindow.run")
 
 
 async def messages(expected, calls, gap_s):
@@ -27,15 +27,15 @@ async def messages(expected, calls, gap_s):
         sent.append((trio.current_time() - began, len(waiting)))
         waiting.clear()
 
-    gathering = BatchWindow(send)
-    gathering.expected = expected
+    window = BatchWindow(send)
+    window.expected = expected
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(gathering.run)
+        nursery.start_soon(window.run)
         await wait_all_tasks_blocked()
         trio.lowlevel.add_instrument(steps)
         for call in range(calls):
             waiting.append(call)
-            gathering.arrived(len(waiting))
+            window.arrived(len(waiting))
             await trio.sleep(gap_s)
         await trio.sleep(1)
         woken = steps.count
@@ -49,11 +49,11 @@ async def test_a_burst_is_sent_with_its_last_call_and_wakes_no_task(autojump_clo
 
 
 async def test_calls_that_trickle_in_do_not_hold_each_other_up(autojump_clock):
-    sent, _ = await messages(40, 6, config.CALL_AWAITED_S * 0.6)
+    sent, _ = await messages(40, 6, unary_limits.CALL_AWAITED_S * 0.6)
     assert [size for _, size in sent] == [2, 2, 2]
-    assert sent[0] == (pytest.approx(config.CALL_AWAITED_S), 2)
+    assert sent[0] == (pytest.approx(unary_limits.CALL_AWAITED_S), 2)
 
 
 async def test_an_endless_burst_is_sent_in_time(autojump_clock):
     (first_s, _), *_ = (await messages(10_000, 300, BURST_GAP_S))[0]
-    assert first_s == pytest.approx(config.BATCH_WAIT_S)
+    assert first_s == pytest.approx(unary_limits.BATCH_WAIT_S)

@@ -7,14 +7,14 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from clientctl.config import PipelineLimits
-from clientctl.session_stream.pipeline import DriveResult, Pipeline, result_of
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb.session_pb2 import NotLeader, Reply, Request
+from raftd.shared.pipeline.limits import PipelineLimits
+from raftd.shared.pipeline.pipeline import DriveResult, Pipeline, result_of
 from raftd.shared.session_stream.messages import Kind, Outcome, ReadResult, Result, encode_reply
 from tests.clientctl.model import Cluster, StoredSession
-from tests.clientctl.session_stream.pending import into
+from tests.shared.pipeline.pending import into
 from tests.support.session_messages import asked
 from tests.support.streams import InMemoryStream, in_memory_pair
 
@@ -328,3 +328,18 @@ async def test_leaves_an_upstream_that_cannot_serve(autojump_clock: MockClock) -
         await trio.testing.wait_all_tasks_blocked()
         assert ends == [DriveResult(unavailable=True)]
         assert len(pipeline) == 1
+
+
+async def test_a_small_batch_does_not_wait_for_a_slow_reply(autojump_clock):
+    async with running() as (pipeline, nursery):
+        ours, theirs = in_memory_pair()
+        for number in range(1, 11):
+            take(pipeline, number, [])
+        nursery.start_soon(drive, pipeline, ours, [])
+        await theirs.receive_all()
+        for number in range(11, 14):
+            added_at = trio.current_time()
+            take(pipeline, number, [])
+            (request,) = await theirs.receive_all()
+            assert asked(request).batches[0].sequences == (number,)
+            assert trio.current_time() - added_at == pytest.approx(PipelineLimits().hold_max_s)

@@ -1,16 +1,16 @@
-"""Decides how long to delay clients' calls so that they can be batched into one message to a node."""
+"""Decides how long to delay clients' calls so that they can be batched into one message."""
 
 import math
 from collections.abc import Callable
 
 import trio
 
-from proxyd import config
 from raftd.shared.transport.polling import Poller
+from raftd.shared.unary import limits
 
 
 class BatchWindow:
-    """A message costs the nodes at least ten times as much as one more call in it. So the window stays open
+    """A message costs the cluster at least ten times as much as one more call in it. So the window stays open
     until the `expected` number of calls has arrived or a timer fires, and then calls `send`. The slower the
     nodes answer, the longer the timer."""
 
@@ -33,22 +33,22 @@ class BatchWindow:
         if count >= self.expected:
             self._is_complete = True
             self._poller.call_soon(self._end)
-        elif count % config.CALLS_PER_BURST == 1:
+        elif count % limits.CALLS_PER_BURST == 1:
             # Clients that were just answered return in a burst, so wait for the rest of it. The upper limit
             # is for independent calls, like those of Kubernetes' nodes, which would trickle in forever.
             now = trio.current_time()
             if count == 1:
                 self._latest_at = now + max(
-                    config.BATCH_WAIT_S, min(self._answer_s, config.BUSY_BATCH_WAIT_S)
+                    limits.BATCH_WAIT_S, min(self._answer_s, limits.BUSY_BATCH_WAIT_S)
                 )
-            step_s = min(self._answer_s * config.CALL_AWAITED_PART, config.BUSY_CALL_AWAITED_S)
+            step_s = min(self._answer_s * limits.CALL_AWAITED_PART, limits.BUSY_CALL_AWAITED_S)
             self._timer.deadline = self._due_at = min(
-                now + max(config.CALL_AWAITED_S, step_s), self._latest_at
+                now + max(limits.CALL_AWAITED_S, step_s), self._latest_at
             )
 
     def answered(self, sent_at: float) -> None:
         """Record the first answer to a message that was sent at this time of Trio's clock."""
-        self._answer_s += (trio.current_time() - sent_at - self._answer_s) * config.LATEST_ANSWER_PART
+        self._answer_s += (trio.current_time() - sent_at - self._answer_s) * limits.LATEST_ANSWER_PART
 
     async def run(self) -> None:
         """Run until cancelled."""

@@ -6,7 +6,7 @@ are scanned, which is rare as long as the server responds.
 
 import math
 
-from clientctl.config import DEADLINE_GRAIN_S, REMAINING_MS_MAX, RETRY_CUTOFF_S
+from raftd.shared.pipeline.limits import DEADLINE_GRAIN_S, REMAINING_MS_MAX, RETRY_CUTOFF_S
 
 
 def due_at(deadline: float) -> float:

@@ -2,7 +2,7 @@
 
 Three Trio tasks serve all operations: one receives, one waits for the nearest deadline, and one sends
 whatever could not be sent immediately. The caller that fills a message sends it directly. Streams are opened
-elsewhere: to an endpoint by `clientctl.connection.pipeline_driver`, and to the leader by proxyd.
+elsewhere: to an endpoint by `clientctl.connection.pipeline_driver`, and to the leader by proxies and nodes.
 """
 
 import math
@@ -15,15 +15,13 @@ from typing import TypeVar, cast
 import outcome
 import trio
 
-from clientctl.config import COMMAND_BYTES_OVERHEAD, READ_BATCH_MIN, PipelineLimits
-from clientctl.errors import never_sent
-from clientctl.session_stream.commands import Finish, PendingCommand
-from clientctl.session_stream.pending import PendingOperations
-from clientctl.session_stream.reads import FinishReads, WaitingRead
 from raftd.shared import errors
-from raftd.shared.errors import Status
-from raftd.shared.limits import REQUEST_BYTES_MAX
-from raftd.shared.pb.session_pb2 import NotLeader, Reply
+from raftd.shared.errors import Status, never_sent
+from raftd.shared.pb.session_pb2 import NotLeader, Reply, Request
+from raftd.shared.pipeline.commands import Finish, PendingCommand
+from raftd.shared.pipeline.limits import COMMAND_BYTES_OVERHEAD, READ_BATCH_MIN, PipelineLimits
+from raftd.shared.pipeline.pending import PendingOperations
+from raftd.shared.pipeline.reads import FinishReads, WaitingRead
 from raftd.shared.session_stream.messages import ReadResult, Result
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 
@@ -57,7 +55,7 @@ class Pipeline:
 
     Results are passed to callbacks in batches, from a pipeline task. Callbacks must not block, but may add
     operations. Before adding operations, callers check `has_capacity`, and reject requests larger than
-    REQUEST_BYTES_MAX.
+    `limits.request_bytes_max`.
     """
 
     def __init__(
@@ -67,9 +65,8 @@ class Pipeline:
         keep_reads: bool = True,
         jitter: Callable[[], float] | None = None,
     ) -> None:
-        self._pending = PendingOperations(
-            limits or PipelineLimits(), jitter or _jitter, keep_reads=keep_reads
-        )
+        self.limits = limits or PipelineLimits()
+        self._pending = PendingOperations(self.limits, jitter or _jitter, keep_reads=keep_reads)
         self._work = trio.Event()
         # Set when an operation has an earlier deadline than the one that `run` waits for, `_nearest`.
         self._earlier_deadline = trio.Event()
@@ -79,6 +76,9 @@ class Pipeline:
         """The stream that `drive` serves; None between streams."""
         # True while the callbacks for a reply are running.
         self._is_receiving = False
+        self._send_timer = trio.CancelScope()
+        self._held_until = math.inf
+        """When the commands that wait for a larger batch are sent anyway."""
         self.has_capacity = self._pending.has_capacity
 
     def __len__(self) -> int:
@@ -130,19 +130,20 @@ class Pipeline:
         commands: Sequence[PendingCommand],
         finish: Finish,
         stream_number: int = 0,
+        user: str = "",
     ) -> None:
         """Add commands of one session. See `PendingCommands.take`."""
-        self._pending.commands.take(session, first_outstanding, commands, finish, stream_number)
+        self._pending.commands.take(session, first_outstanding, commands, finish, stream_number, user)
         self._on_added()
 
     def resume(self, session: int, number: int, finish: Finish) -> None:
         """Record that a command, which has not been added yet, may already have been sent."""
         self._pending.commands.resume(session, number, finish)
 
-    def register(self, deadline: float, finish: Callable[[Result], None]) -> int:
+    def register(self, deadline: float, finish: Callable[[Result], None], user: str = "") -> int:
         """Register a session; the result's body is a `Registered`. Returns a sequence number in session 0,
         for `withdraw`."""
-        number = self._pending.commands.register(deadline, finish)
+        number = self._pending.commands.register(deadline, finish, user)
         self._on_added()
         return number
 
@@ -178,7 +179,7 @@ class Pipeline:
         `request` is a serialized RangeRequest or, with `txn`, a read-only TxnRequest. Raises only
         `trio.Cancelled`.
         """
-        if len(request) > REQUEST_BYTES_MAX:
+        if len(request) > self.limits.request_bytes_max:
             return ReadResult(0, *errors.REQUEST_TOO_LARGE)
         size = len(request) + COMMAND_BYTES_OVERHEAD
         if not self.has_capacity(size):
@@ -250,15 +251,31 @@ class Pipeline:
             while True:
                 self._work = trio.Event()
                 now = trio.current_time()
-                request = self._pending.next_request(now) if self._pending.should_send() else None
-                if request is not None:
+                is_due = self._pending.should_send() or now >= self._held_until
+                if is_due and (request := self._next_request(now)) is not None:
                     await stream.send(request)
                     await trio.lowlevel.checkpoint()
                     await stream.idle()
                     continue
                 paused_until = self._pending.paused_until
-                with trio.CancelScope(deadline=paused_until if paused_until > now else math.inf):
+                self._hold(max(now, paused_until))
+                with trio.CancelScope(
+                    deadline=paused_until if paused_until > now else self._held_until
+                ) as self._send_timer:
                     await self._work.wait()
+
+    def _next_request(self, now: float) -> Request | None:
+        if self._held_until != math.inf:
+            self._held_until = math.inf
+            if now >= self._pending.paused_until:
+                self._send_timer.deadline = math.inf
+        return self._pending.next_request(now)
+
+    def _hold(self, since: float) -> None:
+        """Start the timer for unsent commands, if there are any and it is not running."""
+        if self._pending.commands.unsent and self._held_until == math.inf:
+            self._held_until = since + self.limits.hold_max_s
+            self._send_timer.deadline = min(self._send_timer.deadline, self._held_until)
 
     async def _receive(self, stream: MessageStream, leave_when_unavailable: bool) -> DriveResult:
         served = False
@@ -317,7 +334,7 @@ class Pipeline:
             if self._stream is None or not self._stream.takes_now():
                 self._work.set()
                 return
-            request = self._pending.next_request(trio.current_time())
+            request = self._next_request(trio.current_time())
             if request is None:
                 self._work.set()  # `_send` waits for the backoff to end
                 return
@@ -325,10 +342,12 @@ class Pipeline:
                 self._stream.offer(request)
             except (StreamEnded, Status):
                 return  # `_receive` gets the same error after the earlier replies
+        if self._pending.commands.unsent:
+            self._hold(trio.current_time())
 
     def _on_capacity_freed(self) -> None:
         self._send_now()
-        if self._capacity_waiters and (free := self._pending.limits.operations_max - len(self)) > 0:
+        if self._capacity_waiters and (free := self.limits.operations_max - len(self)) > 0:
             self._capacity_waiters.unpark(count=free)
 
 

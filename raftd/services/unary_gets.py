@@ -1,0 +1,73 @@
+"""A node's side of `raftd.shared.unary.reads`: the gets of a batch share a ReadIndex round and a
+transaction."""
+
+from collections.abc import Callable, Sequence
+from functools import partial
+
+from raftd import config
+from raftd.kv.schema.tables import Reader
+from raftd.node.node import Node
+from raftd.node.read import Budget, Read
+from raftd.services.response_header import Headers
+from raftd.services.writes import Writes
+from raftd.shared.errors import PERMISSION_DENIED_ERROR, Status
+from raftd.shared.transport.call import Call
+from raftd.shared.unary.reads import BatchedRead, ReadBatches, end_all
+
+
+class UnaryGets(ReadBatches):
+    """Linearizable gets of one key's latest version. `add` takes the key as the request."""
+
+    def __init__(self, node: Node, writes: Writes, headers: Headers) -> None:
+        super().__init__()
+        self._node = node
+        self._writes = writes
+        self._headers = headers
+
+    def _execute(self, batch: Sequence[BatchedRead], now: float, answered: Callable[[], None]) -> None:
+        by_user: dict[str, list[BatchedRead]] = {}
+        for get in batch:
+            by_user.setdefault(get[0].user, []).append(get)
+        unanswered = [answered]
+        reads = [
+            self._read(user, gets[first : first + config.GETS_PER_BATCH], unanswered)
+            for user, gets in by_user.items()
+            for first in range(0, len(gets), config.GETS_PER_BATCH)
+        ]
+        self._node.read(*reads)
+
+    def _read(
+        self, user: str, gets: list[BatchedRead], unanswered: list[Callable[[], None]]
+    ) -> Read[list[bytes]]:
+        """Return one read for several gets. It uses the latest deadline; each client enforces its own."""
+        calls = [call for call, _, _ in gets]
+        return Read(
+            partial(self._get_all, [key for _, key, _ in gets], user),
+            partial(self._finish, calls, unanswered),
+            count=len(calls),
+            needs_flush=False,
+            deadline=self._writes.deadline(max([call.deadline for call in calls])),
+            client=user,
+        )
+
+    def _get_all(self, keys: Sequence[bytes], user: str, reader: Reader, budget: Budget) -> list[bytes]:
+        return self._node.state_machine.get_all(reader, keys, user)
+
+    def _finish(
+        self, calls: list[Call], unanswered: list[Callable[[], None]], answer: list[bytes] | Exception
+    ) -> None:
+        try:
+            self._answer(calls, answer)
+        except Exception as error:  # it must not end the node's turn
+            end_all(calls, error)
+        if unanswered:
+            # Not from within the read scheduler, which the next batch would reenter.
+            self._poller.call_soon(unanswered.pop())
+
+    def _answer(self, calls: list[Call], answer: list[bytes] | Exception) -> None:
+        if isinstance(answer, Exception):
+            end_all(calls, answer)
+            return
+        prefix = self._headers.prefix
+        for call, body in zip(calls, answer, strict=True):
+            call.finish(prefix + body if body else Status(*PERMISSION_DENIED_ERROR))
