@@ -80,6 +80,8 @@ COLD = (
     "raftd/shared/frontend/health.py",
     "raftd/shared/frontend/range_stream.py",
     "raftd/shared/frontend/reflection.py",
+    "raftd/shared/transport/client/addresses.py",
+    "raftd/shared/transport/client/round_trips.py",
     "raftd/shared/transport/server/asgi.py",
     "raftd/shared/transport/server/http2_asgi.py",
     "raftd/store/files/directory.py",

@@ -29,6 +29,18 @@ MAX_ENTRIES_BEHIND: Final = 1_000
 """A node that is further behind the highest known commit index gets reads only if no other node can serve
 them."""
 
+# Choosing nodes (proxyd.cluster.nearest, proxyd.cluster.node_selection).
+EQUALLY_NEAR_S: Final = 0.0004
+EQUALLY_NEAR_PART: Final = 0.1
+"""A node shares the reads if its round trip exceeds the shortest by at most this time, or this fraction.
+Between a cloud's zones the difference is usually 0.5 ms or more."""
+LEADER_NEARER_S: Final = 0.003
+"""By default the leader gets the reads if every follower is this much further away."""
+HYSTERESIS: Final = 1.5
+"""The factor by which these thresholds favour the current choice."""
+SPILL_OVER_S: Final = 0.002
+"""Reads spill over to the next node while they queue for this much longer than the detour would take."""
+
 # Reads (proxyd.cluster.node_link, proxyd.routing.reads).
 READ_LIMITS: Final = PipelineLimits(operations_max=16_384, bytes_max=32 * MIB)
 MAX_READS_TOGETHER: Final = 128

@@ -20,7 +20,7 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.gateway.calls import own_call
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.process.metrics import counter, gauge, gauges, histogram, of_security, of_traffic
+from raftd.shared.process.metrics import counter, counters, gauge, gauges, histogram, of_security, of_traffic
 from raftd.shared.process.monitoring import SERIALIZABLE_READ, Check, Monitoring
 from raftd.shared.transport.options import CHECK_TIMEOUT_S
 from raftd.shared.transport.server.call_counters import Traffic
@@ -90,6 +90,14 @@ class ProxyMonitoring:
         healthy = {view.member_id for view in table.live_nodes() if table.health(view, now) == HEALTHY}
         nodes = {member.name: float(member.id in healthy) for member in table.members}
         yield gauges("proxyd_node_healthy", "Whether it keeps up and follows the leader.", "node", nodes)
+        views = {table.name_of(view.member_id): view for view in table.live_nodes()}
+        trips = {name: view.round_trip_s for name, view in views.items() if view.round_trip_s is not None}
+        about = "The shortest round trip to the node in the last five minutes."
+        yield gauges("proxyd_node_round_trip_seconds", about, "node", trips)
+        nearest = {name: float(view in table.nearest) for name, view in views.items()}
+        yield gauges("proxyd_node_nearest", "Whether reads and watches go to the node.", "node", nearest)
+        reads = {table.name_of(member.id): table.reads_by_member[member.id] for member in table.members}
+        yield counters("proxyd_node_reads_total", "Reads that the node has answered.", "node", reads)
 
     def _traffic(self, counts: Mapping[str, int]) -> Iterator[Metric]:
         proxy = self._proxy

@@ -5,11 +5,13 @@ from pathlib import Path
 from typing import Final
 
 from proxyd.cluster.dial import address_of_url
+from proxyd.cluster.nearest import AUTO, FOLLOWERS, NEAREST
 from proxyd.config import MAX_ENDPOINTS
 from raftd.shared.settings.configuration import (
     Configuration,
     ConfigurationError,
     boolean,
+    choice,
     host_port,
     listing,
     option,
@@ -65,6 +67,13 @@ class ProxyConfiguration(Configuration):
         "Address to serve etcd's JSON gateway on, by HTTP; port 0 picks a free one.",
         "HOST:PORT",
         default="",
+    )
+    read_from: str = option(
+        "read-from",
+        choice(AUTO, NEAREST, FOLLOWERS),
+        "Where reads and watches go. followers: the nearest ones; nearest: the leader counts too; auto: the "
+        "leader only if every follower is 3 ms further away.",
+        default=AUTO,
     )
     notify_s: float = notify_option()
     page_may_change: bool = option(

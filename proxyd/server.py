@@ -44,6 +44,14 @@ async def run(
     return daemon.EXIT_OK
 
 
+def _proxies(
+    configuration: ProxyConfiguration, security: Security, log: structlog.stdlib.BoundLogger
+) -> tuple[Proxy, UserProxies]:
+    proxy = Proxy(configuration.addresses, security.dial, log, security, notify_s=configuration.notify_s)
+    proxy.table.read_from = configuration.read_from
+    return proxy, UserProxies(proxy, lambda user: Proxy((), security.dial, log, security, user=user))
+
+
 async def _serve(
     configuration: ProxyConfiguration,
     process: daemon.Daemon,
@@ -53,8 +61,7 @@ async def _serve(
     """Serve one cluster until asked to stop, or until another cluster replaces it. In that case all cached
     state is invalid and clients must reconnect. Return the port."""
     log = structlog.get_logger()
-    proxy = Proxy(configuration.addresses, security.dial, log, security, notify_s=configuration.notify_s)
-    users = UserProxies(proxy, lambda user: Proxy((), security.dial, log, security, user=user))
+    proxy, users = _proxies(configuration, security, log)
     services = users.services()
     stopping = process.shutdown_requested.is_set
     watched = ProxyMonitoring(proxy, lambda: process.why_not_alive(), stopping, configuration)

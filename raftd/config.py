@@ -68,7 +68,8 @@ and a sync, and a separate commit notification costs another turn."""
 PEER_FORMAT: Final = 4
 REDIAL_MIN_S: Final = 0.02
 REDIAL_MAX_S: Final = 0.5
-IDENTIFY_TIMEOUT_S: Final = 1.0
+IDENTIFY_TIMEOUT_S: Final = 15.0
+"""It includes connecting, and so a DNS lookup that may wait for a dead name server."""
 IDENTIFY_RETRY_S: Final = 0.1
 
 # Members (raftd.duties.member_changes, raftd.peers.joining).
@@ -81,6 +82,28 @@ PROMOTION_TIMEOUT_S: Final = 5.0
 JOIN_TIMEOUT_S: Final = 5.0
 JOIN_RETRY_S: Final = 1.0
 
+# Leader priority (raftd.duties.leader_priority).
+PRIORITY_MAX: Final = 1_000
+PRIORITY_CHECK_S: Final = 0.5
+PRIORITY_STABLE_S: Final = 10.0
+"""A member must have been healthy for this long before the leader hands over to it."""
+FLAPPING_FAILURES: Final = 3
+FLAPPING_S: Final = 3600.0
+"""The leader does not hand over to a member that has failed this often within this time."""
+CHECKS_BETWEEN_FAILURES: Final = 4
+"""Failures with fewer healthy checks between them count as one."""
+
+# Advice on timers (raftd.duties.timer_advice).
+ROUND_TRIPS_MIN: Final = 4
+"""An election takes two round trips, and a failed one must time out well after that."""
+ROUND_TRIPS_ADVISED: Final = 10
+SYNCS_ADVISED: Final = 2
+"""The advised election timeout spans this many round trips, as in etcd, and this many slow syncs."""
+SLOW_SYNCS_IGNORED: Final = 2
+"""This many syncs per check, or 1 % of them, may take any time: longer timers would not hide a rare pause."""
+TIMER_CHECK_S: Final = 10.0
+TIMER_ADVICE_REPEAT_S: Final = 3600.0
+
 # Snapshots for other members (raftd.snapshots).
 COPY_SYNCED_BYTES: Final = 8 * MIB
 """A copy of the tables is synced in steps of this size; larger syncs would delay the log's."""
@@ -91,6 +114,8 @@ COPY_SWEEP_S: Final = 2.0
 """How often the leader checks whether the copy is still needed."""
 SNAPSHOT_BYTES_PER_S: Final = 64 * MIB
 """The rate limit per follower, which leaves bandwidth for other traffic."""
+SNAPSHOT_WINDOW_BYTES: Final = 24 * MIB
+"""The flow-control window of a fetch. It sustains that rate at round trips of 300 ms."""
 SNAPSHOT_SILENCE_S: Final = 600.0
 """The fetch is retried if the leader sends nothing for this long. Before the first part, the leader writes a
 copy, which takes a few seconds per GiB."""

@@ -199,6 +199,13 @@ class NodeConfiguration(Configuration):
         "MS",
         default=300,
     )
+    leader_priority: int = option(
+        "leader-priority",
+        integer(-config.PRIORITY_MAX, config.PRIORITY_MAX),
+        "The leader hands over to a healthy member with a higher priority. Give an arbiter a negative one.",
+        "NUMBER",
+        default=0,
+    )
     auto_compaction_mode: str = option(
         "auto-compaction-mode",
         choice("periodic", "revision"),

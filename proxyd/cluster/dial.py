@@ -38,6 +38,9 @@ class Channel(Protocol):
         """Make one call. With `as_chunks`, a large reply to a raw call is returned as `Chunks`. Raises
         Status."""
 
+    async def ping(self) -> None:
+        """Wait for one round trip. Raises Status."""
+
     def stream(
         self,
         method: MethodDescriptor,

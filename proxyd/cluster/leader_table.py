@@ -8,7 +8,7 @@ Invariants:
 - All views belong to one cluster, the first one seen.
 """
 
-import math
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -17,35 +17,14 @@ from typing import Final
 import trio
 
 from proxyd.cluster.dial import address_of_url
+from proxyd.cluster.nearest import AUTO, nearest
+from proxyd.cluster.node_view import NodeView as NodeView
 from proxyd.config import DEFAULT_ELECTION_TIMEOUT_MS, MAX_ENTRIES_BEHIND
 from raftd.shared.pb.table_pb2 import TableAlarms, TableMember, TableUpdate
 
 HEALTHY: Final = "healthy"
 LEADERLESS: Final = "leaderless"
 """There is no leader, or the node is cut off from it."""
-
-
-@dataclass(slots=True, eq=False)
-class NodeView:
-    """The last reported state of the node at one address. `live` is True while its stream is open. `heard_at`
-    is the time of the last update, on Trio's clock. `led_term` is the last term in which the node reported
-    itself as leader. `alarms` is None if its release does not report them."""
-
-    address: str
-    member_id: int = 0
-    term: int = 0
-    leader: int = 0
-    led_term: int = 0
-    commit_index: int = 0
-    applied_index: int = 0
-    revision: int = 0
-    policy: int = 0
-    alarms: TableAlarms | None = None
-    heard_at: float = -math.inf
-    live: bool = False
-    leaving: bool = False
-    silent: bool = False
-    was_usable: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,6 +61,14 @@ class LeaderTable:
     has_users: bool = False
     """True if authentication is enabled, according to the node that has applied the most."""
     no_endpoint: str = ""
+    read_from: str = AUTO
+    """The value of --read-from."""
+    nearest: frozenset[NodeView] = frozenset()
+    """The nodes that get reads and watches while they keep up."""
+    read_network_s: float = 0.0
+    write_network_s: float = 0.0
+    """The network's share of the time for a linearizable read, and for a write."""
+    reads_by_member: Counter[int] = field(default_factory=Counter)
     changed: trio.Event = field(default_factory=trio.Event)
     """Set, and replaced, when `wait_change` returns."""
     _views: dict[str, NodeView] = field(default_factory=dict)
@@ -108,6 +95,7 @@ class LeaderTable:
         view.member_id, view.leaving = update.member_id, update.leaving
         notable |= view.leader != update.leader
         view.policy = update.policy
+        view.quorum_round_trip_s = update.quorum_round_trip_us / 1e6
         view.alarms = update.alarms if update.HasField("alarms") else None
         view.term, view.leader = update.term, update.leader
         if update.leader == update.member_id:
@@ -121,6 +109,11 @@ class LeaderTable:
         notable |= usable and not view.was_usable
         view.was_usable = usable
         self._recompute(notable)
+
+    def measured(self, address: str, round_trip_s: float) -> None:
+        """Record the round trip to this address. It takes effect with the next update."""
+        if (view := self._views.get(address)) is not None:
+            view.round_trip_s = round_trip_s
 
     def compacted(self, revision: int) -> None:
         """Record a compaction that a node has reported, or that went through this proxy."""
@@ -296,12 +289,23 @@ class LeaderTable:
         if live and bool(max(live, key=lambda view: view.applied_index).policy) != self.has_users:
             self.has_users = not self.has_users
             notable = True
-        if notable:
+        if self._update_nearest() or notable:
             changed, self.changed = self.changed, trio.Event()
             changed.set()
             for scope, holds in self._conditions.items():
                 if not holds():
                     scope.cancel()
+
+    def _update_nearest(self) -> bool:
+        """Return True if other nodes are the nearest now."""
+        leader_id = 0 if self.leader is None else self.leader.member_id
+        usable = [view for view in self.live_nodes() if view.was_usable]
+        leader = next((view for view in usable if view.member_id == leader_id), None)
+        followers = [view for view in usable if view is not leader and leader_id in (0, view.leader)]
+        before, self.nearest = self.nearest, nearest(followers, leader, self.read_from, self.nearest)
+        self.read_network_s = min([view.network_s for view in self.nearest], default=0.0)
+        self.write_network_s = 0.0 if leader is None else leader.network_s
+        return self.nearest != before
 
     def _highest_term_leader(self) -> Leader | None:
         """Return the leader of the highest term for which any node reports one, be it the leader or a

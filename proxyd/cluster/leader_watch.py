@@ -7,17 +7,19 @@ keeps a data link to every live node. Nothing is polled: an idle cluster sends o
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 
 import structlog
 import trio
 
 from proxyd import config
-from proxyd.cluster.dial import PROXY_METADATA, WATCH_TABLE, Dial
+from proxyd.cluster.dial import PROXY_METADATA, WATCH_TABLE, Channel, Dial
 from proxyd.cluster.leader_table import ForeignCluster, LeaderTable, Replaced
 from proxyd.cluster.node_link import NodeLink, redial_pause_s
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb.table_pb2 import TableUpdate, WatchTableRequest
+from raftd.shared.transport.client.round_trips import measure_round_trips
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 from raftd.shared.transport.tls.handshake_errors import is_refusal
 
@@ -142,7 +144,7 @@ class LeaderWatch:
                 self._dial(address) as channel,
                 channel.stream(WATCH_TABLE, WatchTableRequest(), metadata=self._metadata) as updates,
             ):
-                await self._follow(address, watch, updates, nursery)
+                await self._follow(address, watch, channel, updates, nursery)
         except ForeignCluster as foreign:
             if isinstance(foreign, Replaced):
                 self.is_replaced.set()
@@ -157,7 +159,7 @@ class LeaderWatch:
             raise Lost(str(status)) from status
 
     async def _follow(
-        self, address: str, watch: _Watch, updates: MessageStream, nursery: trio.Nursery
+        self, address: str, watch: _Watch, channel: Channel, updates: MessageStream, nursery: trio.Nursery
     ) -> None:
         self._observe(address, await _receive(updates, config.FIRST_UPDATE_TIMEOUT_S))
         watch.up, watch.last_logged, watch.refusal = True, "up", ""
@@ -165,14 +167,21 @@ class LeaderWatch:
         self._log.info("node up", address=address, node=self._name(address))
         link = self._links[address] = NodeLink(address, self._dial)
         nursery.start_soon(link.run)
+        measuring = trio.CancelScope()
+        nursery.start_soon(self._measure, address, channel, measuring)
         try:
             while True:
                 self._observe(address, await self._next_updates(address, updates, link))
         finally:
             # Remove the link first, so that nothing selects it any more; then move its reads elsewhere.
             self._table.lost(address)
+            measuring.cancel()
             del self._links[address]
             link.close()
+
+    async def _measure(self, address: str, channel: Channel, scope: trio.CancelScope) -> None:
+        with scope:
+            await measure_round_trips(channel.ping, partial(self._table.measured, address))
 
     async def _next_updates(self, address: str, updates: MessageStream, link: NodeLink) -> list[TableUpdate]:
         """Receive a node's next updates. After one election timeout of silence it gets no more reads; after

@@ -5,6 +5,7 @@ from enum import IntEnum
 
 import trio
 
+from proxyd import config
 from proxyd.cluster.leader_table import LeaderTable, NodeView
 from proxyd.cluster.node_link import NodeLink
 
@@ -12,12 +13,14 @@ from proxyd.cluster.node_link import NodeLink
 class Rank(IntEnum):
     """How suitable a node is; lower is better."""
 
-    FOLLOWER = 0
-    LEADER = 1
+    NEAREST = 0
+    """See `proxyd.cluster.nearest`."""
+    FOLLOWER = 1
+    LEADER = 2
     """Ranked after followers, to leave its CPU for writes."""
-    CUT_OFF = 2
+    CUT_OFF = 3
     """It has no contact with the leader, so its data may be stale even though it answers quickly."""
-    UNHEALTHY = 3
+    UNHEALTHY = 4
 
 
 class NodeSelector:
@@ -34,9 +37,11 @@ class NodeSelector:
         """Return the nodes with their ranks, the best first."""
         if self._table_version != self._table.version:
             self._table_version = self._table.version
-            self._ranks = {
-                view: self._rank(view) for view in sorted(self._table.live_nodes(), key=self._rank)
-            }
+            ranks = {view: self._rank(view) for view in self._table.live_nodes()}
+            order = sorted(
+                ranks, key=lambda view: (ranks[view], 0.0 if ranks[view] is Rank.NEAREST else view.network_s)
+            )
+            self._ranks = {view: ranks[view] for view in order}
         return {view: rank for view, rank in self._ranks.items() if self._is_connected(view)}
 
     def best(self, besides: str = "") -> list[NodeView]:
@@ -45,14 +50,23 @@ class NodeSelector:
         return _best({view: rank for view, rank in ranks.items() if view.address != besides} or ranks)
 
     def in_turn(self, preferred: int = 0) -> list[NodeView]:
-        """Return the nodes in the order in which to try them: first the member `preferred` if it is healthy,
-        otherwise one of the best in round robin."""
+        """Return the nodes in the order in which to try them: first the member `preferred` if it is healthy
+        and no further away than the best, otherwise one of the best in round robin. If that one is
+        overloaded, a more distant follower may come first."""
         ranks = self.ranks()
-        first = [it for it, rank in ranks.items() if it.member_id == preferred and rank is not Rank.UNHEALTHY]
-        if not first and (best := _best(ranks)):
+        if not (best := _best(ranks)):
+            return []
+        first = next((view for view in ranks if view.member_id == preferred), None)
+        if (
+            first is None
+            or ranks[first] is Rank.UNHEALTHY
+            or not (first in best or _is_as_near(first, best[0]))
+        ):
             self._turn += 1
-            first = [best[self._turn % len(best)]]
-        return first + [view for view in ranks if view not in first]
+            first = best[self._turn % len(best)]
+        if first.reads_in_flight and ranks[first] is Rank.NEAREST:
+            first = _spill_over(first, ranks)
+        return [first] + [view for view in ranks if view is not first]
 
     def _is_connected(self, view: NodeView) -> bool:
         link = self._links.get(view.address)
@@ -62,6 +76,8 @@ class NodeSelector:
         leader = self._table.leader
         if not self._table.is_usable(view, trio.current_time()):
             return Rank.UNHEALTHY
+        if view in self._table.nearest:
+            return Rank.NEAREST
         if leader is not None and view.member_id == leader.member_id:
             return Rank.LEADER
         return Rank.FOLLOWER if leader is None or view.leader == leader.member_id else Rank.CUT_OFF
@@ -70,3 +86,23 @@ class NodeSelector:
 def _best(ranks: dict[NodeView, Rank]) -> list[NodeView]:
     best = next(iter(ranks.values()), None)
     return [view for view, rank in ranks.items() if rank is best]
+
+
+def _is_as_near(view: NodeView, other: NodeView) -> bool:
+    return (view.round_trip_s or 0.0) - (other.round_trip_s or 0.0) <= config.EQUALLY_NEAR_S
+
+
+def _spill_over(chosen: NodeView, ranks: dict[NodeView, Rank]) -> NodeView:
+    """Return a more distant follower if it would answer clearly sooner, and otherwise `chosen`."""
+    others = [view for view, rank in ranks.items() if rank is Rank.FOLLOWER]
+    if not others:
+        return chosen
+    now = trio.current_time()
+    other = min(others, key=lambda view: _answer_s(view, now))
+    return other if _answer_s(other, now) + config.SPILL_OVER_S < _answer_s(chosen, now) else chosen
+
+
+def _answer_s(view: NodeView, now: float) -> float:
+    """Estimate how long a read takes at a node: as long as its oldest one has been in flight, if that exceeds
+    the network's share."""
+    return max(view.network_s, now - next(iter(view.reads_in_flight.values()), now))

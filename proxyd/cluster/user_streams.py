@@ -15,6 +15,7 @@ from proxyd.cluster.dial import Channel
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.node_link import MOVED, NodeLink, end_if_refused, redial_pause_s
 from proxyd.cluster.permanent_errors import Refused
+from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.limits import SMALL_REPLIES
 from raftd.shared.pipeline.pipeline import Pipeline
@@ -76,13 +77,16 @@ class UserLink(NodeLink):
 
     async def run(self) -> None:
         """Send reads until cancelled."""
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._pipeline.run)
-            while True:
-                await self._pipeline.wait_for_work()
-                await self._carry_reads()
-                self.give_up_reads()
-                await trio.lowlevel.checkpoint()
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._pipeline.run)
+                while True:
+                    await self._pipeline.wait_for_work()
+                    await self._carry_reads()
+                    self.give_up_reads()
+                    await trio.lowlevel.checkpoint()
+        finally:
+            self._pipeline.end_all(*errors.TIMEOUT)  # or the node would look overloaded forever
 
     async def _carry_reads(self) -> None:
         """Return when the stream ends or the node falls silent."""

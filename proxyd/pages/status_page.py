@@ -71,6 +71,9 @@ class StatusPage:
             "role": "leader" if leads else "follower" if is_live else None,
             "state": table.health(view, now),
             "entries_behind": table.entries_behind(view) if view is not None and is_live else None,
+            "round_trip_s": view.round_trip_s if view is not None and is_live else None,
+            "is_nearest": view in table.nearest,
+            "reads": table.reads_by_member[member.id],
             "heard_ago_s": None if view is None else now - view.heard_at,
         }
 

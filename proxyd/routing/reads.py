@@ -1,9 +1,9 @@
 """Routes reads over the nodes' session streams, and fails over when a node does not answer.
 
-Linearizable reads are spread over the healthy followers, to leave the leader's time for writes; ReadIndex
-makes them safe on any node (thesis §6.4). The serializable reads of a client connection stick to one node,
-and carry the highest revision that the connection has seen, so that they never go back in time. If a node
-fails, falls silent or answers UNAVAILABLE, the read is retried elsewhere until its deadline.
+Linearizable reads are spread over the nearest healthy followers, to leave the leader's time for writes;
+ReadIndex makes them safe on any node (thesis §6.4). The serializable reads of a client connection stick to
+one node, and carry the highest revision that the connection has seen, so that they never go back in time. If
+a node fails, falls silent or answers UNAVAILABLE, the read is retried elsewhere until its deadline.
 
 There is no task per read: `Reads.start` takes callbacks, and `Reads.run` retries the reads that wait for a
 node.
@@ -203,18 +203,21 @@ class Reads:
             connection.node = view.member_id
             for read in reads:
                 read.min_revision = max(read.min_revision, connection.revision)
-        answered = partial(self._answered, batch, view.member_id)
-        is_sent = self._links[view.address].offer_reads(reads, answered)
+        view.reads_in_flight[batch] = trio.current_time()
+        is_sent = self._links[view.address].offer_reads(reads, partial(self._answered, batch, view))
         if is_sent:
             batch.reader.expected_bytes += batch.answer_bytes * len(reads)
+        else:
+            del view.reads_in_flight[batch]
         return is_sent
 
-    def _answered(self, batch: _Batch, member_id: int, results: Sequence[ReadResult]) -> None:
+    def _answered(self, batch: _Batch, view: NodeView, results: Sequence[ReadResult]) -> None:
+        view.reads_in_flight.pop(batch, None)
         batch.reader.expected_bytes -= batch.answer_bytes * len(results)
         if batch.reader.left:
             return
         try:
-            self._take(batch, member_id, results)
+            self._take(batch, view.member_id, results)
         except Exception as error:
             batch.reader.fail(error)
 

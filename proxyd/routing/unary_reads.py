@@ -121,6 +121,9 @@ class UnaryReads(ReadBatches):
         read = WaitingRead(0, request, txn, 0, deadline, reader.connection.number)
         self._reads.start(reader, [read], serializable=True)
 
+    def _network_s(self) -> float:
+        return self._table.read_network_s
+
     def _execute(self, batch: Sequence[BatchedRead], now: float, answered: Callable[[], None]) -> None:
         calls = [call for call, _, _ in batch]
         connections = [self._connections.of(call.peer) for call in calls]

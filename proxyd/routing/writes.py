@@ -31,6 +31,9 @@ class Writes(UnaryWrites):
     def _deadline(self, deadline: float, now: float) -> float:
         return waiting_deadline(self._table, deadline, now)
 
+    def _network_s(self) -> float:
+        return self._table.write_network_s
+
     def _timeout_error(self) -> errors.Error:
         return timeout_error(self._table)
 

@@ -1,7 +1,7 @@
 """The single stream to a node on which all feeds are watched. When it ends, all feeds resume at another node.
 
-A healthy follower is preferred, to leave the leader's CPU for writes. On a new stream each feed starts at its
-own `next_revision`, so clients notice only a delay.
+The nearest healthy follower is preferred, to leave the leader's CPU for writes. On a new stream each feed
+starts at its own `next_revision`, so clients notice only a delay.
 """
 
 import random

@@ -51,10 +51,12 @@ class Leader:
     role: Final = Role.LEADER
     __slots__ = (
         "_first_index",
+        "_full_round",
         "_heartbeat_tick",
         "_is_in_burst",
         "_last_request_tick",
         "_proposed_tick",
+        "_read_quorum",
         "_replica",
         "_rounds",
         "_send_delay",
@@ -76,6 +78,10 @@ class Leader:
         """The progress of all other members, by ascending id."""
         self._voters: list[Progress] = []
         """The progress of the other voters."""
+        self._full_round = 0
+        """The last round that went to all followers."""
+        self._read_quorum: list[int] = []
+        """The voters that confirmed it first. Until the next heartbeat, rounds for reads go only to them."""
         self._update_members()
         self.awaits_own_disk = not self._voters
         """True if other nodes have acknowledged uncommitted entries, so this node's own write may complete
@@ -105,6 +111,7 @@ class Leader:
             for peer in replica.peers
         }
         self._voters = [self.progress[peer] for peer in replica.peers if peer in replica.voters]
+        self._read_quorum = []
         if self.transfer is not None and self.transfer.to not in replica.voters:
             self.transfer = None
 
@@ -162,7 +169,7 @@ class Leader:
         if self.transfer is not None:
             self._hand_over(self.transfer)
         if self._rounds.waiting and self._rounds.can_begin() and self._has_committed_in_term():
-            self._broadcast_heartbeat()
+            self._begin_read_round()
         for peer, progress in self.progress.items():
             if self._needs_commit_notice(progress):
                 notice_tick = self._commit_notice_tick(progress)
@@ -274,6 +281,8 @@ class Leader:
         """A follower's stream broke. The quorum may have depended on it, so stop delaying entries for the
         others."""
         self._send_delay.due_tick = 0
+        if self._read_quorum:
+            self._heartbeat_tick = 0
 
     def stream_restored(self, peer: int) -> None:
         """Probe the follower at once, since messages on the old stream may be lost. It may have come back
@@ -317,9 +326,20 @@ class Leader:
 
     # Heartbeats and reads (thesis §6.4).
 
+    def _begin_read_round(self) -> None:
+        """Ask only the fastest majority, as `SendDelay` does for entries. If one of them fails, the next
+        heartbeat goes to all and confirms this round too."""
+        if not self._read_quorum:
+            self._broadcast_heartbeat()
+            return
+        number = self._rounds.begin(self._replica.log.commit_index)
+        for peer in self._read_quorum:
+            self._send_heartbeat(peer, self.progress[peer], number)
+
     def _broadcast_heartbeat(self) -> None:
         commit_index = self._replica.log.commit_index if self._has_committed_in_term() else None
-        number = self._rounds.begin(commit_index)
+        number = self._full_round = self._rounds.begin(commit_index)
+        self._read_quorum = []
         now, config = self._replica.now, self._replica.config
         is_idle = now - self._last_request_tick >= config.election_timeout_ticks
         self._heartbeat_tick = now + (config.idle_heartbeat_ticks if is_idle else config.heartbeat_ticks)
@@ -368,7 +388,11 @@ class Leader:
             return
         confirmed = [progress.confirmed_round for progress in self._voters]
         confirmed.append(self._rounds.last_round)
-        for request, index in self._rounds.confirm(reached_by_majority(confirmed)):
+        number = reached_by_majority(confirmed)
+        if number >= self._full_round and not self._read_quorum and self._replica.config.batch_ticks:
+            voters = [peer for peer in self.progress if peer in self._replica.voters]
+            self._read_quorum = [peer for peer in voters if self.progress[peer].confirmed_round >= number]
+        for request, index in self._rounds.confirm(number):
             if request.follower is None:
                 self._replica.finish_read(request.token, index)
             else:

@@ -11,9 +11,11 @@ from raftd.core.config import RaftConfig
 from raftd.duties.alarms import Alarms
 from raftd.duties.compactor import Compactor
 from raftd.duties.corruption_check import CorruptionCheck
+from raftd.duties.leader_priority import LeaderPriority
 from raftd.duties.leases import Leases
 from raftd.duties.member_changes import MemberChanges
 from raftd.duties.space_alarm import SpaceAlarm
+from raftd.duties.timer_advice import TimerAdvice
 from raftd.kv import StateMachine
 from raftd.monitoring.liveness import why_not_alive
 from raftd.monitoring.metrics import NodeMetrics
@@ -88,6 +90,10 @@ def _membership(store: Store, recovered: Recovered) -> Membership:
 
 
 def _raft_config(configuration: NodeConfiguration, node_id: int, cluster: ClusterIdentity) -> RaftConfig:
+    # The retry timers grow with the election timeout, which the operator has fitted to the network.
+    timeout_ticks = configuration.election_timeout_ms // config.TICK_MS
+    default = RaftConfig(node_id, (node_id,))
+    scale = max(1, timeout_ticks // default.election_timeout_ticks)
     return RaftConfig(
         node_id,
         cluster.voters,
@@ -95,7 +101,9 @@ def _raft_config(configuration: NodeConfiguration, node_id: int, cluster: Cluste
         read_members=read_members,
         tick_ms=config.TICK_MS,
         heartbeat_ticks=configuration.heartbeat_interval_ms // config.TICK_MS,
-        election_timeout_ticks=configuration.election_timeout_ms // config.TICK_MS,
+        election_timeout_ticks=timeout_ticks,
+        append_retry_ticks=default.append_retry_ticks * scale,
+        read_retry_ticks=default.read_retry_ticks * scale,
         batch_ticks=config.FOLLOWER_BATCH_TICKS,
     )
 
@@ -120,7 +128,9 @@ class Server:
         self.membership = _membership(store, recovered)
         cluster = self.membership.cluster
         address = address_of(configuration.peer_urls[0])
-        self._links = self._peer_links(PeerIdentity(node_id, cluster.cluster_id, address))
+        self._links = self._peer_links(
+            PeerIdentity(node_id, cluster.cluster_id, address, configuration.leader_priority)
+        )
         self.node: Node = Node(
             _raft_config(configuration, node_id, cluster),
             recovered,
@@ -156,18 +166,25 @@ class Server:
         self.metrics = NodeMetrics(
             self.node, store, self._links, hub, security, self.membership, self._fetcher, self._alarms
         )
-        self._pacing = SendPacing(limits.WATCH_SENDS_PER_TURN, trio.lowlevel.checkpoint)
-        self._headers = Headers(self.node, cluster.cluster_id, node_id)
-        self._members = Cluster(
-            self.node, self.membership, self._links, self._changes, self._writes, self._headers
-        )
         self._make_client_paths()
+        self._make_link_duties()
+
+    def _make_link_duties(self) -> None:
+        timeout_ms = self._config.election_timeout_ms
+        self._priority = LeaderPriority(self.node, self._links, self._config.leader_priority, timeout_ms)
+        self._timer_advice = TimerAdvice(self._links, self._store.log.commits, timeout_ms)
+
+    def _quorum_round_trip_s(self) -> float:
+        return self._links.quorum_round_trip_s(self.node.soft_state.leader, self.node.raft.voters)
 
     def _make_client_paths(self) -> None:
-        node, writes, headers = self.node, self._writes, self._headers
+        node, writes = self.node, self._writes
+        self._pacing = SendPacing(limits.WATCH_SENDS_PER_TURN, trio.lowlevel.checkpoint)
+        self._headers = headers = Headers(node, self.membership.cluster_id, node.raft.node_id)
+        self._members = Cluster(node, self.membership, self._links, self._changes, writes, headers)
         self._streams = SessionStreams(node, writes, self._state_machine, headers, self.membership)
         self._session_writes = SessionWrites(node, self._links, writes, self._streams, headers)
-        self._gets = UnaryGets(node, writes, headers)
+        self._gets = UnaryGets(node, writes, headers, self._quorum_round_trip_s)
 
     def _peer_links(self, identity: PeerIdentity) -> PeerLinks:
         return PeerLinks(
@@ -196,7 +213,7 @@ class Server:
             for part in (
                 *(*duties, self._renewals, self._ttl_queries, self._publisher, self._pacing),
                 *(self._copies, self._fetcher, self._defragmenter, self._token_renewals),
-                *(self._session_writes, self._gets),
+                *(self._session_writes, self._gets, self._priority, self._timer_advice),
             ):
                 nursery.start_soon(supervise, part.run, is_fatal_store_error)
             self._peer_service.parts = MemberParts(
@@ -317,7 +334,12 @@ class Server:
             ).service(),
             self._streams.service(),
             LeaderTable(
-                node, self.membership, self._config.election_timeout_ms, self._counters, alarms.raised
+                node,
+                self.membership,
+                self._config.election_timeout_ms,
+                self._counters,
+                alarms.raised,
+                self._quorum_round_trip_s,
             ).service(),
             self._members.service(),
             Maintenance(
@@ -351,7 +373,7 @@ class Server:
         self.node.leave()
         log.info(event, name=self._config.name, role=self.node.soft_state.role.value)
         if self.node.leads and len(self.node.raft.voters) > 1:
-            self.node.transfer_leadership()
+            self.node.transfer_leadership(self._priority.successor())
             with trio.move_on_after(config.SHUTDOWN_TRANSFER_S):
                 while self.node.soft_state.leader in (None, self.node.raft.node_id):
                     await self.node.soft_state_changed.wait()

@@ -120,6 +120,9 @@ class NodeMetrics:
     def _peers(self) -> Iterator[Metric]:
         up = {self._membership.name_of(peer): float(is_up) for peer, is_up in self._links.connected().items()}
         yield gauges("raftd_peer_up", "Whether both of a peer's streams are open.", "peer", up)
+        trips = {self._membership.name_of(peer): it for peer, it in self._links.round_trips_s().items()}
+        about = "The shortest round trip to a peer in the last five minutes."
+        yield gauges("raftd_peer_round_trip_seconds", about, "peer", trips)
         counted = self._links.counters
         for name, about in _PEER_COUNTERS.items():
             yield counter(f"raftd_{name}_total", about, counted[name])

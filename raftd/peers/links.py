@@ -31,6 +31,7 @@ from raftd.shared.pb import peer_pb2
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.client.channel import Channel, connect, stream_alone
 from raftd.shared.transport.client.connection import DialedStream
+from raftd.shared.transport.client.round_trips import measure_round_trips
 from raftd.shared.transport.options import PEER_OPTIONS
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 from raftd.shared.transport.tls.handshake_errors import is_refusal
@@ -54,6 +55,9 @@ _PAYLOAD_KEY = "raftd-payload"
 _COMMANDS_KEY = "raftd-commands"
 """Present if the sender serves `Peer.Commands`. Not sent by earlier releases."""
 
+_PRIORITY_KEY = "raftd-priority"
+"""The sender's --leader-priority. If absent, it is 0."""
+
 _PEER = peer_pb2.DESCRIPTOR.services_by_name["Peer"].methods_by_name
 COMMANDS = _PEER["Commands"]
 
@@ -70,6 +74,7 @@ class PeerIdentity:
     node_id: int
     cluster_id: int
     address: str = ""
+    priority: int = 0
 
 
 @dataclass(slots=True)
@@ -101,6 +106,11 @@ class _Peer:
     """The random id of the process that dialed last, to detect two processes with the same identity."""
     knows_changes: bool = True
     """False if the peer's release does not support membership changes."""
+    round_trip_s: float | None = None
+    """None until it has been measured."""
+    priority: int = 0
+    arrivals: int = 0
+    """The number of times that it has connected."""
     takes_commands: bool = True
     """False if the peer's release does not serve `Peer.Commands`."""
     payload_format: int | None = None
@@ -199,6 +209,27 @@ class PeerLinks:
             if peer.address
         }
 
+    def round_trips_s(self) -> dict[int, float]:
+        """Return the round trip to each peer that is connected and has been measured."""
+        peers = [peer for peer in self._peers.values() if Plane.CONTROL in peer.dialled]
+        return {peer.node_id: peer.round_trip_s for peer in peers if peer.round_trip_s is not None}
+
+    def quorum_round_trip_s(self, leader: int | None, voters: Sequence[int]) -> float:
+        """Return the network's share of a ReadIndex round on this node: the round trip to the leader or, on
+        the leader, to a majority. It is 0 while unknown."""
+        known = self.round_trips_s()
+        if leader != self._identity.node_id:
+            return known.get(leader or 0, 0.0)
+        return max(sorted([known[it] for it in voters if it in known])[: len(voters) // 2], default=0.0)
+
+    def priorities(self) -> dict[int, int]:
+        """Return each peer's last announced leader priority."""
+        return {peer.node_id: peer.priority for peer in self._peers.values()}
+
+    def arrivals_of(self, member: int) -> int:
+        """Return how often a peer has connected."""
+        return self._peers[member].arrivals
+
     def set_peers(
         self,
         addresses: Mapping[int, str],
@@ -276,7 +307,7 @@ class PeerLinks:
                         if plane is Plane.DATA:
                             peer.channel = channel
                             self._note_data_stream(peer)
-                        await stream.pass_all(partial(self._deliver_replies, peer))
+                        await self._receive_replies(peer, stream, channel if plane is Plane.CONTROL else None)
             except (Status, StreamEnded) as ended:
                 self._note_refusal(peer, ended)
             finally:
@@ -288,6 +319,20 @@ class PeerLinks:
             delay_s = config.REDIAL_MIN_S if has_answered else min(2 * delay_s, config.REDIAL_MAX_S)
             with trio.move_on_after(delay_s):
                 await peer.appeared.wait()  # it has dialed us, so redial at once
+
+    async def _receive_replies(self, peer: _Peer, stream: MessageStream, measured: Channel | None) -> None:
+        """Deliver a dialed stream's messages, and measure round trips on the channel `measured`. Raises
+        Status or StreamEnded."""
+        ended: Exception = StreamEnded()
+        async with trio.open_nursery() as nursery:
+            if measured is not None:
+                nursery.start_soon(measure_round_trips, measured.ping, partial(setattr, peer, "round_trip_s"))
+            try:
+                await stream.pass_all(partial(self._deliver_replies, peer))
+            except (Status, StreamEnded) as error:
+                ended = error
+            nursery.cancel_scope.cancel()
+        raise ended
 
     def _note_data_stream(self, peer: _Peer) -> None:
         """Report when entries start to travel on another stream, which may be one that the peer has
@@ -316,6 +361,7 @@ class PeerLinks:
             _MEMBERS_KEY: str(self._members_index),
             _PAYLOAD_KEY: str(PAYLOAD_FORMAT),
             _COMMANDS_KEY: "true",
+            _PRIORITY_KEY: str(self._identity.priority),
             _PROCESS_KEY: self._process,
             _ADDRESS_KEY: self._identity.address,
         }
@@ -335,6 +381,9 @@ class PeerLinks:
         appeared.set()
         if plane is Plane.CONTROL:
             self.arrivals += 1
+            peer.arrivals += 1
+            priority = call.metadata.get(_PRIORITY_KEY, "")
+            peer.priority = int(priority) if priority.removeprefix("-").isdecimal() else 0
             log.info("peer up", peer=f"{peer.node_id:x}")
         try:
             with peer.while_known():

@@ -20,8 +20,10 @@ class LeaderTable(TableFrontend):
         election_timeout_ms: int,
         counters: Callable[[], dict[str, int]],
         alarms: Callable[[], list[AlarmMember]],
+        quorum_round_trip_s: Callable[[], float],
     ) -> None:
         super().__init__(counters)
+        self._quorum_round_trip_s = quorum_round_trip_s
         self._alarms = alarms
         self._node = node
         self._membership = membership
@@ -48,6 +50,7 @@ class LeaderTable(TableFrontend):
             election_timeout_ms=self._election_timeout_ms,
             compacted_revision=self._node.tables.compacted_revision,
             policy=policy.revision if policy.enabled else 0,
+            quorum_round_trip_us=int(self._quorum_round_trip_s() * 1e6),
             alarms=table_pb2.TableAlarms(raised=raised),
             members=map(_to_proto, self._membership.members) if with_members else None,
             members_index=self._membership.changed_at.entry if with_members else 0,

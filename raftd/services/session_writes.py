@@ -73,6 +73,12 @@ class SessionWrites(UnaryWrites):
     def _deadline(self, deadline: float, now: float) -> float:
         return self._writes.deadline(deadline)
 
+    def _network_s(self) -> float:
+        # The leader's own round trip to a majority is not known on a follower, so assume the same again.
+        node = self._node
+        hops = 1 if node.leads else 2
+        return hops * self._links.quorum_round_trip_s(node.soft_state.leader, node.raft.voters)
+
     def _timeout_error(self) -> errors.Error:
         return errors.TIMEOUT if self._node.has_leader else errors.NO_LEADER
 

@@ -18,11 +18,17 @@ from raftd.shared.unary.reads import BatchedRead, ReadBatches, end_all
 class UnaryGets(ReadBatches):
     """Linearizable gets of one key's latest version. `add` takes the key as the request."""
 
-    def __init__(self, node: Node, writes: Writes, headers: Headers) -> None:
+    def __init__(
+        self, node: Node, writes: Writes, headers: Headers, quorum_round_trip_s: Callable[[], float]
+    ) -> None:
         super().__init__()
+        self._quorum_round_trip_s = quorum_round_trip_s
         self._node = node
         self._writes = writes
         self._headers = headers
+
+    def _network_s(self) -> float:
+        return self._quorum_round_trip_s()
 
     def _execute(self, batch: Sequence[BatchedRead], now: float, answered: Callable[[], None]) -> None:
         by_user: dict[str, list[BatchedRead]] = {}

@@ -79,6 +79,7 @@ class SnapshotFetcher:
             copy_id=self._head.copy_id, offset=self.received_bytes, min_index=self._min_index
         )
         async with self._links.snapshot(leader, request) as stream:
+            stream.widen_window(config.SNAPSHOT_WINDOW_BYTES)
             head, *parts = await _received_parts(stream)
             if head.copy_id != self._head.copy_id:
                 self._head, self.received_bytes = head, 0

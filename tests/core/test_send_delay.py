@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftd.core.messages import AppendEntries
+from raftd.core.messages import AppendEntries, Heartbeat
 from tests.core.cluster import Cluster
 
 TICKS = 2
@@ -107,3 +107,27 @@ def test_where_somebody_waits_a_commit_is_known_at_once(cluster: Cluster) -> Non
     somebody_waits_at(cluster, 3)
     put_in_turn(cluster, 2)
     assert [cluster[follower].commit_index for follower in (2, 3)] == [3, 4]
+
+
+def read(cluster, token):
+    """Start a read at the leader, and return how many followers it asks."""
+    cluster[1].read_index(token)
+    return len(cluster.sent(Heartbeat, 1))
+
+
+def test_read_rounds_go_to_a_quorum_until_it_fails(cluster):
+    assert read(cluster, 1) == 2
+    cluster.stabilize()
+    assert read(cluster, 2) == 1
+    cluster.stabilize()
+    cluster.isolate(2)
+    assert read(cluster, 3) == 1
+    cluster.stabilize()
+    assert [state.token for state in cluster.nodes[1].reads] == [1, 2]
+    cluster.tick(cluster.nodes[1].config.idle_heartbeat_ticks)
+    assert [state.token for state in cluster.nodes[1].reads] == [1, 2, 3]
+    for token in (4, 5):
+        asked = read(cluster, token)
+        cluster.stabilize()
+        assert cluster.nodes[1].reads[-1].token == token
+    assert asked == 1, "now the other one is relied on"

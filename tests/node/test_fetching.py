@@ -61,6 +61,9 @@ class Leader:
         self._copy_ids = list(copy_ids)
         self.requests: list[peer_pb2.SnapshotRequest] = []
 
+    def widen_window(self, extra_bytes: int) -> None:
+        pass
+
     @asynccontextmanager
     async def snapshot(self, leader: int, request: peer_pb2.SnapshotRequest) -> AsyncIterator["Leader"]:
         self.requests.append(request)

@@ -64,7 +64,7 @@ class FakeNode:
         self.behind = 0
         self.revision: int | None = None
         self.muted = self.deaf = self.forgets_replies = self.refuses_reads = self.leaving = False
-        self.answers_after_s = 0.0
+        self.answers_after_s = self.round_trip_s = 0.0
         self.refusal_of_reads: errors.Error | None = None
         self.watch_error: Status | None = None
         self.accepts = trio.Event()
@@ -347,6 +347,9 @@ class FakeChannel:
     def __init__(self, cluster: FakeCluster, node: FakeNode | None) -> None:
         self._cluster = cluster
         self._node = node
+
+    async def ping(self) -> None:
+        await trio.sleep(self._node.round_trip_s)
 
     async def unary(
         self,

@@ -263,11 +263,12 @@ async def test_one_clients_excess_holds_up_that_client_alone(
 
 @pytest.mark.parametrize("batches_of_one", [False, True])
 async def test_one_message_of_very_many_commands_is_taken_piece_by_piece(
-    autojump_clock: MockClock, client: FakeClient, monkeypatch: pytest.MonkeyPatch, batches_of_one: bool
+    autojump_clock: MockClock, setting: Setting, monkeypatch: pytest.MonkeyPatch, batches_of_one: bool
 ) -> None:
     """Hazard 95: in one batch or in many, it does not take all the capacity, nor hold up the others."""
     monkeypatch.setattr(config, "MAX_STREAM_PENDING", 8)
     monkeypatch.setattr(config, "MAX_COMMANDS_AT_ONCE", 4)
+    client = FakeClient(setting)  # a stream reads the limits when it opens
     session, node = await client.register(), client.setting.cluster.nodes[1]
     puts = [put(sequence) for sequence in range(1, 31)]
     together = [[each] for each in puts] if batches_of_one else [puts]

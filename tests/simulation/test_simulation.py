@@ -77,7 +77,7 @@ def test_a_history_with_snapshots_replays_as_a_script() -> None:
 
 def test_a_history_with_changes_of_the_members_replays_as_a_script() -> None:
     focus = {"change_gap": 500, "newcomers": 5, "faults": ("crash one", "depose leader")}
-    simulation = run_seed(16, 600, node_count=3, focus=focus, whole_journal=True)
+    simulation = run_seed(74, 600, node_count=3, focus=focus, whole_journal=True)
     for mark in ("member added", "member promoted", "member removed", "change cut by another leader"):
         assert simulation.marks[mark], f"choose another seed: no {mark}"
     replay = Script()
@@ -107,7 +107,7 @@ def test_a_broken_core_is_caught(mutant: type[Mutant]) -> None:
     pytest.fail(f"{mutant.__name__} survived {mutant.seeds_max} seeds")
 
 
-@pytest.mark.parametrize("seed", [5047404, 5048793, 5056068, 5064038, 5066077])
+@pytest.mark.parametrize("seed", [5047404, 5048795, 5056068, 5064038, 5066077])
 def test_a_late_transfer_is_not_blamed_on_removed_nodes(seed: int) -> None:
     simulation = run_seed(seed, 1500, None)  # as long as in a campaign
     assert simulation.terms_handed_over

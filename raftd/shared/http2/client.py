@@ -87,6 +87,13 @@ class ClientConnection(Connection[Response]):
         stream.ungranted_bytes -= LARGE_REPLY_WINDOW
         self._send_window(stream.id, LARGE_REPLY_WINDOW)
 
+    def widen_window(self, stream: Stream, extra_bytes: int) -> None:
+        """Enlarge the windows of a stream and of the connection for good."""
+        if stream.id in self.streams:
+            stream.extra_window += extra_bytes
+            self._send_window(0, extra_bytes)
+            self._send_window(stream.id, extra_bytes)
+
     def end(self, stream: Stream) -> None:
         """Half-close a stream: no more messages follow."""
         if not stream.has_ended_here and stream.id in self.streams:

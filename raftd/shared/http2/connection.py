@@ -175,7 +175,7 @@ class Connection(Generic[T]):
             return
         stream.received_bytes += size
         stream.ungranted_bytes += size
-        if stream.ungranted_bytes > STREAM_WINDOW:
+        if stream.ungranted_bytes > STREAM_WINDOW + stream.extra_window:
             self._reset(stream, ErrorCode.FLOW_CONTROL_ERROR)
             return
         if flags & frames.PADDED:

@@ -25,8 +25,10 @@ class Stream:
     """Includes incomplete messages, which show that the other side is alive."""
     ungranted_bytes = 0
     """Received bytes for which no window update has been sent yet."""
+    extra_window = 0
+    """How far the receive window exceeds the initial one."""
     untaken_bytes = 0
-    """The part of those in messages that the reader has not consumed."""
+    """The part of `ungranted_bytes` in messages that the reader has not consumed."""
     as_chunks = False
     """True if large messages are received as `Chunks`."""
     is_answered = False

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _message_classes.POOL.AddSerializedFile(b'\n\x11proto/table.proto\x12\x0braftd.table\"\x13\n\x11WatchTableRequest\"O\n\x0bTableMember\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x13\n\x0b\x63lient_urls\x18\x03 \x03(\t\x12\x11\n\tpeer_urls\x18\x04 \x03(\t\".\n\nTableAlarm\x12\x11\n\tmember_id\x18\x01 \x01(\x04\x12\r\n\x05\x61larm\x18\x02 \x01(\x05\"6\n\x0bTableAlarms\x12\'\n\x06raised\x18\x01 \x03(\x0b\x32\x17.raftd.table.TableAlarm\"\xd7\x02\n\x0bTableUpdate\x12\x12\n\ncluster_id\x18\x01 \x01(\x04\x12\x11\n\tmember_id\x18\x02 \x01(\x04\x12\x0c\n\x04term\x18\x03 \x01(\x04\x12\x0e\n\x06leader\x18\x04 \x01(\x04\x12\x14\n\x0c\x63ommit_index\x18\x05 \x01(\x04\x12\x15\n\rapplied_index\x18\x06 \x01(\x04\x12\x10\n\x08revision\x18\x07 \x01(\x03\x12)\n\x07members\x18\x08 \x03(\x0b\x32\x18.raftd.table.TableMember\x12\x0f\n\x07leaving\x18\t \x01(\x08\x12\x1b\n\x13\x65lection_timeout_ms\x18\n \x01(\r\x12\x1a\n\x12\x63ompacted_revision\x18\x0b \x01(\x03\x12\x15\n\rmembers_index\x18\x0c \x01(\x04\x12\x0e\n\x06policy\x18\r \x01(\x04\x12(\n\x06\x61larms\x18\x14 \x01(\x0b\x32\x18.raftd.table.TableAlarms\"\x11\n\x0f\x43ountersRequest\"|\n\rCountersReply\x12:\n\x08\x63ounters\x18\x01 \x03(\x0b\x32(.raftd.table.CountersReply.CountersEntry\x1a/\n\rCountersEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\x32\x98\x01\n\x0bLeaderTable\x12\x43\n\x05Watch\x12\x1e.raftd.table.WatchTableRequest\x1a\x18.raftd.table.TableUpdate0\x01\x12\x44\n\x08\x43ounters\x12\x1c.raftd.table.CountersRequest\x1a\x1a.raftd.table.CountersReplyb\x06proto3')
+DESCRIPTOR = _message_classes.POOL.AddSerializedFile(b'\n\x11proto/table.proto\x12\x0braftd.table\"\x13\n\x11WatchTableRequest\"O\n\x0bTableMember\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x13\n\x0b\x63lient_urls\x18\x03 \x03(\t\x12\x11\n\tpeer_urls\x18\x04 \x03(\t\".\n\nTableAlarm\x12\x11\n\tmember_id\x18\x01 \x01(\x04\x12\r\n\x05\x61larm\x18\x02 \x01(\x05\"6\n\x0bTableAlarms\x12\'\n\x06raised\x18\x01 \x03(\x0b\x32\x17.raftd.table.TableAlarm\"\xf5\x02\n\x0bTableUpdate\x12\x12\n\ncluster_id\x18\x01 \x01(\x04\x12\x11\n\tmember_id\x18\x02 \x01(\x04\x12\x0c\n\x04term\x18\x03 \x01(\x04\x12\x0e\n\x06leader\x18\x04 \x01(\x04\x12\x14\n\x0c\x63ommit_index\x18\x05 \x01(\x04\x12\x15\n\rapplied_index\x18\x06 \x01(\x04\x12\x10\n\x08revision\x18\x07 \x01(\x03\x12)\n\x07members\x18\x08 \x03(\x0b\x32\x18.raftd.table.TableMember\x12\x0f\n\x07leaving\x18\t \x01(\x08\x12\x1b\n\x13\x65lection_timeout_ms\x18\n \x01(\r\x12\x1a\n\x12\x63ompacted_revision\x18\x0b \x01(\x03\x12\x15\n\rmembers_index\x18\x0c \x01(\x04\x12\x0e\n\x06policy\x18\r \x01(\x04\x12\x1c\n\x14quorum_round_trip_us\x18\x1e \x01(\r\x12(\n\x06\x61larms\x18\x14 \x01(\x0b\x32\x18.raftd.table.TableAlarms\"\x11\n\x0f\x43ountersRequest\"|\n\rCountersReply\x12:\n\x08\x63ounters\x18\x01 \x03(\x0b\x32(.raftd.table.CountersReply.CountersEntry\x1a/\n\rCountersEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\x32\x98\x01\n\x0bLeaderTable\x12\x43\n\x05Watch\x12\x1e.raftd.table.WatchTableRequest\x1a\x18.raftd.table.TableUpdate0\x01\x12\x44\n\x08\x43ounters\x12\x1c.raftd.table.CountersRequest\x1a\x1a.raftd.table.CountersReplyb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -42,13 +42,13 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_TABLEALARMS']._serialized_start=184
   _globals['_TABLEALARMS']._serialized_end=238
   _globals['_TABLEUPDATE']._serialized_start=241
-  _globals['_TABLEUPDATE']._serialized_end=584
-  _globals['_COUNTERSREQUEST']._serialized_start=586
-  _globals['_COUNTERSREQUEST']._serialized_end=603
-  _globals['_COUNTERSREPLY']._serialized_start=605
-  _globals['_COUNTERSREPLY']._serialized_end=729
-  _globals['_COUNTERSREPLY_COUNTERSENTRY']._serialized_start=682
-  _globals['_COUNTERSREPLY_COUNTERSENTRY']._serialized_end=729
-  _globals['_LEADERTABLE']._serialized_start=732
-  _globals['_LEADERTABLE']._serialized_end=884
+  _globals['_TABLEUPDATE']._serialized_end=614
+  _globals['_COUNTERSREQUEST']._serialized_start=616
+  _globals['_COUNTERSREQUEST']._serialized_end=633
+  _globals['_COUNTERSREPLY']._serialized_start=635
+  _globals['_COUNTERSREPLY']._serialized_end=759
+  _globals['_COUNTERSREPLY_COUNTERSENTRY']._serialized_start=712
+  _globals['_COUNTERSREPLY_COUNTERSENTRY']._serialized_end=759
+  _globals['_LEADERTABLE']._serialized_start=762
+  _globals['_LEADERTABLE']._serialized_end=914
 # @@protoc_insertion_point(module_scope)

@@ -124,6 +124,7 @@ class TableUpdate(_message.Message):
     COMPACTED_REVISION_FIELD_NUMBER: _builtins.int
     MEMBERS_INDEX_FIELD_NUMBER: _builtins.int
     POLICY_FIELD_NUMBER: _builtins.int
+    QUORUM_ROUND_TRIP_US_FIELD_NUMBER: _builtins.int
     ALARMS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.int
     member_id: _builtins.int
@@ -143,6 +144,10 @@ class TableUpdate(_message.Message):
     """The index of the log entry that set `members`; 0 for the initial membership."""
     policy: _builtins.int
     """0 while authentication is disabled. Otherwise it increases with each change to users or roles."""
+    quorum_round_trip_us: _builtins.int
+    """The network's share of a read index on this node: its round trip to the leader or, on the leader, to a majority.
+    0 if unknown, and from earlier releases.
+    """
     @_builtins.property
     def members(self) -> _containers.RepeatedCompositeFieldContainer[Global___TableMember]:
         """In the first message and whenever it changed; empty otherwise."""
@@ -167,11 +172,12 @@ class TableUpdate(_message.Message):
         compacted_revision: _builtins.int = ...,
         members_index: _builtins.int = ...,
         policy: _builtins.int = ...,
+        quorum_round_trip_us: _builtins.int = ...,
         alarms: Global___TableAlarms | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["alarms", b"alarms"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["alarms", b"alarms", "applied_index", b"applied_index", "cluster_id", b"cluster_id", "commit_index", b"commit_index", "compacted_revision", b"compacted_revision", "election_timeout_ms", b"election_timeout_ms", "leader", b"leader", "leaving", b"leaving", "member_id", b"member_id", "members", b"members", "members_index", b"members_index", "policy", b"policy", "revision", b"revision", "term", b"term"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["alarms", b"alarms", "applied_index", b"applied_index", "cluster_id", b"cluster_id", "commit_index", b"commit_index", "compacted_revision", b"compacted_revision", "election_timeout_ms", b"election_timeout_ms", "leader", b"leader", "leaving", b"leaving", "member_id", b"member_id", "members", b"members", "members_index", b"members_index", "policy", b"policy", "quorum_round_trip_us", b"quorum_round_trip_us", "revision", b"revision", "term", b"term"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

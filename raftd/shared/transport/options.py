@@ -53,6 +53,22 @@ several round trips, each of which restarts this timeout."""
 CONNECT_S_MAX: Final = 20.0
 """The total time to connect, including TLS and the server's settings; as in grpc-go."""
 
+RESOLVE_S: Final = 20.0
+"""The timeout of a DNS lookup, which precedes both. The C library waits 5 s for each dead name server."""
+SLOW_DNS_S: Final = 0.9
+SLOW_NAMES_LOGGED: Final = 256
+"""A server logs a lookup that takes this long, once for each of this many names."""
+
+NEXT_ADDRESS_S: Final = 0.25
+"""If a name has several addresses, the next one is tried too after this time."""
+
+PING_INTERVAL_S: Final = 1.0
+PINGS_KEPT: Final = 300
+"""Servers measure the round trip of a link as the minimum of this many pings, sent at this interval."""
+FIRST_PINGS: Final = 8
+FIRST_PINGS_PAUSE_S: Final = 0.02
+"""The first measurement takes this many pings, with a shorter pause."""
+
 RECONNECT_PAUSE_S: Final = 0.1
 """The pause between connection attempts, for a call that waits for its server."""
 
@@ -92,13 +108,16 @@ class ClientOptions(NamedTuple):
     dead_after_s: int
     """The TCP timeout for an unresponsive machine."""
     receive_bytes: int = CLIENT_RECEIVE_BYTES
+    logs_slow_dns: bool = False
 
 
 CLIENT_OPTIONS: Final = ClientOptions(Liveness(2.0, 2.0, without_calls=False, pause_s=6.0), dead_after_s=15)
 """Suitable for any server: etcd closes connections that ping more often than every 5 s, or while idle. A hung
 server is detected within the usual operation timeout of 5 s."""
 
-LINK_OPTIONS: Final = ClientOptions(Liveness(1.0, 1.0, without_calls=True), dead_after_s=3)
+LINK_OPTIONS: Final = ClientOptions(
+    Liveness(1.0, 1.0, without_calls=True), dead_after_s=3, logs_slow_dns=True
+)
 """For proxyd's long-lived links to nodes: a hung node is detected in about two seconds."""
 
 PEER_OPTIONS: Final = LINK_OPTIONS._replace(liveness=Liveness(1.0, 4.0, without_calls=True))

@@ -24,7 +24,7 @@ class BatchWindow:
         self._due_at = self._latest_at = math.inf
         self._is_complete = False
         self._answer_s = 0.0
-        """The moving average of the time until a message is answered."""
+        """The moving average of the time until a message is answered, without the network's share."""
 
     def arrived(self, count: int) -> None:
         """Record a call; `count` calls are now waiting."""
@@ -46,9 +46,11 @@ class BatchWindow:
                 now + max(limits.CALL_AWAITED_S, step_s), self._latest_at
             )
 
-    def answered(self, sent_at: float) -> None:
-        """Record the first answer to a message that was sent at this time of Trio's clock."""
-        self._answer_s += (trio.current_time() - sent_at - self._answer_s) * limits.LATEST_ANSWER_PART
+    def answered(self, sent_at: float, network_s: float) -> None:
+        """Record the first answer to a message that was sent at this time of Trio's clock. The time on the
+        network does not count, because larger batches would not shorten it."""
+        busy_s = max(0.0, trio.current_time() - sent_at - network_s)
+        self._answer_s += (busy_s - self._answer_s) * limits.LATEST_ANSWER_PART
 
     async def run(self) -> None:
         """Run until cancelled."""

@@ -38,6 +38,9 @@ LATEST_ANSWER_PART: Final = 0.125
 READ_MESSAGES_UNANSWERED: Final = 2
 """Batches of reads that may be in flight, one for each follower. Further reads are batched until one
 is answered."""
+READ_MESSAGE_SPACING_S: Final = 0.001
+READ_MESSAGES_ON_THE_WIRE_MAX: Final = 32
+"""One more may be in flight for each such interval that a read spends on the network, up to the maximum."""
 READ_BATCH_MIN: Final = 12
 READ_BATCH_MAX: Final = 48
 """If at least the minimum number of reads was in flight, the next reads are batched, up to the maximum."""

@@ -29,12 +29,18 @@ class ReadBatches(ABC):
         self._unanswered = 0
         """Batches in flight that have no result yet."""
         self._unanswered_reads = 0
+        self._on_the_wire = 0
+        """How many more batches may be in flight because the network is slow."""
         self._batch_window = BatchWindow(self._window_closed)
         self._is_window_open = False
 
     @abstractmethod
     def _execute(self, batch: Sequence[BatchedRead], now: float, answered: Callable[[], None]) -> None:
         """Start the reads and finish their calls later. Call `answered` once, with the first results."""
+
+    @abstractmethod
+    def _network_s(self) -> float:
+        """Return the network's share of the time for a read."""
 
     def add(self, request: bytes, call: Call, txn: bool) -> None:
         """Add a call to the next batch."""
@@ -56,7 +62,7 @@ class ReadBatches(ABC):
 
     def _send_if_few(self) -> None:
         """Send the batch. If many are in flight, leave that to the next answer or a timer."""
-        if self._unanswered < limits.READ_MESSAGES_UNANSWERED:
+        if self._unanswered < limits.READ_MESSAGES_UNANSWERED + self._on_the_wire:
             self._send()
         else:
             self._poller.call_later(self._send)
@@ -64,7 +70,11 @@ class ReadBatches(ABC):
     def _answered(self, reads: int, sent_at: float) -> None:
         self._unanswered = max(0, self._unanswered - 1)
         self._unanswered_reads = max(0, self._unanswered_reads - reads)
-        self._batch_window.answered(sent_at)
+        network_s = self._network_s()
+        self._on_the_wire = min(
+            int(network_s / limits.READ_MESSAGE_SPACING_S), limits.READ_MESSAGES_ON_THE_WIRE_MAX
+        )
+        self._batch_window.answered(sent_at, network_s)
         if not self._is_window_open:
             self._send()
 

@@ -60,6 +60,10 @@ class UnaryWrites(ABC):
         """Return when to stop waiting, for a caller with this deadline."""
 
     @abstractmethod
+    def _network_s(self) -> float:
+        """Return the network's share of the time for a write."""
+
+    @abstractmethod
     def _timeout_error(self) -> errors.Error:
         """Return the error for a write that timed out and is certainly not done."""
 
@@ -143,7 +147,7 @@ class UnaryWrites(ABC):
     def _answer(self, call: Call, message: _Message, result: Result) -> None:
         if not message.is_answered:
             message.is_answered = True
-            self._batch_window.answered(message.sent_at)
+            self._batch_window.answered(message.sent_at, self._network_s())
         outcome = result.outcome
         if outcome == Outcome.SESSION_EXPIRED or (
             outcome == Outcome.NOT_DONE and (result.code, result.text) == errors.LEADER_CHANGED

@@ -2,7 +2,6 @@
 
 import math
 import os
-import socket
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
@@ -13,7 +12,8 @@ from google.protobuf.descriptor import MethodDescriptor
 
 from raftd.shared.errors import DEADLINE_EXCEEDED, NOT_DONE_OUTCOME, UNAVAILABLE, Status
 from raftd.shared.settings.unix_urls import server_name, socket_path
-from raftd.shared.transport.call import NOT_CONNECTED_TEXT, NOT_RESOLVED_TEXT
+from raftd.shared.transport.call import NOT_CONNECTED_TEXT
+from raftd.shared.transport.client.addresses import connect_to_any, resolve
 from raftd.shared.transport.client.connection import DialedConnection, DialedStream, NotTaken
 from raftd.shared.transport.http2_stream import decoded
 from raftd.shared.transport.options import (
@@ -90,6 +90,7 @@ class Server:
     async def _connect(self) -> DialedConnection:
         """Raises Status."""
         reason = "no answer"
+        hosts = [] if socket_path(self.address) else await resolve(self.address, self._options.logs_slow_dns)
         latest = trio.current_time() + CONNECT_S_MAX
         with trio.move_on_after(CONNECT_S) as waiting:
 
@@ -97,19 +98,16 @@ class Server:
                 waiting.deadline = min(trio.current_time() + CONNECT_S, latest)
 
             try:
-                return await self._open(on_progress)
+                return await self._open(hosts, on_progress)
             except ssl.SSLError as error:
                 raise _not_sent(f": {FAILED}{explained(error)}") from None
-            except socket.gaierror as error:
-                text = f"{NOT_RESOLVED_TEXT}{self.address}: {error.strerror}"
-                raise Status(UNAVAILABLE, text, NOT_DONE_OUTCOME) from None
             except OSError as error:
                 reason = _reason(error)
         raise _not_sent(f"; last error: {self.address}: {reason}")
 
-    async def _open(self, on_progress: Callable[[], None]) -> DialedConnection:
+    async def _open(self, hosts: list[str], on_progress: Callable[[], None]) -> DialedConnection:
         """Connect and wait for the server's settings, since the kernel accepts connections even for a hung
-        server. `on_progress` is called at each sign of life."""
+        server. `hosts` are its IP addresses. `on_progress` is called at each sign of life."""
         credentials = await self._credentials() if callable(self._credentials) else self._credentials
         if path := socket_path(self.address):
             authority = host = server_name(path)
@@ -118,7 +116,7 @@ class Server:
             authority = self.address
             host, _, port = authority.rpartition(":")
             host = host.strip("[]")
-            stream = await trio.open_tcp_stream(host, int(port))
+            stream = await connect_to_any(hosts, int(port))
         connected = detach_socket(stream, self._options.dead_after_s)
         on_progress()
         connection = None
@@ -227,6 +225,13 @@ class Channel:
     async def ready(self) -> None:
         """Wait until the channel is connected."""
         await self._server.connection(wait_for_ready=True)
+
+    async def ping(self) -> None:
+        """Wait for one round trip to the server. Raises Status."""
+        connection = await self._server.connection(wait_for_ready=False)
+        await connection.ping().wait()
+        if not connection.takes_calls:
+            raise Status(UNAVAILABLE, "the connection was lost")
 
     async def _attempt(
         self, call: Callable[[DialedConnection], Awaitable[_Result]], deadline: float, wait_for_ready: bool

@@ -2,6 +2,7 @@
 
 import math
 import time
+from collections import deque
 from collections.abc import Mapping, Sequence
 from typing import Final
 
@@ -10,7 +11,7 @@ import trio
 from raftd.shared.errors import CANCELLED, INTERNAL, NOT_DONE_OUTCOME, UNAVAILABLE, UNKNOWN_OUTCOME, Status
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.http2.client import ClientConnection, Ended, meaning_of_reset
-from raftd.shared.http2.events import Broken, GoingAway, Received, Refused, Reset, Writable
+from raftd.shared.http2.events import Broken, GoingAway, Ponged, Received, Refused, Reset, Writable
 from raftd.shared.http2.flow_control import Stream
 from raftd.shared.http2.frames import ErrorCode
 from raftd.shared.http2.grpc import Metadata, request_block, timeout_header
@@ -59,6 +60,10 @@ class DialedStream(StreamMessages):
         """Half-close the stream. Queued messages are still sent, and the server may keep replying."""
         self._connection.end_stream(self._stream)
 
+    def widen_window(self, extra_bytes: int) -> None:
+        """Let the server keep this many more bytes in flight, so that a slow link is filled."""
+        self._connection.widen_window(self._stream, extra_bytes)
+
     def finish(self, error: Status | None, trailing_metadata: Mapping[str, str]) -> None:
         """End the call, with or without an error."""
         self._is_finished, self._error, self.trailing_metadata = True, error, trailing_metadata
@@ -100,6 +105,8 @@ class DialedConnection:
         """Set when the server has sent its settings, or the connection has ended."""
         self.takes_calls = True
         self._slots = trio.lowlevel.ParkingLot()
+        self._pings: deque[trio.Event] = deque()
+        """One event for each unacknowledged ping, in order."""
         self._broken: ConnectionAbortedError | None = None
 
     @property
@@ -168,6 +175,13 @@ class DialedConnection:
         self._send_soon()
         return stream
 
+    def ping(self) -> trio.Event:
+        """Send a ping. The event is set when the server acknowledges it, or the connection ends."""
+        self._pings.append(acknowledged := trio.Event())
+        self._http2.ping()
+        self._output.send()
+        return acknowledged
+
     async def _open(self, path: str, deadline: float, metadata: Mapping[str, str] | None) -> Stream:
         while self.takes_calls and not self._http2.can_open_stream:
             await self._slots.park()
@@ -212,6 +226,8 @@ class DialedConnection:
             elif kind is Refused:
                 self._finish(event.stream, event.status)
                 self._http2.reset(event.stream, ErrorCode.CANCEL)
+            elif kind is Ponged and self._pings:
+                self._pings.popleft().set()
             elif kind is GoingAway:
                 self._go_away(event)
             elif kind is Broken:
@@ -260,8 +276,7 @@ class DialedConnection:
                 continue
             if self._http2.streams or without_calls:
                 asked_at = time.monotonic()
-                self._http2.ping()
-                self._output.send()
+                self.ping()
                 await trio.sleep(timeout_s)
                 if self._received_at < asked_at:
                     self.close(Status(UNAVAILABLE, "the server does not answer"))
@@ -276,6 +291,10 @@ class DialedConnection:
     def send_messages(self, stream: Stream, messages: Sequence[Serialized]) -> None:
         assert not stream.has_ended_here, "message sent after close_sending()"
         self._http2.send_all(stream, messages)
+        self._send_soon()
+
+    def widen_window(self, stream: Stream, extra_bytes: int) -> None:
+        self._http2.widen_window(stream, extra_bytes)
         self._send_soon()
 
     def taken(self, stream: Stream, size: int) -> None:
@@ -317,6 +336,8 @@ class DialedConnection:
         self._output.send()
         self._socket.close()
         self._watching.cancel()
+        while self._pings:
+            self._pings.popleft().set()
         self.greeted.set()
 
 

@@ -1,0 +1,124 @@
+"""Moves leadership to the healthy member with the highest --leader-priority, as TiKV's PD does.
+
+Elections ignore priorities; the winner hands over afterwards. Every member tracks the health of the others,
+so that a new leader already knows who has been stable.
+"""
+
+import math
+from collections import deque
+from dataclasses import dataclass, field
+
+import trio
+
+from raftd import config
+from raftd.core.progress import ProgressState
+from raftd.node.node import Node
+from raftd.peers.links import PeerLinks
+from raftd.shared.log import get_logger
+
+log = get_logger()
+
+
+@dataclass(slots=True)
+class Health:
+    """One member's recent health. Times are on Trio's clock."""
+
+    arrivals: int = 0
+    healthy_since: float = math.inf
+    failures: deque[float] = field(default_factory=lambda: deque(maxlen=config.FLAPPING_FAILURES))
+
+    def note(self, now: float, *, is_healthy: bool) -> None:
+        if is_healthy:
+            self.healthy_since = min(self.healthy_since, now)
+            return
+        # One outage shows in several ways, and a member that is catching up comes and goes.
+        if now - self.healthy_since >= config.PRIORITY_CHECK_S * config.CHECKS_BETWEEN_FAILURES:
+            self.failures.append(now)
+        self.healthy_since = math.inf
+
+    def is_stable(self, now: float) -> bool:
+        """True if it has been healthy for a while, and is not flapping."""
+        is_flapping = (
+            len(self.failures) == self.failures.maxlen and now - self.failures[0] < config.FLAPPING_S
+        )
+        return now - self.healthy_since >= config.PRIORITY_STABLE_S and not is_flapping
+
+
+class LeaderPriority:
+    """`priority` is this member's own."""
+
+    def __init__(self, node: Node, links: PeerLinks, priority: int, election_timeout_ms: int) -> None:
+        self._node = node
+        self._links = links
+        self._priority = priority
+        self._election_timeout_ticks = election_timeout_ms // config.TICK_MS
+        self._health: dict[int, Health] = {}
+        self._leader = 0
+        """The last known leader."""
+        self._led_term = 0
+        self._commit_index = 0
+        """The commit index at the last check."""
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        while True:
+            await trio.sleep(config.PRIORITY_CHECK_S)
+            ready = self._check_health()
+            now, priorities = trio.current_time(), self._links.priorities()
+            better = [
+                it for it in ready if priorities[it] > self._priority and self._health[it].is_stable(now)
+            ]
+            if better and not self._node.leaving:
+                await self._hand_over(max(better, key=priorities.__getitem__))
+
+    def successor(self) -> int | None:
+        """Return the member to which a stopping leader should hand over; None if priorities do not matter."""
+        priorities = self._links.priorities()
+        ready = {it: priorities[it] for it in self._caught_up() if it in priorities}
+        return max(ready, key=ready.__getitem__) if len(set(ready.values())) > 1 else None
+
+    def _caught_up(self) -> list[int]:
+        """Return the voters that are in contact with this leader, and have what was committed a check ago."""
+        raft = self._node.raft
+        return [
+            follower.node_id
+            for follower in raft.status().followers
+            if follower.node_id in raft.voters
+            and follower.state is ProgressState.REPLICATE
+            and follower.ticks_since_contact < self._election_timeout_ticks
+            and follower.match_index >= self._commit_index
+        ]
+
+    def _check_health(self) -> list[int]:
+        """Update every member's health, and return those that could take over from this node now."""
+        node, now, connected = self._node, trio.current_time(), self._links.connected()
+        caught_up = self._caught_up()
+        # Followers need a moment to catch up with a new leader.
+        is_judging = node.leads and self._led_term == node.soft_state.term
+        self._led_term = node.soft_state.term if node.leads else 0
+        self._commit_index = node.raft.commit_index
+        former, self._leader = self._leader, node.soft_state.leader or self._leader
+        priorities = self._links.priorities() | {node.raft.node_id: self._priority}
+        is_demoted = priorities.get(former, 0) > priorities.get(self._leader, 0)
+        self._health = {member: self._health.get(member) or Health() for member in connected}
+        for member, health in self._health.items():
+            arrivals, health.arrivals = health.arrivals, self._links.arrivals_of(member)
+            has_failed = (
+                not connected[member]
+                or arrivals != health.arrivals
+                or (member == former and is_demoted)
+                or (is_judging and member not in caught_up)
+            )
+            health.note(now, is_healthy=not has_failed)
+        return [member for member in caught_up if member in self._health]
+
+    async def _hand_over(self, member: int) -> None:
+        node = self._node
+        log.info("handing over to a member of higher priority", member=f"{member:x}")
+        node.transfer_leadership(member)
+        with trio.move_on_after(2 * self._election_timeout_ticks * config.TICK_MS / 1000):
+            while node.soft_state.leader != member:
+                await node.wait_change()
+            return
+        # Writes wait during an attempt, so failures count towards flapping.
+        self._health[member].note(trio.current_time(), is_healthy=False)

@@ -1,0 +1,78 @@
+"""Resolves a server's name, and connects to the first of its addresses that answers.
+
+`trio.open_tcp_stream` does both in one step, so a slow DNS lookup would use up the time for connecting.
+"""
+
+import socket
+from typing import Final
+
+import trio
+
+from raftd.shared.errors import NOT_DONE_OUTCOME, UNAVAILABLE, Status
+from raftd.shared.transport.call import NOT_RESOLVED_TEXT
+from raftd.shared.transport.options import NEXT_ADDRESS_S, RESOLVE_S, SLOW_DNS_S, SLOW_NAMES_LOGGED
+
+_logged: Final[set[str]] = set()
+
+
+async def resolve(address: str, logs_slow_dns: bool) -> list[str]:
+    """Return the IP addresses for "host:port". Raises Status."""
+    host, _, port = address.rpartition(":")
+    reason, began_at = f"no DNS answer within {RESOLVE_S:g} s", trio.current_time()
+    with trio.move_on_after(RESOLVE_S):
+        try:
+            found = await trio.socket.getaddrinfo(host.strip("[]"), int(port), type=socket.SOCK_STREAM)
+        except OSError as error:
+            reason = str(error.strerror)
+        else:
+            if logs_slow_dns and (took_s := trio.current_time() - began_at) >= SLOW_DNS_S:
+                _log_slow_lookup(host, took_s)
+            return list(dict.fromkeys([_host_of(sockaddr) for _, _, _, _, sockaddr in found]))
+    raise Status(UNAVAILABLE, f"{NOT_RESOLVED_TEXT}{address}: {reason}", NOT_DONE_OUTCOME)
+
+
+def _host_of(sockaddr: tuple[object, ...]) -> str:
+    """Return the IP address, with the scope of a link-local one."""
+    return f"{sockaddr[0]}%{sockaddr[3]}" if sockaddr[3:] and sockaddr[3] else str(sockaddr[0])
+
+
+def _log_slow_lookup(host: str, took_s: float) -> None:
+    """Warn once for each name."""
+    if host not in _logged and len(_logged) < SLOW_NAMES_LOGGED:
+        _logged.add(host)
+        # Imported lazily: structlog costs a command-line client 60 ms.
+        from raftd.shared.log import get_logger
+
+        event = (
+            "a DNS lookup was slow, which delays each connection: check the name servers in /etc/resolv.conf"
+        )
+        get_logger().warning(event, host=host, seconds=round(took_s, 1))
+
+
+async def connect_to_any(hosts: list[str], port: int) -> trio.SocketStream:
+    """Try the addresses in order, overlapping slow attempts (RFC 8305). Raises the last OSError."""
+    if len(hosts) == 1:
+        return await trio.open_tcp_stream(hosts[0], port)
+    streams: list[trio.SocketStream] = []
+    failures: list[OSError] = []
+
+    async def attempt(host: str, failed: trio.Event) -> None:
+        try:
+            streams.append(await trio.open_tcp_stream(host, port))
+            nursery.cancel_scope.cancel()
+        except OSError as error:
+            failures.append(error)
+            failed.set()
+
+    try:
+        async with trio.open_nursery() as nursery:
+            for host in hosts:
+                nursery.start_soon(attempt, host, failed := trio.Event())
+                with trio.move_on_after(NEXT_ADDRESS_S):
+                    await failed.wait()
+        if not streams:
+            raise failures[-1]
+        return streams.pop(0)
+    finally:
+        for stream in streams:
+            stream.socket.close()

@@ -1,0 +1,27 @@
+"""Measures the network's round-trip time to a server, with HTTP/2 pings."""
+
+from collections import deque
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+import trio
+
+from raftd.shared.errors import Status
+from raftd.shared.transport.options import FIRST_PINGS, FIRST_PINGS_PAUSE_S, PING_INTERVAL_S, PINGS_KEPT
+
+
+async def measure_round_trips(ping: Callable[[], Awaitable[None]], measured: Callable[[float], None]) -> None:
+    """Report the round trip in seconds after each ping, until one fails or this is cancelled.
+
+    The value is the minimum of the recent samples, because a busy process at either end only ever adds to
+    them. So it falls at once, but takes minutes to rise.
+    """
+    samples: deque[float] = deque(maxlen=PINGS_KEPT)
+    with suppress(Status):  # the connection's other users notice it too
+        while True:
+            sent_at = trio.current_time()
+            await ping()
+            samples.append(trio.current_time() - sent_at)
+            if len(samples) >= FIRST_PINGS:
+                measured(min(samples))
+            await trio.sleep(PING_INTERVAL_S if len(samples) >= FIRST_PINGS else FIRST_PINGS_PAUSE_S)

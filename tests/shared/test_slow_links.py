@@ -1,0 +1,90 @@
+"""The client's transport on slow links: DNS, round trips and flow-control windows."""
+
+import socket
+
+import pytest
+import structlog
+import trio
+
+from raftd.shared.errors import Status
+from raftd.shared.http2.connection import CONNECTION_WINDOW
+from raftd.shared.pb import peer_pb2
+from raftd.shared.transport import options
+from raftd.shared.transport.client import addresses, channel
+from raftd.shared.transport.client.round_trips import measure_round_trips
+from raftd.shared.transport.server.grpc_server import serve
+from raftd.shared.transport.service import Service
+
+PEER = peer_pb2.DESCRIPTOR.services_by_name["Peer"]
+
+
+class SlowResolver:
+    def __init__(self, delay_s, *hosts):
+        self.delay_s, self.hosts = delay_s, hosts
+
+    async def getaddrinfo(self, host, port, *arguments):
+        await trio.sleep(self.delay_s)
+        return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (it, port)) for it in self.hosts]
+
+
+async def test_a_dns_lookup_does_not_use_up_the_time_for_connecting(nursery, monkeypatch, mock_clock):
+    """The first address refuses connections."""
+    (port,) = await nursery.start(serve, ["127.0.0.1:0"], [])
+
+    class Resolver(SlowResolver):
+        async def getaddrinfo(self, *arguments):
+            mock_clock.jump(5 * options.CONNECT_S)
+            return await super().getaddrinfo(*arguments)
+
+    monkeypatch.setattr(addresses, "_logged", set())
+    trio.socket.set_custom_hostname_resolver(Resolver(0, "127.0.0.2", "127.0.0.1"))
+    with structlog.testing.capture_logs() as log:
+        async with channel.connect(f"slow.test:{port}", options=options.LINK_OPTIONS) as link:
+            await link.ping()
+    assert [line["host"] for line in log if "DNS" in line["event"]] == ["slow.test"]
+    mock_clock.rate = 1
+
+
+async def test_a_lookup_without_an_answer_names_dns(autojump_clock):
+    trio.socket.set_custom_hostname_resolver(SlowResolver(3600))
+    async with channel.connect("dead.test:1") as link:
+        with pytest.raises(Status, match=":1: no DNS answer within 20 s"):
+            await link.ping()
+
+
+async def test_the_round_trip_ignores_busy_moments_and_follows_a_longer_route(autojump_clock):
+    delays_s = iter([0.5, 0.002] * 50 + [0.04] * options.PINGS_KEPT)
+    reported = []
+
+    async def ping():
+        if (delay_s := next(delays_s, None)) is None:
+            raise Status(14, "lost")
+        await trio.sleep(delay_s)
+
+    await measure_round_trips(ping, reported.append)
+    assert reported == pytest.approx([0.002] * (len(reported) - 1) + [0.04])
+
+
+async def test_a_widened_window_stays_wide(nursery):
+    """In each round the sender gets a whole window out before the receiver reads anything."""
+    parts, may_send = 2 * CONNECTION_WINDOW >> 18, trio.Semaphore(0)
+    sent = trio.Semaphore(0)
+
+    async def send(request, call):
+        while True:
+            await may_send.acquire()
+            for _ in range(parts):
+                await call.send(peer_pb2.SnapshotPart(data=bytes(1 << 18)))
+            sent.release()
+
+    (port,) = await nursery.start(serve, ["127.0.0.1:0"], [Service(PEER, {"Snapshot": send})])
+    async with channel.connect(f"127.0.0.1:{port}") as link:
+        async with link.stream(PEER.methods_by_name["Snapshot"], peer_pb2.SnapshotRequest()) as stream:
+            stream.widen_window(2 * CONNECTION_WINDOW)
+            for _ in range(2):
+                may_send.release()
+                with trio.fail_after(60):
+                    await sent.acquire()
+                received = 0
+                while received < parts:
+                    received += len(await stream.receive_all())
