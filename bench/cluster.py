@@ -11,7 +11,6 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -29,6 +28,7 @@ from bench.clusters.records import (
     record_path,
     write_record,
 )
+from bench.flags import ROUND_TRIP_OPTION
 from clientctl.connection.endpoints import parse_endpoint
 from clientctl.connection.link import Dial, dialling
 from raftd.shared.process.ports import PortBusy, PortGuard
@@ -110,12 +110,7 @@ class Launcher:
             await until_leader_known(node.client_url, dial)
 
     def _record(self) -> ClusterRecord:
-        pids = {name: child.pid for name, child in self._processes.items()}
-        return replace(
-            self._planned,
-            nodes=tuple(replace(node, pid=pids[node.name]) for node in self._planned.nodes),
-            proxies=tuple(replace(proxy, pid=pids[proxy.name]) for proxy in self._planned.proxies),
-        )
+        return self._planned.with_pids({name: child.pid for name, child in self._processes.items()})
 
     async def _watch(self, planned: NodeRecord | ProxyRecord) -> None:
         child = self._processes[planned.name]
@@ -174,7 +169,9 @@ def reason_in(log: Path, offset: int) -> str:
 
 def _summary(record: ClusterRecord) -> str:
     width = max(len(entry.name) for entry in record.processes)
-    lines = [f"{entry.name:{width}}  pid {entry.pid:<8} {entry.client_url}" for entry in record.processes]
+    lines = [
+        f"{entry.name:{width}}  pid {entry.pid:<8} {entry.client_url}".rstrip() for entry in record.processes
+    ]
     endpoint = parse_endpoint((record.proxies or record.nodes)[0].client_url)
     tls = record.tls
     flags = f" --cacert {tls.cacert} --cert {tls.cert} --key {tls.key}" if tls else ""
@@ -224,14 +221,22 @@ def _first_failure(group: BaseExceptionGroup[BaseException]) -> LaunchFailed | N
     return failed if isinstance(failed, LaunchFailed) else None
 
 
-def launch(directory: Path, nodes: int | None, proxies: int | None, tls: bool | None = None) -> None:
+def launch(
+    directory: Path,
+    nodes: int | None,
+    proxies: int | None,
+    tls: bool | None = None,
+    round_trip_ms: float | None = None,
+) -> None:
     """Run a cluster in `directory` until SIGINT, SIGTERM or SIGHUP. Raises LaunchFailed."""
     directory = directory.absolute()
     with claim(directory):
         record_path(directory).unlink(missing_ok=True)
         guard = PortGuard()
         try:
-            planned = plan(directory, open_layout(directory, nodes, proxies, guard, tls=tls))
+            planned = plan(
+                directory, open_layout(directory, nodes, proxies, guard, tls=tls, round_trip_ms=round_trip_ms)
+            )
             trio.run(partial(_run_until_signal, Launcher(directory, planned)))
         except (LayoutRefused, PortBusy) as error:
             raise LaunchFailed(str(error)) from None
@@ -263,9 +268,12 @@ def launch(directory: Path, nodes: int | None, proxies: int | None, tls: bool | 
     default=None,
     help="Use TLS, with certificates generated in DIR/certificates [plaintext, or as recorded in DIR].",
 )
-def cluster(directory: Path, nodes: int | None, proxies: int | None, tls: bool | None) -> None:
+@ROUND_TRIP_OPTION
+def cluster(
+    directory: Path, nodes: int | None, proxies: int | None, tls: bool | None, round_trip_ms: float | None
+) -> None:
     """Run a cluster on this machine, in the foreground, until Ctrl-C or SIGTERM."""
     try:
-        launch(directory, nodes, proxies, tls)
+        launch(directory, nodes, proxies, tls, round_trip_ms)
     except LaunchFailed as failure:
         sys.exit(f"bench cluster: {failure}")

@@ -16,9 +16,10 @@ from bench.clusters import etcd
 from bench.clusters.cluster_under_test import ClusterFailed, ClusterUnderTest, booted
 from bench.clusters.layout import open_layout, plan
 from bench.clusters.records import ClusterRecord
+from bench.clusters.sites import relay_ports, spread
 from bench.disk import DiskRefused, measure
 from bench.failover import failover_run, own_directory
-from bench.flags import ETCD_COMPARISON_OPTIONS, FiniteRange, first_error
+from bench.flags import ETCD_COMPARISON_OPTIONS, ROUND_TRIP_OPTION, FiniteRange, first_error
 from bench.generator.connections import NoServer
 from bench.generator.peer_load import PeerLoad
 from bench.generator.processes import LoadFailed
@@ -76,6 +77,7 @@ FAILOVER_PATHS = ("proxy", "stock", "etcd")
     show_default=True,
     help="Generator processes for 2 clients and more.",
 )
+@ROUND_TRIP_OPTION
 @ETCD_COMPARISON_OPTIONS
 @output_options
 def compare(
@@ -110,7 +112,9 @@ def compare(
         with own_directory(base, "compare") as made:
             guard = PortGuard()
             try:
-                ours, theirs = _planned(made, binary, shlex.split(peer_flags), guard)
+                ours, theirs = _planned(
+                    made, binary, shlex.split(peer_flags), flags.get("round_trip_ms"), guard
+                )
                 trio.run(_run, ours, theirs, peer_load, quick, flags, document)
             finally:
                 guard.close()
@@ -132,12 +136,13 @@ def compare(
 
 
 def _planned(
-    made: Path, binary: str, flags: list[str], guard: PortGuard
+    made: Path, binary: str, flags: list[str], round_trip_ms: float | None, guard: PortGuard
 ) -> tuple[ClusterRecord, ClusterRecord]:
     for name in ("raftd", "etcd"):
         (made / name).mkdir()
-    layout = open_layout(made / "raftd", 3, 1, guard)
-    return plan(made / "raftd", layout), etcd.plan(binary, made / "etcd", flags, guard)
+    ours = plan(made / "raftd", open_layout(made / "raftd", 3, 1, guard, round_trip_ms=round_trip_ms))
+    theirs = etcd.plan(binary, made / "etcd", flags, guard)
+    return ours, spread(theirs, round_trip_ms, relay_ports(etcd.NODES, guard)) if round_trip_ms else theirs
 
 
 async def _run(

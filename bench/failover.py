@@ -22,7 +22,7 @@ from bench.clusters.layout import open_layout, plan
 from bench.clusters.netns import Partition, check_possible, network
 from bench.clusters.records import ClusterRecord
 from bench.disk import DiskRefused, measure
-from bench.flags import FiniteRange, directory_option, first_error
+from bench.flags import ROUND_TRIP_OPTION, FiniteRange, directory_option, first_error
 from bench.generator.connections import open_connections
 from bench.generator.workload import PROTOCOLS, Protocol, Workload
 from bench.results.document import heading
@@ -82,6 +82,7 @@ ALL = "all"
 )
 @click.option("--seed", type=int, default=1, show_default=True, help="Seed for the timing of the faults.")
 @click.option("--tls", is_flag=True, help="Use TLS in its own cluster; always on for a partition.")
+@ROUND_TRIP_OPTION
 @output_options
 def failover(
     wanted: str,
@@ -100,9 +101,7 @@ def failover(
     kill is SIGKILL, term is SIGTERM, pause is SIGSTOP. partition cuts off the leader's network: it needs
     root, and uses network namespaces that this command creates for its own cluster.
     """
-    if cluster_directory is not None and wanted == "partition":
-        raise click.UsageError("--fault partition only works on a cluster of its own, without --cluster")
-    faults = _possible(own_cluster=cluster_directory is None) if wanted == ALL else [cast(FaultName, wanted)]
+    faults = _faults(wanted, cluster_directory, flags["round_trip_ms"])
     done: dict[str, list[Trial]] = {}
     failure: str | None = None
     base = cluster_directory or directory or Path(tempfile.gettempdir())
@@ -110,7 +109,9 @@ def failover(
         disk = measure(base)
         for fault in faults:
             trials: list[Trial] = []
-            with _prepared(fault, cluster_directory, base, nodes, proxies, tls=tls) as fault_plan:
+            with _prepared(
+                fault, cluster_directory, base, nodes, proxies, flags["round_trip_ms"], tls=tls
+            ) as fault_plan:
                 done[fault] = trials
                 if trio.run(_run, fault_plan, trials, flags):
                     break
@@ -134,13 +135,25 @@ def failover(
         sys.exit(1)
 
 
-def _possible(*, own_cluster: bool) -> list[FaultName]:
-    """Return all faults that are possible on this machine. The partition comes first, because it moves this
-    process to another network namespace, and existing threads would stay behind."""
+def _faults(wanted: str, cluster_directory: Path | None, round_trip_ms: float | None) -> list[FaultName]:
+    """Return the faults to run; for `all`, those that are possible on this machine. The partition comes
+    first, because it moves this process to another network namespace, and existing threads would stay
+    behind."""
+    if cluster_directory is not None and round_trip_ms:
+        raise click.UsageError("with --cluster, give --round-trip to bench cluster instead")
+    obstacle = ""
+    if cluster_directory is not None:
+        obstacle = "only works on a cluster of its own, without --cluster"
+    elif round_trip_ms:
+        obstacle = "does not work with --round-trip"
+    if wanted == "partition" and obstacle:
+        raise click.UsageError(f"--fault partition {obstacle}")
+    if wanted != ALL:
+        return [cast(FaultName, wanted)]
     simple: list[FaultName] = ["kill", "term", "pause"]
     try:
-        if not own_cluster:
-            raise ClusterFailed("it only works on a cluster of its own, without --cluster")
+        if obstacle:
+            raise ClusterFailed(f"it {obstacle}")
         check_possible()
     except ClusterFailed as error:
         click.echo(f"partition is left out: {error}", err=True)
@@ -161,7 +174,14 @@ class FaultPlan:
 
 @contextmanager
 def _prepared(
-    fault: FaultName, cluster_directory: Path | None, base: Path, nodes: int, proxies: int, *, tls: bool
+    fault: FaultName,
+    cluster_directory: Path | None,
+    base: Path,
+    nodes: int,
+    proxies: int,
+    round_trip_ms: float | None,
+    *,
+    tls: bool,
 ) -> Iterator[FaultPlan]:
     """Prepare addresses, directories and, for a partition, the network, before any thread is started. They
     are removed afterwards, but the logs are kept if the benchmark fails. Raises ClusterFailed."""
@@ -177,7 +197,9 @@ def _prepared(
         else:
             guard = PortGuard()
             try:
-                planned = plan(made, open_layout(made, nodes, proxies, guard, tls=tls))
+                planned = plan(
+                    made, open_layout(made, nodes, proxies, guard, tls=tls, round_trip_ms=round_trip_ms)
+                )
                 yield FaultPlan(fault, simple[fault](), planned=planned)
             finally:
                 guard.close()

@@ -25,6 +25,14 @@ def directory_option(flag: str, name: str, about: str) -> Callable[[Any], Any]:
     return click.option(flag, name, type=click.Path(exists=True, file_okay=False, path_type=Path), help=about)
 
 
+ROUND_TRIP_OPTION = click.option(
+    "--round-trip",
+    "round_trip_ms",
+    type=FiniteRange(0, 500),
+    metavar="MS",
+    help="Put each node at its own site, this far from the others; proxies and clients are at the first.",
+)
+
 ETCD_COMPARISON_OPTIONS = combined(
     click.option(
         "--peer-flags", default="", metavar="FLAGS", help="For etcd, such as '--election-timeout=300'."

@@ -9,7 +9,7 @@ import signal
 import subprocess
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 
 import trio
@@ -17,11 +17,18 @@ import trio
 from bench.clusters import process
 from bench.clusters.readiness import until_healthy, until_leader_known
 from bench.clusters.records import ClusterRecord, NodeRecord, ProxyRecord, read_record, replace_pid
-from bench.config import CLUSTER_START_S, CLUSTER_STOP_S, FAILOVER_POLL_S, STATUS_TIMEOUT_S
+from bench.config import (
+    CLUSTER_START_S,
+    CLUSTER_STOP_S,
+    FAILOVER_ENTRIES_BEHIND,
+    FAILOVER_POLL_S,
+    FAILOVER_STEADY_S,
+    STATUS_TIMEOUT_S,
+)
 from clientctl.connection.endpoints import parse_endpoint
 from clientctl.connection.link import MAINTENANCE, Dial, dialling
 from raftd.shared.errors import Status
-from raftd.shared.pb.rpc_pb2 import StatusRequest, StatusResponse
+from raftd.shared.pb.rpc_pb2 import MoveLeaderRequest, StatusRequest, StatusResponse
 
 
 class ClusterFailed(Exception):
@@ -46,11 +53,17 @@ class ClusterUnderTest:
     @property
     def endpoints(self) -> tuple[str, ...]:
         """Return the addresses for clients: the proxies, or the nodes if there are none."""
-        return tuple(address(entry) for entry in self.record.proxies or self.record.nodes)
+        return tuple(map(address, self.record.proxies)) or self.node_endpoints
+
+    @property
+    def node_endpoints(self) -> tuple[str, ...]:
+        """Return the nodes' addresses for clients, which are at the first site."""
+        return tuple(parse_endpoint(node.relayed_url or node.client_url) for node in self.record.nodes)
 
     @property
     def pids(self) -> list[int]:
-        return [entry.pid for entry in self.record.processes]
+        """Return the servers' pids."""
+        return [entry.pid for entry in self.record.processes if entry is not self.record.relay]
 
     def signal(self, name: str, number: signal.Signals) -> None:
         """Send a signal to a node. Raises ClusterFailed if the process is gone."""
@@ -78,7 +91,7 @@ class ClusterUnderTest:
                 replace_pid(self.directory, name, child.pid)
         except OSError as error:
             raise ClusterFailed(f"cannot restart {name}: {error}") from None
-        self.record = with_pids(self.record, {name: child.pid})
+        self.record = self.record.with_pids({name: child.pid})
 
     async def statuses(self) -> dict[str, StatusResponse]:
         """Return the status of each node that answers."""
@@ -97,6 +110,19 @@ class ClusterUnderTest:
             for node in self.record.nodes:
                 nursery.start_soon(ask, node)
         return answers
+
+    async def lead_at_first_node(self) -> None:
+        """Transfer leadership to the first node. Raises ClusterFailed."""
+        first = self.record.nodes[0].name
+        leader = await self.until_steady(FAILOVER_STEADY_S, FAILOVER_ENTRIES_BEHIND)
+        if leader == first:
+            return
+        try:
+            request = MoveLeaderRequest(targetID=(await self.statuses())[first].header.member_id)
+            async with self.dial(address(self.record.node(leader))) as channel:
+                await channel.unary(MAINTENANCE["MoveLeader"], request, timeout=FAILOVER_STEADY_S)
+        except (Status, KeyError) as error:
+            raise ClusterFailed(f"cannot make {first} the leader: {error}") from None
 
     async def until_steady(self, timeout_s: float, entries_behind: int) -> str:
         """Wait until all nodes agree on a leader and none lags, and return the leader's name. Raises
@@ -120,14 +146,6 @@ class ClusterUnderTest:
 
 def address(entry: NodeRecord | ProxyRecord) -> str:
     return parse_endpoint(entry.client_url)
-
-
-def with_pids(record: ClusterRecord, pids: Mapping[str, int]) -> ClusterRecord:
-    return replace(
-        record,
-        nodes=tuple(replace(node, pid=pids.get(node.name, node.pid)) for node in record.nodes),
-        proxies=tuple(replace(proxy, pid=pids.get(proxy.name, proxy.pid)) for proxy in record.proxies),
-    )
 
 
 def _start_detached(node: NodeRecord) -> "subprocess.Popen[bytes]":
@@ -164,7 +182,7 @@ async def booted(
             except OSError as error:
                 raise ClusterFailed(f"cannot start {entry.name}: {error}") from None
         pids = {name: child.pid for name, child in cluster.children.items()}
-        cluster.record = with_pids(planned, pids)
+        cluster.record = planned.with_pids(pids)
         await _until_all_serve(cluster)
         yield cluster
     finally:

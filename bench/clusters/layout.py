@@ -7,12 +7,13 @@ of its identity.
 import json
 import secrets
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
 from bench.clusters import programs
 from bench.clusters.certificates import client_tls, make_certificates, node_flags, proxy_flags
 from bench.clusters.records import ClusterRecord, NodeRecord, ProxyRecord, write_json
+from bench.clusters.sites import relay_ports, spread
 from raftd.shared.process.ports import PortGuard
 
 
@@ -39,19 +40,31 @@ class Layout:
     nodes: tuple[NodeLayout, ...]
     proxies: tuple[ProxyLayout, ...]
     tls: bool = False
+    round_trip_ms: float = 0.0
+    relay_ports: tuple[int, ...] = ()
 
 
 def open_layout(
-    directory: Path, nodes: int | None, proxies: int | None, guard: PortGuard, *, tls: bool | None = None
+    directory: Path,
+    nodes: int | None,
+    proxies: int | None,
+    guard: PortGuard,
+    *,
+    tls: bool | None = None,
+    round_trip_ms: float | None = None,
 ) -> Layout:
     """Return the layout of `directory`, creating one if necessary, and reserve its ports.
 
     If `nodes`, `proxies` or `tls` is None, an existing layout's value applies, or else 3, 1 and plaintext.
-    Raises LayoutRefused, PortBusy.
+    So does its `round_trip_ms`, which may change but not from or to 0. Raises LayoutRefused, PortBusy.
     """
     path = directory / "layout.json"
     if not path.exists():
         layout = _choose(nodes or 3, 1 if proxies is None else proxies, guard, tls=bool(tls))
+        if round_trip_ms:
+            layout = replace(
+                layout, round_trip_ms=round_trip_ms, relay_ports=relay_ports(len(layout.nodes), guard)
+            )
         write_json(path, asdict(layout))
         return layout
     layout = _read(path)
@@ -60,6 +73,13 @@ def open_layout(
             raise LayoutRefused(f"{directory} holds a cluster with {len(existing)} {what}, not {requested}")
     if tls is not None and tls != layout.tls:
         raise LayoutRefused(f"{directory} holds a cluster {'with' if layout.tls else 'without'} TLS")
+    if round_trip_ms is not None:
+        if bool(round_trip_ms) != bool(layout.round_trip_ms):
+            how = "with" if layout.round_trip_ms else "without"
+            raise LayoutRefused(f"{directory} holds a cluster {how} --round-trip; use another directory")
+        layout = replace(layout, round_trip_ms=round_trip_ms)
+    for port in layout.relay_ports:
+        guard.take(port)
     for node in layout.nodes:
         guard.take(node.client_port)
         guard.take(node.peer_port)
@@ -85,6 +105,8 @@ def _read(path: Path) -> Layout:
             nodes=tuple(NodeLayout(**node) for node in document["nodes"]),
             proxies=tuple(ProxyLayout(**proxy) for proxy in document["proxies"]),
             tls=document.get("tls", False),
+            round_trip_ms=document.get("round_trip_ms", 0.0),
+            relay_ports=tuple(document.get("relay_ports", ())),
         )
     except (ValueError, KeyError, TypeError) as error:
         raise LayoutRefused(f"{path} is not a layout that this program wrote: {error}") from None
@@ -100,7 +122,7 @@ def plan(directory: Path, layout: Layout, flags: Sequence[str] = ()) -> ClusterR
     scheme = "https" if layout.tls else "http"
     initial_cluster = ",".join(f"{node.name}={scheme}://127.0.0.1:{node.peer_port}" for node in layout.nodes)
     endpoints = ",".join(f"127.0.0.1:{node.client_port}" for node in layout.nodes)
-    return ClusterRecord(
+    cluster = ClusterRecord(
         nodes=tuple(
             NodeRecord(
                 name=node.name,
@@ -130,6 +152,7 @@ def plan(directory: Path, layout: Layout, flags: Sequence[str] = ()) -> ClusterR
         ),
         tls=client_tls(directory) if layout.tls else None,
     )
+    return spread(cluster, layout.round_trip_ms, layout.relay_ports) if layout.round_trip_ms else cluster
 
 
 def _node_argv(directory: Path, node: NodeLayout, initial_cluster: str, layout: Layout) -> tuple[str, ...]:

@@ -7,7 +7,7 @@ launcher, the demo and the tests read it.
 import fcntl
 import json
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
@@ -25,6 +25,8 @@ class NodeRecord:
     data_dir: str
     log: str
     argv: tuple[str, ...]
+    relayed_url: str = ""
+    """With sites: where clients at the first one reach this node. `client_url` has no delay."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,15 +40,26 @@ class ProxyRecord:
 
 @dataclass(frozen=True, slots=True)
 class ClusterRecord:
-    """A cluster's processes. `tls` holds an admin client's certificates, or None for plaintext."""
+    """A cluster's processes. `tls` holds an admin client's certificates, or None for plaintext. `relay`
+    delays the traffic between sites, if there are any."""
 
     nodes: tuple[NodeRecord, ...]
     proxies: tuple[ProxyRecord, ...]
     tls: Tls | None = None
+    relay: ProxyRecord | None = None
 
     @property
     def processes(self) -> tuple[NodeRecord | ProxyRecord, ...]:
-        return (*self.nodes, *self.proxies)
+        return (*self.nodes, *self.proxies, *([self.relay] if self.relay else []))
+
+    def with_pids(self, pids: Mapping[str, int]) -> "ClusterRecord":
+        """Return the record with these processes' pids replaced."""
+        return replace(
+            self,
+            nodes=tuple(replace(node, pid=pids.get(node.name, node.pid)) for node in self.nodes),
+            proxies=tuple(replace(proxy, pid=pids.get(proxy.name, proxy.pid)) for proxy in self.proxies),
+            relay=self.relay and replace(self.relay, pid=pids.get(self.relay.name, self.relay.pid)),
+        )
 
     def node(self, name: str) -> NodeRecord:
         """Return a node by name. Raises KeyError."""
@@ -63,12 +76,14 @@ def record_path(directory: Path) -> Path:
 def read_record(directory: Path) -> ClusterRecord:
     """Read the record. Raises FileNotFoundError unless the cluster is serving."""
     document = json.loads(record_path(directory).read_text())
-    for process in (*document["nodes"], *document["proxies"]):
+    relay = document.get("relay")
+    for process in (*document["nodes"], *document["proxies"], *([relay] if relay else [])):
         process["argv"] = tuple(process["argv"])
     return ClusterRecord(
         nodes=tuple(NodeRecord(**node) for node in document["nodes"]),
         proxies=tuple(ProxyRecord(**proxy) for proxy in document["proxies"]),
         tls=Tls(**document["tls"]) if document["tls"] else None,
+        relay=ProxyRecord(**relay) if relay else None,
     )
 
 
@@ -82,16 +97,7 @@ def replace_pid(directory: Path, name: str, pid: int) -> None:
         record = read_record(directory)
         if name not in {process.name for process in record.processes}:
             raise KeyError(name)
-        write_record(
-            directory,
-            replace(
-                record,
-                nodes=tuple(replace(node, pid=pid) if node.name == name else node for node in record.nodes),
-                proxies=tuple(
-                    replace(proxy, pid=pid) if proxy.name == name else proxy for proxy in record.proxies
-                ),
-            ),
-        )
+        write_record(directory, record.with_pids({name: pid}))
 
 
 def write_json(path: Path, document: object) -> None:

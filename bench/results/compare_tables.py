@@ -48,6 +48,12 @@ def cpu_of(run: Run) -> float | None:
     return value
 
 
+def busiest_cpu_of(run: Run) -> float | None:
+    """None in the results of earlier releases."""
+    value: float | None = run.get("busiest_cpu_s_per_1000")
+    return value
+
+
 @dataclass(frozen=True, slots=True)
 class Cell:
     """The runs of one task on one access path with one generator, by round."""
@@ -162,6 +168,10 @@ def tables(document: Mapping[str, Any], draw: Draw) -> list[tuple[str, str]]:
         (
             "CPU seconds per 1,000 operations, all server processes together",
             draw(["", *titles.values()], _rows(runs, titles, lambda its: number(its.median(cpu_of)))),
+        ),
+        (
+            "The same for the busiest process, which limits a cluster on separate machines",
+            draw(["", *titles.values()], _rows(runs, titles, lambda its: number(its.median(busiest_cpu_of)))),
         ),
     ]
     found += [

@@ -7,7 +7,14 @@ from bench.results.compare_tables import FAULT_TITLES, cell, p50_of, p99_of, rat
 from bench.results.plots import draw_percentiles, logarithmic_ms, new_figure, save_figure
 from bench.trials.comparison import EQUAL_RATE
 
-COLOURS = {"proxy": "#1f77b4", "leader": "#2ca02c", "stock": "#17becf", "etcd": "#d62728"}
+COLOURS = {
+    "proxy": "#1f77b4",
+    "leader": "#2ca02c",
+    "stock": "#17becf",
+    "stock-leader": "#9467bd",
+    "stock-nodes": "#8c564b",
+    "etcd": "#d62728",
+}
 CLOSED = "put, 64 clients"
 
 

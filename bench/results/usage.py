@@ -19,11 +19,13 @@ class Usage:
     anonymous_bytes: int
     machine_busy_s: float
     machine_s: float
+    cpu_s_by_pid: dict[int, float]
 
 
 def usage(pids: Iterable[int]) -> Usage:
     """Return the total usage of these processes, skipping those that have exited."""
-    cpu_s, resident, anonymous = 0.0, 0, 0
+    resident, anonymous = 0, 0
+    cpu_s: dict[int, float] = {}
     for pid in pids:
         try:
             # The name, in parentheses, may contain anything; utime and stime are fields 14 and 15.
@@ -31,11 +33,11 @@ def usage(pids: Iterable[int]) -> Usage:
             status = Path(f"/proc/{pid}/status").read_text()
         except (FileNotFoundError, ProcessLookupError):
             continue
-        cpu_s += (int(fields[11]) + int(fields[12])) / _TICKS_PER_S
+        cpu_s[pid] = (int(fields[11]) + int(fields[12])) / _TICKS_PER_S
         resident += _kilobytes(status, "VmRSS") * 1024
         anonymous += _kilobytes(status, "RssAnon") * 1024
     busy_s, all_s = _machine()
-    return Usage(cpu_s, resident, anonymous, busy_s, all_s)
+    return Usage(sum(cpu_s.values()), resident, anonymous, busy_s, all_s, cpu_s)
 
 
 def memory(pid: int) -> dict[str, int | None]:

@@ -11,7 +11,7 @@ from typing import Any, Final, Literal
 import trio
 
 from bench import config
-from bench.clusters.cluster_under_test import ClusterUnderTest, address
+from bench.clusters.cluster_under_test import ClusterUnderTest
 from bench.generator.connections import check_endpoints, fill
 from bench.generator.peer_load import PeerLoad
 from bench.generator.processes import generate
@@ -20,7 +20,7 @@ from bench.results.document import load_figures
 from bench.results.progress import StepProgress
 from bench.results.usage import Usage, usage
 
-PathName = Literal["proxy", "leader", "stock", "etcd"]
+PathName = Literal["proxy", "leader", "stock", "stock-leader", "stock-nodes", "etcd"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +41,8 @@ ACCESS_PATHS = (
     AccessPath("proxy", "raftd via proxyd", stock=False),
     AccessPath("leader", "raftd, straight to the leader", stock=False),
     AccessPath("stock", "raftd via proxyd, stock client", stock=True),
+    AccessPath("stock-leader", "raftd at the leader, stock client", stock=True),
+    AccessPath("stock-nodes", "raftd at all nodes, stock client", stock=True),
     AccessPath("etcd", "etcd", stock=True),
 )
 
@@ -70,11 +72,11 @@ class Task:
         return "put" if self.operation == "put" else f"{self.consistency} get"
 
     def runs_on(self, access_path: AccessPath) -> bool:
-        """True if this task runs on `access_path`. The open loop skips our unary path, which cannot sustain
-        half of etcd's rate."""
+        """True if this task runs on `access_path`. The open loop skips our unary paths, on which the Python
+        generator cannot sustain half of etcd's rate."""
         if self.stock_operation:
             return access_path.stock
-        return self.share_of_peer is None or access_path.name != "stock"
+        return self.share_of_peer is None or not access_path.name.startswith("stock")
 
 
 STOCK_OPERATIONS: Final = {
@@ -116,7 +118,11 @@ class Comparison:
     progress: StepProgress
 
     async def prepare(self) -> None:
-        """Write the keys that are read later. Raises NoServer."""
+        """Write the keys that are read later. With sites, also put both leaders at the clients' site. Raises
+        NoServer, ClusterFailed."""
+        for cluster in (self.ours, self.peer):
+            if cluster.record.relay is not None:
+                await cluster.lead_at_first_node()
         for access_path in (ACCESS_PATHS[0], ACCESS_PATHS[-1]):
             workload = await self._workload(access_path, Task("get", "linearizable", 1))
             await check_endpoints(workload)
@@ -195,11 +201,12 @@ class Comparison:
 
     async def _workload(self, access_path: AccessPath, task: Task, rate: float | None = None) -> Workload:
         cluster = self._cluster(access_path)
-        endpoints = cluster.endpoints
-        if access_path.name == "leader" or (access_path.name == "etcd" and task.operation == "put"):
-            # Give etcd its best case by writing to the leader, since a follower would forward each write.
+        endpoints = cluster.node_endpoints if access_path.name == "stock-nodes" else cluster.endpoints
+        # Give etcd its best case: a follower would forward each write, and other sites are far away.
+        is_best_at_leader = task.operation == "put" or cluster.record.relay is not None
+        if access_path.name.endswith("leader") or (access_path.name == "etcd" and is_best_at_leader):
             leader = await cluster.until_steady(config.FAILOVER_STEADY_S, config.FAILOVER_ENTRIES_BEHIND)
-            endpoints = (address(cluster.record.node(leader)),)
+            endpoints = (cluster.node_endpoints[cluster.record.nodes.index(cluster.record.node(leader))],)
         processes = min(self.processes, task.clients)
         connections = processes
         if access_path.stock:
@@ -258,8 +265,12 @@ def rate_for(task: Task, round_number: int, runs: list[dict[str, Any]]) -> float
 def _used(before: Usage, after: Usage, operations: int) -> dict[str, Any]:
     cpu_s = after.cpu_s - before.cpu_s
     machine_s = after.machine_s - before.machine_s
+    each_s = [it - before.cpu_s_by_pid.get(pid, 0.0) for pid, it in after.cpu_s_by_pid.items()]
     return {
         "cpu_s_per_1000": round(1000 * cpu_s / operations, 6) if operations else None,
+        "busiest_cpu_s_per_1000": round(1000 * max(each_s) / operations, 6)
+        if operations and each_s
+        else None,
         "resident_bytes": after.resident_bytes,
         "anonymous_bytes": after.anonymous_bytes,
         "machine_busy": round((after.machine_busy_s - before.machine_busy_s) / machine_s, 3)

@@ -12,7 +12,7 @@ def test_each_round_runs_every_task_on_every_access_path_that_supports_it() -> N
     runs = Counter((number, task.name, way.name) for number, task, way in order(3, tasks(quick=False)))
     assert set(runs.values()) == {1}
     closed = [task for task in tasks(quick=False) if task is not EQUAL_RATE]
-    assert len(runs) == 3 * (len(closed) * len(ACCESS_PATHS) + len(ACCESS_PATHS) - 1)
+    assert len(runs) == 3 * (len(closed) * len(ACCESS_PATHS) + len(ACCESS_PATHS) - 3)
     assert (1, EQUAL_RATE.name, "stock") not in runs
 
 
@@ -55,5 +55,5 @@ def test_a_compiled_client_adds_workloads_beyond_puts_and_gets(tmp_path: Path) -
     others = [task for task in tasks(quick=False, peer_load=PeerLoad(str(command))) if task.stock_operation]
     assert {task.clients for task in others} == {1, 64, 256}
     ways = {way.name for _, task, way in order(1, others)}
-    assert ways == {"stock", "etcd"}
+    assert ways == {"stock", "stock-leader", "stock-nodes", "etcd"}
     assert others[0].name == "update if unchanged, else get, 1 client"

@@ -3,7 +3,7 @@
 #
 #   tests/kubernetes/install.sh DIR && KUBERNETES_PROGRAMS=DIR/bin make test-processes
 #
-# kube-apiserver and kube-controller-manager come from conda-forge, etcd and etcdutl from Debian unstable.
+# kubeadm, kube-apiserver and kube-controller-manager come from conda-forge, etcd and etcdutl from Debian unstable.
 set -euo pipefail
 
 fail() {
@@ -16,7 +16,7 @@ install_kubernetes() {
         fail 'micromamba is missing; install it (https://mamba.readthedocs.io) to get Kubernetes from conda-forge'
     micromamba create --quiet --yes --root-prefix "$scratch/mamba" --prefix "$scratch/kubernetes" \
         --override-channels --channel conda-forge kubernetes-server >/dev/null
-    install "$scratch"/kubernetes/bin/{kube-controller-manager,kube-apiserver} "$bin"
+    install "$scratch"/kubernetes/bin/{kube-controller-manager,kube-apiserver,kubeadm} "$bin"
 }
 
 # Uses this machine's Debian mirror, with package lists of its own: the system never sees unstable.
@@ -47,6 +47,6 @@ mkdir -p "$1/bin"
 bin=$(cd "$1/bin" && pwd)
 scratch=$(mktemp -d "$bin/../download.XXXXXX")
 trap 'rm -rf "$scratch"' EXIT
-[[ -x $bin/kube-apiserver ]] || install_kubernetes
+[[ -x $bin/kubeadm ]] || install_kubernetes
 [[ -x $bin/etcd ]] || install_etcd
 echo "install.sh: $("$bin/kube-apiserver" --version) and $("$bin/etcd" --version | sed -n 1p) are in $bin"

@@ -1,0 +1,64 @@
+"""Spreads a planned cluster, ours or etcd's, over sites: one per node, with the proxies and clients at the
+first. All traffic between sites passes through `bench.clusters.delay_relay`."""
+
+import math
+import re
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from bench.clusters import programs
+from bench.clusters.records import ClusterRecord, ProxyRecord
+from raftd.shared.process.ports import PortGuard
+
+DEFAULT_TIMERS_UP_TO_MS: Final = 75
+"""For longer round trips the nodes get the timers that the manual advises."""
+
+_NAMING_OTHER_SITES: Final = (
+    "--advertise-client-urls",
+    "--initial-advertise-peer-urls",
+    "--initial-cluster",
+    "--endpoints",
+)
+
+
+def relay_ports(nodes: int, guard: PortGuard) -> tuple[int, ...]:
+    """Reserve a port for each node's peer port, and for each client port but the first."""
+    return tuple(guard.take_free() for _ in range(2 * nodes - 1))
+
+
+def spread(cluster: ClusterRecord, round_trip_ms: float, ports: Sequence[int]) -> ClusterRecord:
+    """Return the cluster with this round trip between any two sites. `ports` are from `relay_ports`."""
+    urls = [node.peer_url for node in cluster.nodes] + [node.client_url for node in cluster.nodes[1:]]
+    relays = {url.rpartition(":")[2]: str(port) for url, port in zip(urls, ports, strict=True)}
+
+    def relayed(addresses: str) -> str:
+        return re.sub(r"(?<=:)\d+", lambda port: relays.get(port[0], port[0]), addresses)
+
+    def rewritten(argv: tuple[str, ...]) -> tuple[str, ...]:
+        flags = ("", *argv)
+        return tuple(
+            relayed(it) if flag in _NAMING_OTHER_SITES else it for flag, it in zip(flags, argv, strict=False)
+        )
+
+    timers: tuple[str, ...] = ()
+    if round_trip_ms > DEFAULT_TIMERS_UP_TO_MS:
+        heartbeat_ms = 10 * math.ceil(round_trip_ms / 10)
+        timers = (f"--heartbeat-interval={heartbeat_ms}", f"--election-timeout={10 * heartbeat_ms}")
+    links = [f"{relay}={port}" for port, relay in relays.items()]
+    return replace(
+        cluster,
+        nodes=tuple(
+            replace(node, argv=(*rewritten(node.argv), *timers), relayed_url=relayed(node.client_url))
+            for node in cluster.nodes
+        ),
+        proxies=tuple(replace(proxy, argv=rewritten(proxy.argv)) for proxy in cluster.proxies),
+        relay=ProxyRecord(
+            name="relay",
+            pid=0,
+            client_url="",
+            log=str(Path(cluster.nodes[0].log).with_name("relay.log")),
+            argv=programs.command("bench.clusters.delay_relay", str(round_trip_ms), *links),
+        ),
+    )
