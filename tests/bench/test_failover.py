@@ -76,3 +76,16 @@ async def test_all_faults_that_are_possible_are_one_run(tmp_path: Path) -> None:
     status, output, _ = await bench("report", str(json_path), str(json_path))
     assert status == 0
     assert "pause: unavailable p95, ms" in output
+
+
+@pytest.mark.processes
+async def test_a_cluster_forms_and_fails_over_across_long_links(tmp_path):
+    path = tmp_path / "failover.json"
+    status, _, complaint = await bench(
+        *("failover", "--round-trip", "150", "--tls", "--trials", "1", "--data-dir", str(tmp_path)),
+        *("--timeout", "30", "--json", str(path)),
+    )
+    assert status == 0, complaint
+    document = json.loads(path.read_text())
+    assert (document["problems"], document["errors"]) == ([], {})
+    assert document["latency_ms"]["p50"] >= 150

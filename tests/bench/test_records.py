@@ -53,3 +53,16 @@ def test_a_layout_that_is_not_ours_is_refused(tmp_path: Path, guard: PortGuard) 
     (tmp_path / "layout.json").write_text('{"nodes": 3}')
     with pytest.raises(LayoutRefused, match="not a layout that this program wrote"):
         open_layout(tmp_path, None, None, guard)
+
+
+def test_a_directory_keeps_its_sites(tmp_path, guard):
+    first = plan(tmp_path, open_layout(tmp_path, 3, 1, guard, round_trip_ms=40))
+    guard.close()
+    assert plan(tmp_path, open_layout(tmp_path, None, None, guard)) == first
+    write_record(tmp_path, first)
+    assert read_record(tmp_path) == first
+    endpoints = first.proxies[0].argv[first.proxies[0].argv.index("--endpoints") + 1].split(",")
+    assert [f"http://{it}" for it in endpoints] == [node.relayed_url for node in first.nodes]
+    assert [node.relayed_url == node.client_url for node in first.nodes] == [True, False, False]
+    with pytest.raises(LayoutRefused, match="with --round-trip"):
+        open_layout(tmp_path, None, None, guard, round_trip_ms=0)

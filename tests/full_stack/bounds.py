@@ -37,6 +37,7 @@ ALWAYS = {
     "JOURNAL_BYTES": 1 << 16,
     "DEFRAGMENT_GAIN_BYTES": 0,
     "PEERS_STABLE_S": 0.2,
+    "PRIORITY_STABLE_S": 0.4,
 }
 """Small files are quicker, a short journal lets the log's database show its trimming soon, and every
 defragmentation rewrites the tables."""

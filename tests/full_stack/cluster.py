@@ -25,15 +25,25 @@ SPARE_NODES = 2
 """So many can be added in one history."""
 KEPT_ENTRIES = 4
 NOTIFY_S = 1.0
-SHAPE = {"nodes": 3, "proxies": 2, "users": 0, "busy_ms": 0}
+SHAPE = {"nodes": 3, "proxies": 2, "users": 0, "busy_ms": 0, "priorities": 0}
 """The settings that describe a cluster, and their defaults. With `users 1` authentication is enabled;
-`busy_ms` is `Process.round_s` of the nodes."""
+`busy_ms` is `Process.round_s` of the nodes. With `priorities 1` the nodes have different leader priorities,
+and the proxies read from the nearest node."""
 
 
 class Cluster:
     def __init__(
-        self, world: World, story: Story, folder: Path, nodes: int, proxies: int, users: int, busy_ms: int
+        self,
+        world: World,
+        story: Story,
+        folder: Path,
+        nodes: int,
+        proxies: int,
+        users: int,
+        busy_ms: int,
+        priorities: int,
     ) -> None:
+        self.priorities = priorities
         self.busy_ms = busy_ms
         self.has_users = bool(users)
         self.proxies = PROXIES[:proxies]
@@ -134,7 +144,10 @@ class Server:
             if self.name in PROXIES:
                 endpoints = tuple(map(endpoint_of, self._cluster.nodes))
                 options = ProxyConfiguration(
-                    endpoints=endpoints, listen_addr=endpoint_of(self.name), notify_s=NOTIFY_S
+                    endpoints=endpoints,
+                    listen_addr=endpoint_of(self.name),
+                    notify_s=NOTIFY_S,
+                    read_from="nearest" if self._cluster.priorities else "auto",
                 )
                 await proxyd.run(options, self._daemon)
             else:
@@ -150,6 +163,7 @@ class Server:
             listen_peer_urls=(peer_url_of(self.name),),
             initial_cluster=tuple((name, peer_url_of(name)) for name in members),
             initial_cluster_state="new" if is_first else "existing",
+            leader_priority=self._cluster.priorities * NODE_NAMES.index(self.name),
             snapshot_count=KEPT_ENTRIES,
             watch_progress_s=NOTIFY_S,
             **self._cluster.restore_options,

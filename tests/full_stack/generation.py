@@ -31,6 +31,7 @@ FEATURES = {
     "health": 0.3,
     "recipes": 0.25,
     "continuous backup": 0.15,
+    "priorities": 0.2,
 }
 """The share of the seeds that draws each, independently of the others."""
 EVENTS = {
@@ -112,8 +113,8 @@ def script_of(seed: int) -> Script:
             steps += _later(plot, random.uniform(0, length_s / 2))
     if scale == 1:
         steps = [step._replace(words=LONG_DURATION.sub("for 0.7 s", step.words)) for step in steps]
-    users = (Setting("users", 1),) if "users" in features else ()
-    return Script(seed, _settings(random) + users, tuple(sorted(steps)))
+    switches = tuple(Setting(name, 1) for name in ("users", "priorities") if name in features)
+    return Script(seed, _settings(random) + switches, tuple(sorted(steps)))
 
 
 def _steps(random: Random, features: list[str], names: list[str], times: list[float]) -> list[Step]:
