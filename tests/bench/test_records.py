@@ -1,6 +1,7 @@
 """`cluster.json` is rewritten whole, and only the pid changes when a process is restarted."""
 
 import json
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
@@ -12,8 +13,9 @@ from raftd.shared.process.ports import PortGuard
 
 
 @pytest.fixture
-def guard() -> PortGuard:
-    return PortGuard()
+def guard():
+    with closing(PortGuard()) as made:
+        yield made
 
 
 def test_the_record_has_the_documented_shape(tmp_path: Path, guard: PortGuard) -> None:
@@ -21,7 +23,16 @@ def test_the_record_has_the_documented_shape(tmp_path: Path, guard: PortGuard) -
     guard.close()
     document = json.loads(record_path(tmp_path).read_text())
     assert [node["name"] for node in document["nodes"]] == ["n1", "n2", "n3"]
-    assert set(document["nodes"][0]) == {"name", "pid", "client_url", "peer_url", "data_dir", "log", "argv"}
+    assert set(document["nodes"][0]) == {
+        "name",
+        "pid",
+        "client_url",
+        "peer_url",
+        "data_dir",
+        "log",
+        "argv",
+        "relayed_url",
+    }
     assert set(document["proxies"][0]) == {"name", "pid", "client_url", "log", "argv"}
 
 
