@@ -80,6 +80,8 @@ CAUGHT_UP_ENTRIES: Final = 1_000
 PROMOTION_CHECK_S: Final = 0.2
 PROMOTION_TIMEOUT_S: Final = 5.0
 JOIN_TIMEOUT_S: Final = 5.0
+JOIN_REPLY_S: Final = 0.5
+"""The part of JOIN_TIMEOUT_S that is reserved for a refusal to reach the node."""
 JOIN_RETRY_S: Final = 1.0
 
 # Leader priority (raftd.duties.leader_priority).
@@ -167,6 +169,17 @@ ALARM_CALL_S: Final = 1.0
 ALARM_TTL_S: Final = 5.0
 """A member's alarm expires this long after its last report, so that a dead member does not block the
 cluster."""
+
+# Reclaiming space (raftd.duties.space_reclamation).
+COMPACT_AT_SHARE: Final = 0.8
+"""Without a retention, history is compacted when the data reaches this share of the quota, or of the space
+that is left for a copy of it."""
+COMPACT_GROWTH_SHARE: Final = 0.1
+"""It is compacted again only after the data has grown by this share, or by less when close to NOSPACE."""
+RECLAIM_CALL_S: Final = 2.0
+FRAGMENTATION_CHECK_S: Final = 10.0
+DEFRAGMENT_TURN_S: Final = 5.0
+"""A member's turn to defragment ends this long after its last request, by when its restart has begun."""
 
 # Comparison of the members' data (raftd.duties.corruption_check).
 RECOMPARE_INTERVAL_S: Final = 60.0

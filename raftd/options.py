@@ -124,6 +124,14 @@ class NodeConfiguration(Configuration):
         "new: form a cluster, or return to it; existing: an empty directory must not form one.",
         default="new",
     )
+    auto_replace_after_s: float = option(
+        "auto-replace-after",
+        seconds_of,
+        "A node with an empty data directory replaces the member of its name once that has been silent for "
+        "this long; 0: never.",
+        "DURATION",
+        default=30.0,
+    )
     force_new_cluster: bool = option(
         "force-new-cluster",
         boolean,
@@ -212,12 +220,19 @@ class NodeConfiguration(Configuration):
         "What --auto-compaction-retention counts: time, or revisions.",
         default="periodic",
     )
-    auto_compaction_retention: str = option(
+    auto_compaction_retention: str | None = option(
         "auto-compaction-retention",
         text,
         "How much history the leader keeps: hours or a duration such as 90m, or with mode revision a "
-        "number of revisions; 0 keeps all.",
-        default="0",
+        "number of revisions; 0 keeps all. If not given: as much as the members have space for.",
+        default=None,
+    )
+    auto_defrag_after_s: float = option(
+        "auto-defrag-after",
+        seconds_of,
+        "Defragment this member once most of its file has been free pages for this long; 0: never.",
+        "DURATION",
+        default=600.0,
     )
     corrupt_check_s: float = option(
         "corrupt-check-time",
@@ -335,7 +350,7 @@ class NodeConfiguration(Configuration):
 
     @property
     def retention(self) -> Retention | None:
-        return retention(self.auto_compaction_mode, self.auto_compaction_retention)
+        return retention(self.auto_compaction_mode, self.auto_compaction_retention or "0")
 
     @property
     def client_certificates(self) -> CertificateFiles | None:

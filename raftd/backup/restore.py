@@ -21,7 +21,7 @@ log = get_logger()
 def restore(store: Store, path: Path, bump_revision: int = 0) -> None:
     """Fill the tables from the snapshot, unless this member has data already. Raises StoreRefused."""
     if store.identity.cluster_id is not None:
-        log.info("--restore has no effect: this member has data already", snapshot=str(path))
+        log.warning("--restore has no effect: this member has data already", snapshot=str(path))
     elif fill_from(store, path, bump_revision=bump_revision):
         log.info("restored", snapshot=str(path))
 

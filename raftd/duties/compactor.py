@@ -24,6 +24,7 @@ class Compactor:
         self._node = node
         self._retention = retention
         self._wakeup = trio.Event()
+        self._halving = trio.Lock()
         node.applied.append(self._on_applied)
 
     async def run(self) -> None:
@@ -79,7 +80,25 @@ class Compactor:
             revision = retention.target(trio.current_time(), node.revision)
             if not node.leads or revision <= node.tables.compacted_revision:
                 continue
-            request = rpc_pb2.CompactionRequest(revision=revision).SerializeToString()
-            answer = await execute(node, single(Kind.COMPACT, request), ROOT)
-            if not isinstance(answer, Refusal) and answer.code == errors.OK:
+            if await self._compact(revision):
                 log.info("compacted", revision=revision)
+
+    async def compact_oldest(self, compacted_revision: int, member: int) -> None:
+        """Compact the older half of the history for a member that is short of space, unless another
+        compaction has begun since the member's `compacted_revision`."""
+        tables = self._node.tables
+        if self._halving.locked() or compacted_revision != tables.compacted_revision:
+            return
+        async with self._halving:
+            revision = (max(compacted_revision, 0) + self._node.revision + 1) // 2
+            if revision > compacted_revision and await self._compact(revision):
+                log.warning(
+                    "compacted the oldest history, because a member would run out of space",
+                    revision=revision,
+                    member=f"{member:x}",
+                )
+
+    async def _compact(self, revision: int) -> bool:
+        request = rpc_pb2.CompactionRequest(revision=revision).SerializeToString()
+        answer = await execute(self._node, single(Kind.COMPACT, request), ROOT)
+        return not isinstance(answer, Refusal) and answer.code == errors.OK

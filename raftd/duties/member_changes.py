@@ -1,6 +1,7 @@
 """Membership changes on the leader: executes them one at a time, and promotes joining members that have
 caught up."""
 
+import math
 import random
 from collections.abc import Callable, Collection
 
@@ -27,14 +28,24 @@ log = get_logger()
 
 class MemberChanges:
     def __init__(
-        self, node: Node, membership: Membership, links: PeerLinks, election_timeout_ms: int
+        self,
+        node: Node,
+        membership: Membership,
+        links: PeerLinks,
+        election_timeout_ms: int,
+        replace_after_s: float = 0.0,
     ) -> None:
+        self.corrupt: Callable[[], Collection[int]] = tuple
+        """Returns the members that have a CORRUPT alarm."""
         self.lack_space: Callable[[], Collection[int]] = tuple
         """Returns the members that must not be promoted yet because they are out of space."""
         self._node = node
         self._membership = membership
         self._links = links
         self._election_timeout_ticks = election_timeout_ms // config.TICK_MS
+        self._replace_after_ms = math.ceil(replace_after_s * 1000)
+        self._asked_at: dict[int, float] = {}
+        """When each member last asked to join. That is its only sign of life while it fetches its data."""
         self._changing = trio.Lock()
 
     async def run(self) -> None:
@@ -62,17 +73,24 @@ class MemberChanges:
             while self._node.leads:
                 await self._wait_for_last_change(deadline)
                 after, member_id = changed(self._membership.cluster, change, self._situation())
+                if change.action == change.JOIN:
+                    self._asked_at = {it: at for it, at in self._asked_at.items() if after.member(it)}
+                    self._asked_at[member_id] = trio.current_time()
                 if after == self._membership.cluster:
                     return self._reply(member_id)
                 self._check_releases()
                 if change.action == change.REMOVE and member_id == self._node.raft.node_id:
                     await self._transfer_leadership(deadline)
                     break
+                replaced = [it for it in self._membership.members if not after.member(it.id)]
                 match await self._propose(encode_membership(after), deadline):
                     case Proposed() as proposed:
                         await self._wait_until_applied(proposed, deadline)
                         action = peer_pb2.MemberChange.Action.Name(change.action).lower()
                         log.info("the members have changed", action=action, member=f"{member_id:x}")
+                        if replaced and change.action == change.JOIN:
+                            event = "a node with an empty data directory has replaced a silent member"
+                            log.warning(event, name=change.name, former=f"{replaced[0].id:x}")
                         return self._reply(member_id)
                     case Overloaded():
                         raise Status(*errors.TOO_MANY_REQUESTS, outcome=NOT_DONE_OUTCOME)
@@ -92,7 +110,15 @@ class MemberChanges:
         followers = self._node.raft.status().followers
         in_contact = [it.node_id for it in followers if it.ticks_since_contact < self._election_timeout_ticks]
         new_id = random.SystemRandom().getrandbits(64) or 1
-        return Situation([self._node.raft.node_id, *in_contact], self._caught_up(), new_id)
+        silent_ms = {it.node_id: it.ticks_since_contact * config.TICK_MS for it in followers}
+        for member_id, asked_at in self._asked_at.items():
+            # It asks once per JOIN_TIMEOUT_S, so its silence begins when the next request is due.
+            overdue_s = trio.current_time() - asked_at - config.JOIN_TIMEOUT_S
+            silent_ms[member_id] = min(silent_ms.get(member_id, 0), int(overdue_s * 1000))
+        reachable = [self._node.raft.node_id, *in_contact]
+        return Situation(
+            reachable, self._caught_up(), new_id, silent_ms, self._replace_after_ms, self.corrupt()
+        )
 
     def _caught_up(self) -> list[int]:
         status = self._node.raft.status()

@@ -1,7 +1,7 @@
 """Validates membership changes and computes the resulting membership. The error texts are etcd's."""
 
-from collections.abc import Collection
-from dataclasses import dataclass, replace
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field, replace
 from urllib.parse import urlsplit
 
 from raftd import config
@@ -24,6 +24,12 @@ class Situation:
     """Members that have almost all entries."""
     new_id: int
     """The id to give a member that is added."""
+    silent_ms: Mapping[int, int] = field(default_factory=dict)
+    """How long the leader has not heard from each other member, counted from its election at the earliest."""
+    replace_after_ms: int = 0
+    """The leader's --auto-replace-after."""
+    corrupt: Collection[int] = ()
+    """The members that have a CORRUPT alarm."""
 
 
 def changed(
@@ -34,7 +40,7 @@ def changed(
         case MemberChange.ADD:
             return _added(cluster, change, situation.new_id)
         case MemberChange.JOIN:
-            return _joined(cluster, change)
+            return _joined(cluster, change, situation)
         case MemberChange.REPLACE:
             return _replaced(cluster, change, situation)
     member = cluster.member(change.id)
@@ -65,20 +71,19 @@ def _added(cluster: ClusterIdentity, change: MemberChange, new_id: int) -> tuple
     return cluster.with_member(Member(new_id, "", urls, (), role)), new_id
 
 
-def _joined(cluster: ClusterIdentity, change: MemberChange) -> tuple[ClusterIdentity, int]:
-    """Bind a data directory to the member that was added with its peer URL. Idempotent for the same
-    directory."""
+def _joined(
+    cluster: ClusterIdentity, change: MemberChange, situation: Situation
+) -> tuple[ClusterIdentity, int]:
+    """Bind a data directory to the member that was added with its peer URL, or to a new member that replaces
+    a silent one of the same name. Idempotent for the same directory."""
     if change.directory_id in cluster.removed:
         raise _refused(errors.NOT_FOUND, removed_text(change.directory_id))
     for member in cluster.members:
         if change.directory_id in (member.id, member.directory_id):
             return cluster, member.id
-    if any(member.name == change.name for member in cluster.members):
-        text = (
-            f"the cluster has a member {change.name} with another data directory: replace it by "
-            f"`clientctl member replace {change.name}`, or give this node another --name"
-        )
-        raise _refused(errors.FAILED_PRECONDITION, text)
+    if namesake := next((member for member in cluster.members if member.name == change.name), None):
+        _check_auto_replacement(cluster, namesake, change, situation)
+        cluster, _ = _replaced(cluster, change, situation)
     urls = set(change.peer_urls)
     awaited = [member for member in cluster.members if not member.has_joined and urls & set(member.peer_urls)]
     if not awaited:
@@ -94,6 +99,36 @@ def _joined(cluster: ClusterIdentity, change: MemberChange) -> tuple[ClusterIden
         directory_id=change.directory_id,
     )
     return cluster.with_member(joined), joined.id
+
+
+def _check_auto_replacement(
+    cluster: ClusterIdentity, old: Member, change: MemberChange, situation: Situation
+) -> None:
+    """Raise Status unless a node with an empty directory may replace `old` now, without an operator. The
+    texts do not vary between attempts, because the node logs each distinct one."""
+    taken = f"the cluster has a member {old.name} with another data directory"
+    if not change.replace_after_ms or not situation.replace_after_ms:
+        text = (
+            f"{taken}: replace it by `clientctl member replace {old.name}`, or give this node another --name"
+        )
+        raise _refused(errors.FAILED_PRECONDITION, text)
+    after_ms = max(change.replace_after_ms, situation.replace_after_ms)
+    if old.id in situation.reachable or situation.silent_ms.get(old.id, 0) < after_ms:
+        text = (
+            f"{taken}: this node replaces it once it has been silent for {after_ms / 1000:g} s, or at once "
+            f"after `clientctl member replace {old.name}`"
+        )
+        raise _refused(errors.FAILED_PRECONDITION, text)
+    joining = [member for member in cluster.members if member.role is MemberRole.JOINING]
+    # Replacing a member that does not vote costs no voter, so two of them never wait for each other.
+    if joining and old.role is MemberRole.VOTER:
+        other = joining[0].name or f"{joining[0].id:x}"
+        text = f"{taken}: this node replaces it once member {other} has caught up, or has been removed"
+        raise _refused(errors.FAILED_PRECONDITION, text)
+    healthy = set(cluster.voters) & set(situation.reachable) - set(situation.corrupt)
+    if len(healthy) < majority(len(cluster.voters)):
+        text = f"{taken}: this node replaces it once a majority of the members is healthy"
+        raise _refused(errors.FAILED_PRECONDITION, text)
 
 
 def _replaced(

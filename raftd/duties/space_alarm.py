@@ -19,19 +19,37 @@ class SpaceAlarm:
 
     def update(self, space: Space) -> None:
         """Update the alarm from the current disk usage."""
-        spare_capacity = min(config.RESERVED_BYTES, space.disk_bytes // config.RESERVED_DIVISOR)
-        spare_disk = min(config.SPARE_DISK_BYTES, space.disk_bytes // config.SPARE_DISK_DIVISOR)
         share = config.SPACE_REGAINED_SHARE if self._lacks_space else 1.0
         self._lacks_space = (
             space.used_bytes > share * self.quota_bytes
-            or share * space.available_bytes < spare_capacity
-            or share * space.free_bytes < spare_disk
+            or share * space.available_bytes < _reserved_bytes(space)
+            or share * space.free_bytes < _spare_disk_bytes(space)
         )
+
+    def headroom_bytes(self, space: Space) -> int:
+        """Return how much the data can grow before the alarm is raised; negative beyond that."""
+        return min(self.quota_bytes - space.used_bytes, space.available_bytes - _reserved_bytes(space))
+
+    def needs_compaction(self, space: Space, least_bytes: int) -> bool:
+        """True if history must go, or the member will soon exceed its quota or lack room for a copy of its
+        data. Without that room it could neither send a snapshot to a replaced member nor defragment.
+
+        `least_bytes` is the lowest usage since the last compaction. The data must have grown since then, or
+        live data near the limit would leave no history at all.
+        """
+        if space.free_bytes < _spare_disk_bytes(space):
+            return False  # freed pages do not return to the disk, so history would be lost in vain
+        is_short = (
+            space.used_bytes > config.COMPACT_AT_SHARE * self.quota_bytes
+            or space.used_bytes > config.COMPACT_AT_SHARE * (space.available_bytes - _reserved_bytes(space))
+        )
+        growth_bytes = min(config.COMPACT_GROWTH_SHARE * least_bytes, self.headroom_bytes(space) / 2)
+        return self._lacks_space or (is_short and space.used_bytes - least_bytes >= growth_bytes)
 
     def check_after_s(self, space: Space) -> float:
         """Return the delay until the next check: less than a fast disk needs to fill half the remaining
         space."""
-        available_bytes = min(space.free_bytes, space.available_bytes)
+        available_bytes = min(space.free_bytes, space.available_bytes, self.quota_bytes - space.used_bytes)
         soon_s = config.SPACE_CHECK_S * available_bytes / (2 * config.RESERVED_BYTES)
         return min(config.SPACE_CHECK_S, max(soon_s, config.SPACE_CHECK_MIN_S))
 
@@ -41,3 +59,11 @@ class SpaceAlarm:
         self._is_raised_manually = raised
         if not raised:
             self._lacks_space = False
+
+
+def _reserved_bytes(space: Space) -> int:
+    return min(config.RESERVED_BYTES, space.disk_bytes // config.RESERVED_DIVISOR)
+
+
+def _spare_disk_bytes(space: Space) -> int:
+    return min(config.SPARE_DISK_BYTES, space.disk_bytes // config.SPARE_DISK_DIVISOR)

@@ -1,6 +1,6 @@
 """A node's first start: it either forms a new cluster with its peers, or joins one that has added it."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import replace
 from typing import TypeVar
 
@@ -42,6 +42,18 @@ def check_first_start(configuration: NodeConfiguration, store: Store) -> None:
         )
 
 
+def warn_if_members_unlisted(configuration: NodeConfiguration, members: Iterable[Member]) -> None:
+    """Warn if this node could found a second cluster after losing its data, because it would not ask all
+    members first."""
+    unlisted = sorted({member.name for member in members if member.name} - configuration.members.keys())
+    if unlisted and configuration.initial_cluster_state == "new":
+        log.warning(
+            "--initial-cluster lacks members: if all that it lists lose their data, they form a new cluster",
+            missing=unlisted,
+            remedy="list all members, or set --initial-cluster-state existing",
+        )
+
+
 async def enter_cluster(
     configuration: NodeConfiguration,
     store: Store,
@@ -62,6 +74,7 @@ async def enter_cluster(
     elif refusal := await unless_stopped(daemon, lambda: _form(store, introductions)):
         log.warning("the cluster exists without this data directory", reason=refusal.text)
         daemon.status("joining the cluster")
+        introductions.has_seen_cluster = True
         await unless_stopped(daemon, lambda: _join(configuration, store, me, dial))
 
 
@@ -86,6 +99,8 @@ async def _form(store: Store, introductions: Introductions) -> ClusterExists | N
     join it. Any other refusal raises FormationRefused."""
     try:
         cluster = await introductions.form()
+    except ClusterExists as exists_already:
+        return exists_already
     except ExceptionGroup as refused:
         exists, others = refused.split(ClusterExists)
         if others is not None or exists is None:
@@ -97,7 +112,8 @@ async def _form(store: Store, introductions: Introductions) -> ClusterExists | N
 
 
 async def _join(configuration: NodeConfiguration, store: Store, me: Member, dial: Dial) -> None:
-    """Join as the member that was added for this node, and fetch a snapshot from the leader."""
+    """Join as the member that was added for this node or that it replaces, and fetch a snapshot from the
+    leader."""
     members = [url for name, url in configuration.members.items() if name != configuration.name]
     if store.identity.cluster_id is not None:
         members += [url for member in other_members(store) for url in member.peer_urls]
@@ -108,7 +124,9 @@ async def _join(configuration: NodeConfiguration, store: Store, me: Member, dial
         while fetcher is None or not fetcher.is_ready.is_set():
             # Ask again whenever the fetch takes long, because the leader may have changed.
             me = replace(me, id=store.identity.member_id)
-            reply = await ask_to_join(me, configuration.initial_cluster_token, addresses, dial)
+            reply = await ask_to_join(
+                me, configuration.initial_cluster_token, addresses, dial, configuration.auto_replace_after_s
+            )
             cluster = decode_membership(reply.members, META, "")
             if store.identity.cluster_id is None:
                 await trio.to_thread.run_sync(store.join, cluster, reply.id)

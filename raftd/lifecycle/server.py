@@ -15,8 +15,10 @@ from raftd.duties.leader_priority import LeaderPriority
 from raftd.duties.leases import Leases
 from raftd.duties.member_changes import MemberChanges
 from raftd.duties.space_alarm import SpaceAlarm
+from raftd.duties.space_reclamation import SpaceReclamation
 from raftd.duties.timer_advice import TimerAdvice
 from raftd.kv import StateMachine
+from raftd.lifecycle.first_start import warn_if_members_unlisted
 from raftd.monitoring.liveness import why_not_alive
 from raftd.monitoring.metrics import NodeMetrics
 from raftd.node.membership import Membership, read_members
@@ -144,7 +146,11 @@ class Server:
         self._update_peers()
         self._writes = Writes(self.node, self._links, configuration.election_timeout_ms, configuration.limits)
         self._changes = MemberChanges(
-            self.node, self.membership, self._links, configuration.election_timeout_ms
+            self.node,
+            self.membership,
+            self._links,
+            configuration.election_timeout_ms,
+            configuration.auto_replace_after_s,
         )
         self._compactor = Compactor(self.node, configuration.retention)
         self._leases = Leases(self.node, configuration.election_timeout_ms)
@@ -156,12 +162,7 @@ class Server:
         self._fetcher = SnapshotFetcher(store, self._links)
         self.node.needs_snapshot = self._fetcher.need
         self._defragmenter = Defragmenter(self.node, store, self._links, self._fetcher)
-        self._alarms = Alarms(self.node, self._links, store, self._space_alarm())
-        interval_s = configuration.corrupt_check_s
-        self._comparison = CorruptionCheck(
-            self.node, self._links, self._alarms, self._fetcher, store, interval_s
-        )
-        self._changes.lack_space = self._alarms.raised
+        self._make_data_checks()
         hub = self._publisher.hub
         self.metrics = NodeMetrics(
             self.node, store, self._links, hub, security, self.membership, self._fetcher, self._alarms
@@ -176,6 +177,24 @@ class Server:
 
     def _quorum_round_trip_s(self) -> float:
         return self._links.quorum_round_trip_s(self.node.soft_state.leader, self.node.raft.voters)
+
+    def _make_data_checks(self) -> None:
+        node, links, store = self.node, self._links, self._store
+        space_alarm = SpaceAlarm(min(self._config.quota_bytes, store.capacity_bytes))
+        self._alarms = Alarms(node, links, store, space_alarm)
+        self._changes.lack_space, self._changes.corrupt = self._alarms.raised, self._alarms.corrupt
+        interval_s = self._config.corrupt_check_s
+        self._comparison = CorruptionCheck(node, links, self._alarms, self._fetcher, store, interval_s)
+        self._reclamation = SpaceReclamation(
+            node,
+            links,
+            store,
+            space_alarm,
+            self._compactor,
+            self._defragmenter,
+            compacts=self._config.auto_compaction_retention is None,
+            defragment_after_s=self._config.auto_defrag_after_s,
+        )
 
     def _make_client_paths(self) -> None:
         node, writes = self.node, self._writes
@@ -198,9 +217,6 @@ class Server:
             configured={name: address_of(url) for name, url in self._config.members.items()},
         )
 
-    def _space_alarm(self) -> SpaceAlarm:
-        return SpaceAlarm(min(self._config.quota_bytes, self._store.capacity_bytes))
-
     async def run(self, daemon: Daemon, monitoring: Monitoring) -> None:
         """Serve until asked to stop, then shut down gracefully."""
         services = self._services()
@@ -212,7 +228,7 @@ class Server:
             duties = (self._compactor, self._leases, self._changes, self._alarms, self._comparison)
             for part in (
                 *(*duties, self._renewals, self._ttl_queries, self._publisher, self._pacing),
-                *(self._copies, self._fetcher, self._defragmenter, self._token_renewals),
+                *(self._copies, self._fetcher, self._defragmenter, self._reclamation, self._token_renewals),
                 *(self._session_writes, self._gets, self._priority, self._timer_advice),
             ):
                 nursery.start_soon(supervise, part.run, is_fatal_store_error)
@@ -225,6 +241,7 @@ class Server:
                 self._alarms,
                 self._comparison,
                 self._streams,
+                self._reclamation,
             )
             nursery.start_soon(self._track_membership)
             nursery.start_soon(self._publish_urls)
@@ -260,6 +277,7 @@ class Server:
     async def _track_membership(self) -> None:
         """Track membership changes, until cancelled."""
         while True:
+            warn_if_members_unlisted(self._config, self.membership.members)
             await self.membership.changed.wait()
             self._update_peers()
             self.node.announce()

@@ -35,6 +35,7 @@ from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.transport.server.listener import check_free
 from raftd.store import Damaged, Member, Store, StoreRefused, verify
 from raftd.store.bulk_load import rewrite
+from raftd.store.limits import LOG_DISK_DIVISOR
 from raftd.store.snapshot import is_ready
 
 log = get_logger()
@@ -114,6 +115,7 @@ def _open_store(configuration: NodeConfiguration) -> Store:
     store = Store.open(configuration.directory, tables=TABLES)
     store.trimming.kept_entries = configuration.snapshot_count
     try:
+        store.trimming.max_bytes = min(store.trimming.max_bytes, store.space().disk_bytes // LOG_DISK_DIVISOR)
         store.claim(_member_name(configuration, store), configuration.initial_cluster_token)
         if configuration.verify_data and (problems := verify(store).problems):
             raise StoreRefused("; ".join(problem.text for problem in problems[: config.MAX_NAMED_PROBLEMS]))
@@ -193,6 +195,7 @@ async def _serve_as_member(
         configuration.members,
         security.dial,
         restored_from=await trio.to_thread.run_sync(restored_from, store),
+        cluster_id=lambda: store.identity.cluster_id,
     )
     peer_service = PeerService(introductions)
     monitoring = NodeMonitoring(store, configuration.host_whitelist)

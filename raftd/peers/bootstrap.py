@@ -2,7 +2,8 @@
 
 An empty node does not vote until *all* members of --initial-cluster have answered, because the cluster id is
 a hash over their ids. A node whose data was wiped comes back with a new id, which the cluster refuses, so it
-cannot pose as its former self.
+cannot pose as its former self. A node that knows of a cluster never answers as an empty one, or a majority of
+empty nodes could form a second cluster with it.
 """
 
 import re
@@ -73,9 +74,15 @@ class Introductions:
         initial_cluster: Mapping[str, str],
         dial: Dial = connect,
         restored_from: str = "",
+        cluster_id: Callable[[], int | None] = lambda: None,
     ) -> None:
         """`restored_from` identifies the snapshot that this member was restored from. Members restored from
-        another snapshot, or from none, are refused."""
+        another snapshot, or from none, are refused. `cluster_id` returns the cluster that the data directory
+        belongs to."""
+        self.token = token
+        self.has_seen_cluster = False
+        """True once a peer has told this empty node that the cluster exists."""
+        self._cluster_id = cluster_id
         self._token = token + restored_from
         self._dial = dial
         self._me = me
@@ -86,6 +93,12 @@ class Introductions:
         """From now on, answer peers as a member of `cluster`."""
         self._cluster = cluster
 
+    def dialled_as(self, member_id: str) -> None:
+        """Note that a member has opened a stream to this address. If it expects another id here, a cluster
+        exists, even if --initial-cluster lists none of the members that still have its data."""
+        if member_id.isdecimal() and member_id != str(self._me.id) and len(self._initial_cluster) > 1:
+            self.has_seen_cluster = True
+
     async def identify(self, request: peer_pb2.IdentifyRequest, call: Call) -> peer_pb2.IdentifyReply:
         """Handler of Peer.Identify. Raises Status FAILED_PRECONDITION if the two nodes do not belong to the
         same cluster."""
@@ -93,8 +106,11 @@ class Introductions:
         if name != request.name:
             raise Status(errors.PERMISSION_DENIED, f"the certificate is of {name}, not of {request.name}")
         if reason := self._objection(request):
-            log.warning("a node of another cluster asks", peer=request.name, reason=reason)
+            event = "a node without data asks" if _EXISTS.match(reason) else "a node of another cluster asks"
+            log.warning(event, peer=request.name, reason=reason)
             raise Status(errors.FAILED_PRECONDITION, reason)
+        if self._cluster is None and self._cluster_id() is not None:
+            raise Status(errors.UNAVAILABLE, f"node {self._me.name} has not loaded its cluster yet")
         return peer_pb2.IdentifyReply(
             name=self._me.name,
             member_id=self._me.id,
@@ -103,11 +119,17 @@ class Introductions:
             cluster_id=self._cluster.cluster_id if self._cluster else 0,
         )
 
+    @property
+    def _knows_cluster(self) -> bool:
+        return self._cluster is not None or self.has_seen_cluster or self._cluster_id() is not None
+
     def _objection(self, request: peer_pb2.IdentifyRequest) -> str | None:
         me = self._me.name
         if request.format != config.PEER_FORMAT:
             return f"node {me} speaks peer format {config.PEER_FORMAT}, not {request.format}"
-        if request.cluster_token != self._token:
+        # A member of a restored cluster that has lost its data does not need the snapshot to return.
+        is_returning = request.cluster_token == self.token and self._knows_cluster
+        if request.cluster_token != self._token and not is_returning:
             return f"node {me} has --initial-cluster-token {self._token!r}, not {request.cluster_token!r}"
         if self._cluster is not None:
             known = {member.name: member.id for member in self._cluster.members}
@@ -117,10 +139,15 @@ class Introductions:
                 return (
                     f"cluster {self._cluster.cluster_id:x} knows {request.name} as member "
                     f"{known[request.name]:x}, but its data directory is {request.member_id:x}: the data was "
-                    f"wiped or replaced; put the old directory back, or run `clientctl member replace "
-                    f"{request.name}`"
+                    f"wiped or replaced; put the old directory back, wait for --auto-replace-after, or run "
+                    f"`clientctl member replace {request.name}`"
                 )
-        elif request.initial_cluster != canonical(self._initial_cluster):
+        elif self.has_seen_cluster:
+            return (
+                f"node {request.name} is not a member of cluster {self.token!r}, which node {me} is waiting "
+                "to rejoin: if no member has data any more, stop all nodes before starting any"
+            )
+        elif not self._knows_cluster and request.initial_cluster != canonical(self._initial_cluster):
             mine = canonical(self._initial_cluster)
             return f"node {me} has --initial-cluster {mine!r}, not {request.initial_cluster!r}"
         if request.member_id == self._me.id and request.name != me:
@@ -136,6 +163,10 @@ class Introductions:
             for name, url in self._initial_cluster.items():
                 if name != self._me.name:
                     nursery.start_soon(self._identify_peer, name, address_of(url), identified, cluster_ids)
+        if self.has_seen_cluster:
+            raise ClusterExists(
+                "a member of an existing cluster expects another data directory at this address"
+            )
         for member in identified.values():
             same = [other.name for other in identified.values() if other.id == member.id]
             if len(same) > 1:
@@ -145,7 +176,7 @@ class Introductions:
         cluster = form_cluster(self._token, identified.values())
         for name, cluster_id in cluster_ids.items():
             if cluster_id not in (0, cluster.cluster_id):
-                raise FormationRefused(
+                raise ClusterExists(
                     f"node {name} already belongs to cluster {cluster_id:x}, which this data directory "
                     f"({self._me.id:x}) is not part of: put the old directory back, or continue without this "
                     "member"

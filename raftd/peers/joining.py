@@ -1,5 +1,6 @@
-"""Asks an existing cluster to admit this node as a member that has been added."""
+"""Asks an existing cluster to admit this node as a member."""
 
+import math
 from collections.abc import Collection
 
 import trio
@@ -22,10 +23,11 @@ _CHANGE = peer_pb2.DESCRIPTOR.services_by_name["Peer"].methods_by_name["ChangeMe
 
 
 async def ask_to_join(
-    me: Member, token: str, addresses: Collection[str], dial: Dial
+    me: Member, token: str, addresses: Collection[str], dial: Dial, replace_after_s: float = 0.0
 ) -> peer_pb2.MemberChangeReply:
-    """Ask the members at these addresses in turn until one admits this node, waiting for it to be added if
-    necessary. Raises StoreRefused if it was removed."""
+    """Ask the members at these addresses in turn until one admits this node: as a member that was added, or
+    in place of the member of its name, once that has been silent for `replace_after_s`. Raises StoreRefused
+    if it was removed."""
     request = peer_pb2.MemberChange(
         action=peer_pb2.MemberChange.JOIN,
         name=me.name,
@@ -33,6 +35,7 @@ async def ask_to_join(
         client_urls=me.client_urls,
         directory_id=me.id,
         cluster_token=token,
+        replace_after_ms=math.ceil(replace_after_s * 1000),
     )
     return await ask_members(request, addresses, dial, "waiting to join the cluster")
 

@@ -501,6 +501,13 @@ class PeerLinks:
         reply: peer_pb2.AlarmReply = await self._call(member, "Alarm", request, deadline)
         return reply
 
+    async def reclaim(
+        self, leader: int, request: peer_pb2.ReclaimRequest, deadline: float
+    ) -> peer_pb2.ReclaimReply:
+        """Ask the leader to compact, or for a turn to defragment. Raises Status."""
+        reply: peer_pb2.ReclaimReply = await self._call(leader, "Reclaim", request, deadline)
+        return reply
+
     async def hash(self, member: int, request: peer_pb2.HashRequest, deadline: float) -> peer_pb2.HashReply:
         """Have a member compute HashKV of its data. Raises Status."""
         reply: peer_pb2.HashReply = await self._call(member, "Hash", request, deadline)

@@ -11,6 +11,7 @@ import trio
 from raftd.duties.alarms import Alarms
 from raftd.duties.corruption_check import CorruptionCheck
 from raftd.duties.leases import Leases
+from raftd.duties.space_reclamation import SpaceReclamation
 from raftd.kv.schema.log_entry import Kind, single
 from raftd.node.proposals import Refusal
 from raftd.peers.bootstrap import Introductions
@@ -41,6 +42,7 @@ class MemberParts(NamedTuple):
     alarms: Alarms
     comparison: CorruptionCheck
     sessions: SessionStreams
+    reclamation: SpaceReclamation
 
 
 class PeerService:
@@ -63,12 +65,15 @@ class PeerService:
                 "ChangeMembers": self.change_members,
                 "Alarm": self.alarm,
                 "Hash": self.hash,
+                "Reclaim": self.reclaim,
                 "Identify": self._introductions.identify,
             },
             raw={"Control", "Data"},
         )
 
     async def control(self, call: Call) -> None:
+        if self.parts is None:
+            self._introductions.dialled_as(call.metadata.get("raftd-receiver", ""))
         await self._joined().links.accept(Plane.CONTROL, call)
 
     async def data(self, call: Call) -> None:
@@ -125,6 +130,10 @@ class PeerService:
         found = await self._for_member(call).comparison.hash(request.revision, call.deadline)
         return peer_pb2.HashReply(hash=found.hash, compacted_revision=found.compacted_revision)
 
+    async def reclaim(self, request: peer_pb2.ReclaimRequest, call: Call) -> peer_pb2.ReclaimReply:
+        """As the leader, compact for a member, or give it its turn to defragment. Raises Status."""
+        return await self._for_member(call).reclamation.answer(request)
+
     async def change_members(self, request: peer_pb2.MemberChange, call: Call) -> peer_pb2.MemberChangeReply:
         """As the leader, change the membership; otherwise reply `not_leader`. A node that wants to join may
         call any member, which forwards the request. Raises Status."""
@@ -134,8 +143,10 @@ class PeerService:
             if call.identity is not None and call.identity.name != request.name:
                 text = f"the certificate is of {call.identity.name}, not of {request.name}"
                 raise Status(errors.PERMISSION_DENIED, text)
+            if request.cluster_token != self._introductions.token:
+                request.replace_after_ms = 0  # a namesake from another cluster
             request.cluster_token = ""  # forward it as a member's request
-            return await parts.cluster.change(request, deadline)
+            return await parts.cluster.admit(request, deadline)
         parts.links.check_member(call)
         return await parts.cluster.change_here(request, deadline)
 

@@ -39,7 +39,7 @@ def missing_bytes(store: Store, size_bytes: int) -> int:
 
 def check_disk_space(store: Store) -> None:
     """Raise Status if there is not enough disk space for another copy of the data."""
-    if missing := missing_bytes(store, store.data.size_bytes()):
+    if missing := missing_bytes(store, store.data.used_bytes()):
         text = f"raftd: a snapshot needs {(missing >> 20) + 1} MiB more of free disk space on the node"
         raise Status(errors.RESOURCE_EXHAUSTED, text)
 

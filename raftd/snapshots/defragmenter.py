@@ -1,7 +1,7 @@
 """Defragmentation: returns the space of deleted data to the file system, by replacing the tables with a
 compact copy."""
 
-from functools import partial
+from collections.abc import Awaitable, Callable
 
 import trio
 
@@ -13,7 +13,7 @@ from raftd.peers.links import PeerLinks
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.log import get_logger
-from raftd.snapshots.compact_copy import copy_into
+from raftd.snapshots.compact_copy import Copy, copy_into
 from raftd.snapshots.fetcher import SnapshotFetcher
 from raftd.store import Store
 from raftd.store.files.directory import SNAPSHOT_PART_FILE
@@ -22,6 +22,7 @@ from raftd.store.snapshot import stage_snapshot
 log = get_logger()
 
 _BUSY = (errors.UNAVAILABLE, "raftd: this node is already replacing its data")
+_AWAY = (errors.FAILED_PRECONDITION, "raftd: another member is away, and this one would have to restart")
 
 
 class Defragmenter:
@@ -42,10 +43,10 @@ class Defragmenter:
         await trio.sleep(config.SHUTDOWN_SETTLE_S)
         self._fetcher.is_ready.set()
 
-    async def defragment(self) -> None:
+    async def defragment(self, has_turn: Callable[[], Awaitable[bool]] | None = None) -> None:
         """Return once the copy is staged, or at once if there is little to gain. The node then restarts,
-        which takes about two seconds, so this first waits until all other members are connected. Raises
-        Status."""
+        which takes about two seconds, so this first waits until all other members are connected. With
+        `has_turn`, it is abandoned unless that returns True once the copy is written. Raises Status."""
         await self._until_compacted()
         space = await trio.to_thread.run_sync(self._store.space)
         if space.size_bytes - space.used_bytes < config.DEFRAGMENT_GAIN_BYTES:
@@ -59,8 +60,15 @@ class Defragmenter:
                 raise Status(*_BUSY, outcome=errors.NOT_DONE_OUTCOME)
             async with self._fetcher.writing:
                 with trimming.pinned_unless_failed(self, trimming.flushed_index):
-                    index = await trio.to_thread.run_sync(self._write_copy)
-        log.info("defragmented", size_bytes=space.size_bytes, used_bytes=space.used_bytes, index=index)
+                    copy = await trio.to_thread.run_sync(self._write_copy)
+                    # The copy may have taken minutes, in which a member failed or the leader changed.
+                    if has_turn and not (await has_turn() and all(self._links.connected().values())):
+                        await trio.Path(self._store.directory / SNAPSHOT_PART_FILE).unlink()
+                        raise Status(*_AWAY, outcome=errors.NOT_DONE_OUTCOME)
+                    await trio.to_thread.run_sync(self._stage, copy)
+        log.info(
+            "defragmented", size_bytes=space.size_bytes, used_bytes=space.used_bytes, index=copy.last_index
+        )
         self._is_done.set()
 
     def _is_replacing(self) -> bool:
@@ -93,17 +101,14 @@ class Defragmenter:
                 if not all(self._links.connected().values()):
                     stable_since = trio.current_time()
             return
-        text = "raftd: another member is away, and this one would have to restart"
-        raise Status(errors.FAILED_PRECONDITION, text, errors.NOT_DONE_OUTCOME)
+        raise Status(*_AWAY, outcome=errors.NOT_DONE_OUTCOME)
 
-    def _write_copy(self) -> int:
-        """Stage a compact copy of the tables for the next start. Return its applied index."""
-        store = self._store
-        path = store.directory / SNAPSHOT_PART_FILE
-        with path.open("wb", buffering=0) as file:
-            copy = copy_into(store, file)
-        term = self._node.tables.term_at(copy.last_index)
+    def _write_copy(self) -> Copy:
+        with (self._store.directory / SNAPSHOT_PART_FILE).open("wb", buffering=0) as file:
+            return copy_into(self._store, file)
+
+    def _stage(self, copy: Copy) -> None:
+        """Stage the copy for the next start."""
+        store, term = self._store, self._node.tables.term_at(copy.last_index)
         assert term is not None, f"entry {copy.last_index} was applied long ago"
-        check = partial(stage_snapshot, store.directory, TABLES, store.identity.member_id)
-        check(copy.last_index, term, copy.crc)
-        return copy.last_index
+        stage_snapshot(store.directory, TABLES, store.identity.member_id, copy.last_index, term, copy.crc)

@@ -125,6 +125,8 @@ from the log; any other needs a snapshot."""
 
 MAX_LOG_BYTES: Final = 256 << 20
 """If the log is larger than this, it retains fewer entries."""
+LOG_DISK_DIVISOR: Final = 16
+"""On a small disk, that limit is the disk size divided by this."""
 
 TRIM_BATCH_ENTRIES: Final = 64
 """Trimming this many takes the log thread about 0.2 ms, between two writes."""

@@ -11,7 +11,7 @@ from raftd.lifecycle import startup as raftd
 from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import FormationRefused
 from raftd.shared.process.daemon import SHUTDOWN_S, Daemon
-from raftd.store import StoreRefused
+from raftd.store import ClusterIdentity, StoreRefused
 from tests.full_stack.addresses import NODE_NAMES, endpoint_of, host_of, peer_url_of
 from tests.full_stack.story import Story
 from tests.full_stack.system.disks import Disks, hand_on
@@ -25,6 +25,8 @@ SPARE_NODES = 2
 """So many can be added in one history."""
 KEPT_ENTRIES = 4
 NOTIFY_S = 1.0
+REPLACE_AFTER_S = 0.4
+"""Shorter than many faults, so that nodes that are only slow or cut off are silent for that long."""
 SHAPE = {"nodes": 3, "proxies": 2, "users": 0, "busy_ms": 0, "priorities": 0}
 """The settings that describe a cluster, and their defaults. With `users 1` authentication is enabled;
 `busy_ms` is `Process.round_s` of the nodes. With `priorities 1` the nodes have different leader priorities,
@@ -82,6 +84,9 @@ class Server:
         self.process: Process | None = None
         self.may_be_removed = False
         self._cluster = cluster
+        self.has_lost_data = False
+        self._old_data: Path | None = None
+        self._has_old_data = False
         self._daemon = Daemon({})
         self._lives = 0
         self._is_wanted = False
@@ -95,6 +100,15 @@ class Server:
         """0 if it does not lead."""
         program = self._daemon.program
         return program.node.raft.term if self.runs and program and program.node.leads else 0
+
+    @property
+    def member_id(self) -> int:
+        """0 unless it serves as a member."""
+        return self._daemon.program.node.raft.node_id if self.membership else 0
+
+    @property
+    def membership(self) -> ClusterIdentity | None:
+        return self._daemon.program.membership.cluster if self.runs and self._daemon.program else None
 
     @property
     def _directory(self) -> Path:
@@ -126,7 +140,16 @@ class Server:
     def lose_data(self) -> None:
         """Kill the program. It will start with an empty directory."""
         self.kill()
+        self.has_lost_data, self._has_old_data, self._old_data = True, False, self._directory
         self._lives += 1
+
+    def start_with_old_data(self) -> None:
+        """Restart with the directory that was lost last. If that is refused, restart with an empty one."""
+        self.kill()
+        self._lives += 1
+        hand_on(self._old_data, self._directory)
+        self._has_old_data = True
+        self.start()
 
     def kill(self, *, loses_power: bool = False) -> None:
         self.process.is_alive = False
@@ -164,6 +187,7 @@ class Server:
             initial_cluster=tuple((name, peer_url_of(name)) for name in members),
             initial_cluster_state="new" if is_first else "existing",
             leader_priority=self._cluster.priorities * NODE_NAMES.index(self.name),
+            auto_replace_after_s=REPLACE_AFTER_S,
             snapshot_count=KEPT_ENTRIES,
             watch_progress_s=NOTIFY_S,
             **self._cluster.restore_options,
@@ -175,7 +199,11 @@ class Server:
         story.tell(f"{self.name} has ended")
         if isinstance(result, outcome.Error):
             _, others = BaseExceptionGroup("", [result.error]).split((StoreRefused, FormationRefused))
-            if others or not self.may_be_removed:
+            if not others and self._has_old_data:
+                story.tell(f"{self.name} is refused with its old disk")
+                self.lose_data()
+                self.start()
+            elif others or not self.may_be_removed:
                 story.fail("a server has crashed", result.error)
         elif not self._daemon.shutdown_requested.is_set():
             story.fail("a server has stopped by itself", self.name)

@@ -7,6 +7,7 @@ from functools import partial
 
 from tests.full_stack.addresses import ROOT_CLIENT
 from tests.full_stack.clients import Client
+from tests.full_stack.lost_disks import LostDisks
 from tests.full_stack.restoring import restore
 from tests.full_stack.stage import Stage
 from tests.histories.check import check
@@ -23,6 +24,7 @@ def end(stage: Stage) -> None:
     """Raises Failed, or notes a problem."""
     stage.wait(LAST_STEP_S)
     stage.faults.heal()
+    stage.expect("a node without data is not replaced", lambda: stage.faults.lost_disks.are_replaced)
     if stage.operator.has_raised_alarm:
         _check_health(stage)
         stage.operator.begin(stage.operator.await_no_alarms)
@@ -51,6 +53,7 @@ def end(stage: Stage) -> None:
         stage.uploader.begin(partial(stage.uploader.check, Revisions(stage.replicas.events())))
         stage.finish_steps("a continuous backup does not catch up")
     if stage.operator.backup and not stage.story.report.problem:
+        stage.faults.lost_disks = LostDisks(stage.cluster)  # a restore founds another cluster
         restore(stage, stage.operator.backup)
 
 

@@ -6,6 +6,7 @@ from itertools import product
 
 from tests.full_stack.addresses import CLIENTS, MACHINES, NODE_NAMES, host_of
 from tests.full_stack.cluster import Cluster, Server
+from tests.full_stack.lost_disks import LostDisks
 from tests.full_stack.system.network import Link
 from tests.full_stack.vocabulary import PROXIES, means
 from tests.histories.records import Jump
@@ -29,6 +30,7 @@ class Time:
 class Faults:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
+        self.lost_disks = LostDisks(cluster)
         self._cures: list[Callable[[], object]] = []
 
     def names(self, who: str) -> Iterable[str]:
@@ -55,6 +57,17 @@ class Faults:
         server.kill(loses_power=True)
         self.isolate(server, "all", seconds)
         self._cure_after(seconds, server.start)
+
+    @means("loses its disk and returns after {seconds} s", 12, feature="lost disks")
+    def lose_disk(self, server: Server, seconds: float) -> None:
+        if self.lost_disks.lose(server):
+            self._cure_after(seconds, server.start)
+
+    @means("runs with an empty disk for {seconds} s", 12, feature="lost disks")
+    def swap_disk(self, server: Server, seconds: float) -> None:
+        if self.lost_disks.shelve(server):
+            server.start()
+            self._cure_after(seconds, partial(self.lost_disks.give_back, server))
 
     @means("is stopped for {seconds} s")
     def stop(self, server: Server, seconds: float) -> None:

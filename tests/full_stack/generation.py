@@ -32,6 +32,7 @@ FEATURES = {
     "recipes": 0.25,
     "continuous backup": 0.15,
     "priorities": 0.2,
+    "lost disks": 0.25,
 }
 """The share of the seeds that draws each, independently of the others."""
 EVENTS = {
@@ -69,7 +70,9 @@ SHORT_LOG_SHARE, SMALL_BOUND_SHARE = 0.5, 0.15
 
 def features_of(seed: int) -> list[str]:
     random = Random(f"{seed} features")
-    return [feature for feature, share in FEATURES.items() if random.random() < share]
+    drawn = [feature for feature, share in FEATURES.items() if random.random() < share]
+    # An administrator could remove the members that a lost disk has left as the majority.
+    return [feature for feature in drawn if feature != "lost disks" or "members" not in drawn]
 
 
 def script_of(seed: int) -> Script:

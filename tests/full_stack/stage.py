@@ -122,6 +122,7 @@ class Stage:
     def wait(self, seconds: float) -> None:
         """Raises Failed."""
         self.cluster.world.run(seconds)
+        self.faults.lost_disks.check()
         if self.story.report.problem:
             raise Failed
 

@@ -50,8 +50,8 @@ def test_what_the_tables_lack_on_disk_stays(store: Store) -> None:
 
 
 def test_a_large_log_keeps_fewer_entries(store: Store) -> None:
-    with mock.patch("raftd.store.log.trimming.MAX_LOG_BYTES", 200_000):
-        write_entries(store, 2, 300, size=2000)
+    store.trimming.max_bytes = 200_000
+    write_entries(store, 2, 300, size=2000)
     assert 0 < store.position.last_index - store.position.base_index < 200
     assert verify(store).problems == ()
 

@@ -122,6 +122,22 @@ class Cluster:
                 await self._node.soft_state_changed.wait()
         raise Status(*errors.TIMEOUT, outcome=NOT_DONE_OUTCOME)
 
+    async def admit(self, change: peer_pb2.MemberChange, deadline: float) -> peer_pb2.MemberChangeReply:
+        """Make the change that a node without data asks for. Raises Status, with advice for the operator if
+        there is no leader."""
+        try:
+            return await self.change(change, deadline - config.JOIN_REPLY_S)
+        except Status as failed:
+            if self._node.soft_state.leader is not None or (failed.code, failed.text) != errors.TIMEOUT:
+                raise
+        name = self._membership.name_of(self._node.raft.node_id)
+        text = (
+            f"member {name} has the cluster's data, but no quorum: start the members that are down. If a "
+            "majority has lost its data, start the member with the newest data with --force-new-cluster, "
+            "and add the others by `clientctl member add`"
+        )
+        raise Status(errors.FAILED_PRECONDITION, text, NOT_DONE_OUTCOME)
+
     async def change_here(self, change: peer_pb2.MemberChange, deadline: float) -> peer_pb2.MemberChangeReply:
         """Make a change that another member has forwarded, if this node is the leader. Raises Status."""
         return await self._changes.execute(change, deadline)

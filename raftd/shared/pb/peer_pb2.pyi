@@ -306,6 +306,7 @@ class MemberChange(_message.Message):
     DIRECTORY_ID_FIELD_NUMBER: _builtins.int
     CLUSTER_TOKEN_FIELD_NUMBER: _builtins.int
     REMAINING_MS_FIELD_NUMBER: _builtins.int
+    REPLACE_AFTER_MS_FIELD_NUMBER: _builtins.int
     action: Global___MemberChange.Action.ValueType
     id: _builtins.int
     """The member to remove, update, promote or replace; 0 if its node no longer knows the id."""
@@ -318,6 +319,8 @@ class MemberChange(_message.Message):
     """
     cluster_token: _builtins.str
     remaining_ms: _builtins.int
+    replace_after_ms: _builtins.int
+    """With JOIN: the node may replace the member of its name once that has been silent for this long. 0: never."""
     @_builtins.property
     def peer_urls(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -334,10 +337,11 @@ class MemberChange(_message.Message):
         directory_id: _builtins.int = ...,
         cluster_token: _builtins.str = ...,
         remaining_ms: _builtins.int = ...,
+        replace_after_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "client_urls", b"client_urls", "cluster_token", b"cluster_token", "directory_id", b"directory_id", "id", b"id", "is_learner", b"is_learner", "name", b"name", "peer_urls", b"peer_urls", "remaining_ms", b"remaining_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "client_urls", b"client_urls", "cluster_token", b"cluster_token", "directory_id", b"directory_id", "id", b"id", "is_learner", b"is_learner", "name", b"name", "peer_urls", b"peer_urls", "remaining_ms", b"remaining_ms", "replace_after_ms", b"replace_after_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -470,6 +474,56 @@ class AlarmReply(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___AlarmReply: _TypeAlias = AlarmReply  # noqa: Y015
+
+@_typing.final
+class ReclaimRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SENDER_FIELD_NUMBER: _builtins.int
+    COMPACT_FIELD_NUMBER: _builtins.int
+    COMPACTED_REVISION_FIELD_NUMBER: _builtins.int
+    DEFRAGMENT_FIELD_NUMBER: _builtins.int
+    sender: _builtins.int
+    compact: _builtins.bool
+    """The sender is running out of space, and asks the leader to compact the oldest history."""
+    compacted_revision: _builtins.int
+    """The sender's compacted revision when it measured its space. If the leader's differs, the request is stale."""
+    defragment: _builtins.bool
+    """The sender asks for its turn to defragment, or to keep it."""
+    def __init__(
+        self,
+        *,
+        sender: _builtins.int = ...,
+        compact: _builtins.bool = ...,
+        compacted_revision: _builtins.int = ...,
+        defragment: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["compact", b"compact", "compacted_revision", b"compacted_revision", "defragment", b"defragment", "sender", b"sender"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReclaimRequest: _TypeAlias = ReclaimRequest  # noqa: Y015
+
+@_typing.final
+class ReclaimReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    MAY_DEFRAGMENT_FIELD_NUMBER: _builtins.int
+    may_defragment: _builtins.bool
+    def __init__(
+        self,
+        *,
+        may_defragment: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["may_defragment", b"may_defragment"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReclaimReply: _TypeAlias = ReclaimReply  # noqa: Y015
 
 @_typing.final
 class HashRequest(_message.Message):

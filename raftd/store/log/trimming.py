@@ -15,7 +15,8 @@ class Trimming:
 
     def __init__(self) -> None:
         self.kept_entries = KEPT_ENTRIES
-        """The number of flushed entries to retain, unless the log exceeds `MAX_LOG_BYTES`."""
+        """The number of flushed entries to retain, unless the log exceeds `max_bytes`."""
+        self.max_bytes = MAX_LOG_BYTES
         self.flushed_index = 0
         """The last flushed entry. Later entries must be retained, because they are applied again after a
         crash."""
@@ -48,6 +49,6 @@ class Trimming:
         trimmable = min([self.flushed_index, *self._pins.values()])
         if last <= min(self.flushed_index - self.kept_entries, trimmable):
             return last
-        if last <= trimmable and log_bytes() > MAX_LOG_BYTES:
+        if last <= trimmable and log_bytes() > self.max_bytes:
             return last
         return None

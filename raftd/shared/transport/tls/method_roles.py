@@ -79,5 +79,6 @@ ALLOWED_ROLES: Final[Mapping[str, frozenset[Role]]] = {
         "ChangeMembers",
         "Alarm",
         "Hash",
+        "Reclaim",
     ),
 }

@@ -1,0 +1,141 @@
+"""Reclaims disk space without an operator: compacts history before a member runs out of space, and
+defragments members whose files are mostly free pages.
+
+Each member watches its own disk, and asks the leader. The leader compacts, and lets only one member
+defragment at a time, because that ends with a restart.
+"""
+
+import math
+from contextlib import suppress
+
+import trio
+
+from raftd import config
+from raftd.duties.compactor import Compactor
+from raftd.duties.space_alarm import SpaceAlarm
+from raftd.node.node import Node
+from raftd.node.read import Cost, Read, read_nothing, run_read
+from raftd.peers.links import PeerLinks
+from raftd.shared.errors import Status
+from raftd.shared.log import get_logger
+from raftd.shared.pb.peer_pb2 import ReclaimReply, ReclaimRequest
+from raftd.snapshots.defragmenter import Defragmenter
+from raftd.store import Space, Store
+
+log = get_logger()
+
+
+def is_fragmented(space: Space) -> bool:
+    """True if most of the file is free pages, and enough of them to be worth a restart."""
+    return space.size_bytes - space.used_bytes > max(config.DEFRAGMENT_GAIN_BYTES, space.used_bytes)
+
+
+class SpaceReclamation:
+    """With `compacts` False, a retention is configured, and history is left to it. A member defragments once
+    it has been fragmented for `defragment_after_s`; 0 means never."""
+
+    def __init__(
+        self,
+        node: Node,
+        links: PeerLinks,
+        store: Store,
+        alarm: SpaceAlarm,
+        compactor: Compactor,
+        defragmenter: Defragmenter,
+        *,
+        compacts: bool,
+        defragment_after_s: float,
+    ) -> None:
+        self._node = node
+        self._links = links
+        self._store = store
+        self._alarm = alarm
+        self._compactor = compactor
+        self._defragmenter = defragmenter
+        self._compacts = compacts
+        self._defragment_after_s = defragment_after_s
+        self._turn = (0, -math.inf)
+        """On the leader: the member that may defragment, and until when."""
+
+    async def run(self) -> None:
+        """Run until cancelled. Store errors propagate and stop the node."""
+        async with trio.open_nursery() as nursery:
+            if self._compacts:
+                nursery.start_soon(self._compact_when_short)
+            if self._defragment_after_s:
+                nursery.start_soon(self._defragment_when_fragmented)
+
+    async def answer(self, request: ReclaimRequest) -> ReclaimReply:
+        """Handle a member's request. Does nothing unless this node is the leader."""
+        node, now = self._node, trio.current_time()
+        if not node.leads:
+            return ReclaimReply()
+        if request.compact and self._compacts:
+            await self._compactor.compact_oldest(request.compacted_revision, request.sender)
+        holder, until = self._turn
+        if request.defragment and (holder == request.sender or until < now):
+            self._turn = request.sender, now + config.DEFRAGMENT_TURN_S
+            return ReclaimReply(may_defragment=True)
+        return ReclaimReply()
+
+    async def _compact_when_short(self) -> None:
+        tables = self._node.tables
+        measured_at, least_bytes = tables.compacted_revision, 0
+        while True:
+            compacted, is_pending = tables.compacted_revision, tables.compaction_pending
+            is_fresh = compacted != measured_at and not is_pending
+            if is_fresh:
+                await self._flush()
+            space = await trio.to_thread.run_sync(self._store.space)
+            if is_fresh:
+                measured_at, least_bytes = compacted, space.used_bytes
+            least_bytes = min(least_bytes, space.used_bytes)
+            has_history = max(compacted, 1) < self._node.revision
+            if has_history and not is_pending and self._alarm.needs_compaction(space, least_bytes):
+                await self._ask(ReclaimRequest(compact=True, compacted_revision=compacted))
+            await trio.sleep(self._alarm.check_after_s(space))
+
+    async def _flush(self) -> None:
+        """Wait until the pages that a compaction has freed show in the store's space."""
+        index = self._node.tables.applied_index
+        read = Read(read_nothing, linearizable=False, min_applied_index=index, internal=True, cost=Cost.SCAN)
+        with suppress(Status):
+            await run_read(self._node.read, read)
+
+    async def _defragment_when_fragmented(self) -> None:
+        since = math.inf
+        while True:
+            await trio.sleep(min(config.FRAGMENTATION_CHECK_S, self._defragment_after_s))
+            space, now = await trio.to_thread.run_sync(self._store.space), trio.current_time()
+            since = min(since, now) if is_fragmented(space) else math.inf
+            if now >= since + self._defragment_after_s and await self._has_turn():
+                since = math.inf
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(self._keep_turn)
+                    try:
+                        await self._defragmenter.defragment(self._has_turn)
+                    except (Status, OSError) as failed:
+                        log.warning(
+                            "defragmentation is postponed", reason=getattr(failed, "text", str(failed))
+                        )
+                    nursery.cancel_scope.cancel()
+
+    async def _keep_turn(self) -> None:
+        while True:
+            await trio.sleep(config.DEFRAGMENT_TURN_S / 4)
+            await self._has_turn()
+
+    async def _has_turn(self) -> bool:
+        return (await self._ask(ReclaimRequest(defragment=True))).may_defragment
+
+    async def _ask(self, request: ReclaimRequest) -> ReclaimReply:
+        """Ask the leader. If it does not answer, the reply grants nothing."""
+        request.sender, leader = self._node.raft.node_id, self._node.soft_state.leader
+        if leader is None or self._node.leads:
+            return await self.answer(request)
+        try:
+            return await self._links.reclaim(leader, request, trio.current_time() + config.RECLAIM_CALL_S)
+        except Status as failed:
+            log.debug("could not ask the leader for space", reason=failed.text)
+            await trio.sleep(config.RECLAIM_CALL_S)  # a leader of an earlier release logs each attempt
+            return ReclaimReply()
