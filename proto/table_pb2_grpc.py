@@ -44,6 +44,11 @@ class LeaderTableStub:
                 request_serializer=proto_dot_table__pb2.CountersRequest.SerializeToString,
                 response_deserializer=proto_dot_table__pb2.CountersReply.FromString,
                 _registered_method=True)
+        self.Report = channel.unary_unary(
+                '/raftd.table.LeaderTable/Report',
+                request_serializer=proto_dot_table__pb2.ReportRequest.SerializeToString,
+                response_deserializer=proto_dot_table__pb2.ReportReply.FromString,
+                _registered_method=True)
 
 
 class LeaderTableServicer:
@@ -63,6 +68,13 @@ class LeaderTableServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Report(self, request, context):
+        """What `clientctl doctor` judges. A node reports on itself; a proxy on itself and on the nodes that it reaches.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_LeaderTableServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -75,6 +87,11 @@ def add_LeaderTableServicer_to_server(servicer, server):
                     servicer.Counters,
                     request_deserializer=proto_dot_table__pb2.CountersRequest.FromString,
                     response_serializer=proto_dot_table__pb2.CountersReply.SerializeToString,
+            ),
+            'Report': grpc.unary_unary_rpc_method_handler(
+                    servicer.Report,
+                    request_deserializer=proto_dot_table__pb2.ReportRequest.FromString,
+                    response_serializer=proto_dot_table__pb2.ReportReply.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -131,6 +148,33 @@ class LeaderTable:
             '/raftd.table.LeaderTable/Counters',
             proto_dot_table__pb2.CountersRequest.SerializeToString,
             proto_dot_table__pb2.CountersReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Report(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/raftd.table.LeaderTable/Report',
+            proto_dot_table__pb2.ReportRequest.SerializeToString,
+            proto_dot_table__pb2.ReportReply.FromString,
             options,
             channel_credentials,
             insecure,

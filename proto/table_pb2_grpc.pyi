@@ -35,6 +35,8 @@ class LeaderTableStub:
     """Sends the current view immediately, then every change, and a heartbeat every 100 ms."""
     Counters: _grpc.UnaryUnaryMultiCallable[_table_pb2.CountersRequest, _table_pb2.CountersReply]
     """This process's counters since it started, by name."""
+    Report: _grpc.UnaryUnaryMultiCallable[_table_pb2.ReportRequest, _table_pb2.ReportReply]
+    """What `clientctl doctor` judges. A node reports on itself; a proxy on itself and on the nodes that it reaches."""
 
 @_typing.type_check_only
 class LeaderTableAsyncStub(LeaderTableStub):
@@ -43,6 +45,8 @@ class LeaderTableAsyncStub(LeaderTableStub):
     """Sends the current view immediately, then every change, and a heartbeat every 100 ms."""
     Counters: _aio.UnaryUnaryMultiCallable[_table_pb2.CountersRequest, _table_pb2.CountersReply]  # type: ignore[assignment]
     """This process's counters since it started, by name."""
+    Report: _aio.UnaryUnaryMultiCallable[_table_pb2.ReportRequest, _table_pb2.ReportReply]  # type: ignore[assignment]
+    """What `clientctl doctor` judges. A node reports on itself; a proxy on itself and on the nodes that it reaches."""
 
 class LeaderTableServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
@@ -60,5 +64,13 @@ class LeaderTableServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_table_pb2.CountersReply, _abc.Awaitable[_table_pb2.CountersReply]]:
         """This process's counters since it started, by name."""
+
+    @_abc_1.abstractmethod
+    def Report(
+        self,
+        request: _table_pb2.ReportRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_table_pb2.ReportReply, _abc.Awaitable[_table_pb2.ReportReply]]:
+        """What `clientctl doctor` judges. A node reports on itself; a proxy on itself and on the nodes that it reaches."""
 
 def add_LeaderTableServicer_to_server(servicer: LeaderTableServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -30,13 +30,13 @@ from proxyd.routing.writes import Writes
 from proxyd.security import Security
 from proxyd.services.alarms import Alarms
 from proxyd.services.backend import ClusterBackend
-from proxyd.services.backup_age import BackupAge
 from proxyd.services.forwarded import Forwarded
 from proxyd.services.keys import KeysService
 from proxyd.services.leader_table import TableService
 from proxyd.services.session_stream import Relay
 from proxyd.watch.shared_watches import SharedWatches
 from proxyd.watch.stream import Watch
+from raftd.shared.frontend.backup_age import BackupAge
 from raftd.shared.frontend.health import Health
 from raftd.shared.frontend.kv import KV
 from raftd.shared.frontend.lease import Lease
@@ -126,7 +126,8 @@ class Proxy:
                 table, self.reads, links.links, all_watches.notify_s, all_watches.common, user.refused
             )
         self.watch = Watch(self.shared_watches, table)
-        self.table_service = TableService(table, self.id, self.counters)
+        self.table_service = TableService(table, self.id, self.counters, self.endpoints)
+        self.table_service.warnings, self.table_service.backup_age = warnings, self.backup_age
 
     async def run(self) -> None:
         """Run until cancelled. A failed task is restarted, since a proxy has no state that an error could

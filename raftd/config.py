@@ -181,6 +181,12 @@ FRAGMENTATION_CHECK_S: Final = 10.0
 DEFRAGMENT_TURN_S: Final = 5.0
 """A member's turn to defragment ends this long after its last request, by when its restart has begun."""
 
+# The report for `clientctl doctor` (raftd.monitoring.report).
+REPORT_SAMPLE_S: Final = 60.0
+USAGE_SAMPLES: Final = 24 * 60
+USAGE_SAMPLES_MIN: Final = 10
+SYNC_SAMPLES: Final = 5
+
 # Comparison of the members' data (raftd.duties.corruption_check).
 RECOMPARE_INTERVAL_S: Final = 60.0
 """The comparison interval while any member has a CORRUPT alarm."""

@@ -1,6 +1,6 @@
 """raftd's flags, named as in etcd. Each can also be set in the environment (`RAFTD_…`) or the TOML file."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import ClassVar, Final
@@ -325,6 +325,12 @@ class NodeConfiguration(Configuration):
             return self
         members = tuple((name if it == self.name else it, address) for it, address in self.initial_cluster)
         return replace(self, name=name, initial_cluster=members)
+
+    def unlisted(self, names: Iterable[str]) -> list[str]:
+        """Return those of the members' names that this node would not ask before it forms a cluster."""
+        if self.initial_cluster_state == "existing":
+            return []
+        return sorted(name for name in names if name and name not in self.members)
 
     def lowered(self) -> Iterator[tuple[str, int, int]]:
         """Yield (flag, given value, effective value) for each option that had to be capped."""

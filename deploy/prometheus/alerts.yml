@@ -85,6 +85,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Certificate {{ $labels.certificate }} of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
+      - alert: RaftdAuthorityExpires
+        expr: raftd_authority_expires_seconds - time() < 180 * 24 * 3600
+        labels: {severity: warning}
+        annotations:
+          summary: "An authority that {{ $labels.instance }} trusts expires in {{ $value | humanizeDuration }}."
       - alert: RaftdCallsRefused
         expr: rate(raftd_calls_refused_total[5m]) > 1
         for: 5m

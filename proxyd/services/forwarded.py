@@ -12,12 +12,13 @@ from google.protobuf.descriptor import MethodDescriptor
 
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.node_link import HasLinks
+from proxyd.routing.deadlines import check_leader_wanted
 from proxyd.routing.failover import pause
 from proxyd.routing.unary_calls import Nodes
-from proxyd.services.backup_age import BackupAge
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.etcd.token_format import CALLER_METADATA
+from raftd.shared.etcd.token_format import BACKUP_AGE_METADATA, CALLER_METADATA
+from raftd.shared.frontend.backup_age import BackupAge
 from raftd.shared.frontend.parsing import parse
 from raftd.shared.pb import auth_pb2, election_pb2, lock_pb2, rpc_pb2
 from raftd.shared.pb.election_pb2 import CampaignRequest, LeaderRequest, LeaderResponse
@@ -101,7 +102,11 @@ class Forwarded:
         return await self._nodes.ask_as(method, request, {CALLER_METADATA: call.peer}, call.deadline)
 
     async def _auth_status(self, method: MethodDescriptor, request: bytes, call: Call) -> bytes:
-        reply = await self._nodes.ask_any(method, request, call)
+        check_leader_wanted(self._table, call.metadata)
+        # A node gets the uploader's report too, so that `clientctl doctor` finds it at any endpoint.
+        report = {key: value for key, value in call.metadata.items() if key == BACKUP_AGE_METADATA}
+        metadata = {**(self._nodes.on_behalf_of(call) or {}), **report}
+        reply = await self._nodes.ask_as(method, request, metadata or None, call.deadline)
         self._backup_age.take(call.metadata)  # only now is the caller known to be an administrator
         return reply
 

@@ -12,16 +12,29 @@ import trio
 from proxyd import config
 from proxyd.cluster.dial import PROXY_METADATA
 from proxyd.cluster.leader_table import LeaderTable
+from proxyd.cluster.node_link import HasLinks, NodeLink
+from proxyd.cluster.node_view import NodeView
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.frontend.leader_table import TableFrontend
-from raftd.shared.pb.table_pb2 import TableUpdate, WatchTableRequest
+from raftd.shared.pb.table_pb2 import DESCRIPTOR, ReportReply, ReportRequest, TableUpdate, WatchTableRequest
 from raftd.shared.transport.call import Call
+
+REPORT_TIMEOUT_S = 1.0
+"""How long a report waits for nodes; less than `clientctl doctor` waits for the proxy."""
+_REPORT = DESCRIPTOR.services_by_name["LeaderTable"].methods_by_name["Report"]
 
 
 class TableService(TableFrontend):
-    def __init__(self, table: LeaderTable, proxy_id: str, counters: Callable[[], dict[str, int]]) -> None:
+    def __init__(
+        self,
+        table: LeaderTable,
+        proxy_id: str,
+        counters: Callable[[], dict[str, int]],
+        nodes: HasLinks | None = None,
+    ) -> None:
         super().__init__(counters)
+        self._nodes = nodes
         self._table = table
         self._proxy_id = proxy_id
         self._watchers = 0
@@ -39,6 +52,26 @@ class TableService(TableFrontend):
             await super().watch(request, call)
         finally:
             self._watchers -= 1
+
+    async def report(self, request: ReportRequest, call: Call) -> ReportReply:
+        """Report on this proxy and on the nodes that answer, for callers that cannot reach nodes."""
+        reply = await super().report(request, call)
+        deadline = trio.current_time() + REPORT_TIMEOUT_S
+
+        async def ask(link: NodeLink, view: NodeView) -> None:
+            try:
+                reply.MergeFromString(await link.unary(_REPORT, b"", deadline, None))
+            except Status as failed:
+                if failed.code in (errors.UNIMPLEMENTED, errors.PERMISSION_DENIED):  # an earlier release
+                    table = TableUpdate(member_id=view.member_id, term=view.term, leader=view.leader)
+                    reply.servers.add(table=table)
+
+        links = {} if self._nodes is None else self._nodes.links
+        async with trio.open_nursery() as nursery:
+            for view in self._table.live_nodes():
+                if view.address in links:
+                    nursery.start_soon(ask, links[view.address], view)
+        return reply
 
     def _members(self) -> object:
         return self._table.members

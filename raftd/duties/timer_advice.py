@@ -21,6 +21,15 @@ def advised_timers_ms(round_trip_s: float, sync_s: float, election_timeout_ms: i
     return max(50, timeout_ms // 10), timeout_ms
 
 
+def slow_sync_s(syncs: Histogram, before: list[int]) -> float:
+    """Return the upper bound of the bucket with the slowest syncs, ignoring outliers, since the histogram had
+    the cumulative counts `before`."""
+    counts = [now - earlier for (_, now), earlier in zip(syncs.cumulative(), before, strict=True)]
+    within = counts[-1] - max(config.SLOW_SYNCS_IGNORED, counts[-1] // 100)
+    bounds_s = syncs.bounds_s
+    return next((it for it, count in zip(bounds_s, counts, strict=False) if count >= within), bounds_s[-1])
+
+
 class TimerAdvice:
     """`syncs` are the durations of the log's writes."""
 
@@ -46,12 +55,5 @@ class TimerAdvice:
                 await trio.sleep(config.TIMER_ADVICE_REPEAT_S)
 
     def _slow_sync_s(self) -> float:
-        """Return the upper bound of the bucket with the slowest syncs since the last call, ignoring
-        outliers."""
         before, self._counts = self._counts, [count for _, count in self._syncs.cumulative()]
-        counts = [now - earlier for now, earlier in zip(self._counts, before, strict=True)]
-        within = counts[-1] - max(config.SLOW_SYNCS_IGNORED, counts[-1] // 100)
-        bounds_s = self._syncs.bounds_s
-        return next(
-            (it for it, count in zip(bounds_s, counts, strict=False) if count >= within), bounds_s[-1]
-        )
+        return slow_sync_s(self._syncs, before)

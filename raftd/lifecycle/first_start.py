@@ -45,8 +45,7 @@ def check_first_start(configuration: NodeConfiguration, store: Store) -> None:
 def warn_if_members_unlisted(configuration: NodeConfiguration, members: Iterable[Member]) -> None:
     """Warn if this node could found a second cluster after losing its data, because it would not ask all
     members first."""
-    unlisted = sorted({member.name for member in members if member.name} - configuration.members.keys())
-    if unlisted and configuration.initial_cluster_state == "new":
+    if unlisted := configuration.unlisted(member.name for member in members):
         log.warning(
             "--initial-cluster lacks members: if all that it lists lose their data, they form a new cluster",
             missing=unlisted,

@@ -21,6 +21,7 @@ from raftd.kv import StateMachine
 from raftd.lifecycle.first_start import warn_if_members_unlisted
 from raftd.monitoring.liveness import why_not_alive
 from raftd.monitoring.metrics import NodeMetrics
+from raftd.monitoring.report import Reporter
 from raftd.node.membership import Membership, read_members
 from raftd.node.node import Node
 from raftd.node.writer_link import WriterThread
@@ -185,6 +186,7 @@ class Server:
         self._changes.lack_space, self._changes.corrupt = self._alarms.raised, self._alarms.corrupt
         interval_s = self._config.corrupt_check_s
         self._comparison = CorruptionCheck(node, links, self._alarms, self._fetcher, store, interval_s)
+        self._reporter = Reporter(self._config, node, self.membership, links, store, space_alarm)
         self._reclamation = SpaceReclamation(
             node,
             links,
@@ -229,7 +231,7 @@ class Server:
             for part in (
                 *(*duties, self._renewals, self._ttl_queries, self._publisher, self._pacing),
                 *(self._copies, self._fetcher, self._defragmenter, self._reclamation, self._token_renewals),
-                *(self._session_writes, self._gets, self._priority, self._timer_advice),
+                *(self._reporter, self._session_writes, self._gets, self._priority, self._timer_advice),
             ):
                 nursery.start_soon(supervise, part.run, is_fatal_store_error)
             self._peer_service.parts = MemberParts(
@@ -336,6 +338,7 @@ class Server:
             headers,
         )
         alarms = AlarmCalls(self._alarms, self._links, self.membership, self._writes, node.raft.node_id)
+        table = self._leader_table(alarms)
         services = [
             KV(backend, backend.kv_starts).service(),
             Lease(backend, backend.lease_starts).service(),
@@ -351,14 +354,7 @@ class Server:
                 progress_s=self._config.watch_progress_s,
             ).service(),
             self._streams.service(),
-            LeaderTable(
-                node,
-                self.membership,
-                self._config.election_timeout_ms,
-                self._counters,
-                alarms.raised,
-                self._quorum_round_trip_s,
-            ).service(),
+            table.service(),
             self._members.service(),
             Maintenance(
                 node,
@@ -373,9 +369,24 @@ class Server:
             ).service(),
         ]
         authenticator = Authenticator(node, state_machine, unary, self._token_renewals)
-        services.append(Auth(node, authenticator, unary, self._token_renewals, headers).service())
+        auth = Auth(node, authenticator, unary, self._token_renewals, headers)
+        auth.backup_age = table.backup_age
+        services.append(auth.service())
         services = [authenticator.guarded(service) for service in services]
         return with_reflection([*services, Health(node, services, lambda: node.leaving).service()])
+
+    def _leader_table(self, alarms: AlarmCalls) -> LeaderTable:
+        table = LeaderTable(
+            self.node,
+            self.membership,
+            self._config.election_timeout_ms,
+            self._counters,
+            alarms.raised,
+            self._quorum_round_trip_s,
+            self._reporter.report,
+        )
+        table.warnings = self._security.warnings
+        return table
 
     def _counters(self) -> dict[str, int]:
         return {

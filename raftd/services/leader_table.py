@@ -1,6 +1,6 @@
 """The leader table as this node sees it."""
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
 import trio
 
@@ -9,6 +9,7 @@ from raftd.node.node import Node
 from raftd.shared.frontend.leader_table import TableFrontend
 from raftd.shared.pb import table_pb2
 from raftd.shared.pb.rpc_pb2 import AlarmMember
+from raftd.shared.transport.call import Call
 from raftd.store import Member
 
 
@@ -21,13 +22,21 @@ class LeaderTable(TableFrontend):
         counters: Callable[[], dict[str, int]],
         alarms: Callable[[], list[AlarmMember]],
         quorum_round_trip_s: Callable[[], float],
+        node_report: Callable[[], Awaitable[table_pb2.NodeReport]] | None = None,
     ) -> None:
         super().__init__(counters)
+        self._node_report = node_report
         self._quorum_round_trip_s = quorum_round_trip_s
         self._alarms = alarms
         self._node = node
         self._membership = membership
         self._election_timeout_ms = election_timeout_ms
+
+    async def report(self, request: table_pb2.ReportRequest, call: Call) -> table_pb2.ReportReply:
+        reply = await super().report(request, call)
+        if self._node_report is not None:
+            reply.servers[0].node.CopyFrom(await self._node_report())
+        return reply
 
     def _members(self) -> object:
         return self._membership.cluster

@@ -52,7 +52,8 @@ METHODS = {
     for method in service.methods
 }
 LEAST_CALLER = {
-    "anyone": "Authenticate Check List LeaderTable/Watch Health/Watch Counters Port ServerReflectionInfo",
+    "anyone": "Authenticate Check List LeaderTable/Watch Health/Watch Counters Report Port "
+    "ServerReflectionInfo",
     "user": """
         LeaseGrant LeaseRevoke LeaseKeepAlive LeaseTimeToLive MemberList Status Alarm
     """,

@@ -209,6 +209,7 @@ CALLS: Mapping[str, Callable[[Channel], Awaitable[None]]] = {
     "session": session,
     "leader table": partial(follow, method=TABLE["Watch"], request=table_pb2.WatchTableRequest()),
     "counters": unary(TABLE["Counters"], table_pb2.CountersRequest()),
+    "report": unary(TABLE["Report"], table_pb2.ReportRequest()),
 }
 
 SERVES_ALL = {

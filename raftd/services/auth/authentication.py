@@ -80,7 +80,7 @@ NEEDS: Final[Mapping[str, Need]] = {
         *("RoleAdd", "RoleList", "RoleDelete", "RoleGrantPermission", "RoleRevokePermission"),
     ),
     # These reveal the leader and the node's health, but no keys.
-    **_rows("raftd.table.LeaderTable", Need.NOTHING, "Watch", "Counters"),
+    **_rows("raftd.table.LeaderTable", Need.NOTHING, "Watch", "Counters", "Report"),
     **_rows("grpc.health.v1.Health", Need.NOTHING, "Check", "List", "Watch"),
     **_rows("grpc.reflection.v1.ServerReflection", Need.NOTHING, "ServerReflectionInfo"),
     **_rows("grpc.reflection.v1alpha.ServerReflection", Need.NOTHING, "ServerReflectionInfo"),

@@ -22,6 +22,7 @@ from raftd.services.unary import Unary
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.etcd.token_format import CALLER_METADATA
+from raftd.shared.frontend.backup_age import BackupAge
 from raftd.shared.pb import auth_pb2
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Handler, Service
@@ -52,6 +53,7 @@ class Auth:
         self._renewals = renewals
         self._headers = headers
         self._passwords = Passwords()
+        self.backup_age = BackupAge()
 
     def service(self) -> Service:
         return Service(
@@ -125,6 +127,7 @@ class Auth:
 
     async def status(self, request: auth_pb2.AuthStatusRequest, call: Call) -> auth_pb2.AuthStatusResponse:
         policy = await self._policy(call)
+        self.backup_age.take(call.metadata)
         header = self._headers.header(self._node.revision)
         return auth_pb2.AuthStatusResponse(
             header=header, enabled=policy.enabled, authRevision=policy.revision

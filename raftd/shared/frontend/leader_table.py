@@ -10,8 +10,10 @@ from collections.abc import Callable
 import trio
 
 from raftd.shared import limits
+from raftd.shared.frontend.backup_age import BackupAge
 from raftd.shared.pb import table_pb2
 from raftd.shared.pb.table_pb2 import CountersReply, CountersRequest, TableUpdate, WatchTableRequest
+from raftd.shared.settings.installed_version import installed_release
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
 
@@ -20,11 +22,14 @@ class TableFrontend(ABC):
     """Handlers of raftd.table.LeaderTable. `counters` returns the counters of this process by name."""
 
     def __init__(self, counters: Callable[[], dict[str, int]]) -> None:
+        self.warnings: Callable[[], list[str]] = list
+        """Returns the server's problems with its certificates."""
+        self.backup_age = BackupAge()
         self._counters = counters
 
     def service(self) -> Service:
         descriptor = table_pb2.DESCRIPTOR.services_by_name["LeaderTable"]
-        return Service(descriptor, {"Watch": self.watch, "Counters": self.counters})
+        return Service(descriptor, {"Watch": self.watch, "Counters": self.counters, "Report": self.report})
 
     async def watch(self, request: WatchTableRequest, call: Call) -> None:
         """Stream updates. A slow watcher skips intermediate states, because each update is built only when it
@@ -40,6 +45,16 @@ class TableFrontend(ABC):
 
     async def counters(self, request: CountersRequest, call: Call) -> CountersReply:
         return CountersReply(counters=self._counters())
+
+    async def report(self, request: table_pb2.ReportRequest, call: Call) -> table_pb2.ReportReply:
+        own = table_pb2.ServerReport(
+            release=await trio.to_thread.run_sync(installed_release),
+            warnings=self.warnings(),
+            table=self._view(with_members=True),
+        )
+        if (age_s := self.backup_age.seconds()) is not None:
+            own.backup_age_ms = int(age_s * 1000)
+        return table_pb2.ReportReply(servers=[own])
 
     # Implemented by nodes and proxies.
 

@@ -237,3 +237,180 @@ class CountersReply(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___CountersReply: _TypeAlias = CountersReply  # noqa: Y015
+
+@_typing.final
+class ReportRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReportRequest: _TypeAlias = ReportRequest  # noqa: Y015
+
+@_typing.final
+class ReportReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SERVERS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def servers(self) -> _containers.RepeatedCompositeFieldContainer[Global___ServerReport]: ...
+    def __init__(
+        self,
+        *,
+        servers: _abc.Iterable[Global___ServerReport] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["servers", b"servers"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReportReply: _TypeAlias = ReportReply  # noqa: Y015
+
+@_typing.final
+class ServerReport(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RELEASE_FIELD_NUMBER: _builtins.int
+    WARNINGS_FIELD_NUMBER: _builtins.int
+    BACKUP_AGE_MS_FIELD_NUMBER: _builtins.int
+    TABLE_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    release: _builtins.str
+    """The version and a digest of the sources. Empty for a node of a release that cannot report."""
+    backup_age_ms: _builtins.int
+    """How far the backup is behind. Absent if no uploader has reported to this server."""
+    @_builtins.property
+    def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Certificates that need attention, each as a sentence."""
+
+    @_builtins.property
+    def table(self) -> Global___TableUpdate:
+        """The server's leader table, with its members. `member_id` is 0 for a proxy."""
+
+    @_builtins.property
+    def node(self) -> Global___NodeReport:
+        """Absent for a proxy."""
+
+    def __init__(
+        self,
+        *,
+        release: _builtins.str = ...,
+        warnings: _abc.Iterable[_builtins.str] | None = ...,
+        backup_age_ms: _builtins.int | None = ...,
+        table: Global___TableUpdate | None = ...,
+        node: Global___NodeReport | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms", "backup_age_ms", b"backup_age_ms", "node", b"node", "table", b"table"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms", "backup_age_ms", b"backup_age_ms", "node", b"node", "release", b"release", "table", b"table", "warnings", b"warnings"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__backup_age_ms: _TypeAlias = _typing.Literal["backup_age_ms"]  # noqa: Y015
+    _WhichOneofArgType__backup_age_ms: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__backup_age_ms) -> _WhichOneofReturnType__backup_age_ms | None: ...
+
+Global___ServerReport: _TypeAlias = ServerReport  # noqa: Y015
+
+@_typing.final
+class NodeReport(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class EntriesBehindEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.int
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.int = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    LEARNERS_FIELD_NUMBER: _builtins.int
+    JOINING_FIELD_NUMBER: _builtins.int
+    DISCONNECTED_FIELD_NUMBER: _builtins.int
+    ENTRIES_BEHIND_FIELD_NUMBER: _builtins.int
+    UNLISTED_FIELD_NUMBER: _builtins.int
+    ROUND_TRIP_US_FIELD_NUMBER: _builtins.int
+    SYNC_US_FIELD_NUMBER: _builtins.int
+    ADVISED_HEARTBEAT_MS_FIELD_NUMBER: _builtins.int
+    ADVISED_ELECTION_TIMEOUT_MS_FIELD_NUMBER: _builtins.int
+    USED_BYTES_FIELD_NUMBER: _builtins.int
+    HEADROOM_BYTES_FIELD_NUMBER: _builtins.int
+    MISSING_FOR_COPY_BYTES_FIELD_NUMBER: _builtins.int
+    GROWTH_BYTES_PER_DAY_FIELD_NUMBER: _builtins.int
+    COMPACTS_WHEN_SHORT_FIELD_NUMBER: _builtins.int
+    round_trip_us: _builtins.int
+    """To the farthest member."""
+    sync_us: _builtins.int
+    """The 99th percentile of the log's syncs in the last minutes."""
+    advised_heartbeat_ms: _builtins.int
+    """The timers to set; 0 if the present ones suffice."""
+    advised_election_timeout_ms: _builtins.int
+    used_bytes: _builtins.int
+    headroom_bytes: _builtins.int
+    """How much the data can grow before the alarm NOSPACE."""
+    missing_for_copy_bytes: _builtins.int
+    """The free disk space that is lacking for a copy of the data."""
+    growth_bytes_per_day: _builtins.int
+    """Over the last hours; 0 in the first minutes after a start."""
+    compacts_when_short: _builtins.bool
+    """No retention is configured, so history is compacted when space runs short."""
+    @_builtins.property
+    def learners(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    @_builtins.property
+    def joining(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The learners that become voters when they have caught up."""
+
+    @_builtins.property
+    def disconnected(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The members to which this node has no streams."""
+
+    @_builtins.property
+    def entries_behind(self) -> _containers.ScalarMap[_builtins.int, _builtins.int]:
+        """On the leader: how many entries each member that it is in contact with lacks."""
+
+    @_builtins.property
+    def unlisted(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The members whose absence from --initial-cluster would let this node found a second cluster."""
+
+    def __init__(
+        self,
+        *,
+        learners: _abc.Iterable[_builtins.int] | None = ...,
+        joining: _abc.Iterable[_builtins.int] | None = ...,
+        disconnected: _abc.Iterable[_builtins.int] | None = ...,
+        entries_behind: _abc.Mapping[_builtins.int, _builtins.int] | None = ...,
+        unlisted: _abc.Iterable[_builtins.str] | None = ...,
+        round_trip_us: _builtins.int = ...,
+        sync_us: _builtins.int = ...,
+        advised_heartbeat_ms: _builtins.int = ...,
+        advised_election_timeout_ms: _builtins.int = ...,
+        used_bytes: _builtins.int = ...,
+        headroom_bytes: _builtins.int = ...,
+        missing_for_copy_bytes: _builtins.int = ...,
+        growth_bytes_per_day: _builtins.int = ...,
+        compacts_when_short: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advised_election_timeout_ms", b"advised_election_timeout_ms", "advised_heartbeat_ms", b"advised_heartbeat_ms", "compacts_when_short", b"compacts_when_short", "disconnected", b"disconnected", "entries_behind", b"entries_behind", "growth_bytes_per_day", b"growth_bytes_per_day", "headroom_bytes", b"headroom_bytes", "joining", b"joining", "learners", b"learners", "missing_for_copy_bytes", b"missing_for_copy_bytes", "round_trip_us", b"round_trip_us", "sync_us", b"sync_us", "unlisted", b"unlisted", "used_bytes", b"used_bytes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___NodeReport: _TypeAlias = NodeReport  # noqa: Y015

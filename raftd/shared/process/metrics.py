@@ -65,6 +65,9 @@ def of_security(counted: Mapping[str, int]) -> Iterator[Metric]:
         if name.endswith("certificate_expires_s")
     }
     yield gauges("raftd_certificate_expires_seconds", about, "certificate", ends)
+    if "authority_expires_s" in counted:
+        about = "When the first trusted authority without a successor expires, in seconds since 1970."
+        yield gauge("raftd_authority_expires_seconds", about, counted["authority_expires_s"])
 
 
 def of_traffic(traffic: Traffic) -> Iterator[Metric]:

@@ -1,8 +1,14 @@
 """The installed version, as `--version` prints it."""
 
+import zlib
+from functools import cache
 from importlib import metadata
 from importlib.machinery import EXTENSION_SUFFIXES
 from importlib.util import find_spec
+from pathlib import Path
+
+# Resolved now: an upgrade points the link /opt/raftd/venv to another release while this one runs.
+_PACKAGES = Path(__file__).resolve().parents[3]
 
 
 def installed_version() -> str:
@@ -10,3 +16,14 @@ def installed_version() -> str:
     found = find_spec("raftd.shared.http2.frames")
     is_compiled = found is not None and str(found.origin).endswith(tuple(EXTENSION_SUFFIXES))
     return metadata.version("raftd") + (" (compiled)" if is_compiled else "")
+
+
+@cache
+def installed_release() -> str:
+    """Return the version and a checksum of the servers' sources, which tells builds of one version apart.
+    Blocks."""
+    checksum = 0
+    for package in ("raftd", "proxyd"):
+        for file in sorted((_PACKAGES / package).rglob("*.py")):
+            checksum = zlib.crc32(file.read_bytes(), checksum)
+    return f"{metadata.version('raftd')}+{checksum:08x}"

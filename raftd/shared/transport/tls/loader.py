@@ -69,6 +69,8 @@ class Material:
     not_before: datetime
     not_after: datetime
     revocations: Revocations
+    authority_validity: tuple[datetime, datetime] | None = None
+    """The start and end of the trusted authority that lasts longest; an older one is being phased out."""
 
 
 def load(
@@ -90,7 +92,9 @@ def load(
             text = f"{files.certificate}: {error}; see clientctl certs issue --help"
             raise CertificateRefused(text) from None
     authorities, trusted = _read_authorities(files.authorities)
+    newest = max(trusted, key=lambda it: it.not_valid_after_utc, default=None)
     return Material(
+        authority_validity=(newest.not_valid_before_utc, newest.not_valid_after_utc) if newest else None,
         credentials=TlsCredentials(chain, key, authorities),
         identity=identity,
         serial=serial_of(certificate),

@@ -52,7 +52,7 @@ ALLOWED_ROLES: Final[Mapping[str, frozenset[Role]]] = {
         *("RoleAdd", "RoleList", "RoleDelete", "RoleGrantPermission", "RoleRevokePermission"),
     ),
     **_rows("raftd.session.Session", _ALL, "Stream"),
-    **_rows("raftd.table.LeaderTable", _ALL, "Watch", "Counters"),
+    **_rows("raftd.table.LeaderTable", _ALL, "Watch", "Counters", "Report"),
     **_rows("grpc.health.v1.Health", _ALL, "Check", "List", "Watch"),
     **_rows("grpc.reflection.v1.ServerReflection", _ALL, "ServerReflectionInfo"),
     **_rows("grpc.reflection.v1alpha.ServerReflection", _ALL, "ServerReflectionInfo"),

@@ -6,7 +6,7 @@ and clientctl.
 """
 
 from collections.abc import Callable, Iterable
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import trio
@@ -20,6 +20,9 @@ from raftd.shared.transport.tls.options import CertificateFiles
 from raftd.shared.transport.tls.steady_clock import SteadyWallClock
 
 log = get_logger()
+
+AUTHORITY_WARNING = timedelta(days=180)
+"""How long before its end an authority is warned of: replacing one takes an operator three steps."""
 
 _Stamps = tuple[tuple[int, int, int] | None, ...]
 
@@ -109,10 +112,14 @@ class Certificates:
     def warning(self) -> str:
         """A problem that will soon need an operator's attention; empty if there is none."""
         material, now = self.material, datetime.now(UTC)
-        left = material.not_after - now
-        if left <= RENEWAL_DUE * (material.not_after - material.not_before):
-            verb = "expires" if left.total_seconds() > 0 else "expired"
-            return f"certificate {self._files.certificate} {verb} at {as_text(material.not_after)}"
+        # First, because no certificate outlives its authority, so renewing would not help.
+        if material.authority_validity is not None:
+            start, end = material.authority_validity
+            if end - now < min(AUTHORITY_WARNING, RENEWAL_DUE * (end - start)):
+                verb = "expires" if end > now else "expired"
+                return f"authority {self._files.authorities} {verb} at {as_text(end)}"
+        if warning := expiry_warning(self._files.certificate, material.not_before, material.not_after, now):
+            return warning
         update = material.revocations.next_update
         if update is not None and update < now:
             return f"the list {self._files.revoked} should have been renewed at {as_text(update)}"
@@ -147,6 +154,13 @@ class Certificates:
                 "intended"
             )
         return material
+
+
+def expiry_warning(path: Path | str, not_before: datetime, not_after: datetime, now: datetime) -> str:
+    """Return a warning if the certificate at `path` is due for renewal; otherwise an empty string."""
+    if not_after - now > RENEWAL_DUE * (not_after - not_before):
+        return ""
+    return f"certificate {path} {'expires' if not_after > now else 'expired'} at {as_text(not_after)}"
 
 
 def stamps_of(files: Iterable[Path]) -> _Stamps:

@@ -1,0 +1,264 @@
+"""Finds the problems in the servers' reports, for `clientctl doctor`."""
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from clientctl.connection.endpoints import parse_endpoint
+from raftd.shared.limits import MIB
+from raftd.shared.pb import rpc_pb2
+from raftd.shared.pb.table_pb2 import NodeReport, ServerReport, TableMember
+
+LAGGING_ENTRIES: Final = 1_000
+SLOW_SYNC_US: Final = 128_000
+"""Above the 100 ms of the alert RaftdSlowDisk, at a bound of the nodes' histogram."""
+FULL_WITHIN_DAYS: Final = 14
+NEARLY_FULL_SHARE: Final = 0.9
+BACKUP_AGE_MAX_MS: Final = 300_000
+
+
+class Problem(NamedTuple):
+    subject: str
+    problem: str
+    remedy: str
+
+
+class Diagnosis(NamedTuple):
+    summary: str
+    tolerated_failures: int
+    """How many more voters may fail; -1 if there is no quorum now."""
+    problems: list[Problem]
+
+
+@dataclass
+class Survey:
+    """What the servers have answered: `nodes` by member id, `proxies` and `failures` by endpoint."""
+
+    nodes: dict[int, ServerReport] = field(default_factory=dict)
+    proxies: dict[str, ServerReport] = field(default_factory=dict)
+    failures: dict[str, str] = field(default_factory=dict)
+    own_warning: str = ""
+    """About the caller's certificate."""
+
+    def add(self, endpoint: str, reports: Iterable[ServerReport]) -> None:
+        for report in reports:
+            if report.table.member_id:
+                self.nodes[report.table.member_id] = report
+            else:
+                self.proxies[endpoint] = report
+
+    @property
+    def members(self) -> Sequence[TableMember]:
+        """The newest membership that any server knows."""
+        tables = [it.table for it in (*self.nodes.values(), *self.proxies.values()) if it.table.members]
+        newest = max(tables, key=lambda it: (it.members_index, it.term), default=None)
+        return [] if newest is None else sorted(newest.members, key=lambda it: it.name)
+
+    @property
+    def leader(self) -> ServerReport | None:
+        leaders = [it for member, it in self.nodes.items() if it.table.leader == member]
+        return max(leaders, key=lambda it: it.table.term, default=None)
+
+    def name_of(self, member_id: int) -> str:
+        return next((it.name for it in self.members if it.id == member_id and it.name), f"{member_id:x}")
+
+    def servers(self) -> Iterator[tuple[str, ServerReport]]:
+        yield from sorted(((self.name_of(member), it) for member, it in self.nodes.items()), key=_first)
+        yield from ((f"proxy {endpoint}", it) for endpoint, it in sorted(self.proxies.items(), key=_first))
+
+
+def diagnose(survey: Survey, *, expects_backup: bool = True) -> Diagnosis:
+    problems = list(_endpoints(survey))
+    if not survey.members:
+        unknown = Problem("cluster", "no server knows its members", "start the nodes, and read their logs")
+        return Diagnosis("The cluster's state is unknown.", -1, problems or [unknown])
+    if len({it.table.cluster_id for _, it in survey.servers()} - {0}) > 1:
+        mixed = Problem(
+            "cluster", "the servers belong to different clusters", "stop those that do not belong"
+        )
+        return Diagnosis("The cluster's state is unknown.", -1, [*problems, mixed])
+    newest = max(survey.nodes.values(), key=lambda it: it.table.members_index, default=ServerReport())
+    view = (survey.leader or newest).node
+    voters = [it.id for it in survey.members if it.id not in view.learners]
+    healthy = [it for it in voters if _is_healthy(survey, it)]
+    has_leader = survey.leader is not None or any(it.table.leader for it in survey.nodes.values())
+    tolerated = max(-1, len(healthy) - (len(voters) // 2 + 1)) if has_leader else -1
+    problems += _quorum(len(voters), tolerated, has_leader=has_leader)
+    for member in survey.members:
+        problems += _member(survey, member, view)
+    problems += _alarms(survey)
+    for name, report in survey.servers():
+        if report.HasField("node"):
+            problems += (*_timing(name, report), *_space(name, report.node))
+        elif not report.table.member_id and has_leader and not report.table.leader:
+            problems.append(Problem(name, "knows no leader", "check its endpoints, and its way to the nodes"))
+        problems += (_certificate(name, warning) for warning in report.warnings)
+    if survey.own_warning:
+        problems.append(_certificate("this client", survey.own_warning))
+    problems += _releases(survey)
+    problems += _backup(survey) if expects_backup else ()
+    state = (
+        f"can tolerate {tolerated} more failure{'s' * (tolerated != 1)}"
+        if tolerated >= 0
+        else "has no quorum"
+    )
+    return Diagnosis(
+        f"{len(healthy)} of {len(voters)} voters are healthy: the cluster {state}.", tolerated, problems
+    )
+
+
+def _is_healthy(survey: Survey, member_id: int) -> bool:
+    leader = survey.leader
+    if (member_id, rpc_pb2.CORRUPT) in _raised(survey):
+        return False
+    if leader is not None and leader.HasField("node") and leader.table.member_id != member_id:
+        return leader.node.entries_behind.get(member_id, LAGGING_ENTRIES) < LAGGING_ENTRIES
+    followed = {it.table.leader for it in survey.nodes.values()}
+    return member_id in followed or (member_id in survey.nodes and bool(survey.nodes[member_id].table.leader))
+
+
+def _endpoints(survey: Survey) -> Iterator[Problem]:
+    """Yield the endpoints that failed, except those of members, which have their own lines."""
+    of_members = {parse_endpoint(url) for member in survey.members for url in member.client_urls}
+    for endpoint, reason in sorted(survey.failures.items()):
+        if parse_endpoint(endpoint) not in of_members:
+            yield Problem(endpoint, f"does not answer ({reason})", "start it, or correct the endpoints")
+
+
+def _quorum(voters: int, tolerated: int, *, has_leader: bool) -> Iterator[Problem]:
+    if not has_leader:
+        yield Problem(
+            "cluster",
+            "has no leader, so it takes no writes",
+            "bring back a majority of the members; if their data is lost, start the member with the newest "
+            "data with --force-new-cluster",
+        )
+    elif tolerated < (voters - 1) // 2:
+        problem = f"can tolerate {max(0, tolerated)} more failures, not {(voters - 1) // 2}"
+        yield Problem("cluster", problem, "repair the members below before you restart any other")
+    elif voters == 2:
+        yield Problem("cluster", "has two voters, and stops if either fails", "get a third one to vote")
+
+
+def _member(survey: Survey, member: TableMember, view: NodeReport) -> Iterator[Problem]:
+    name, report, leader = survey.name_of(member.id), survey.nodes.get(member.id), survey.leader
+    behind = view.entries_behind.get(member.id)
+    if not member.name:
+        yield Problem(
+            name, "was added, but has not started", f"start it, or run `clientctl member remove {name}`"
+        )
+    elif member.id in view.joining:
+        yield Problem(name, "is joining, and does not vote yet", "wait; if this lasts, read its log")
+    elif report is None and behind is not None:
+        yield Problem(
+            name, "replicates, but does not answer clients", "check its client port and certificate"
+        )
+    elif report is None:
+        remedy = "start it; with an empty data directory it replaces itself"
+        yield Problem(name, "does not answer, or waits without data", remedy)
+    elif leader is not None and not report.table.leader:
+        yield Problem(name, "is cut off from the leader", "check its peer port, peer certificate and clock")
+    elif behind is not None and behind >= LAGGING_ENTRIES:
+        yield Problem(
+            name, f"is {behind} entries behind", "wait; if this lasts, check its disk, CPU and network"
+        )
+    elif cut := [survey.name_of(it) for it in report.node.disconnected if _follows(survey, it)]:
+        yield Problem(name, f"cannot reach {', '.join(cut)}", "check the network between their peer ports")
+    if report is not None and report.node.unlisted:
+        problem = (
+            f"--initial-cluster lacks {', '.join(report.node.unlisted)}, so it could form a second cluster"
+        )
+        yield Problem(name, problem, 'list all members, or set initial-cluster-state = "existing"')
+
+
+def _follows(survey: Survey, member_id: int) -> bool:
+    """True if the member answers and is not the subject of a line about being cut off."""
+    report = survey.nodes.get(member_id)
+    return report is not None and bool(report.table.leader or survey.leader is None)
+
+
+def _raised(survey: Survey) -> list[tuple[int, int]]:
+    return sorted(
+        {(it.member_id, it.alarm) for node in survey.nodes.values() for it in node.table.alarms.raised}
+    )
+
+
+def _alarms(survey: Survey) -> Iterator[Problem]:
+    for member_id, alarm in _raised(survey):
+        name = survey.name_of(member_id) if member_id else "cluster"
+        if alarm == rpc_pb2.CORRUPT:
+            remedy = 'wait for its repair; if this lasts, see "Data that differ" in operations.md'
+            yield Problem(name, "has the alarm CORRUPT", remedy)
+        else:
+            remedy = (
+                "delete keys and compact, or enlarge its disk"
+                if member_id
+                else "run `clientctl alarm disarm`"
+            )
+            yield Problem(name, "has the alarm NOSPACE, so puts are refused", remedy)
+
+
+def _timing(name: str, report: ServerReport) -> Iterator[Problem]:
+    node = report.node
+    if node.sync_us > SLOW_SYNC_US:
+        problem = f"has a slow disk: syncs take up to {node.sync_us // 1000} ms"
+        yield Problem(name, problem, "use a faster volume, or keep other programs off it")
+    if node.advised_election_timeout_ms:
+        yield Problem(
+            name,
+            f"its election timeout of {report.table.election_timeout_ms} ms is too short for round trips of "
+            f"{node.round_trip_us // 1000} ms and syncs of {node.sync_us // 1000} ms",
+            f"set --heartbeat-interval {node.advised_heartbeat_ms} --election-timeout "
+            f"{node.advised_election_timeout_ms} on every member",
+        )
+
+
+def _space(name: str, node: NodeReport) -> Iterator[Problem]:
+    remedy = "delete keys, shorten --auto-compaction-retention, or enlarge its disk or quota"
+    left, growth = node.headroom_bytes, node.growth_bytes_per_day
+    if left <= 0:
+        return  # its alarm has a line
+    if node.used_bytes > NEARLY_FULL_SHARE * (node.used_bytes + left):
+        yield Problem(name, f"has only {left // MIB} MiB left for data", remedy)
+    elif node.missing_for_copy_bytes:
+        lacking = f"lacks {node.missing_for_copy_bytes // MIB + 1} MiB of disk space"
+        yield Problem(name, f"{lacking} for a backup, or for a snapshot to a new member", remedy)
+    elif left < FULL_WITHIN_DAYS * growth and not node.compacts_when_short:
+        yield Problem(
+            name, f"grows by {growth // MIB} MiB a day, and is full in {left / growth:.1f} days", remedy
+        )
+
+
+def _certificate(name: str, warning: str) -> Problem:
+    if warning.startswith("authority"):
+        return Problem(name, warning, 'see "Replace authorities" in security.md')
+    return Problem(name, warning, "renew it; `journalctl -u raftd-renewal` says why the timer has not")
+
+
+def _releases(survey: Survey) -> Iterator[Problem]:
+    names: defaultdict[str, list[str]] = defaultdict(list)
+    for name, report in survey.servers():
+        names[report.release or "an earlier one"].append(name)
+    if len(names) > 1 or "an earlier one" in names:
+        listed = "; ".join(f"{release} on {', '.join(servers)}" for release, servers in sorted(names.items()))
+        problem = (
+            "runs different releases" if len(names) > 1 else "runs a release that cannot be fully checked"
+        )
+        yield Problem(
+            "cluster", f"{problem} ({listed})", "install one release everywhere, and restart in turn"
+        )
+
+
+def _backup(survey: Survey) -> Iterator[Problem]:
+    ages_ms = [it.backup_age_ms for _, it in survey.servers() if it.HasField("backup_age_ms")]
+    if not ages_ms:
+        yield Problem("backup", "no uploader has reported", "start raftd-backup, or give --no-backup")
+    elif min(ages_ms) > BACKUP_AGE_MAX_MS:
+        yield Problem(
+            "backup", f"is {min(ages_ms) // 60_000} minutes old", "see `journalctl -u raftd-backup`"
+        )
+
+
+def _first(pair: tuple[str, ServerReport]) -> str:
+    return pair[0]

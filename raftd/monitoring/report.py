@@ -1,0 +1,88 @@
+"""A node's report for `clientctl doctor`. It uses local state only, so it works without a quorum."""
+
+from collections import deque
+
+import trio
+
+from raftd import config
+from raftd.duties.space_alarm import SpaceAlarm
+from raftd.duties.timer_advice import advised_timers_ms, slow_sync_s
+from raftd.node.membership import Membership
+from raftd.node.node import Node
+from raftd.options import NodeConfiguration
+from raftd.peers.links import PeerLinks
+from raftd.shared.pb.table_pb2 import NodeReport
+from raftd.snapshots.compact_copy import missing_bytes
+from raftd.store import MemberRole, Store
+
+DAY_S = 24 * 3600
+
+
+class Reporter:
+    def __init__(
+        self,
+        configuration: NodeConfiguration,
+        node: Node,
+        membership: Membership,
+        links: PeerLinks,
+        store: Store,
+        alarm: SpaceAlarm,
+    ) -> None:
+        self._configuration = configuration
+        self._node = node
+        self._membership = membership
+        self._links = links
+        self._store = store
+        self._alarm = alarm
+        self._usage: deque[tuple[float, int]] = deque(maxlen=config.USAGE_SAMPLES)
+        """The time and the used bytes of each sample."""
+        self._sync_counts = deque([self._count_syncs()], maxlen=config.SYNC_SAMPLES)
+
+    async def run(self) -> None:
+        """Sample disk usage and sync times, until cancelled."""
+        while True:
+            await trio.sleep(config.REPORT_SAMPLE_S)
+            space = await trio.to_thread.run_sync(self._store.space)
+            self._usage.append((trio.current_time(), space.used_bytes))
+            self._sync_counts.append(self._count_syncs())
+
+    async def report(self) -> NodeReport:
+        space = await trio.to_thread.run_sync(self._store.space)
+        missing = await trio.to_thread.run_sync(missing_bytes, self._store, space.used_bytes)
+        cluster, status = self._membership.cluster, self._node.raft.status()
+        timeout_ms = self._configuration.election_timeout_ms
+        round_trip_s = max(self._links.round_trips_s().values(), default=0.0)
+        sync_s = slow_sync_s(self._store.log.commits, self._sync_counts[0])
+        advice = advised_timers_ms(round_trip_s, sync_s, timeout_ms) if len(cluster.members) > 1 else None
+        heartbeat_ms, election_ms = advice or (0, 0)
+        return NodeReport(
+            learners=cluster.learners,
+            joining=[it.id for it in cluster.members if it.role is MemberRole.JOINING],
+            disconnected=[peer for peer, is_up in self._links.connected().items() if not is_up],
+            entries_behind={
+                it.node_id: max(0, status.commit_index - it.match_index)
+                for it in status.followers
+                if it.match_index and it.ticks_since_contact * config.TICK_MS < 2 * timeout_ms
+            },
+            unlisted=self._configuration.unlisted(it.name for it in cluster.members),
+            round_trip_us=int(round_trip_s * 1e6),
+            sync_us=int(sync_s * 1e6),
+            advised_heartbeat_ms=heartbeat_ms,
+            advised_election_timeout_ms=election_ms,
+            used_bytes=space.used_bytes,
+            headroom_bytes=self._alarm.headroom_bytes(space),
+            missing_for_copy_bytes=missing,
+            growth_bytes_per_day=growth_per_day(list(self._usage)),
+            compacts_when_short=self._configuration.auto_compaction_retention is None,
+        )
+
+    def _count_syncs(self) -> list[int]:
+        return [count for _, count in self._store.log.commits.cumulative()]
+
+
+def growth_per_day(usage: list[tuple[float, int]]) -> int:
+    """Return the slower growth of the two halves of the samples, so that one bulk load is not a trend."""
+    if len(usage) < config.USAGE_SAMPLES_MIN:
+        return 0
+    first, middle, last = usage[0], usage[len(usage) // 2], usage[-1]
+    return int(DAY_S * min((b[1] - a[1]) / (b[0] - a[0]) for a, b in ((first, middle), (middle, last))))

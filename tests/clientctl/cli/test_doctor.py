@@ -1,0 +1,120 @@
+"""`clientctl doctor`: each problem has one line, and real servers report what it needs."""
+
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from clientctl.cli.admin.diagnosis import Survey, diagnose
+from clientctl.cli.admin.doctor import survey
+from clientctl.client import Client
+from raftd.monitoring.report import growth_per_day
+from raftd.shared.limits import MIB
+from raftd.shared.pb import rpc_pb2
+from raftd.shared.pb.table_pb2 import NodeReport, ServerReport, TableMember, TableUpdate
+from tests.node.serving import proxy_of, serving, until
+
+
+def healthy() -> Survey:
+    members = [TableMember(id=it, name=f"n{it}", client_urls=[f"https://n{it}:2379"]) for it in (1, 2, 3)]
+    found = Survey()
+    for number in (0, 1, 2, 3):
+        table = TableUpdate(cluster_id=7, member_id=number, leader=1, term=2, members=members)
+        node = NodeReport(used_bytes=100 * MIB, headroom_bytes=1000 * MIB) if number else None
+        found.add("p:1", [ServerReport(release="1", table=table, node=node, backup_age_ms=1000)])
+    found.nodes[1].node.entries_behind.update({2: 0, 3: 0})
+    return found
+
+
+def test_all_is_well() -> None:
+    assert diagnose(healthy()) == (
+        "3 of 3 voters are healthy: the cluster can tolerate 1 more failure.",
+        1,
+        [],
+    )
+
+
+def report(**fields: object) -> Callable[[Survey], None]:
+    return lambda it: it.nodes[2].node.MergeFrom(NodeReport(**fields))
+
+
+def down(found: Survey) -> None:
+    del found.nodes[2], found.nodes[1].node.entries_behind[2]
+    found.failures["n2:2379"] = "refused"
+    found.nodes[1].node.disconnected.append(2)
+
+
+def cut_off(found: Survey) -> None:
+    del found.nodes[1].node.entries_behind[2]
+    found.nodes[2].table.leader = 0
+    found.nodes[3].node.disconnected.append(2)
+
+
+def old_backup(found: Survey) -> None:
+    for _, server in found.servers():
+        server.backup_age_ms = 3_600_000
+
+
+CASES = {
+    "n2: does not answer": (down, 0),
+    "n2: is cut off": (cut_off, 0),
+    "n2: is 5000 entries behind": (lambda it: it.nodes[1].node.entries_behind.update({2: 5000}), 0),
+    "n2: has the alarm CORRUPT": (lambda it: it.nodes[1].table.alarms.raised.add(member_id=2, alarm=2), 0),
+    "n2: has the alarm NOSPACE": (
+        lambda it: it.nodes[1].table.alarms.raised.add(member_id=2, alarm=rpc_pb2.NOSPACE),
+        1,
+    ),
+    "n2: replicates, but": (lambda it: it.nodes.pop(2), 1),
+    "n2: cannot reach n3": (report(disconnected=[3]), 1),
+    "n2: has a slow disk": (report(sync_us=256_000), 1),
+    "n2: its election timeout": (report(advised_election_timeout_ms=900), 1),
+    "n2: has only 5 MiB": (report(headroom_bytes=5 * MIB), 1),
+    "n2: lacks 4 MiB": (report(missing_for_copy_bytes=3 * MIB + 1), 1),
+    "n2: grows by 500 MiB a day, and is full in 2.0 days": (report(growth_bytes_per_day=500 * MIB), 1),
+    "n2: --initial-cluster lacks n4": (report(unlisted=["n4"]), 1),
+    "n2: authority x expires": (lambda it: it.nodes[2].warnings.append("authority x expires"), 1),
+    "this client: certificate": (lambda it: setattr(it, "own_warning", "certificate y expires"), 1),
+    "cluster: runs different releases": (lambda it: setattr(it.nodes[2], "release", ""), 1),
+    "proxy p:1: knows no leader": (lambda it: setattr(it.proxies["p:1"].table, "leader", 0), 1),
+    "p:2: does not answer": (lambda it: it.failures.update({"p:2": "refused"}), 1),
+    "backup: is 60 minutes old": (old_backup, 1),
+}
+
+
+@pytest.mark.parametrize("line", CASES)
+def test_a_problem_has_one_line(line: str) -> None:
+    harm, tolerated = CASES[line]
+    harm(found := healthy())
+    diagnosis = diagnose(found)
+    lines = [f"{it.subject}: {it.problem}" for it in diagnosis.problems]
+    assert diagnosis.tolerated_failures == tolerated
+    assert lines[:-1] == ["cluster: can tolerate 0 more failures, not 1"] * (1 - tolerated)
+    assert lines[-1].startswith(line)
+
+
+def test_a_bulk_load_is_no_trend() -> None:
+    assert growth_per_day([(60.0 * it, 1000 * it) for it in range(20)]) == 1000 * 24 * 60
+    assert growth_per_day([(60.0 * it, 10**9 * (it > 15)) for it in range(20)]) == 0
+
+
+async def test_servers_report_through_a_proxy_and_without_a_quorum(tmp_path: Path) -> None:
+    async with serving(tmp_path, 3, election_timeout_ms=1000) as members, proxy_of(members) as proxy:
+        leader, followers = await members.leader(), await members.followers()
+        async with Client([proxy]) as client, Client([leader.address]) as direct:
+            await client.put("key", "value")
+            await until(lambda: all(it.match_index for it in leader.node.raft.status().followers))
+            assert "backup" in [it.subject for it in diagnose(await survey(client)).problems]
+            await client.report_backup_age(proxy, 5)
+            for asked in (client, direct):
+                diagnosis = diagnose(await survey(asked))
+                assert diagnosis.tolerated_failures == 1
+                assert "backup" not in [it.subject for it in diagnosis.problems]
+            for follower in followers:
+                await follower.stop()
+            await until(lambda: leader.node.soft_state.leader is None)
+            diagnosis = diagnose(await survey(client), expects_backup=False)
+    assert diagnosis.tolerated_failures == -1
+    assert {it.subject for it in diagnosis.problems} >= {
+        "cluster",
+        *(it.configuration.name for it in followers),
+    }
