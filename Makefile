@@ -110,7 +110,7 @@ dist/.ready: $(READY) setup.py $(wildcard deploy/requirements*.txt) $(shell find
 # Only users need grpcio's stubs, so those go into proto.
 GENERATED ?= raftd/shared/pb
 STUBS ?= proto
-WITH_STUBS := auth election health keys lock rpc table
+WITH_STUBS := auth election health keys lock rpc table usage
 proto: $(READY)
 	@set -e; made=$$(mktemp -d); trap 'rm -r "$$made"' EXIT; \
 	$(BIN)/python -m grpc_tools.protoc -I. --plugin=protoc-gen-mypy=$(BIN)/protoc-gen-mypy \

@@ -8,6 +8,7 @@ from typing import Final
 
 from raftd.shared.limits import KIB, MIB
 from raftd.shared.pipeline.limits import PipelineLimits
+from raftd.shared.process.memory import scaled
 
 # Nodes (proxyd.cluster.leader_watch, proxyd.cluster.leader_table).
 MAX_ENDPOINTS: Final = 64
@@ -51,8 +52,6 @@ READS_OF_A_BUSY_CLIENT: Final = 16
 """A client with more reads in flight is scheduled round robin with other clients at the nodes."""
 KEYS_OF_A_SMALL_RANGE: Final = 1000
 """A range with a limit of up to this many keys is sent on the shared read stream."""
-LARGE_REPLIES_BYTES: Final = 1024 * MIB
-"""Larger ranges wait while this many bytes are waiting to be sent to clients."""
 RETRY_PAUSE_S: Final = 0.05
 """The pause after every node has failed a request, unless the leader table changes first."""
 MAX_CONNECTIONS_REMEMBERED: Final = 10_000
@@ -68,19 +67,20 @@ MAX_COMMANDS_AT_ONCE: Final = 4_096
 
 # Watches (proxyd.watch).
 MAX_FEEDS: Final = 8_192
-"""Distinct ranges watched at once; below a node's limit on watches per stream."""
+"""Distinct ranges watched at once. With its reserve (`raftd.shared.clients.shares`), it is below a node's
+limit on watches per stream."""
 MAX_WATCHES: Final = 100_000
 """Watches of all clients together."""
 WATCH_OUTBOX_BYTES: Final = 4 * MIB
 """Bytes queued for one stream's client. Above this, the stream's watches are paused and catch up later."""
-WATCH_ALL_OUTBOXES_BYTES: Final = 256 * MIB
+WATCH_ALL_OUTBOXES_BYTES: Final = scaled(256 * MIB)
 WATCH_STALLED_S: Final = 30.0
 """A client that reads nothing for this long loses its paused watches, and then its stream, since they hold
 memory."""
 WATCH_CACHE_BYTES: Final = 256 * KIB
 WATCH_CACHE_BATCHES: Final = 256
 """The cache of one range's recent events, for watches that start slightly in the past."""
-WATCH_ALL_CACHES_BYTES: Final = 64 * MIB
+WATCH_ALL_CACHES_BYTES: Final = scaled(64 * MIB)
 WATCH_RECENT_REVISIONS: Final = 10_000
 """The first watch of a range may start this many revisions back without needing a catch-up."""
 MAX_CATCH_UPS: Final = 64

@@ -7,6 +7,7 @@ from typing import Final
 from proxyd.cluster.dial import address_of_url
 from proxyd.cluster.nearest import AUTO, FOLLOWERS, NEAREST
 from proxyd.config import MAX_ENDPOINTS
+from raftd.shared.clients.options import audit_log_option, check_audit_log, slow_request_option
 from raftd.shared.settings.configuration import (
     Configuration,
     ConfigurationError,
@@ -76,6 +77,8 @@ class ProxyConfiguration(Configuration):
         default=AUTO,
     )
     notify_s: float = notify_option()
+    slow_request_s: float = slow_request_option()
+    audit_log: Path | None = audit_log_option()
     page_may_change: bool = option(
         "page-may-change",
         boolean,
@@ -125,6 +128,7 @@ class ProxyConfiguration(Configuration):
 
     def check(self) -> None:
         self._check_addresses()
+        check_audit_log(self.audit_log)
         self._check_certificates()
 
     def _check_addresses(self) -> None:

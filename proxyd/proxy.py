@@ -34,8 +34,10 @@ from proxyd.services.forwarded import Forwarded
 from proxyd.services.keys import KeysService
 from proxyd.services.leader_table import TableService
 from proxyd.services.session_stream import Relay
+from proxyd.services.usage import UsageService
 from proxyd.watch.shared_watches import SharedWatches
 from proxyd.watch.stream import Watch
+from raftd.shared.clients.registry import Clients
 from raftd.shared.frontend.backup_age import BackupAge
 from raftd.shared.frontend.health import Health
 from raftd.shared.frontend.kv import KV
@@ -67,7 +69,9 @@ class Proxy:
         *,
         user: UserOf | None = None,
         notify_s: float = WATCH_NOTIFY_S,
+        clients: Clients | None = None,
     ) -> None:
+        self.clients: Clients = (clients or Clients()) if user is None else user.proxy.clients
         self._links: LeaderWatch | UserLinks
         self.leader_link: LeaderLink | UserLeaderLink
         if user is None:
@@ -100,7 +104,6 @@ class Proxy:
             self.table, self.reads, self.writes, connections, self.large_ranges, self.nodes, self.keep_alives
         )
         if user is not None:
-            self.large_ranges.send_buffers = user.proxy.large_ranges.send_buffers
             self.backend.read_durations = user.proxy.backend.read_durations
             self.backend.write_durations = user.proxy.backend.write_durations
         self.read_durations, self.write_durations = self.backend.read_durations, self.backend.write_durations
@@ -162,6 +165,7 @@ class Proxy:
         return [
             self.kv.service(),
             self.keys.service(),
+            UsageService(self.clients, self.table, self.nodes).service(),
             self.relay.service(),
             self.table_service.service(),
             self.watch.service(),

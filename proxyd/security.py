@@ -6,6 +6,7 @@ Without certificates, everything is plaintext and restricted to loopback; `proxy
 from contextlib import AbstractAsyncContextManager
 
 from proxyd.options import ProxyConfiguration
+from raftd.shared.limits import PROXY_METADATA
 from raftd.shared.transport.client.channel import Channel, connect
 from raftd.shared.transport.options import LINK_OPTIONS
 from raftd.shared.transport.tls.access_control import Guard
@@ -49,7 +50,13 @@ class Security(DaemonCertificates):
         """Open a dedicated connection to a node, so that one link's bulk traffic never delays another link's
         heartbeats."""
         credentials = None if self._calling is None else self._calling.credentials
-        return connect(address, credentials=credentials, options=LINK_OPTIONS, isolated=True)
+        return connect(
+            address,
+            credentials=credentials,
+            options=LINK_OPTIONS,
+            isolated=True,
+            metadata={PROXY_METADATA: "true"},
+        )
 
 
 def _objection(identity: Identity) -> str:

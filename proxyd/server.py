@@ -13,13 +13,16 @@ from proxyd.monitoring import ProxyMonitoring
 from proxyd.options import ProxyConfiguration
 from proxyd.proxy import Proxy
 from proxyd.security import Security
+from proxyd.services.usage import account
 from proxyd.user_proxies import UserProxies
+from raftd.shared.clients.registry import Clients
 from raftd.shared.gateway.application import Gateway
 from raftd.shared.gateway.client_port import ClientPort
 from raftd.shared.gateway.routes import routes
 from raftd.shared.limits import LARGE_MESSAGE_BYTES_MAX
 from raftd.shared.process import daemon
 from raftd.shared.process.http_server import serve_http
+from raftd.shared.process.supervisor import supervise
 from raftd.shared.tasks.events import any_of
 from raftd.shared.transport.server.grpc_server import serve
 
@@ -47,9 +50,19 @@ async def run(
 def _proxies(
     configuration: ProxyConfiguration, security: Security, log: structlog.stdlib.BoundLogger
 ) -> tuple[Proxy, UserProxies]:
-    proxy = Proxy(configuration.addresses, security.dial, log, security, notify_s=configuration.notify_s)
+    clients = Clients(configuration.slow_request_s, configuration.audit_log)
+    proxy = Proxy(
+        configuration.addresses,
+        security.dial,
+        log,
+        security,
+        notify_s=configuration.notify_s,
+        clients=clients,
+    )
     proxy.table.read_from = configuration.read_from
-    return proxy, UserProxies(proxy, lambda user: Proxy((), security.dial, log, security, user=user))
+    users = UserProxies(proxy, lambda user: Proxy((), security.dial, log, security, user=user))
+    proxy.clients.user_of = users.user_name
+    return proxy, users
 
 
 async def _serve(
@@ -66,14 +79,14 @@ async def _serve(
     stopping = process.shutdown_requested.is_set
     watched = ProxyMonitoring(proxy, lambda: process.why_not_alive(), stopping, configuration)
     monitoring = watched.pages
-    gateway = Gateway(routes(services), monitoring.health, configuration.host_whitelist)
+    clients = watched.traffic.clients = proxy.clients
+    gateway = Gateway(routes(services), monitoring.health, configuration.host_whitelist, clients)
     async with trio.open_nursery() as nursery:
         async with trio.open_nursery() as serving:
             bind = partial(
                 serve,
                 application=ClientPort(gateway, monitoring),
                 guard=security.clients,
-                unsent=proxy.large_ranges.send_buffers,
                 grace_s=config.SHUTDOWN_DRAIN_S,
                 receive_bytes=LARGE_MESSAGE_BYTES_MAX,
                 traffic=watched.traffic,
@@ -98,6 +111,7 @@ async def _serve(
             nursery.start_soon(security.run)
             nursery.start_soon(proxy.run)
             nursery.start_soon(users.run)
+            nursery.start_soon(supervise, partial(account, clients, proxy.endpoints))
             nursery.start_soon(_report_status, proxy, process)
             process.ready()
             started(port)

@@ -8,6 +8,7 @@ When a node refuses a user's stream, that user's client streams end with UNAVAIL
 them, get the refusal, and authenticate again.
 """
 
+from collections import Counter
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final
@@ -17,6 +18,7 @@ import trio
 from proxyd import config
 from proxyd.proxy import Proxy, UserOf
 from raftd.shared import errors
+from raftd.shared.clients.shares import has_share
 from raftd.shared.errors import Status
 from raftd.shared.etcd.token_format import TOKEN_METADATA, named_in, token_in
 from raftd.shared.frontend.watch_rules import METHOD as WATCH_METHOD
@@ -85,6 +87,8 @@ class UserProxies:
         self._anonymous = _User(anonymous)
         self._make = make
         self._users: dict[_Credentials, _User] = {}
+        self._per_name: Counter[str] = Counter()
+        """The number of `_users` by user name. A client that signs in for every call has many."""
         self._nursery: trio.Nursery | None = None
         self._runs = trio.Event()
 
@@ -139,7 +143,9 @@ class UserProxies:
     async def _answer(self, path: str, *arguments: Any) -> Any:
         call: Call = arguments[-1]
         try:
-            user = self._known_user(call) or await self._checked_user(call)
+            if (user := self._known_user(call)) is None:
+                user = await self._checked_user(call)
+                call.identify_again()
         except Status as refused:
             if path != WATCH_METHOD:
                 raise
@@ -160,6 +166,16 @@ class UserProxies:
             while self._table.has_users != has_users:
                 await self._table.wait_change()
         return self._table.has_users == has_users
+
+    def user_name(self, call: Call) -> str | None:
+        """See `raftd.shared.clients.registry.Clients.user_of`."""
+        user = self._known_user(call)
+        if user is self._anonymous:
+            return ""
+        credentials = token_in(call.metadata) or call.identity
+        if credentials is None or not _name_in(credentials):
+            return ""
+        return None if user is None else _name_in(credentials)
 
     def _known_user(self, call: Call) -> _User | None:
         """Return the call's user, or None if a node must check its credentials first."""
@@ -204,7 +220,7 @@ class UserProxies:
         assert self._nursery is not None
         if (user := self._users.get(key)) is not None:
             return user
-        if len(self._users) >= config.MAX_USERS:
+        if not has_share(self._per_name[_name_in(key)], len(self._users), config.MAX_USERS):
             text = f"proxyd: more than {config.MAX_USERS} tokens and certificates are in use: add a proxy"
             raise Status(errors.RESOURCE_EXHAUSTED, text, errors.NOT_DONE_OUTCOME)
 
@@ -214,6 +230,7 @@ class UserProxies:
                 created.end_streams()
 
         created = self._users[key] = _User(self._make(UserOf(self._anonymous.proxy, metadata, refused)))
+        self._per_name[_name_in(key)] += 1
         self._anonymous.proxy.users.add(created.proxy)
         self._nursery.start_soon(self._run, key, created)
         return created
@@ -231,3 +248,10 @@ class UserProxies:
         """Evict a user, so that the next call with these credentials is checked again."""
         if self._users.get(key) is user:
             del self._users[key]
+            self._per_name[name := _name_in(key)] -= 1
+            if not self._per_name[name]:
+                del self._per_name[name]
+
+
+def _name_in(credentials: _Credentials) -> str:
+    return (named_in(credentials) or "") if isinstance(credentials, str) else credentials.user

@@ -1,9 +1,12 @@
 """raftd's limits and tuning constants. Its flags are in `raftd.options`; the core, the state machine and the
 store have their own limits in `raftd.core.config`, `raftd.kv.limits` and `raftd.store.limits`."""
 
+import math
 from typing import Final
 
-from raftd.shared.limits import KIB, MIB
+from raftd.shared.clients.limits import REPLIES_BYTES
+from raftd.shared.limits import KIB, MIB, REPLY_BYTES_MAX
+from raftd.shared.process.memory import scaled
 from raftd.store.limits import MAP_SIZE_BYTES
 
 TICK_MS: Final = 5
@@ -13,7 +16,7 @@ HEARTBEATS_PER_ELECTION_TIMEOUT: Final = 5
 
 # Pending commands (raftd.node.proposals). Above these limits, a write is refused before it reaches the log.
 MAX_PENDING_COMMANDS: Final = 32_768
-MAX_PENDING_BYTES: Final = 64 * MIB
+MAX_PENDING_BYTES: Final = max(scaled(64 * MIB), 24 * MIB)
 # One log entry. A larger command gets an entry of its own.
 MAX_ENTRY_BYTES: Final = 256 * KIB
 MAX_ENTRY_COMMANDS: Final = 4_096
@@ -45,8 +48,12 @@ small ranges from waiting behind large ones."""
 LARGE_RANGE_CALL_BYTES: Final = 4 * MIB
 """The same limit for a unary range call, which blocks no shared stream. Kubernetes' pages reach about this
 size, and a restart would add a fifth to their time."""
-LARGE_REPLIES_BYTES: Final = 512 * MIB
+LARGE_REPLIES_BYTES: Final = REPLIES_BYTES
 """The next large reply waits while this many bytes are waiting to be sent to clients."""
+AFFORDABLE_REPLY_BYTES: Final = (
+    float(scaled(1024 * MIB)) if scaled(1024 * MIB) < REPLY_BYTES_MAX else math.inf
+)
+"""A range that is estimated to be larger is refused. This matters with less than 2 GiB of memory."""
 SNAPSHOT_MESSAGE_BYTES: Final = 256 * 1024
 """The size of one message of a snapshot stream."""
 SNAPSHOT_SPARE_BYTES: Final = 256 * MIB
@@ -211,7 +218,7 @@ WATCH_READ_BYTES: Final = 1 * MIB
 """The size of one history read, which ends with the revision that reaches this."""
 WATCH_ENTRY_BYTES: Final = 4 * MIB
 """A log entry's events are delivered from memory up to this size; larger ones are read from the tables."""
-WATCH_QUEUED_BYTES: Final = 16 * MIB
+WATCH_QUEUED_BYTES: Final = max(scaled(16 * MIB), WATCH_ENTRY_BYTES)
 """The limit for unpublished events in memory; further ones are read from the tables."""
 MAX_KEPT_BATCHES: Final = 4
 """Batches that are read just before a compaction, for watchers that have not received them yet."""
@@ -220,6 +227,8 @@ WATCH_STALLED_S: Final = 60.0
 """A stream is closed if its client reads nothing for this long, since it holds memory."""
 WATCH_CATCH_UP_TIMEOUT_S: Final = 1.0
 """How long a new watch waits for the leader's commit index, before it starts from this node's state."""
+MAX_WATCHES: Final = scaled(1_000_000)
+"""Watches of all clients together (`raftd.shared.clients.shares`), at about 1 kB each."""
 MAX_STREAM_WATCHES: Final = 10_000
 """Watches per stream; etcd has no such limit."""
 

@@ -22,7 +22,6 @@ _BOTH_DIRECTIONS = "--peer-cert-file is for both directions; it needs both key u
 _NAMES_IN_CERTIFICATES = "the names in the certificates decide who may connect; remove it"
 
 _COMPARED = "the members are compared every --corrupt-check-time"
-_SLOW = "metrics show how long requests take"
 
 _ONCE_EXPERIMENTAL: Final = {
     "bootstrap-defrag-threshold-megabytes": _OWN_STORE,
@@ -39,8 +38,6 @@ _ONCE_EXPERIMENTAL: Final = {
     "memory-mlock": "memory is not locked",
     "snapshot-catchup-entries": "--snapshot-count sets how much of the log is retained",
     "wait-cluster-ready-timeout": "requests wait for a leader",
-    "warning-apply-duration": _SLOW,
-    "warning-unary-request-duration": _SLOW,
 }
 """Options without effect that had the prefix `experimental-` up to etcd 3.5."""
 
@@ -54,6 +51,8 @@ ETCD: Final = Foreign(
     ),
     subcommands={"gateway": _RUN_PROXYD, "grpc-proxy": _RUN_PROXYD},
     renamed={
+        "experimental-warning-apply-duration": "warning-apply-duration",
+        "experimental-warning-unary-request-duration": "warning-unary-request-duration",
         "experimental-corrupt-check-time": "corrupt-check-time",
         "experimental-watch-progress-notify-interval": "watch-progress-notify-interval",
         "experimental-peer-skip-client-san-verification": "peer-skip-client-san-verification",

@@ -10,6 +10,8 @@ from raftd import config
 from raftd.duties.retention import Retention, retention
 from raftd.etcd_options import ETCD
 from raftd.kv.limits import ADMITTED, LIMITS, Limits
+from raftd.shared.clients.options import audit_log_option, check_audit_log, slow_request_option
+from raftd.shared.clients.slow_log import APPLY_S
 from raftd.shared.limits import BUMP_REVISION_MAX
 from raftd.shared.settings.configuration import (
     Configuration,
@@ -243,6 +245,15 @@ class NodeConfiguration(Configuration):
     )
 
     watch_progress_s: float = notify_option()
+    slow_apply_s: float = option(
+        "warning-apply-duration",
+        seconds_of,
+        "Log entries that take longer than this to apply, and reads that take as long to execute; 0: none.",
+        "DURATION",
+        default=APPLY_S,
+    )
+    slow_request_s: float = slow_request_option()
+    audit_log: Path | None = audit_log_option()
 
     cert_file: Path | None = file_option(
         "cert-file", "This node's certificate for clients and proxies; enables TLS."
@@ -391,6 +402,7 @@ class NodeConfiguration(Configuration):
                 f"--auto-compaction-retention {self.auto_compaction_retention}: give {error}"
             ) from error
         self._check_addresses()
+        check_audit_log(self.audit_log)
         self._check_members()
         self._check_certificates()
 

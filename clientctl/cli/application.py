@@ -65,6 +65,7 @@ class _LazyGroup(CommandGroup):
             member,
             move_leader,
             snapshot,
+            usage,
         )
         from clientctl.cli.auth import certs, enable, role, user
         from clientctl.cli.keys import history, lease, lock, mirror, txn, watch
@@ -78,6 +79,7 @@ class _LazyGroup(CommandGroup):
             endpoint,
             member,
             move_leader,
+            usage,
             alarm,
             defrag,
             check,

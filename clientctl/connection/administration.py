@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from os import PathLike
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 import trio
 from google.protobuf.descriptor import MethodDescriptor
@@ -17,11 +17,13 @@ from clientctl.connection import link as links
 from clientctl.connection.endpoints import parse_endpoint
 from clientctl.connection.unary import call_on
 from clientctl.errors import KeyValueError, error_of_unary_write, never_sent, not_done
+from clientctl.internal.key_ranges import to_bytes
 from clientctl.requests import Consistency
 from clientctl.tls import Tls, check_transport
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.etcd.token_format import BACKUP_AGE_METADATA
+from raftd.shared.pb import usage_pb2
 from raftd.shared.pb.rpc_pb2 import (
     AlarmRequest,
     AlarmResponse,
@@ -54,6 +56,16 @@ _Reply = TypeVar("_Reply")
 _Value = TypeVar("_Value")
 _DIGEST_BYTES = 32
 """A snapshot ends with its SHA-256."""
+_USAGE = usage_pb2.DESCRIPTOR.services_by_name["Usage"].methods_by_name
+
+
+class FolderSize(NamedTuple):
+    """The space that a folder's keys take. History is old versions and deleted keys."""
+
+    name: bytes
+    keys: int
+    live_bytes: int
+    history_bytes: int
 
 
 class Administration:
@@ -96,6 +108,60 @@ class Administration:
             raise
         assert isinstance(reply, CountersReply)
         return dict(reply.counters)
+
+    async def top(
+        self, endpoint: str, *, rows: int = 0, timeout: float | None = None
+    ) -> usage_pb2.TopResponse:
+        """Return the busiest clients and key prefixes of the server at `endpoint`: for each measure the
+        `rows` highest, by default 20."""
+        reply = await self._call(endpoint, _USAGE["Top"], usage_pb2.TopRequest(rows=rows), timeout)
+        assert isinstance(reply, usage_pb2.TopResponse)
+        return reply
+
+    async def sizes(
+        self,
+        prefix: str | bytes = b"",
+        *,
+        separator: str | bytes = b"/",
+        depth: int = 1,
+        progress: Callable[[float], None] | None = None,
+        timeout: float | None = None,
+    ) -> list[FolderSize]:
+        """Return the sizes of the folders under `prefix`, `depth` levels deep, largest first.
+
+        An entry named `prefix` has the keys that are in no folder. The store is read in pages, each within
+        `timeout`, so concurrent writes may be counted in part. `progress` is called with values from 0 to 1.
+        """
+        request = usage_pb2.SizesRequest(prefix=to_bytes(prefix), separator=to_bytes(separator), depth=depth)
+        sums: dict[bytes, tuple[int, int, int]] = {}
+        while True:
+            try:
+                page = await self._try_endpoints(
+                    self.endpoints, partial(call_on, _USAGE["Sizes"], request), timeout, _is_unavailable
+                )
+            except Status as status:
+                raise not_done(status.code, status.text) from None
+            for it in page.folders:
+                keys, live, stored = sums.get(it.name, (0, 0, 0))
+                sums[it.name] = keys + it.keys, live + it.live_bytes, stored + it.stored_bytes
+            if progress is not None:
+                progress(page.progress)
+            if not page.next:
+                break
+            request.start = page.next
+        found = [
+            FolderSize(name, keys, live, max(0, stored - live)) for name, (keys, live, stored) in sums.items()
+        ]
+        return sorted(found, key=lambda it: (-it.live_bytes - it.history_bytes, it.name))
+
+    async def member_names(self, endpoint: str | None = None) -> dict[int, str]:
+        """Return the members' names by id, as far as a server knows them; empty if none answers, and for
+        etcd. Needs neither a quorum nor authentication."""
+        for candidate in self.endpoints if endpoint is None else (endpoint,):
+            with suppress(KeyValueError):
+                table = await self.leader_table(candidate)
+                return {} if table is None else {it.id: it.name for it in table.members}
+        return {}
 
     async def health(self, endpoint: str, *, timeout: float | None = None) -> None:
         """Check the server at `endpoint` with a linearizable read. Raises `NotDone` if it cannot serve

@@ -1,12 +1,8 @@
 """Converts keys and key ranges to the form used in etcd's requests."""
 
+from raftd.shared.etcd.key_ranges import prefix_end as prefix_end
+
 Data = bytes | str
-
-
-def prefix_end(prefix: bytes) -> bytes:
-    r"""Return the first key after all keys that start with `prefix`. b"\0" is etcd's end of the key space."""
-    kept = prefix.rstrip(b"\xff")
-    return kept[:-1] + bytes([kept[-1] + 1]) if kept else b"\0"
 
 
 def key_range(key: Data, range_end: Data | None, *, prefix: bool, from_key: bool) -> tuple[bytes, bytes]:

@@ -1,4 +1,5 @@
-"""HTTP responses for the web pages, each a single self-contained file, and for the JSON that they fetch."""
+"""HTTP responses for the web pages, each a single self-contained document, and for the JSON that they
+fetch."""
 
 import base64
 import hashlib
@@ -14,8 +15,9 @@ _NO_STORE: Final = (b"cache-control", b"no-store")
 
 
 def html_page(name: str) -> Page:
-    """Return a page that serves a file of this package."""
-    html = resources.files("proxyd.pages").joinpath(name).read_bytes()
+    """Return a page that serves a file of this package, with each {{NAME}} replaced by the file of that
+    name."""
+    html = re.sub(rb"\{\{([a-z]+\.[a-z]+)\}\}", lambda found: _read(found[1].decode()), _read(name))
 
     async def body() -> bytes:
         return html
@@ -35,6 +37,10 @@ def json_page(produce: Callable[[], Awaitable[Any]]) -> Page:
         return json.dumps(await produce()).encode()
 
     return Page("application/json", body, [_NO_STORE])
+
+
+def _read(name: str) -> bytes:
+    return resources.files("proxyd.pages").joinpath(name).read_bytes()
 
 
 def _policy(html: bytes) -> bytes:

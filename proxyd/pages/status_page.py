@@ -39,6 +39,7 @@ class StatusPage:
             "cluster_id": f"{table.cluster_id:x}",
             "leader": None if table.leader is None else table.name_of(table.leader.member_id),
             "reason": table.no_endpoint,
+            "has_users": table.has_users,
             "term": table.term,
             "revision": table.revision,
             "members": [self._member(member) for member in members],

@@ -18,6 +18,8 @@ from proxyd.routing.deadlines import timeout_error
 from proxyd.routing.failover import pause
 from proxyd.routing.unary_calls import Nodes
 from raftd.shared import errors, limits
+from raftd.shared.clients.client import limit_reached
+from raftd.shared.clients.shares import has_share
 from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse
@@ -144,7 +146,7 @@ class KeepAlives:
         renewals: list[_Renewal] = []
         try:
             for lease in leases:
-                renewal = self._renewal(lease)
+                renewal = self._renewal(lease, len(leases))
                 renewal.add(waiter)
                 renewals.append(renewal)
             with trio.move_on_at(deadline):
@@ -164,13 +166,13 @@ class KeepAlives:
             replies.append(reply)
         return replies
 
-    def _renewal(self, lease: int) -> _Renewal:
+    def _renewal(self, lease: int, batch: int = 1) -> _Renewal:
         """Return the unsent renewal of a lease, creating it if necessary. Raises Status if too much is
-        pending."""
+        pending, first for the streams that send a large `batch`."""
         renewal = self._unsent.get(lease)
         if renewal is None:
-            if len(self._unsent) + len(self._sent) >= config.MAX_KEEP_ALIVES:
-                raise Status(*errors.TOO_MANY_REQUESTS)
+            if not has_share(batch, len(self._unsent) + len(self._sent), config.MAX_KEEP_ALIVES):
+                raise limit_reached(f"{config.MAX_KEEP_ALIVES} keepalives in flight")
             renewal = self._unsent[lease] = _Renewal()
             self._work.set()
         return renewal

@@ -23,10 +23,10 @@ from proxyd.routing.read_counters import ReadCounters
 from proxyd.routing.split_ranges import PARTS_MAX, joined_replies, parts_of, split_points_of
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.etcd.token_format import CALLER_METADATA
 from raftd.shared.http2.chunks import Serialized, beginning
 from raftd.shared.limits import MIN_REVISION, RANGE_PARTS
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.transport.server.send_buffers import SendBuffers
 
 _Read = rpc_pb2.RangeRequest | rpc_pb2.TxnRequest
 _KV: Final = rpc_pb2.DESCRIPTOR.services_by_name["KV"]
@@ -62,15 +62,14 @@ def _reads_in(request: rpc_pb2.TxnRequest) -> list[_Read]:
 
 
 class LargeRanges:
-    """Backpressure: while `send_buffers` holds too much that clients have not received, the next range
-    waits."""
+    """Memory is bounded where replies are sent (`raftd.shared.clients.reply_budget`), and by the nodes, which
+    build large ones one at a time."""
 
     def __init__(self, table: LeaderTable, endpoints: HasLinks, counters: ReadCounters) -> None:
         self._table = table
         self._endpoints = endpoints
         self._counters = counters
         self._selector = NodeSelector(table, endpoints.links)
-        self.send_buffers = SendBuffers()
 
     async def fetch(
         self,
@@ -79,15 +78,13 @@ class LargeRanges:
         txn: bool,
         serializable: bool,
         caller_deadline: float = math.inf,
-        *,
-        has_many: bool = True,
     ) -> Serialized:
         """Return the reply to a RangeRequest or, with `txn`, a TxnRequest. Raises Status.
 
-        Without `has_many` it is exempt from backpressure. Once a node has started, only the caller's deadline
+        Once a node has started, only the caller's deadline
         limits the time.
         """
-        fetch = partial(self._fetch, connection, txn, serializable, caller_deadline, has_many)
+        fetch = partial(self._fetch, connection, txn, serializable, caller_deadline)
         followers = len(self._selector.best())
         parts = 1 if txn or serializable else min(followers, PARTS_MAX)
         reply = await fetch(request, parts)
@@ -108,17 +105,16 @@ class LargeRanges:
         txn: bool,
         serializable: bool,
         caller_deadline: float,
-        has_many: bool,
         request: bytes,
         parts: int = 1,
     ) -> Serialized:
         """Call nodes until one answers. With several `parts` the reply may be split points. Raises Status."""
         deadline = waiting_deadline(self._table, caller_deadline)
-        if has_many:
-            await self.send_buffers.wait_below(config.LARGE_REPLIES_BYTES, deadline)
-        metadata = {MIN_REVISION: str(connection.revision)} if serializable else None
+        metadata = {CALLER_METADATA: str(connection.number)}
+        if serializable:
+            metadata[MIN_REVISION] = str(connection.revision)
         if parts > 1:
-            metadata = {RANGE_PARTS: str(parts)}
+            metadata[RANGE_PARTS] = str(parts)
 
         async def attempt(view: NodeView) -> Serialized:
             link = self._endpoints.links[view.address]

@@ -13,7 +13,7 @@ from proxyd.cluster.leader_table import LeaderTable
 from proxyd.routing.connection_state import ConnectionStates
 from proxyd.routing.deadlines import check_leader_wanted, waiting_deadline
 from proxyd.routing.keepalives import KeepAlives
-from proxyd.routing.large_ranges import LargeRanges, may_have_many, may_take_long
+from proxyd.routing.large_ranges import LargeRanges, may_take_long
 from proxyd.routing.reads import Reads
 from proxyd.routing.unary_calls import Nodes
 from proxyd.routing.unary_reads import UnaryReads
@@ -118,9 +118,7 @@ class ClusterBackend:
         connection = self._connections.of(call.peer)
         txn, serializable = isinstance(parsed, rpc_pb2.TxnRequest), is_serializable(parsed)
         if may_take_long(parsed):
-            return await self._large_ranges.fetch(
-                request, connection, txn, serializable, call.deadline, has_many=may_have_many(parsed)
-            )
+            return await self._large_ranges.fetch(request, connection, txn, serializable, call.deadline)
         deadline = waiting_deadline(self._table, call.deadline)
         result = await self._reads.execute(request, deadline, connection, txn=txn, serializable=serializable)
         if result.code != errors.OK:

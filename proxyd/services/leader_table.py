@@ -15,6 +15,8 @@ from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.node_link import HasLinks, NodeLink
 from proxyd.cluster.node_view import NodeView
 from raftd.shared import errors
+from raftd.shared.clients.client import limit_reached
+from raftd.shared.clients.shares import has_share
 from raftd.shared.errors import Status
 from raftd.shared.frontend.leader_table import TableFrontend
 from raftd.shared.pb.table_pb2 import DESCRIPTOR, ReportReply, ReportRequest, TableUpdate, WatchTableRequest
@@ -45,8 +47,8 @@ class TableService(TableFrontend):
             if watcher == self._proxy_id:
                 text = "a proxyd cannot be its own endpoint"
             raise Status(errors.FAILED_PRECONDITION, text)
-        if self._watchers >= config.MAX_TABLE_WATCHERS:
-            raise Status(*errors.TOO_MANY_REQUESTS)
+        if not has_share(call.client.streams, self._watchers, config.MAX_TABLE_WATCHERS):
+            raise limit_reached(f"{config.MAX_TABLE_WATCHERS} watches of the leader table")
         self._watchers += 1
         try:
             await super().watch(request, call)

@@ -23,12 +23,17 @@ from raftd.shared.transport.stream import MessageStream
 
 
 async def catch_up(
-    shared_watches: SharedWatches, watch: ClientWatch, feed: Feed, *, verify_first: bool = False
+    shared_watches: SharedWatches,
+    watch: ClientWatch,
+    feed: Feed,
+    stream_limit: trio.CapacityLimiter,
+    *,
+    verify_first: bool = False,
 ) -> None:
     """Run until the watch has joined the feed, is paused or has ended. Survives the loss of nodes. With
     `verify_first`, a node must accept the watch before it may join."""
     try:
-        async with shared_watches.catch_up_limit:
+        async with stream_limit, shared_watches.catch_up_limit:
             shared_watches.catch_ups += 1
             await _CatchUp(shared_watches, watch, feed).run(verify_first=verify_first)
     except Status as refusal:

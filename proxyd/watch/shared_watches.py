@@ -19,6 +19,7 @@ from proxyd.routing.reads import Reads
 from proxyd.watch.feed import ClientWatch, Feed, Kept, KeyRange
 from proxyd.watch.upstream import LOST_TEXT, Sources, Upstream
 from raftd.shared import errors, limits
+from raftd.shared.clients.shares import has_share
 from raftd.shared.errors import Status
 from raftd.shared.frontend.outbox import Backlog
 from raftd.shared.frontend.send_pacing import SendPacing
@@ -167,11 +168,14 @@ class SharedWatches:
     def feeds(self) -> int:
         return len(self._feeds)
 
-    def has_capacity(self, key_range: KeyRange) -> bool:
-        """True if the limits allow one more watch of this range."""
-        if self.watches >= config.MAX_WATCHES:
-            return False
-        return key_range in self._feeds or len(self._feeds) < config.MAX_FEEDS
+    def limit_reached(self, key_range: KeyRange, held: int) -> str:
+        """Return the limit that forbids one more watch of this range to a client that has `held` watches;
+        empty if none does."""
+        if not has_share(held, self.watches, config.MAX_WATCHES):
+            return f"{config.MAX_WATCHES} watches"
+        if key_range in self._feeds or has_share(held, len(self._feeds), config.MAX_FEEDS):
+            return ""
+        return f"{config.MAX_FEEDS} watched ranges"
 
     def attach(self, watch: ClientWatch, *, verify_first: bool = False) -> Feed | None:
         """Join the watch to its range's feed; it may be paused at once. If it must first catch up or ask a

@@ -4,7 +4,7 @@ A watch that must catch up gets its own task.
 """
 
 import math
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 import trio
 
@@ -50,6 +50,8 @@ class WatchStream(WatchFrontend):
         """Why the user may not create the current watch; empty if they may."""
         self._outbox = Outbox(self._wake_writer, self._send_at_once, shared_watches.backlog)
         self._lookup = _StoreLookup(shared_watches)
+        self._catch_up_limit = trio.CapacityLimiter(config.MAX_CATCH_UPS)
+        """Keeps this stream's backlog of catch-ups out of the queue that all streams share."""
 
     async def serve(self) -> None:
         """Serve until the client disconnects. Raises Status."""
@@ -64,6 +66,9 @@ class WatchStream(WatchFrontend):
                 self._end(watch)
 
     # Requests.
+
+    def _watched_keys(self) -> Iterable[bytes]:
+        return [watch.key_range[0] for watch in self._watches.values()]
 
     def _requests_arrived(self) -> None:
         self._lookup = _StoreLookup(self._shared)
@@ -90,7 +95,9 @@ class WatchStream(WatchFrontend):
     def _reason_to_refuse(self, request: WatchCreateRequest) -> str:
         if request.ByteSize() > REQUEST_BYTES_MAX:
             return errors.REQUEST_TOO_LARGE.text  # it shares a stream to the node with all other watches
-        return self._refusal if self._shared.has_capacity(_key_range(request)) else TOO_MANY_TEXT
+        if limit := self._shared.limit_reached(_key_range(request), self._stream.client.watches):
+            return f"{TOO_MANY_TEXT}: this client holds too much of the limit of {limit}"
+        return self._refusal
 
     def _create(self, watch_id: int, request: WatchCreateRequest) -> None:
         header = self._current_header() if request.start_revision else self._header(self._lookup.revision)
@@ -120,7 +127,7 @@ class WatchStream(WatchFrontend):
         self, watch: ClientWatch, scope: trio.CancelScope, feed: Feed, verify_first: bool
     ) -> None:
         with scope:
-            await catch_up(self._shared, watch, feed, verify_first=verify_first)
+            await catch_up(self._shared, watch, feed, self._catch_up_limit, verify_first=verify_first)
         if watch.scope is scope:
             watch.scope = None
             self._ask_if_synced()

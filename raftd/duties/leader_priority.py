@@ -114,7 +114,9 @@ class LeaderPriority:
 
     async def _hand_over(self, member: int) -> None:
         node = self._node
-        log.info("handing over to a member of higher priority", member=f"{member:x}")
+        log.info(
+            "handing over to a member of higher priority", member=f"{member:x}", name=node.name_of(member)
+        )
         node.transfer_leadership(member)
         with trio.move_on_after(2 * self._election_timeout_ticks * config.TICK_MS / 1000):
             while node.soft_state.leader != member:

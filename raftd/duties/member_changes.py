@@ -64,7 +64,10 @@ class MemberChanges:
                         await self.execute(promote, trio.current_time() + config.PROMOTION_TIMEOUT_S)
                     except Status as failed:
                         log.warning(
-                            "a member is not promoted yet", member=f"{member_id:x}", reason=failed.text
+                            "a member is not promoted yet",
+                            member=f"{member_id:x}",
+                            name=self._node.name_of(member_id),
+                            reason=failed.text,
                         )
 
     async def execute(self, change: peer_pb2.MemberChange, deadline: float) -> peer_pb2.MemberChangeReply:
@@ -79,6 +82,8 @@ class MemberChanges:
                 if after == self._membership.cluster:
                     return self._reply(member_id)
                 self._check_releases()
+                named = after.member(member_id)
+                name = self._node.name_of(member_id) if named is None else named.name
                 if change.action == change.REMOVE and member_id == self._node.raft.node_id:
                     await self._transfer_leadership(deadline)
                     break
@@ -87,7 +92,9 @@ class MemberChanges:
                     case Proposed() as proposed:
                         await self._wait_until_applied(proposed, deadline)
                         action = peer_pb2.MemberChange.Action.Name(change.action).lower()
-                        log.info("the members have changed", action=action, member=f"{member_id:x}")
+                        log.info(
+                            "the members have changed", action=action, member=f"{member_id:x}", name=name
+                        )
                         if replaced and change.action == change.JOIN:
                             event = "a node with an empty data directory has replaced a silent member"
                             log.warning(event, name=change.name, former=f"{replaced[0].id:x}")

@@ -26,6 +26,7 @@ from raftd.kv.mvcc.version_cache import VersionCache
 from raftd.kv.requests.inline_reads import INLINE_REPLY_BYTES, inline_keys_max, is_inline_txn
 from raftd.kv.requests.lessor import execute_leases, execute_time_to_live
 from raftd.kv.requests.ranges import execute_gets, execute_range
+from raftd.kv.requests.sizes import measure
 from raftd.kv.requests.split_points import find_split_points
 from raftd.kv.requests.validation import check_range, check_txn
 from raftd.kv.schema.key_encoding import HISTORY, KEYS, LINKS
@@ -36,8 +37,10 @@ from raftd.kv.schema.tables import BlockReader, Reader, Transaction
 from raftd.kv.schema.version_rows import REVISIONS
 from raftd.kv.sessions import RESULTS, SESSION_AGES, SESSIONS
 from raftd.shared.errors import REPLY_TOO_LARGE, Status
+from raftd.shared.etcd.key_ranges import prefix_end
 from raftd.shared.etcd.transactions import is_read_only
 from raftd.shared.pb import rpc_pb2
+from raftd.shared.pb.usage_pb2 import SizesRequest, SizesResponse
 
 TABLES: Final = (
     *(KEYS, HISTORY, LINKS, REVISIONS),
@@ -158,6 +161,11 @@ class StateMachine:
         view = self._view_of_range(reader, user, request)
         found = find_split_points(view, reader, request, parts)
         return None if found is None else found.SerializeToString()
+
+    def sizes(self, reader: Reader, request: SizesRequest, user: str | None = None) -> SizesResponse:
+        """Return one page of the sizes under a prefix. Raises Status."""
+        keys = rpc_pb2.RangeRequest(key=request.prefix or b"\0", range_end=prefix_end(request.prefix))
+        return measure(self._view_of_range(reader, user, keys), request, keys.key, keys.range_end)
 
     def view(self, reader: Reader) -> View:
         return View(reader, State.load(reader))

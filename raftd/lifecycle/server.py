@@ -1,5 +1,6 @@
 """Wires a node to its services and background tasks, runs them, and shuts them down gracefully."""
 
+import math
 import random
 from functools import partial
 
@@ -32,6 +33,7 @@ from raftd.security import Security
 from raftd.services.admin.alarm import AlarmCalls
 from raftd.services.admin.cluster import Cluster
 from raftd.services.admin.maintenance import Maintenance
+from raftd.services.admin.usage import Usage
 from raftd.services.auth.authentication import Authenticator
 from raftd.services.auth.service import Auth
 from raftd.services.auth.token_renewals import TokenRenewals
@@ -50,6 +52,8 @@ from raftd.services.unary_gets import UnaryGets
 from raftd.services.watch import Watch
 from raftd.services.writes import Writes
 from raftd.shared import limits
+from raftd.shared.clients.registry import Clients
+from raftd.shared.clients.slow_log import milliseconds
 from raftd.shared.errors import Status
 from raftd.shared.frontend.health import Health
 from raftd.shared.frontend.kv import KV
@@ -144,6 +148,7 @@ class Server:
             random.Random(),
         )
         self.node.applied.append(self.membership.applied)
+        self.node.name_of = self.membership.name_of
         self._update_peers()
         self._writes = Writes(self.node, self._links, configuration.election_timeout_ms, configuration.limits)
         self._changes = MemberChanges(
@@ -199,6 +204,11 @@ class Server:
         )
 
     def _make_client_paths(self) -> None:
+        self.clients = self.metrics.traffic.clients = Clients(
+            self._config.slow_request_s, self._config.audit_log
+        )
+        self.clients.load = self._load
+        self.node.reads.slow_work.log.threshold_s = self._config.slow_apply_s or math.inf
         node, writes = self.node, self._writes
         self._pacing = SendPacing(limits.WATCH_SENDS_PER_TURN, trio.lowlevel.checkpoint)
         self._headers = headers = Headers(node, self.membership.cluster_id, node.raft.node_id)
@@ -222,7 +232,7 @@ class Server:
     async def run(self, daemon: Daemon, monitoring: Monitoring) -> None:
         """Serve until asked to stop, then shut down gracefully."""
         services = self._services()
-        gateway = Gateway(routes(services), monitoring.health, self._config.host_whitelist)
+        gateway = Gateway(routes(services), monitoring.health, self._config.host_whitelist, self.clients)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.node.run)
             daemon.why_not_alive = lambda: why_not_alive(self._store, self.node)
@@ -232,6 +242,7 @@ class Server:
                 *(*duties, self._renewals, self._ttl_queries, self._publisher, self._pacing),
                 *(self._copies, self._fetcher, self._defragmenter, self._reclamation, self._token_renewals),
                 *(self._reporter, self._session_writes, self._gets, self._priority, self._timer_advice),
+                self.clients,
             ):
                 nursery.start_soon(supervise, part.run, is_fatal_store_error)
             self._peer_service.parts = MemberParts(
@@ -356,6 +367,7 @@ class Server:
             self._streams.service(),
             table.service(),
             self._members.service(),
+            Usage(self.clients, unary, state_machine).service(),
             Maintenance(
                 node,
                 self._writes,
@@ -369,6 +381,7 @@ class Server:
             ).service(),
         ]
         authenticator = Authenticator(node, state_machine, unary, self._token_renewals)
+        self.clients.user_of = authenticator.user_name
         auth = Auth(node, authenticator, unary, self._token_renewals, headers)
         auth.backup_age = table.backup_age
         services.append(auth.service())
@@ -387,6 +400,16 @@ class Server:
         )
         table.warnings = self._security.warnings
         return table
+
+    def _load(self) -> dict[str, object]:
+        """Return what else may explain a slow request."""
+        node = self.node
+        return {
+            "role": node.soft_state.role.value if node.has_leader else "no leader",
+            "commands_pending": len(node.proposals),
+            "reads_pending": len(node.reads),
+            "last_sync_ms": milliseconds(self._store.log.commits.last_s),
+        }
 
     def _counters(self) -> dict[str, int]:
         return {

@@ -8,6 +8,7 @@ many. `raftd.core.ready` specifies which messages must wait for a write.
 """
 
 import random
+import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
@@ -144,7 +145,7 @@ class Node:
             store, self.tables, lambda read: self._writer.submit(WriteJob(read=read)), self._clock.wake
         )
         self._update_is_in_memory()
-
+        self.name_of: Callable[[int], str] = "{:x}".format
         self.applied: list[Callable[[Entry, Applied], None]] = []
         """Called on the Trio thread after each entry is applied."""
         self.before_apply: list[Callable[[WriteTransaction, Entry], None]] = []
@@ -470,7 +471,9 @@ class Node:
         """Apply an entry, on the apply thread."""
         for prepare in self.before_apply:
             prepare(transaction, entry)
+        began = time.monotonic()
         applied = self.state_machine.apply(transaction, entry)
+        self.reads.slow_work.note(entry, time.monotonic() - began)
         for follow in self.after_apply:
             follow(transaction, applied)
         return applied
@@ -492,6 +495,7 @@ class Node:
                 self._cluster_clock.term_began()
                 if entry.term == self.soft_state.term:
                     self._evaluator.on_elected(entry.index)
+        self.reads.slow_work.applied(entry, self.policy)
         for bug in applied.bugs:
             self._log.error("a command failed unexpectedly", index=entry.index, exception=bug)
         for follow in self.applied:
@@ -523,6 +527,7 @@ class Node:
             role=soft_state.role.value,
             term=soft_state.term,
             leader=f"{soft_state.leader:x}" if soft_state.leader is not None else None,
+            leader_name=self.name_of(soft_state.leader) if soft_state.leader is not None else None,
             **({"reason": self.raft.resignation} if has_resigned else {}),
         )
 

@@ -33,6 +33,7 @@ from raftd.kv.schema.log_entry import (
 )
 from raftd.kv.schema.write_set import one_by_one
 from raftd.shared import errors
+from raftd.shared.session_stream.kinds import Kind
 from raftd.shared.tasks.future import Future
 
 
@@ -131,7 +132,9 @@ class Proposals:
         assert count == 1 or (
             count <= config.MAX_ENTRY_COMMANDS and submission.size_bytes <= config.MAX_ENTRY_BYTES
         ), f"{count} commands of {submission.size_bytes} bytes do not fit into an entry"
-        if (
+        # Leases must expire on time however many writes wait. The leader proposes one expiry at a time.
+        is_urgent = submission.group.kinds[0] == Kind.LEASE_EXPIRE
+        if not is_urgent and (
             self._commands + count > config.MAX_PENDING_COMMANDS
             or self._bytes + submission.size_bytes > config.MAX_PENDING_BYTES
         ):
@@ -140,7 +143,10 @@ class Proposals:
             return
         self._commands += count
         self._bytes += submission.size_bytes
-        self.waiting.append(submission)
+        if is_urgent:
+            self.waiting.appendleft(submission)
+        else:
+            self.waiting.append(submission)
 
     def withdraw(self, submission: Submission) -> bool:
         """Withdraw a submission whose caller has given up. Return True if it was never proposed; its `done`

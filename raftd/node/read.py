@@ -6,6 +6,8 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Generic, TypeVar
 
+from google.protobuf.message import Message
+
 from raftd import config
 from raftd.kv.schema.tables import Reader
 from raftd.shared import errors
@@ -62,6 +64,10 @@ class Read(Generic[R]):
     internal: bool = False
     """Issued by the node itself: it is not counted, and runs even if the node's data is known to be
     corrupt."""
+    origin: tuple[str, str, Message] | None = None
+    """The client's name, the operation and the request, for the log of slow reads."""
+    running_s: float = 0.0
+    """The time that `run` has taken, in all attempts."""
     abandoned: bool = False
     """Set by a caller that no longer waits; `done` is then not called."""
 

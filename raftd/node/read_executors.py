@@ -4,6 +4,7 @@
 """
 
 import math
+import time
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from enum import Enum
@@ -89,7 +90,9 @@ class ReadBatch:
 
     def _run_one(self, read: Read[Any], reader: Reader) -> Outcome | None:
         try:
+            began = time.monotonic()
             outcome: Outcome | None = read.run(reader, self.budget)
+            read.running_s += time.monotonic() - began
             return outcome
         except CorruptRecord as corruption:
             self.corruption = corruption

@@ -29,6 +29,7 @@ from raftd.node.read_executors import (
     ReadExecutors,
     choose_executor,
 )
+from raftd.node.slow_work import SlowWork
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.transport.server.send_buffers import SendBuffers
@@ -54,6 +55,7 @@ class ReadScheduler:
         """Called when a read meets a corrupt record. If it raises, the node ends."""
         self.send_buffers = SendBuffers()
         """The bytes of replies that clients have not received yet."""
+        self.slow_work = SlowWork()
         self.executors = ReadExecutors(store, on_apply_thread)
         self._tables = tables
         self._on_apply_thread = on_apply_thread
@@ -273,6 +275,7 @@ class ReadScheduler:
                 over_budget.append(read)
             else:
                 self.served += 0 if read.internal else read.count
+                self.slow_work.read(read)
                 self._finish(read, outcome)
         self._start(over_budget, Budget.WORKER if batch.budget is Budget.INLINE else Budget.UNLIMITED)
 

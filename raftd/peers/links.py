@@ -350,7 +350,9 @@ class PeerLinks:
                 peer.refusal = ended.text
                 if ended.text == removed_text(self._identity.node_id):
                     self.is_removed.set()
-                log.warning("a peer refuses this node", peer=f"{peer.node_id:x}", reason=ended.text)
+                log.warning(
+                    "a peer refuses this node", peer=f"{peer.node_id:x}", name=peer.name, reason=ended.text
+                )
 
     def _metadata(self, peer: _Peer) -> dict[str, str]:
         return {
@@ -384,7 +386,7 @@ class PeerLinks:
             peer.arrivals += 1
             priority = call.metadata.get(_PRIORITY_KEY, "")
             peer.priority = int(priority) if priority.removeprefix("-").isdecimal() else 0
-            log.info("peer up", peer=f"{peer.node_id:x}")
+            log.info("peer up", peer=f"{peer.node_id:x}", name=peer.name)
         try:
             with peer.while_known():
                 await call.pass_all(partial(self._deliver, peer))
@@ -396,7 +398,7 @@ class PeerLinks:
                 del peer.accepted[plane]
                 self._note_data_stream(peer)
                 if plane is Plane.CONTROL:
-                    log.info("peer down", peer=f"{peer.node_id:x}")
+                    log.info("peer down", peer=f"{peer.node_id:x}", name=peer.name)
                     self._broken(peer.node_id)
 
     def _check_sender(self, call: Call) -> _Peer:
@@ -461,7 +463,12 @@ class PeerLinks:
                 messages = decode(batch)
             except MalformedMessage as malformed:
                 self.counters["peer_messages_malformed"] += 1
-                log.warning("malformed message dropped", peer=f"{peer.node_id:x}", reason=str(malformed))
+                log.warning(
+                    "malformed message dropped",
+                    peer=f"{peer.node_id:x}",
+                    name=peer.name,
+                    reason=str(malformed),
+                )
                 continue
             self._receive(peer.node_id, messages)
 

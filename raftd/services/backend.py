@@ -20,6 +20,7 @@ from raftd.services.unary import Unary
 from raftd.services.unary_gets import UnaryGets
 from raftd.services.writes import Writes
 from raftd.shared import limits
+from raftd.shared.etcd.token_format import CALLER_METADATA
 from raftd.shared.frontend.kv import read_only_txn
 from raftd.shared.frontend.parsing import off_trio_if_large, parse
 from raftd.shared.http2.chunks import Serialized
@@ -112,7 +113,8 @@ class NodeBackend:
             )
         else:
             read = txn_read(machine, parsed, call.user, self._unary.limits)
-        read.client = call.peer
+        read.client = call.client, call.metadata.get(CALLER_METADATA) if call.client.is_proxy else None
+        read.origin = call.client.name, "Range" if isinstance(parsed, rpc_pb2.RangeRequest) else "Txn", parsed
         read.min_revision = _metadata_number(call, MIN_REVISION)
         return read
 

@@ -16,6 +16,8 @@ from raftd.duties.leases import Leases
 from raftd.node.node import Node
 from raftd.peers.links import PeerLinks
 from raftd.shared import errors
+from raftd.shared.clients.client import limit_reached
+from raftd.shared.clients.shares import has_share
 from raftd.shared.errors import Status
 from raftd.shared.pb import peer_pb2
 from raftd.shared.tasks.future import Future
@@ -45,8 +47,9 @@ class KeepAliveForwarder:
         """Return the result of `Leases.times` for these ids. Raises the same errors, and Status at the
         deadline."""
         assert len(ids) <= config.MAX_LEASE_BATCH, len(ids)
-        if self._pending + len(ids) > config.MAX_PENDING_LEASE_CALLS:
-            raise Status(*errors.TOO_MANY_REQUESTS)
+        # A stream has one batch in flight, so a flood comes in large ones.
+        if not has_share(len(ids), self._pending + len(ids) - 1, config.MAX_PENDING_LEASE_CALLS):
+            raise limit_reached(f"{config.MAX_PENDING_LEASE_CALLS} keepalives in flight")
         pending = _Pending(ids, deadline)
         self._pending += len(ids)
         self._waiting.append(pending)

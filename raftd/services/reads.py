@@ -1,6 +1,5 @@
 """Turns Range requests and read-only transactions into reads for the node."""
 
-import math
 from collections.abc import Callable
 
 from raftd import config
@@ -14,6 +13,7 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.etcd.transactions import is_read_only, is_serializable
 from raftd.shared.http2.chunks import Serialized, joined
+from raftd.shared.limits import MIB, REPLY_BYTES_MAX
 from raftd.shared.pb import rpc_pb2
 from raftd.store import AppliedView, ReadTransaction
 
@@ -86,9 +86,22 @@ def _read_of_unknown_size(
 
     def run(reader: Reader, budget: Budget) -> Serialized | None:
         try:
-            return joined(execute(reader, budget, math.inf if budget is Budget.UNLIMITED else large_bytes))
+            return joined(
+                execute(
+                    reader,
+                    budget,
+                    config.AFFORDABLE_REPLY_BYTES if budget is Budget.UNLIMITED else large_bytes,
+                )
+            )
         except Status as refused:
-            if budget is last_budget or (refused.code, refused.text) != errors.REPLY_TOO_LARGE:
+            if (refused.code, refused.text) != errors.REPLY_TOO_LARGE:
+                raise
+            if budget is Budget.UNLIMITED and config.AFFORDABLE_REPLY_BYTES < REPLY_BYTES_MAX:
+                size = f"{config.AFFORDABLE_REPLY_BYTES / MIB:.0f} MiB, this node's limit for its memory"
+                raise Status(
+                    refused.code, refused.text.replace(f"{REPLY_BYTES_MAX // MIB} MiB", size)
+                ) from None
+            if budget is last_budget:
                 raise
             return None
 

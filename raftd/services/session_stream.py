@@ -194,10 +194,13 @@ class SessionStream(SessionFrontend):
             try:
                 if request.txn:
                     txn = parse(rpc_pb2.TxnRequest, request.request)
-                    checked.append(txn_read(machine, txn, self._user, refuses_large=refuses_large))
+                    read = txn_read(machine, txn, self._user, refuses_large=refuses_large)
+                    read.origin = self._stream.client.name, "Txn", txn
                 else:
                     asked = parse(rpc_pb2.RangeRequest, request.request)
-                    checked.append(range_read(machine, asked, self._user, refuses_large=refuses_large))
+                    read = range_read(machine, asked, self._user, refuses_large=refuses_large)
+                    read.origin = self._stream.client.name, "Range", asked
+                checked.append(read)
             except Status as refused:
                 checked.append(refused)
         return checked

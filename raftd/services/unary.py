@@ -24,6 +24,10 @@ from raftd.shared.session_stream.messages import Kind
 from raftd.shared.transport.call import Call
 
 
+def _ignore(answer: Serialized | Exception) -> None:
+    pass
+
+
 class Unary:
     """Requests and replies are serialized messages. Every method may raise Status, which for a write carries
     an outcome."""
@@ -77,11 +81,13 @@ class Unary:
     def start_read(self, read: Read[Serialized], call: Call) -> None:
         """Like `read_any`, for a call without a task."""
         self._prepare(read, call.deadline)
-        read.done = partial(self._finish_read, call)
+        read.done = partial(self._finish_read, call, read)
         call.withdraw = partial(setattr, read, "abandoned", True)
         self._node.read(read)
 
-    def _finish_read(self, call: Call, answer: Serialized | Exception) -> None:
+    def _finish_read(self, call: Call, read: Read[Serialized], answer: Serialized | Exception) -> None:
+        call.reading_s = read.running_s
+        read.done = _ignore  # break the reference cycle
         try:
             if isinstance(answer, Exception):
                 call.fail(answer)

@@ -1,7 +1,7 @@
 """The Watch service of a node, leader or follower: connects each frontend stream to the hub."""
 
 import random
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 import trio
 
@@ -13,6 +13,7 @@ from raftd.node.node import Node
 from raftd.node.read import Budget, Read, read_nothing, run_read
 from raftd.services.response_header import Headers
 from raftd.shared import errors, limits
+from raftd.shared.clients.shares import has_share
 from raftd.shared.errors import Status
 from raftd.shared.etcd.key_ranges import NO_END
 from raftd.shared.frontend.backend import check_leader_wanted
@@ -29,6 +30,7 @@ from raftd.watch.publisher import Publisher
 from raftd.watch.range_index import KeyRange, key_range
 
 TOO_MANY_TEXT = f"raftd: a stream carries at most {config.MAX_STREAM_WATCHES} watches"
+SHARE_TEXT = f"raftd: too many watches: this client holds too much of the limit of {config.MAX_WATCHES}"
 STALLED_TEXT = f"raftd: the client read no events for {config.WATCH_STALLED_S:.0f} s"
 
 
@@ -127,6 +129,9 @@ class WatchStream(WatchFrontend):
 
     # Requests.
 
+    def _watched_keys(self) -> Iterable[bytes]:
+        return [watcher.key_range[0] for watcher in self._outbox.watchers.values()]
+
     def _requests_arrived(self) -> None:
         self._is_caught_up = self._latest_revision = None
 
@@ -146,6 +151,9 @@ class WatchStream(WatchFrontend):
     def _reason_to_refuse(self, request: rpc_pb2.WatchCreateRequest) -> str:
         if len(self._outbox.watchers) >= config.MAX_STREAM_WATCHES:
             return TOO_MANY_TEXT
+        client = self._stream.client
+        if not (client.is_proxy or has_share(client.watches, sum(self._hub.counts), config.MAX_WATCHES)):
+            return SHARE_TEXT
         if self._may_watch(key_range(request.key, request.range_end)):
             return ""
         if (

@@ -203,6 +203,12 @@ WRONG_DATA: Final = Error(
 WATCH_CANCELED: Final = Error(CANCELLED, "etcdserver: watch canceled")
 
 
+def is_refusal(status: Status) -> bool:
+    """True if a request was refused for its credentials, its permissions or a limit."""
+    is_unknown_caller = (status.code, status.text) in (USER_EMPTY, AUTH_FAILED)
+    return is_unknown_caller or status.code in (PERMISSION_DENIED, UNAUTHENTICATED, RESOURCE_EXHAUSTED)
+
+
 def never_sent(status: Status) -> bool:
     """True if the call failed for lack of a connection, so that no server saw it.
 

@@ -43,6 +43,10 @@ SMALL_REPLIES: Final = "raftd-small-replies"
 """Metadata key on a session stream, set to "true" by proxies. Reads with large replies are rejected on that
 stream, where they would block other replies, and are retried as unary calls."""
 
+PROXY_METADATA: Final = "raftd-proxy"
+"""Metadata key on a proxy's calls to nodes, set to "true": they are for many clients, which the proxy has
+already scheduled. A proxy's certificate says the same."""
+
 CHECKED_AT_ONCE_BYTES: Final = 8 * KIB
 """Larger requests are validated on a worker thread: they may have hundreds of operations, at 10 µs each."""
 

@@ -2,6 +2,8 @@
 
 from typing import Final
 
+from raftd.shared.process.memory import scaled
+
 MAP_SIZE_BYTES: Final = 1 << 40
 """The address space of a database, reserved once and never resized. It costs neither memory nor disk, and is
 far above any quota, so the quota is reached before the map is full."""
@@ -59,8 +61,8 @@ APPLY_PAUSE_MS: Final = 20
 """How long deferred entries are batched before they are applied; in a batch they cost a third as much. This
 also bounds the backlog of a new leader."""
 
-MAX_UNFLUSHED_BYTES: Final = 32 << 20
-MAX_UNFLUSHED_ROWS: Final = 262_144
+MAX_UNFLUSHED_BYTES: Final = scaled(32 << 20)
+MAX_UNFLUSHED_ROWS: Final = scaled(262_144)
 """Limits on applied but unflushed data: bytes of entries, and rows. While that much is being flushed, as much
 again may accumulate."""
 UNFLUSHED_DISK_DIVISOR: Final = 64
@@ -90,7 +92,7 @@ SORT_CHUNK_KEYS: Final = 4096
 MAX_UNSORTED_SCANS: Final = 4
 """How many range lookups scan a memtable linearly before it is sorted; sorting costs about five scans."""
 
-MAX_CACHED_RECORDS: Final = 65_536
+MAX_CACHED_RECORDS: Final = scaled(65_536)
 MAX_CACHED_RECORD_BYTES: Final = 128
 """The size of the apply thread's row cache, per table, which avoids rereading frequently written rows."""
 
@@ -101,10 +103,10 @@ MAX_ROWS_PER_BLOCK: Final = 512
 """The maximum size of a block in a counted table. Counting a range walks up to this many rows at each end:
 about 0.05 ms."""
 
-MAX_CACHED_BLOCKS: Final = 128
+MAX_CACHED_BLOCKS: Final = scaled(128)
 """Decoded blocks cached for ranges: about 10 MB with typical keys, 50 MB with the longest."""
 
-MAX_CACHED_ROWS: Final = 32_768
+MAX_CACHED_ROWS: Final = scaled(32_768)
 """Decoded rows cached for gets: about 10 MB with typical keys, 25 MB with the longest."""
 
 FIRST_DECODE_ROWS: Final = 128
@@ -149,5 +151,5 @@ LOW_SPACE_BYTES: Final = 16 << 20
 """Below this much free space, the error message of a fenced member includes the free space."""
 
 DATABASES_PER_MEMORY: Final = 4
-"""A database larger than the machine's memory divided by this may have to be read from disk, which must not
-happen on the Trio thread. Three members may share a machine."""
+"""A database larger than the process's memory limit divided by this may have to be read from disk, which must
+not happen on the Trio thread. Three members may share a machine."""

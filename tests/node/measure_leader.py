@@ -29,6 +29,7 @@ from raftd.kv.schema.log_entry import Applied
 from raftd.node.proposals import Proposals
 from raftd.services.request_decoding import check_batch
 from raftd.services.session_stream import SessionStream, SessionStreams
+from raftd.shared.clients.client import NOBODY
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.session_stream.fast_codec import header_prefix
 from raftd.shared.session_stream.messages import Batch, Command, Kind, Written, batches_of, encode_request
@@ -79,7 +80,7 @@ def measure(batches: int, puts: int) -> dict[str, float]:
     headers = SimpleNamespace(prefix=header_prefix(1 << 63, 1 << 63, 7))
     memory_budget = MemoryBudget()
     service = cast(SessionStreams, SimpleNamespace(node=node, headers=headers, memory_budget=memory_budget))
-    stream = SessionStream(service, cast(MessageStream, SimpleNamespace(metadata={}, user="")))
+    stream = SessionStream(service, cast(MessageStream, SimpleNamespace(metadata={}, user="", client=NOBODY)))
     spent_s: dict[str, list[float]] = {}
 
     def timed(step: str, function: Callable[[], Any]) -> Any:

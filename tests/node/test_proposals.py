@@ -24,6 +24,7 @@ from raftd.kv.schema.log_entry import (
     Result,
     Written,
     decode_payload,
+    single,
 )
 from raftd.node.proposals import Proposals, Refusal, Submission, refusal_status
 from raftd.shared import errors
@@ -298,6 +299,16 @@ def test_too_much_is_refused_and_forgotten(
     client.apply(client.log.entries[1])
     assert client.answers["again"] == results(b"44")
     assert client.log.commands == [[b"11", b"22", b"33"], [b"44"]]
+
+
+def test_lease_expiry_neither_waits_behind_a_flood_nor_is_refused(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(config, "MAX_PENDING_COMMANDS", 2)
+    client.submit("flood", b"11", b"22")
+    expiry = Submission(single(Kind.LEASE_EXPIRE, b""), 1, lambda answer: None)
+    client.proposals.add(expiry)
+    assert client.proposals.waiting[0] is expiry
 
 
 def test_too_few_results_are_noticed() -> None:

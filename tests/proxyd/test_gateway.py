@@ -12,6 +12,7 @@ from trio.testing import MockClock
 
 from proxyd.monitoring import ProxyMonitoring
 from raftd.shared import errors
+from raftd.shared.clients.client import limit_reached
 from raftd.shared.errors import Status
 from raftd.shared.gateway import limits
 from raftd.shared.gateway.application import Gateway
@@ -340,7 +341,11 @@ async def test_too_many_requests(
     monkeypatch.setattr(limits, "MAX_REQUESTS", 0)
     exchange = post(setting, "/v3/kv/range", {"key": b64(b"k")})
     reply = await exchange.reply()
-    assert (exchange.status, reply["code"], reply["message"]) == (429, *errors.TOO_MANY_REQUESTS)
+    assert (exchange.status, reply["code"], reply["message"]) == (
+        429,
+        errors.RESOURCE_EXHAUSTED,
+        limit_reached("0 HTTP requests in flight").text,
+    )
 
 
 async def test_a_bug_is_logged_and_reported(

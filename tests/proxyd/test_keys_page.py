@@ -32,13 +32,14 @@ async def a_page(directory, *flags):
 
 def rows(*expected):
     """A script that is true when the folder has these rows."""
-    shown = "[...document.querySelectorAll('#shown tr')].map((row) => row.innerText.replace('\\t', ': '))"
+    text = "(row) => `${row.querySelector('a').innerText}: ${row.lastChild.innerText}`"
+    shown = f"[...document.querySelectorAll('#shown tr')].map({text})"
     wanted = json.dumps(expected, ensure_ascii=False, separators=(",", ":"))
     return f"JSON.stringify({shown}) === {json.dumps(wanted)}"
 
 
 def says(text):
-    return f"document.body.innerText.includes({json.dumps(text)})"
+    return f"document.body?.innerText.includes({json.dumps(text)})"
 
 
 async def test_the_metrics_port_says_where_the_keys_are(tmp_path):
@@ -217,20 +218,20 @@ async def test_a_deleted_folder_comes_back(tmp_path):
         await browser.click("All keys")
         await browser.click("What was deleted here")
         await browser.until(says("70 keys, revision 72"))
-        await browser.click("Bring back")
-        await browser.until(says("Make 70 keys what they were at revision 71?"))
-        await browser.click("a/00: back")
+        await browser.click("Restore")
+        await browser.until(says("Restore 70 keys to revision 71?"))
+        await browser.click("a/00: restored")
         await browser.until("document.querySelector('dialog ins')?.textContent === '+ 0\\n'")
-        await browser.click("Bring them back")
-        await browser.until(says("Everything is as it was."))
+        await browser.click_in_dialog("Restore")
+        await browser.until(says("Restored."))
         found = await client.get("a/", prefix=True)
         assert [pair.value for pair in found.kvs] == [*(b"%d" % number for number in range(70)), b"stays"]
         await browser.fill("#revision", "71")
         await browser.click("Show")
-        await browser.click("Bring all of this back")
+        await browser.click("Restore all of this")
         await browser.until(says("a/new: deleted again"))
-        await browser.click("Bring it back")
-        await browser.until(says("Everything is as it was."))
+        await browser.click_in_dialog("Restore")
+        await browser.until(says("Restored."))
         assert (await client.get("a/", prefix=True)).count == 70
 
 
@@ -246,8 +247,8 @@ async def test_one_deletion_comes_back_without_the_next(tmp_path):
         await browser.until(says("3 keys, revision 6"))
         await browser.evaluate("document.querySelector('#shown tr:last-child button').click()")
         await browser.until(says("Make 2 keys what they were at revision 5?"))
-        await browser.click("Bring them back")
-        await browser.until(says("Everything is as it was."))
+        await browser.click_in_dialog("Restore")
+        await browser.until(says("Restored."))
         found = await client.get("t/", prefix=True)
         assert [pair.value for pair in found.kvs] == [b"1", b"written again", b"3"]
 
@@ -550,8 +551,8 @@ async def test_lists_say_that_there_is_more(tmp_path):
         await browser.click("Show")
         await browser.click("What was deleted here")
         await browser.until(says("4,097 keys"))
-        await browser.click("Bring back")
-        await browser.until(says("Bring back one folder in it after the other"))
+        await browser.click("Restore")
+        await browser.until(says("Restore its folders one at a time"))
         for _ in range(501):
             await client.put("k", "v")
             await client.delete("k")
@@ -583,3 +584,52 @@ async def test_escape_asks_before_it_takes_text_away(tmp_path):
         await escape()
         await browser.until("!document.querySelector('dialog').open")
         assert await browser.evaluate("asked.length") == 1
+
+
+def details(*expected):
+    """A script that is true when the folder's rows have these kinds, sizes and previews."""
+    texts = "['.size', '.preview'].map((it) => row.querySelector(it)?.textContent)"
+    parts = f"[row.querySelector('a').className, ...{texts}]"
+    shown = f"[...document.querySelectorAll('#shown tr')].map((row) => {parts})"
+    return f"JSON.stringify({shown}) === {json.dumps(json.dumps(expected, separators=(',', ':')))}"
+
+
+async def test_lists_have_sizes_and_previews(tmp_path):
+    async with a_page(tmp_path) as (browser, client):
+        for key, value in (("a/1", "x" * 30_000), ("a/b/2", "x" * 20_000), ("b", "<b>\n1"), ("c", b"\0\xff")):
+            await client.put(key, value)
+        await browser.click("Show")
+        await browser.until(
+            details(["folder", "50 kB", None], ["key", "5 B", "<b> 1"], ["key", "2 B", "00 ff"])
+        )
+
+
+async def test_a_sign_in_lasts_over_reloads_and_both_pages(tmp_path):
+    """Only root sees the clients."""
+    async with a_page(tmp_path) as (browser, client):
+        await client.put("a/<i>/1", "v")
+        await with_users(client)
+        await browser.click("Cluster")
+        await browser.until(says("Sign in as a user with the role root"))
+        await browser.click("Sign in")
+        await sign_in(browser, "ann", "pw")
+        await browser.until(says("Sign out ann"))
+        await browser.click("Keys")
+        await browser.until(rows("a/: read", "b: read", "w/: read and write"))
+        await browser.evaluate("window.isOld = true")
+        await browser.call("Page.reload")
+        await browser.until(f"!window.isOld && {says('Sign out ann')}")
+        await browser.click("Cluster")
+        await browser.until(says("Sign in as a user with the role root"))
+        assert not await browser.evaluate(says("a/<i>/"))
+        await browser.click("Sign out")
+        await browser.click("Sign in")
+        await sign_in(browser, "root", "pw")
+        await browser.until(says("user ann"))
+        await browser.until(says("a/<i>/"))
+
+
+async def test_the_metrics_port_names_no_clients(tmp_path):
+    async with cluster_and_proxy() as (_, proxy), a_browser(tmp_path / "profile") as browser:
+        await browser.open(f"http://{proxy.monitoring_address}/status")
+        await browser.until(says("This port names no clients."))

@@ -1,14 +1,15 @@
 """Ranges that may be large go to a node by a call of their own, and their replies pass in parts."""
 
 from functools import partial
+from unittest.mock import ANY
 
 import pytest
 import trio
 
-from proxyd import config
 from proxyd.routing import split_ranges
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.etcd.token_format import CALLER_METADATA
 from raftd.shared.http2.chunks import Chunks
 from raftd.shared.limits import MIN_REVISION, RANGE_PARTS
 from raftd.shared.pb.kv_pb2 import KeyValue
@@ -111,23 +112,6 @@ async def test_a_refusal_is_passed_to_the_client(setting):
     assert (refused.value.code, refused.value.text) == errors.COMPACTED
 
 
-async def test_a_range_waits_while_clients_have_too_much_to_take(setting, monkeypatch):
-    class Client:
-        held_bytes = config.LARGE_REPLIES_BYTES + 1
-
-    client = Client()
-    setting.proxy.large_ranges.send_buffers.add([client])
-    answers(setting, lambda _: b"")
-    reading = setting.start(setting.proxy.kv.range, WHOLE.SerializeToString(), FakeCall())
-    await trio.sleep(1)
-    assert not reading.done.is_set()
-    few = RangeRequest(key=b"a", range_end=b"b", limit=1, sort_target=RangeRequest.CREATE)
-    assert await setting.proxy.kv.range(few.SerializeToString(), FakeCall()) == b""
-    assert not reading.done.is_set()
-    client.held_bytes = 0
-    assert await reading.wait() == b""
-
-
 async def test_a_serializable_range_does_not_go_back_in_time(setting):
     """It stays at one node, which is told what its client has seen."""
     told = []
@@ -139,7 +123,7 @@ async def test_a_serializable_range_does_not_go_back_in_time(setting):
     for _ in range(5):
         await setting.proxy.kv.range(request, call)
     assert len(set(told)) == 1
-    assert setting.cluster.nodes[told[0]].unary_metadata == {MIN_REVISION: "88"}
+    assert setting.cluster.nodes[told[0]].unary_metadata == {MIN_REVISION: "88", CALLER_METADATA: ANY}
 
 
 async def test_a_transaction_with_a_large_range_takes_the_same_path(setting):
@@ -174,8 +158,8 @@ def read_in_parts(setting, refusal=None):
     def answer(member_id, data):
         request = RangeRequest.FromString(data)
         calls.append((member_id, request))
-        if setting.cluster.nodes[member_id].unary_metadata:
-            assert setting.cluster.nodes[member_id].unary_metadata == {RANGE_PARTS: "2"}
+        if setting.cluster.nodes[member_id].unary_metadata != {CALLER_METADATA: ANY}:
+            assert setting.cluster.nodes[member_id].unary_metadata == {RANGE_PARTS: "2", CALLER_METADATA: ANY}
             return RangeResponse(header=ResponseHeader(revision=7), kvs=[KeyValue(key=b"am")], count=9)
         if refusal is not None and len(calls) == 2:
             raise Status(*refusal)

@@ -206,7 +206,7 @@ async def test_too_many_keepalives(
         await client.ask(lease)
     with pytest.raises(Status) as raised:
         await clients[-1].handler.wait()
-    assert (raised.value.code, raised.value.text) == errors.TOO_MANY_REQUESTS
+    assert raised.value.text.endswith("keepalives in flight")
 
 
 async def test_time_to_live_and_leases_come_from_the_leader(

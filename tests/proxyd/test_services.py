@@ -10,6 +10,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from proxyd import config
 from raftd.shared import errors
+from raftd.shared.clients.client import limit_reached
 from raftd.shared.errors import Status
 from raftd.shared.pb.rpc_pb2 import MemberListRequest, MemberListResponse, StatusResponse
 from raftd.shared.pb.table_pb2 import TableUpdate, WatchTableRequest
@@ -192,7 +193,7 @@ async def test_watchers_are_bounded(
     second = Watcher(setting)
     with pytest.raises(Status) as raised:
         await second.handler.wait()
-    assert (raised.value.code, raised.value.text) == errors.TOO_MANY_REQUESTS
+    assert raised.value.args == limit_reached("1 watches of the leader table").args
     first.handler.scope.cancel()
     await first.handler.done.wait()
     third = Watcher(setting)

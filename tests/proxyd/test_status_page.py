@@ -126,7 +126,9 @@ async def test_the_page_allows_itself_only() -> None:
         (text,) = re.findall(f"<{part}>(.*?)</{part}>", page.text, re.DOTALL)
         digest = base64.b64encode(hashlib.sha256(text.encode()).digest()).decode()
         assert policy[f"{part}-src"] == f"'sha256-{digest}'"
-    assert not re.findall(r"""(?:src|href)=["'](?!data:|keys")|\son\w+=|innerHTML|\sstyle=""", page.text)
+    assert not re.findall(
+        r"""(?:src|href)=["'](?!data:|keys"|status")|\son\w+=|innerHTML|\sstyle=""", page.text
+    )
     assert (answer.content_type, answer.headers["cache-control"]) == ("application/json", "no-store")
     assert answer.headers["x-content-type-options"] == "nosniff"
 

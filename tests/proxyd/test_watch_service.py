@@ -340,7 +340,10 @@ async def test_too_many_watches(
     await client.create(b"a")
     await client.create(b"a")
     refused = await client.create(b"a")
-    assert (refused.watch_id, refused.cancel_reason) == (-1, TOO_MANY_TEXT)
+    assert (refused.watch_id, refused.cancel_reason) == (
+        -1,
+        f"{TOO_MANY_TEXT}: this client holds too much of the limit of 2 watches",
+    )
 
 
 async def test_malformed_requests_end_the_stream(autojump_clock: MockClock, setting: Setting) -> None:

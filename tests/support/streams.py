@@ -5,6 +5,7 @@ from typing import Any
 
 import trio
 
+from raftd.shared.clients.client import Client
 from raftd.shared.errors import Status, unexpected
 from raftd.shared.transport.options import STREAM_MESSAGES
 from raftd.shared.transport.stream import StreamEnded
@@ -18,6 +19,7 @@ class InMemoryStream:
 
     def __init__(self, metadata: Mapping[str, str], message_limit: int) -> None:
         self.metadata: Mapping[str, str] = dict(metadata)
+        self.client = Client("in memory")
         self.received_bytes = 0
         """One for each message."""
         self.other: InMemoryStream
@@ -28,6 +30,9 @@ class InMemoryStream:
         self._half_closed = False
         self._over = False
         self._error: Status | None = None
+
+    def refused(self, operation: str, request: bytes, status: Status) -> None:
+        self.client.refusals += 1
 
     async def receive_all(self) -> list[Any]:
         await trio.lowlevel.checkpoint()

@@ -7,6 +7,7 @@ import click
 from clientctl.cli.command import subcommand, subgroup, with_client
 from clientctl.cli.output.formats import write_reply
 from clientctl.cli.output.streams import DONE, say
+from clientctl.cli.output.tables import printable
 from clientctl.cli.settings import Settings
 
 if TYPE_CHECKING:
@@ -24,39 +25,58 @@ def add_commands(group: click.Group) -> None:
 
 def _list(settings: Settings) -> int:
     """List the alarms. While a NOSPACE alarm is active, the cluster accepts no new data."""
-    _show(settings, with_client(settings, lambda client: client.alarm_list()))
+
+    async def listed(client: "Client") -> "tuple[AlarmResponse, dict[int, str]]":
+        reply = await client.alarm_list()
+        return reply, await _member_names(client, settings, reply)
+
+    _show(settings, *with_client(settings, listed))
     return DONE
 
 
 def _disarm(settings: Settings) -> int:
     """Clear all alarms, and list them. Exits with 3 if one remains because its cause persists."""
 
-    async def disarm(client: "Client") -> "tuple[AlarmResponse, AlarmResponse]":
-        return await client.alarm_disarm(), await client.alarm_list()
+    async def disarm(client: "Client") -> "tuple[AlarmResponse, AlarmResponse, dict[int, str]]":
+        cleared, left = await client.alarm_disarm(), await client.alarm_list()
+        return cleared, left, await _member_names(client, settings, cleared, left)
 
-    cleared, left = with_client(settings, disarm)
-    _show(settings, cleared)
+    cleared, left, names = with_client(settings, disarm)
+    _show(settings, cleared, names)
     for alarm in left.alarms:
-        say(f"{_line(alarm)}is still raised: the member's data exceeds its quota, or its disk is full")
+        say(f"{_line(alarm, names)}is still raised: the member's data exceeds its quota, or its disk is full")
     return settings.not_done if left.alarms else DONE
 
 
-def _show(settings: Settings, reply: "AlarmResponse") -> None:
+async def _member_names(client: "Client", settings: Settings, *replies: "AlarmResponse") -> dict[int, str]:
+    """Return the names to show beside the members' ids; etcdctl shows none."""
+    if settings.as_etcdctl or not any(reply.alarms for reply in replies):
+        return {}
+    return {member: printable(name.encode()) for member, name in (await client.member_names()).items()}
+
+
+def _show(settings: Settings, reply: "AlarmResponse", names: dict[int, str]) -> None:
     from clientctl.cli.output import replies
 
     rows = [[f"{alarm.memberID:x}", _name(alarm)] for alarm in reply.alarms]
+    headings = ["MEMBER", "ALARM"]
+    if names:
+        headings.append("NAME")
+        rows = [[*row, names.get(alarm.memberID, "")] for row, alarm in zip(rows, reply.alarms, strict=True)]
     write_reply(
         settings,
         reply,
-        lambda: replies.simple_lines([_line(alarm)] for alarm in reply.alarms),
-        table=lambda: replies.table(("MEMBER", "ALARM"), rows),
+        lambda: replies.simple_lines([_line(alarm, names)] for alarm in reply.alarms),
+        table=lambda: replies.table(headings, rows),
     )
 
 
-def _line(alarm: "AlarmMember") -> str:
-    """Format an alarm as etcdctl does, with a trailing space. A member id of 0 is omitted."""
+def _line(alarm: "AlarmMember", names: dict[int, str]) -> str:
+    """Format an alarm as etcdctl does, with a trailing space, and then its member's name. A member id of 0 is
+    omitted."""
     member = f"memberID:{alarm.memberID} " if alarm.memberID else ""
-    return f"{member}alarm:{_name(alarm)} "
+    name = f"name:{names[alarm.memberID]} " if names.get(alarm.memberID) else ""
+    return f"{member}alarm:{_name(alarm)} {name}"
 
 
 def _name(alarm: "AlarmMember") -> str:

@@ -12,6 +12,7 @@ from clientctl.cli.command import subcommand, subgroup, with_client
 from clientctl.cli.options import INT64
 from clientctl.cli.output.formats import refuse_formats, write_rows
 from clientctl.cli.output.streams import DONE, plain_reason, say, say_error, write
+from clientctl.cli.output.tables import printable
 from clientctl.cli.settings import Settings
 from clientctl.config import ETCDCTL_VERSION
 
@@ -59,6 +60,7 @@ class _Response:
     status: "StatusResponse | None" = None
     counters: dict[str, int] | None = None
     hash: "HashKVResponse | None" = None
+    name: str = ""
     took_s: float = 0.0
     error: str = ""
 
@@ -71,6 +73,9 @@ def _status(settings: Settings, cluster: bool) -> int:
 
     async def query(client: "Client", response: _Response) -> None:
         response.status = await client.status(response.endpoint)
+        if not settings.as_etcdctl:
+            names = await client.member_names(response.endpoint)
+            response.name = names.get(response.status.header.member_id, "")
         if settings.write_out == "json" and not settings.as_etcdctl:
             response.counters = await client.counters(response.endpoint)
 
@@ -85,10 +90,17 @@ def _status(settings: Settings, cluster: bool) -> int:
 
         return b"".join(status_lines(*one) for one in found)
 
+    headings, rows = list(replies.STATUS_HEADINGS), [replies.status_row(*one) for one in found]
+    if any(response.name for response in responses):
+        # Scripts cut the lines by position, so there the name comes last.
+        at = headings.index("ID") + 1 if settings.write_out == "table" else len(headings)
+        headings.insert(at, "NAME")
+        for row, response in zip(rows, [it for it in responses if it.status], strict=True):
+            row.insert(at, printable(response.name.encode()))
     write_rows(
         settings,
-        replies.STATUS_HEADINGS,
-        [replies.status_row(*one) for one in found],
+        headings,
+        rows,
         json=lambda: [_status_json(response) for response in responses if response.status],
         fields=fields,
     )
@@ -99,6 +111,8 @@ def _status_json(response: _Response) -> dict[str, Any]:
     from clientctl.cli.output import replies
 
     shown = {"Endpoint": response.endpoint, "Status": replies.json_value(response.status)}
+    if response.name:
+        shown["Name"] = response.name
     return {**shown, "Counters": response.counters} if response.counters else shown
 
 

@@ -10,6 +10,7 @@ from clientctl.cli.command import subcommand, subgroup, with_client
 from clientctl.cli.options import parse_text
 from clientctl.cli.output.formats import refuse_formats, write_reply
 from clientctl.cli.output.streams import DONE
+from clientctl.cli.output.tables import printable
 from clientctl.cli.settings import Settings
 
 if TYPE_CHECKING:
@@ -195,7 +196,8 @@ def _change(
         return found, await change(client, found)
 
     found, reply = with_client(settings, find_and_change, writes=True)
-    _show(settings, reply, f"Member {found.ID:16x} {done} cluster {reply.header.cluster_id:16x}")
+    name = f" ({printable(found.name.encode())})" if found.name and not settings.as_etcdctl else ""
+    _show(settings, reply, f"Member {found.ID:16x}{name} {done} cluster {reply.header.cluster_id:16x}")
     return DONE
 
 

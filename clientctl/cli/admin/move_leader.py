@@ -8,6 +8,7 @@ from clientctl.cli.admin.member import find_member
 from clientctl.cli.command import subcommand, with_client
 from clientctl.cli.output.formats import refuse_formats, write_reply
 from clientctl.cli.output.streams import DONE
+from clientctl.cli.output.tables import printable
 from clientctl.cli.settings import Settings
 
 if TYPE_CHECKING:
@@ -27,7 +28,7 @@ def _move_leader(settings: Settings, member: str) -> int:
     """
     refuse_formats(settings, "table")
 
-    async def move(client: "Client") -> "tuple[int, int, MoveLeaderResponse]":
+    async def move(client: "Client") -> "tuple[str, str, MoveLeaderResponse]":
         from clientctl.connection.link import MAINTENANCE
         from raftd.shared.pb.rpc_pb2 import MoveLeaderRequest
 
@@ -35,10 +36,14 @@ def _move_leader(settings: Settings, member: str) -> int:
         target = find_member(listed, member, is_id=True).ID
         leader, endpoint = await _leader(client, listed)
         request = MoveLeaderRequest(targetID=target)
-        return leader, target, await client.call_once(MAINTENANCE["MoveLeader"], request, endpoint=endpoint)
+        reply = await client.call_once(MAINTENANCE["MoveLeader"], request, endpoint=endpoint)
+        names = {
+            it.ID: f" ({printable(it.name.encode())})" for it in listed.members if not settings.as_etcdctl
+        }
+        return f"{leader:x}{names.get(leader, '')}", f"{target:x}{names.get(target, '')}", reply
 
     leader, target, reply = with_client(settings, move, writes=True)
-    write_reply(settings, reply, lambda: f"Leadership transferred from {leader:x} to {target:x}\n".encode())
+    write_reply(settings, reply, lambda: f"Leadership transferred from {leader} to {target}\n".encode())
     return DONE
 
 

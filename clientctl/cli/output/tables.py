@@ -41,6 +41,20 @@ def table(headings: Sequence[str], rows: Sequence[Sequence[str]]) -> bytes:
     return drawn.head() + drawn.rows(rows) + (drawn.rule() if rows else b"")
 
 
+def columns(headings: Sequence[str], rows: Sequence[Sequence[str]], *, text_from: int) -> str:
+    """Return plain columns without rules: figures aligned right, and from column `text_from` on, text aligned
+    left."""
+    widths = [max(map(len, column)) for column in zip(headings, *rows, strict=True)]
+    lines = [
+        [
+            cell.rjust(width) if index < text_from else cell.ljust(width)
+            for index, (cell, width) in enumerate(zip(row, widths, strict=True))
+        ]
+        for row in (headings, *rows)
+    ]
+    return "".join("  ".join(cells).rstrip() + "\n" for cells in lines)
+
+
 def printable(data: bytes) -> str:
     """Return the text of a cell. Bytes that would break the table are escaped."""
     text = data.decode("utf-8", "backslashreplace")

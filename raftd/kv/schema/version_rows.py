@@ -123,6 +123,11 @@ def without_values(keys: Sequence[bytes], lives: Sequence[Live]) -> list[bytes]:
     ]
 
 
+def key_value_bytes(row: bytes) -> int:
+    """Return the size of a row's serialized KeyValue."""
+    return len(row) - _KEY_VALUE_AT
+
+
 def key_of(row: bytes) -> bytes:
     """Return the key of a row. It is empty for the marker row that etcd's `--bump-revision` writes, which has
     no KeyValue."""

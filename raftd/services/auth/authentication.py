@@ -79,6 +79,9 @@ NEEDS: Final[Mapping[str, Need]] = {
         *("UserAdd", "UserList", "UserDelete", "UserChangePassword", "UserGrantRole", "UserRevokeRole"),
         *("RoleAdd", "RoleList", "RoleDelete", "RoleGrantPermission", "RoleRevokePermission"),
     ),
+    **_rows("raftd.usage.Usage", Need.ROOT, "Top"),
+    **_rows("raftd.usage.Usage", Need.USER, "Sizes"),
+    **_rows("raftd.usage.Usage", Need.NOTHING, "Report"),  # a proxy is no user
     # These reveal the leader and the node's health, but no keys.
     **_rows("raftd.table.LeaderTable", Need.NOTHING, "Watch", "Counters", "Report"),
     **_rows("grpc.health.v1.Health", Need.NOTHING, "Check", "List", "Watch"),
@@ -146,6 +149,15 @@ class Authenticator:
                     service.starts[name] = partial(self._start, service.starts[name])
         return service
 
+    def user_name(self, call: Call) -> str | None:
+        """See `raftd.shared.clients.registry.Clients.user_of`."""
+        policy = self._node.policy
+        if token := token_in(call.metadata):
+            known = self._verified(policy, token) if policy.enabled else None
+            return policy.name_of(known.user) if known is not None else None if policy.users else ""
+        name = "" if call.identity is None else call.identity.user
+        return name if policy.enabled and name in policy.users else ""
+
     def _start(self, start: Start, request: bytes, call: Call) -> bool:
         """Take the fast path if this node's policy admits the call. Otherwise its handler decides."""
         return self._refusal(call, Need.USER, self._node.policy) is None and start(request, call)
@@ -164,6 +176,8 @@ class Authenticator:
                 if path != WATCH_METHOD:
                     raise
                 return await refuse_watches(call, refused)
+            if call.user and not call.client.user:  # this node's policy was behind
+                call.identify_again()
             if linearizable:
                 call.is_root = not policy.enabled or policy.is_root(call.user)
             if not is_long:

@@ -18,6 +18,12 @@ class KeyRange(NamedTuple):
         return self.start <= key and (self.end is None or key < self.end)
 
 
+def prefix_end(prefix: bytes) -> bytes:
+    r"""Return the first key after all keys that start with `prefix`. b"\0" is etcd's end of the key space."""
+    kept = prefix.rstrip(b"\xff")
+    return kept[:-1] + bytes([kept[-1] + 1]) if kept else b"\0"
+
+
 def range_of(key: bytes, range_end: bytes) -> KeyRange:
     """Convert etcd's (key, range_end) to a KeyRange."""
     if not range_end:

@@ -15,8 +15,8 @@ NAME_CACHE_SIZE: Final = 16_384
 """The size of the cache from tokens to user names. Each token appears in many calls."""
 
 CALLER_METADATA: Final = "raftd-caller"
-"""The metadata key with which a proxy forwards the address of a client that signs in, so that sign-ins are
-queued fairly."""
+"""The metadata key with which a proxy tells its clients apart, so that nodes queue their sign-ins and large
+ranges fairly."""
 
 BACKUP_AGE_METADATA: Final = "raftd-backup-age-ms"
 """The metadata key of an AuthStatus call with which an uploader tells a proxy how old the backup is."""

@@ -3,6 +3,8 @@
 from collections.abc import Callable, Sequence
 
 from raftd.shared import errors, limits
+from raftd.shared.clients.client import limit_reached
+from raftd.shared.clients.shares import has_share
 from raftd.shared.errors import Status
 from raftd.shared.frontend.backend import Leadership
 from raftd.shared.pb import health_pb2
@@ -36,8 +38,8 @@ class Health:
     async def watch(self, request: HealthCheckRequest, call: Call) -> None:
         """Send the status immediately and on every change. An unknown service stays SERVICE_UNKNOWN, as the
         protocol requires."""
-        if self._watchers >= limits.MAX_HEALTH_WATCHERS:
-            raise Status(*errors.TOO_MANY_REQUESTS)
+        if not has_share(call.client.streams, self._watchers, limits.MAX_HEALTH_WATCHERS):
+            raise limit_reached(f"{limits.MAX_HEALTH_WATCHERS} health watches")
         self._watchers += 1
         try:
             while True:

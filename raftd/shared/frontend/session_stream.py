@@ -11,9 +11,11 @@ from contextlib import suppress
 import trio
 
 from raftd.shared import limits
+from raftd.shared.clients.stream_meter import Flight, StreamMeter
 from raftd.shared.pb.session_pb2 import Request
 from raftd.shared.session_stream.messages import Batch, Read, batches_of, reads_of
 from raftd.shared.session_stream.replies import MemoryBudget, Replies
+from raftd.shared.transport.call import Call
 from raftd.shared.transport.stream import ServedStream, StreamEnded
 
 
@@ -24,6 +26,8 @@ class SessionFrontend(ABC):
     def __init__(self, stream: ServedStream, memory_budget: MemoryBudget, commands_max: int) -> None:
         self._stream = stream
         self._replies = Replies(stream, memory_budget, self._on_reply_sent)
+        if isinstance(stream, Call) and stream.client.registry is not None:
+            self._replies.meter = StreamMeter(stream.client.registry, stream)
         self._commands_max = commands_max
         self._capacity_freed = trio.Event()
 
@@ -45,10 +49,23 @@ class SessionFrontend(ABC):
         if len(requests) > 1 or (request.reads and request.batches) or self._is_full():
             return requests
         if reads := reads_of(request):
-            return None if len(reads) <= self._read_capacity() and self._start_reads(reads) else requests
+            may_start = len(reads) <= self._read_capacity() and self._is_admitted(None, reads)
+            return None if may_start and self._start_reads(reads) else requests
         batches = self._batches(request)
         is_small = len(batches) == 1 and len(batches[0].kinds) <= self._commands_max
-        return None if is_small and self._start_commands(batches[0]) else requests
+        may_start = is_small and self._is_admitted(batches[0], ())
+        return None if may_start and self._start_commands(batches[0]) else requests
+
+    def _is_admitted(self, batch: Batch | None, reads: Sequence[Read]) -> bool:
+        """Admit commands or reads, unless they have to wait for other clients."""
+        meter = self._replies.meter
+        return (
+            meter is None or (batch is not None and not batch.kinds) or meter.try_begin(Flight(batch, reads))
+        )
+
+    async def _wait_for_admission(self, batch: Batch | None, reads: Sequence[Read]) -> None:
+        if self._replies.meter is not None and (batch is None or batch.kinds):
+            await self._replies.meter.begin(Flight(batch, reads))
 
     async def _take(self, request: Request) -> None:
         """Handle a message in parts, so that one with very many commands does not stall other work."""
@@ -56,6 +73,7 @@ class SessionFrontend(ABC):
         while reads:
             await self._wait_for_capacity()
             capacity = self._read_capacity()
+            await self._wait_for_admission(None, reads[:capacity])
             await self._take_reads(reads[:capacity])
             reads = reads[capacity:]
         for number, batch in enumerate(self._batches(request), start=1):
@@ -63,6 +81,7 @@ class SessionFrontend(ABC):
                 if index or number % limits.BATCHES_AT_ONCE == 0:
                     await trio.lowlevel.checkpoint()
                 await self._wait_for_capacity()
+                await self._wait_for_admission(part, ())
                 await self._take_commands(part)
 
     async def _wait_for_capacity(self) -> None:

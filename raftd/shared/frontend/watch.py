@@ -5,7 +5,7 @@ streams. Messages stay serialized, because one event may go to very many streams
 """
 
 from abc import ABC, abstractmethod
-from collections.abc import Container, Sequence
+from collections.abc import Collection, Container, Iterable, Sequence
 from contextlib import suppress
 
 import trio
@@ -34,13 +34,33 @@ class WatchFrontend(ABC):
         self._leaderless_s = limits.WATCH_LEADERLESS_TIMEOUTS * election_timeout_s
         self._pacing = pacing
         self._ids = WatchIds()
+        self._watch_ids: Collection[int] = ()
+        self._counted = 0
         self._filled = trio.Event()
         self._capacity_freed = trio.Event()
         self._nursery: trio.Nursery
 
-    async def _serve(self, outbox: Outbox, ids: Container[int]) -> None:
+    async def _serve(self, outbox: Outbox, ids: Collection[int]) -> None:
         """Serve until the client disconnects. `ids` is a live view of the current watch ids. Raises
         Status."""
+        client, self._watch_ids = self._stream.client, ids
+        client.watched_keys[self] = self._watched_keys
+        try:
+            await self._serve_requests(outbox, ids)
+        finally:
+            del client.watched_keys[self]
+            self._watch_ids = ()
+            self._count_watches()
+
+    def _count_watches(self) -> None:
+        """Update the client's and the server's number of watches."""
+        client, change = self._stream.client, len(self._watch_ids) - self._counted
+        self._counted += change
+        client.watches += change
+        if client.registry is not None:
+            client.registry.watches += change
+
+    async def _serve_requests(self, outbox: Outbox, ids: Container[int]) -> None:
         async with trio.open_nursery() as self._nursery:
             self._nursery.start_soon(self._write, outbox)
             if wants_leader(self._stream.metadata):
@@ -53,6 +73,7 @@ class WatchFrontend(ABC):
                     for message in messages:
                         await self._wait_for_capacity()
                         await self._take(parse(WatchRequest, message), outbox, ids)
+                        self._count_watches()
 
     async def _wait_for_capacity(self) -> None:
         await trio.lowlevel.checkpoint()
@@ -65,7 +86,8 @@ class WatchFrontend(ABC):
             case "create_request":
                 create = request.create_request
                 await self._read_store_state(create)
-                if reason := reason_to_refuse(create, ids) or self._reason_to_refuse(create):
+                self._count_watches()  # the server may have cancelled some
+                if reason := reason_to_refuse(create, ids) or self._refusal_of(request):
                     header = self._current_header()
                     outbox.put(
                         control_response(
@@ -79,6 +101,13 @@ class WatchFrontend(ABC):
                     self._cancel_watch(request.cancel_request.watch_id)
             case "progress_request":
                 await self._ask_progress()
+
+    def _refusal_of(self, request: WatchRequest) -> str:
+        reason = self._reason_to_refuse(request.create_request)
+        if reason:
+            code = errors.RESOURCE_EXHAUSTED  # a cancellation has no code; any that means a refusal will do
+            self._stream.refused("Watch", request.SerializeToString(), Status(code, reason))
+        return reason
 
     async def _end_without_leader(self) -> None:
         leadership = self._leadership
@@ -130,6 +159,10 @@ class WatchFrontend(ABC):
     @abstractmethod
     def has_capacity(self) -> bool:
         """True if the outbox can accept more messages."""
+
+    @abstractmethod
+    def _watched_keys(self) -> Iterable[bytes]:
+        """Return the first key of each watch."""
 
     @abstractmethod
     def _requests_arrived(self) -> None:

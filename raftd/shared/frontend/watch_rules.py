@@ -77,7 +77,10 @@ async def refuse_watches(stream: ServedStream, reason: Status) -> None:
     )
     with suppress(StreamEnded):
         while True:
-            await stream.send_all([response] * len(await stream.receive_all()))
+            requests = await stream.receive_all()
+            for request in requests:
+                stream.refused("Watch", request, reason)
+            await stream.send_all([response] * len(requests))
 
 
 class WatchIds:

@@ -4,6 +4,7 @@ A request's body is read completely before it is handled. A stream's replies are
 line.
 """
 
+from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import Final
 
@@ -11,6 +12,9 @@ import trio
 from google.protobuf.message import Message
 
 from raftd.shared import errors
+from raftd.shared.clients.client import host_of, limit_reached
+from raftd.shared.clients.registry import Clients
+from raftd.shared.clients.shares import has_share
 from raftd.shared.errors import Status
 from raftd.shared.etcd.version import CLUSTER_VERSION, ETCD_VERSION
 from raftd.shared.gateway import limits
@@ -37,7 +41,17 @@ class Gateway:
     """An ASGI application. `in_flight` counts the requests in flight. `hosts` are the names from
     --host-whitelist."""
 
-    def __init__(self, routes: Mapping[str, Route], health: HealthPage, hosts: Collection[str] = ()) -> None:
+    def __init__(
+        self,
+        routes: Mapping[str, Route],
+        health: HealthPage,
+        hosts: Collection[str] = (),
+        clients: Clients | None = None,
+    ) -> None:
+        self._clients = clients
+        self._by_host: Counter[str] = Counter()
+        """The requests in flight. An HTTP/1.1 client needs a connection for each, so it is known by its
+        host."""
         self._hosts = hosts
         self._routes = routes
         self._health = health
@@ -52,18 +66,25 @@ class Gateway:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         exchange = Exchange(scope, receive, send)
+        host = host_of(exchange.peer)
         self.in_flight += 1
+        self._by_host[host] += 1
         try:
             await self._answer(exchange)
         except ClientLeft:
             return  # the client has disconnected
         finally:
             self.in_flight -= 1
+            self._by_host[host] -= 1
+            if not self._by_host[host]:
+                del self._by_host[host]
 
     async def _answer(self, exchange: Exchange) -> None:
         try:
-            if self.in_flight > limits.MAX_REQUESTS:
-                raise Status(*errors.TOO_MANY_REQUESTS)
+            # A flood must not fail the health checks, which may come from the same host.
+            held = 0 if exchange.path == "/health" else self._by_host[host_of(exchange.peer)] - 1
+            if not has_share(held, self.in_flight - 1, limits.MAX_REQUESTS):
+                raise limit_reached(f"{limits.MAX_REQUESTS} HTTP requests in flight")
             exchange.check_host(self._hosts)
             match exchange.method, exchange.path:
                 case "OPTIONS", _:
@@ -95,9 +116,18 @@ class Gateway:
         if exchange.method != "POST":
             raise Status(*_WRONG_METHOD)
         exchange.check_site(self._hosts)
-        identity = exchange.admit(route.method.path)
+        try:
+            identity = exchange.admit(route.method.path)
+        except Status as refused:
+            if self._clients is not None:
+                call = http_call(route.method, exchange.peer, exchange.metadata, None)
+                self._clients.identify(call)
+                call.refused(route.method.name, b"", refused)
+            raise
         requests = parse(await exchange.body(), route.request)
         call = http_call(route.method, exchange.peer, exchange.metadata, identity)
+        if self._clients is not None:
+            self._clients.identify(call)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(exchange.watch_for_leaving, nursery.cancel_scope)
             reply = await self._run(exchange, route, requests, call)

@@ -1,12 +1,16 @@
 """Adapts an HTTP request to the `Call` interface that gRPC handlers expect."""
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager
 from functools import partial
 
 import trio
 from google.protobuf.message import Message
 
 from raftd.shared import errors
+from raftd.shared.clients.limits import LARGE_REQUEST_BYTES
+from raftd.shared.clients.registry import is_long
 from raftd.shared.errors import Status, status_for
 from raftd.shared.gateway import limits
 from raftd.shared.gateway.routes import Route
@@ -102,8 +106,37 @@ async def _answer(route: Route, request: bytes | None, call: Call, path: str) ->
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_end_when_cancelled, call)  # the handler is shielded
         call.log_failure = lambda _, error: log_unexpected(path, error)
-        await call.answer(route.handler, request)
+        async with _accounted(call, request or b""):
+            await call.answer(route.handler, request)
         nursery.cancel_scope.cancel()
+
+
+@asynccontextmanager
+async def _accounted(call: Call, request: bytes) -> AsyncIterator[None]:
+    """Wait for the client's turn, and account for the call, as the gRPC server does."""
+    client, clients = call.client, call.client.registry
+    if clients is None:
+        yield
+        return
+    call.is_long = is_long(call.method)
+    clients.began(call)
+    usual, is_large = clients.lanes.of_method.get(call.method.name), len(request) > LARGE_REQUEST_BYTES
+    lane = None if usual is None else clients.lanes.choose(client, usual, is_large, call.began_at)
+    cost = len(request) if is_large else 1
+    try:
+        if lane is not None and not lane.try_enter(cost, call.began_at):
+            call.status = Status(errors.CANCELLED, "the client has left", errors.NOT_DONE_OUTCOME)
+            await lane.enter(client, cost, len(request))
+            call.admitted_at = time.monotonic()
+        try:
+            yield
+        finally:
+            if lane is not None:
+                lane.leave(cost, call.admitted_at, time.monotonic())
+            elif usual is not None:
+                clients.lanes.bypassed(client, time.monotonic())
+    finally:
+        clients.ended(call, request, time.monotonic())
 
 
 async def _end_when_cancelled(call: Call) -> None:

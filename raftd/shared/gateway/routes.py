@@ -8,7 +8,7 @@ from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
-from raftd.shared.pb import auth_pb2, election_pb2, keys_pb2, lock_pb2, rpc_pb2
+from raftd.shared.pb import auth_pb2, election_pb2, keys_pb2, lock_pb2, rpc_pb2, usage_pb2
 from raftd.shared.transport.service import Handler, Method, Service
 
 _VERSIONS: Final = ("v3", "v3beta", "v3alpha")
@@ -82,7 +82,8 @@ _KEYS: _Paths = {
     "Changed": ("keys/changed",),
     "TakeBack": ("keys/take-back",),
 }
-"""raftd's own methods, which etcd does not have."""
+_USAGE: _Paths = {"Top": ("usage/top",), "Sizes": ("usage/sizes",)}
+"""These two are raftd's own services, which etcd does not have."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,6 +106,7 @@ def routes(services: Iterable[Service]) -> Mapping[str, Route]:
         (lock_pb2.DESCRIPTOR.services_by_name["Lock"], _LOCK),
         (election_pb2.DESCRIPTOR.services_by_name["Election"], _ELECTION),
         (keys_pb2.DESCRIPTOR.services_by_name["Keys"], _KEYS),
+        (usage_pb2.DESCRIPTOR.services_by_name["Usage"], _USAGE),
     ):
         service = served.get(descriptor.full_name) or Service(descriptor, {})
         for name, paths in methods.items():

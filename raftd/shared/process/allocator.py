@@ -3,10 +3,12 @@
 import ctypes
 from typing import Final
 
-KEPT_BYTES: Final = 64 << 20
+from raftd.shared.process.memory import scaled
+
+KEPT_BYTES: Final = scaled(64 << 20)
 """How much free memory the process may keep."""
 
-LARGEST_BYTES: Final = 32 << 20
+LARGEST_BYTES: Final = scaled(32 << 20)
 """Larger allocations use mmap, and are returned to the kernel immediately."""
 
 # From glibc's malloc.h.

@@ -16,16 +16,17 @@ CALL_BOUNDS_S: Final = tuple(round(digit * 10.0**power, 4) for power in range(-4
 
 class Histogram:
     """Counts durations in buckets with the ascending, inclusive upper bounds `bounds_s`. `sum_s` is their
-    sum."""
+    sum, and `last_s` the latest."""
 
     def __init__(self, bounds_s: Sequence[float] = DISK_BOUNDS_S) -> None:
         self.bounds_s = tuple(bounds_s)
-        self.sum_s = 0.0
+        self.sum_s = self.last_s = 0.0
         self._counts = [0] * (len(bounds_s) + 1)
 
     def observe(self, duration_s: float) -> None:
         self._counts[bisect_left(self.bounds_s, duration_s)] += 1
         self.sum_s += duration_s
+        self.last_s = duration_s
 
     def cumulative(self) -> Iterator[tuple[str, int]]:
         """Yield (upper bound, cumulative count) for each bucket, ending with "+Inf", as Prometheus

@@ -12,6 +12,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector
 
+from raftd.shared.clients.registry import Clients
 from raftd.shared.errors import CODE_NAMES, OK
 from raftd.shared.process.histogram import Histogram
 from raftd.shared.process.log_output import LogOutput
@@ -88,6 +89,22 @@ def of_traffic(traffic: Traffic) -> Iterator[Metric]:
     yield counter("etcd_network_client_grpc_received_bytes_total", about, traffic.received_bytes)
     about = "Bytes sent to gRPC clients."
     yield counter("etcd_network_client_grpc_sent_bytes_total", about, traffic.sent_bytes)
+    if traffic.clients is not None:
+        yield from _of_clients(traffic.clients)
+
+
+def _of_clients(clients: Clients) -> Iterator[Metric]:
+    """Totals only: metrics need no credentials, so they name no client and no key."""
+    about = "Requests refused for their credentials, their permissions or a limit."
+    yield counter("raftd_client_refusals_total", about, clients.refusals)
+    about = "Calls and batches of busy clients that waited for their turn."
+    yield counter("raftd_client_requests_queued_total", about, clients.lanes.delayed)
+    about = "Connections closed because their client had too many."
+    yield counter("raftd_client_connections_evicted_total", about, clients.evicted)
+    about = "Requests slower than --warning-unary-request-duration."
+    yield counter("raftd_slow_requests_total", about, clients.slow.count)
+    dropped = 0 if clients.audit is None else clients.audit.dropped
+    yield counter("raftd_audit_records_dropped_total", "Records missing from the audit log.", dropped)
 
 
 _TYPES: Final = {

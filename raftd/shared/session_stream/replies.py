@@ -8,9 +8,11 @@ from typing import Final
 
 import trio
 
+from raftd.shared.clients.stream_meter import StreamMeter
 from raftd.shared.errors import Status
 from raftd.shared.limits import KIB, MIB
 from raftd.shared.pb.session_pb2 import NotLeader, Reply
+from raftd.shared.process.memory import scaled
 from raftd.shared.session_stream.messages import ReadResult, Result, Written, encode_reply
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 
@@ -29,8 +31,8 @@ class MemoryBudget:
 
     each_bytes_min: int = 512 * KIB
     """Enough for simultaneous replies to hundreds of callers on one stream."""
-    each_bytes_max: int = 16 * MIB
-    all_bytes_max: int = 256 * MIB
+    each_bytes_max: int = scaled(16 * MIB)
+    all_bytes_max: int = scaled(256 * MIB)
     used_bytes: int = 0
 
     @property
@@ -51,6 +53,8 @@ class Replies:
         self._stream = stream
         self._budget = budget
         self._sent = sent
+        self.meter: StreamMeter | None = None
+        """Is told of each result."""
         self._results: list[Result] = []
         self._written: list[Written] = []
         self._read_results: list[ReadResult] = []
@@ -74,15 +78,21 @@ class Replies:
 
     def add_results(self, results: Sequence[Result], header_bytes: int = 0) -> None:
         """Add results of commands; `header_bytes` of each body are shared by all of them."""
+        if self.meter is not None:
+            self.meter.answered(results)
         self._results += results
         overhead_bytes = RESULT_OVERHEAD_BYTES - header_bytes
         self._added(sum([overhead_bytes + len(body) + len(text) for _, _, _, text, body, _ in results]))
 
     def add_written(self, written: Written) -> None:
+        if self.meter is not None:
+            self.meter.written(written)
         self._written.append(written)
         self._added(RESULT_OVERHEAD_BYTES + written.size_bytes)
 
     def add_read_results(self, results: Sequence[ReadResult]) -> None:
+        if self.meter is not None:
+            self.meter.read(results)
         sizes = [RESULT_OVERHEAD_BYTES + len(body) + len(text) for _, _, text, body in results]
         if sum(sizes) <= REPLY_BYTES_MAX:
             self._read_results += results
@@ -94,6 +104,8 @@ class Replies:
 
     def set_not_leader(self, not_leader: NotLeader) -> None:
         """Notify the client that this node is not the leader, and will not execute its pending commands."""
+        if self.meter is not None:
+            self.meter.drop_commands()
         self._not_leader = not_leader
         self._added(RESULT_OVERHEAD_BYTES)
 
@@ -130,6 +142,9 @@ class Replies:
     def drop(self) -> None:
         """Release this stream's share of the budget after the stream has ended."""
         self._count(-self.size_bytes)
+        if self.meter is not None:
+            self.meter.close()
+            self.meter = None
 
     def _added(self, size_bytes: int) -> None:
         self._open_bytes += size_bytes

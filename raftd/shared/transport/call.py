@@ -6,6 +6,7 @@ from typing import Any, Final
 
 import trio
 
+from raftd.shared.clients.client import NOBODY, Client
 from raftd.shared.errors import (
     CANCELLED,
     DEADLINE_EXCEEDED,
@@ -58,6 +59,15 @@ class Call(StreamMessages):
     identity: Identity | None = None
     user: str = ""
     """The authenticated user, if authentication is enabled."""
+    client: Client = NOBODY
+    """Whom the call is accounted to (`raftd.shared.clients.registry`), which also sets the next three."""
+    is_long = False
+    """True for a stream, and for a call that waits for a lock."""
+    began_at = 0.0
+    admitted_at = 0.0
+    """When the call left its queue, on `time.monotonic`; infinite while it is queued."""
+    reading_s = 0.0
+    """The time that a node has spent reading the store for this call."""
     is_root = False
     """True if the caller has all permissions. Set only for handlers that need it."""
     permissions_changed: Callable[[], None] | None = None
@@ -91,6 +101,16 @@ class Call(StreamMessages):
         if self._metadata is None:
             self._metadata = text_metadata(self._received_metadata)
         return self._metadata
+
+    def identify_again(self) -> None:
+        """Account the call to its user, whose credentials have just been verified."""
+        if self.client.registry is not None:
+            self.client.registry.identify_again(self)
+
+    def refused(self, operation: str, request: bytes, status: Status) -> None:
+        """See `ServedStream`."""
+        if (clients := self.client.registry) is not None:
+            clients.refused(self.client, clients.caller_of(self), operation, request, status)
 
     def start_clock(self) -> None:
         """Convert the client's timeout to a deadline on Trio's clock. Idempotent."""

@@ -45,6 +45,8 @@ class Method:
     decode_reply: Callable[[Any], Any]
     is_stream: bool = False
     """True if either side streams."""
+    name: str = ""
+    """The last part of the path, such as Put."""
 
     @classmethod
     def of(cls, descriptor: MethodDescriptor, *, raw: bool) -> "Method":
@@ -60,6 +62,7 @@ class Method:
             _as_is if raw else _encoder(reply),
             _as_is if raw else reply.FromString,
             descriptor.client_streaming or descriptor.server_streaming,
+            descriptor.name,
         )
 
     @classmethod

@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import wraps
 from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, cast
 
+from raftd.shared.clients.client import Client
 from raftd.shared.errors import Status
 
 _P = ParamSpec("_P")
@@ -74,10 +75,14 @@ class MessageStream(Protocol):
 
 
 class ServedStream(MessageStream, Protocol):
-    """The server's end of a stream. For `user` and `permissions_changed`, see `Call`."""
+    """The server's end of a stream. For `user`, `client` and `permissions_changed`, see `Call`."""
 
     user: str
+    client: Client
     permissions_changed: Callable[[], None] | None
+
+    def refused(self, operation: str, request: bytes, status: Status) -> None:
+        """Count and audit a request that was refused without ending the stream."""
 
     def fail(self, error: Exception) -> None:
         """End the call with `status_of(error)`."""

@@ -9,7 +9,6 @@ undo the last commit, and a vote with it. `lib_version` pins the 0.9 file format
 variable LMDB_DEFAULT_LIB_VERSION could otherwise change.
 """
 
-import os
 import threading
 import time
 from collections.abc import Mapping, Sequence
@@ -19,6 +18,7 @@ from typing import TYPE_CHECKING
 import lmdb
 
 from raftd.kv.schema.tables import COUNTED
+from raftd.shared.process import memory
 from raftd.shared.process.histogram import Histogram
 from raftd.store.errors import Damaged, StoreRefused
 from raftd.store.files.address_space import map_size_within
@@ -156,8 +156,7 @@ class Environment:
     @property
     def is_in_memory(self) -> bool:
         """True if the database is small enough to stay in the page cache."""
-        memory_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
-        return self.size_bytes() * DATABASES_PER_MEMORY < memory_bytes
+        return self.size_bytes() * DATABASES_PER_MEMORY < memory.limit_bytes()
 
     def used_bytes(self) -> int:
         """Return the size of the pages in use as of the last commit. It decreases when rows are deleted."""

@@ -237,7 +237,7 @@ def test_move_leader(clientctl: CommandLine, monkeypatch: pytest.MonkeyPatch) ->
         return rpc_pb2.MoveLeaderResponse()
 
     monkeypatch.setattr(clientctl.node, "unary", unary)
-    assert clientctl("move-leader", "n1") == (0, b"Leadership transferred from 1 to 1\n")
+    assert clientctl("move-leader", "n1") == (0, b"Leadership transferred from 1 (n1) to 1 (n1)\n")
     assert clientctl("move-leader", "ff") == (3, b"")
     assert clientctl.stderr == "Error: etcdserver: bad leader transferee\n"
     assert clientctl("move-leader", "n2") == (2, b"")

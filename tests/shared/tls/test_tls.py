@@ -28,6 +28,7 @@ from raftd.shared.pb import (
     rpc_pb2,
     session_pb2,
     table_pb2,
+    usage_pb2,
 )
 from raftd.shared.transport import options
 from raftd.shared.transport.client.channel import connect
@@ -420,6 +421,7 @@ def test_every_method_has_a_row() -> None:
             rpc_pb2,
             auth_pb2,
             keys_pb2,
+            usage_pb2,
             peer_pb2,
             session_pb2,
             table_pb2,

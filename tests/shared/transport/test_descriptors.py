@@ -6,6 +6,7 @@ import socket
 import pytest
 from structlog.testing import capture_logs
 
+from raftd.shared.process import memory
 from raftd.shared.transport.server import listener as listeners
 from raftd.shared.transport.server.descriptors import Priority, first_reserved, raise_soft_limit
 
@@ -15,6 +16,7 @@ UNLIMITED = resource.RLIM_INFINITY
 @pytest.mark.parametrize(("limit", "clients", "operations"), [(300, 225, 262.5), (65536, 65024, 65280)])
 def test_peers_and_probes_get_half_of_the_reserve(monkeypatch, limit, clients, operations):
     monkeypatch.setattr(resource, "getrlimit", lambda _: (limit, limit))
+    monkeypatch.setattr(memory, "limit_bytes", lambda: 64 << 30)
     assert (first_reserved(Priority.CLIENTS), first_reserved(Priority.OPERATIONS)) == (clients, operations)
 
 

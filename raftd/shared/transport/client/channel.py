@@ -156,7 +156,8 @@ class Channel:
     trailer of that name, and is "not-done" for a call that was certainly not processed.
     """
 
-    def __init__(self, server: Server) -> None:
+    def __init__(self, server: Server, metadata: Mapping[str, str] | None = None) -> None:
+        self._metadata = metadata
         self.address = server.address
         self._server = server
         self._methods: dict[tuple[MethodDescriptor, bool], Method] = {}
@@ -181,7 +182,9 @@ class Channel:
         encoded = known.encode_request(request)
         deadline = _deadline(timeout)
         reply = await self._attempt(
-            lambda connection: connection.unary(known.path, encoded, deadline, metadata, as_chunks),
+            lambda connection: connection.unary(
+                known.path, encoded, deadline, self._with(metadata), as_chunks
+            ),
             deadline,
             wait_for_ready,
         )
@@ -206,7 +209,9 @@ class Channel:
         known = self._method(method, raw)
         deadline = _deadline(timeout)
         stream = await self._attempt(
-            lambda connection: connection.stream(known, deadline, metadata), deadline, wait_for_ready
+            lambda connection: connection.stream(known, deadline, self._with(metadata)),
+            deadline,
+            wait_for_ready,
         )
         timer = None
         if timeout is not None:
@@ -221,6 +226,9 @@ class Channel:
             if timer is not None:
                 timer.cancel()
             stream.close()
+
+    def _with(self, metadata: Mapping[str, str] | None) -> Mapping[str, str] | None:
+        return metadata if self._metadata is None else {**self._metadata, **(metadata or {})}
 
     async def ready(self) -> None:
         """Wait until the channel is connected."""
@@ -269,12 +277,13 @@ async def connect(
     credentials: CredentialsSource = None,
     options: ClientOptions = CLIENT_OPTIONS,
     isolated: bool = False,
+    metadata: Mapping[str, str] | None = None,
 ) -> AsyncIterator[Channel]:
     """Open a channel to `address` ("host:port"), which connects on first use.
 
     Leaving the context closes it and ends its running calls. With `credentials` it uses TLS, otherwise
     plaintext. With `isolated` it gets its own connection; otherwise a program's channels to one address share
-    one.
+    one. `metadata` is sent with every call.
     """
     shared: dict[Any, Server] = {} if isolated else _shared.get({})
     if not isolated:
@@ -285,7 +294,7 @@ async def connect(
         server = shared[key] = Server(address, credentials, options)
     server.channels += 1
     try:
-        yield Channel(server)
+        yield Channel(server, metadata)
     finally:
         server.channels -= 1
         if not server.channels:

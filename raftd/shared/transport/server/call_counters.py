@@ -4,6 +4,7 @@ because every call updates them; `raftd.shared.process.metrics` turns them into 
 from collections.abc import Iterator
 from typing import Protocol
 
+from raftd.shared.clients.registry import Clients
 from raftd.shared.errors import CODE_NAMES
 from raftd.shared.transport.service import Method
 
@@ -32,6 +33,8 @@ class Traffic:
     """The counters of one server. A connection's bytes are added to the totals when it closes."""
 
     def __init__(self) -> None:
+        self.clients: Clients | None = None
+        """Set for a port whose clients are told apart and isolated."""
         self._calls: dict[str, tuple[Method, MethodCalls]] = {}
         self._open: set[Counted] = set()
         self._received_bytes = self._sent_bytes = 0

@@ -1,10 +1,16 @@
 """The server's side of a client connection: turns requests into calls, and their results into responses."""
 
+import math
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 import trio
 
+from raftd.shared.clients import limits
+from raftd.shared.clients.audit_log import Caller
+from raftd.shared.clients.client import CONNECTION, NOBODY, Client, address_of
+from raftd.shared.clients.eviction import Candidate
+from raftd.shared.clients.registry import Clients
 from raftd.shared.errors import (
     CANCELLED,
     INTERNAL,
@@ -14,6 +20,7 @@ from raftd.shared.errors import (
     UNIMPLEMENTED,
     UNKNOWN_OUTCOME,
     Status,
+    is_refusal,
 )
 from raftd.shared.http2 import grpc
 from raftd.shared.http2.chunks import Serialized
@@ -27,45 +34,16 @@ from raftd.shared.transport.call import NOT_SENT_TEXTS, OUTCOME_TRAILER, Call, M
 from raftd.shared.transport.server import asgi
 from raftd.shared.transport.server.active_calls import stopping
 from raftd.shared.transport.server.http2_asgi import Page
+from raftd.shared.transport.server.served_call import ServedCall
 from raftd.shared.transport.sockets import Socket
 from raftd.shared.transport.write_coalescing import Output
 
 if TYPE_CHECKING:
-    from raftd.shared.transport.server.grpc_server import Route, Server
+    from raftd.shared.transport.server.grpc_server import Server
 
 _PINGS_MAX: Final = 3
 _INTERVAL_S: Final = 1.0
 """The interval of the rate limits in `raftd.shared.http2.connection`."""
-
-
-class _ServedCall(Call):
-    """A call with its route and its HTTP/2 stream. `request` is the single message of a client that does not
-    stream."""
-
-    request: bytes | None = None
-    has_begun = False
-    is_page = False
-    """True if the request is not gRPC."""
-
-    def __init__(
-        self,
-        connection: "ServedConnection",
-        route: "Route",
-        stream: Stream,
-        metadata: Metadata,
-        remaining_s: float | None,
-    ) -> None:
-        super().__init__(route.method, metadata, remaining_s, connection.peer)
-        self.certificate = connection.certificate
-        self.connection = connection
-        self.route = route
-        self.stream = stream
-
-    def _conclude(self) -> None:
-        self.connection.conclude(self)
-
-    def _start_task(self) -> None:
-        self.connection.start_task(self)
 
 
 class ServedConnection:
@@ -77,9 +55,18 @@ class ServedConnection:
         self._server = server
         self.peer = peer
         self.certificate = certificate
+        self.client: Client = NOBODY
+        """The client of its last call. A proxy's connection stays the proxy's."""
+        self._clients = server.clients
+        self._caller: Client = NOBODY
+        self._caller_metadata: Metadata | None = None
+        self._caller_window = 0
+        """In this window of `Clients`, calls with that metadata are `_caller`'s."""
+        self._used_at = -math.inf
         self._http2 = ServerConnection(
             server.receive_bytes, options.PENDING_CALLS, has_pages=server.application is not None
         )
+        self._http2.held_bytes_max = min(self._http2.held_bytes_max, limits.INCOMPLETE_REQUESTS_BYTES)
         self._socket = connected
         self._output = Output(self._http2, connected)
         self.received_bytes = 0
@@ -102,6 +89,11 @@ class ServedConnection:
     def held_bytes(self) -> int:
         """The bytes of replies that are waiting for the client's window or for the kernel."""
         return self._http2.outgoing.unsent_bytes + self._output.unsent_bytes
+
+    @property
+    def delivered_bytes(self) -> int:
+        """The total that the kernel has accepted."""
+        return self._output.sent_bytes - self._socket.unsent_bytes
 
     @property
     def sent_bytes(self) -> int:
@@ -162,6 +154,33 @@ class ServedConnection:
                 self._output.send()
         self._waiting_replies = waiting
 
+    def discard_replies(self, status: Status) -> None:
+        """Free the replies that wait for a client that has stopped reading."""
+        for stream in list(self._http2.streams.values()):
+            if stream.unsent_bytes and stream.call is None:
+                self._http2.outgoing.drop(stream)
+                # The reply may be a write's, so the status must not claim that nothing was done.
+                self._end(stream, Status(status.code, status.text))
+                self._refused("", b"", status)
+        self._output.send()
+        # The rest is already in frames, or belongs to streams, which clients resume after a lost connection.
+        if self.held_bytes > limits.LARGE_REPLY_BYTES:
+            self._refused("", b"", status)
+            self.close()
+
+    def as_candidate(self) -> Candidate:
+        name = self.client.name
+        if self.client is NOBODY or name.startswith(CONNECTION):
+            name = self._server.owner_of(self.peer, self.certificate)
+        return Candidate(self, name, bool(self._http2.streams), self._used_at)
+
+    def evict(self) -> None:
+        """See `raftd.shared.clients.eviction.Closable`."""
+        text = "this client holds too much of the limit of open connections"
+        self._http2.go_away(self._http2.last_stream, ErrorCode.NO_ERROR, text)
+        self._output.send()
+        self.close()
+
     def ping_if_silent(self) -> None:
         """Ping a client that has been silent since the last call, or disconnect it after too many pings."""
         if self._silent_rounds > _PINGS_MAX:
@@ -219,14 +238,16 @@ class ServedConnection:
         try:
             if route is None:
                 raise Status(UNIMPLEMENTED, f"Method not found: {request.path}")
-            identity = None
+            call = ServedCall(self, route, stream, request.metadata, timeout_s)
             if server.guard is not None:
-                identity = server.guard.admit(request.path, certificate, request.metadata)
+                call.identity = server.guard.admit(request.path, certificate, request.metadata)
+            if self._clients is not None:
+                self._identify(self._clients, call, request.metadata)
             if route.handler is None:
                 raise Status(UNIMPLEMENTED, f"{request.path} is not implemented")
             if not grpc.is_compression(request.compression):
                 raise Status(UNIMPLEMENTED, f"no compression {request.compression!r} here")
-            if self._http2.outgoing.unsent_bytes > options.CONNECTION_UNSENT_BYTES:
+            if self._http2.outgoing.unsent_bytes > server.unsent_bytes_max:
                 raise Status(RESOURCE_EXHAUSTED, "too many replies are queued for this client")
             method = route.method
             if server.refuses_all or (server.refuses_streams and method.is_stream):
@@ -235,17 +256,38 @@ class ServedConnection:
             if route is not None:
                 route.calls.started += 1
                 route.calls.ended[refused.code] += 1
+                self._refused(route.method.name, b"", refused)
             self._end(stream, refused)
             return
         route.calls.started += 1
-        stream.call = call = _ServedCall(self, route, stream, request.metadata, timeout_s)
-        call.identity = identity
+        stream.call = call
         if method.is_stream:
             call.carry(self, stream)
             if method.client_streaming:
                 self._open(call)
         else:
             self._unary_calls += 1
+
+    def _identify(self, clients: Clients, call: ServedCall, metadata: Metadata) -> None:
+        """Set the call's client. Raises Status if that may open no more streams."""
+        if metadata is self._caller_metadata and clients.window == self._caller_window:
+            call.client = self._caller
+        else:
+            self._caller_metadata = metadata if clients.identify(call) else None
+            self._caller, self._caller_window = call.client, clients.window
+            if not self.client.is_proxy:
+                self.client = call.client
+        if call.route.is_long:
+            call.is_long = True
+            clients.check_stream(call.client)
+
+    def _refused(self, operation: str, request: bytes, status: Status) -> None:
+        """Account for a refusal that the connection decides by itself."""
+        if self._clients is not None and is_refusal(status):
+            identity = self._server.identity_in(self.certificate)
+            client = self._clients.named(self.client.user, identity, self.peer)
+            caller = Caller(client.user, "" if identity is None else identity.name, address_of(self.peer))
+            self._clients.refused(client, caller, operation, request, status)
 
     def _begin_page(self, stream: Stream, request: Request) -> None:
         application = self._server.application
@@ -259,19 +301,18 @@ class ServedConnection:
         async def answer(call: Call) -> None:
             await asgi.answer(application, scope, Page(self._http2, self._output, stream, call))
 
-        stream.call = call = _ServedCall(
-            self, self._server.page_route(request.path, answer), stream, (), None
-        )
+        stream.call = call = ServedCall(self, self._server.page_route(request.path, answer), stream, (), None)
         call.is_page = True
         call.carry(self, stream)
         self._unary_calls += 1
         self._open(call)
 
     def _on_messages(self, stream: Stream, messages: list[bytes], ended: bool) -> None:
-        call: _ServedCall | None = stream.call
+        call: ServedCall | None = stream.call
         if call is None:
             return  # already refused
         if call.is_page or call.method.client_streaming:
+            call.client.received_bytes += sum(map(len, messages))
             call.arrived(messages, ended)
             if call.has_no_task and call.route.start is not None and (messages or ended):
                 if call.withdraw is None and len(messages) == 1 and not ended:
@@ -290,23 +331,26 @@ class ServedConnection:
         if ended and call.request is not None and not call.has_begun:
             self._open(call)
             if call.route.start is not None:
-                call.start(call.route.start, call.request)
+                call.schedule(call.request)
 
-    def _open(self, call: _ServedCall) -> None:
+    def _open(self, call: ServedCall) -> None:
         """Start serving a call, on the fast path if its method has a `Start`."""
         call.has_begun = True
         call.log_failure = self._server.log_failure
         call.start_clock()
         self._server.calls.in_flight.add(call)
+        if call.client.registry is not None:
+            call.client.registry.began(call)
+            self._used_at = call.began_at
         if call.route.start is None:
             self.start_task(call)
         else:
             call.has_no_task = True
 
-    def start_task(self, call: _ServedCall) -> None:
+    def start_task(self, call: ServedCall) -> None:
         self._server.tasks.start_soon(self._handle, call, name=call.route.method.path)
 
-    async def _handle(self, call: _ServedCall) -> None:
+    async def _handle(self, call: ServedCall) -> None:
         handler = call.route.handler
         assert handler is not None, "a call without one was refused"
         try:
@@ -316,9 +360,11 @@ class ServedConnection:
 
     # Output.
 
-    def conclude(self, call: _ServedCall) -> None:
+    def conclude(self, call: ServedCall) -> None:
         """Finish a call, and send its result if the client is still there."""
-        stream = call.stream
+        stream, clients = call.stream, call.client.registry
+        if clients is not None and not call.settle(clients, stream.id in self._http2.streams):
+            return
         self._server.calls.in_flight.discard(call)
         call.route.calls.ended[OK if call.status is None else call.status.code] += 1
         if call.at_end is not None:
@@ -361,10 +407,17 @@ class ServedConnection:
 
     def send_messages(self, stream: Stream, messages: Sequence[Serialized]) -> None:
         if stream.id in self._http2.streams:
+            call: ServedCall = stream.call
+            size_bytes = 0
+            for message in messages:
+                size_bytes += len(message)
+            call.client.sent_bytes += size_bytes
+            if self._clients is not None and size_bytes + stream.unsent_bytes > limits.LARGE_REPLY_BYTES:
+                self._clients.replies.sent(self, size_bytes)
             self._http2.start(stream)
             self._http2.send_all(stream, messages)
             # Fast-path replies tend to come in bursts, and so do events for many streams.
-            self._output.send_soon(alone=len(self._http2.streams) <= 1 and not stream.call.has_no_task)
+            self._output.send_soon(alone=len(self._http2.streams) <= 1 and not call.has_no_task)
 
     def taken(self, stream: Stream, size: int) -> None:
         self._http2.taken(stream, size)
@@ -398,7 +451,7 @@ class ServedConnection:
         if not ends_all:
             self.send_goaway()
         for stream in list(self._http2.streams.values()):
-            call: _ServedCall | None = stream.call
+            call: ServedCall | None = stream.call
             if call is not None and call.has_begun and (ends_all or call.method.is_stream):
                 call.end(Status(UNAVAILABLE, "the client's certificate is about to expire: reconnect"))
 
@@ -407,7 +460,7 @@ class ServedConnection:
             self._output.end()  # the last replies may wait for the end of this turn
 
     def _refuse(self, stream: Stream, status: Status) -> None:
-        call: _ServedCall | None = stream.call
+        call: ServedCall | None = stream.call
         if call is not None and call.has_begun:
             call.end(status)
         else:
@@ -417,7 +470,7 @@ class ServedConnection:
 
     def _cancel_call(self, stream: Stream) -> None:
         """Cancel the call of a stream that the client has reset or lost."""
-        call: _ServedCall | None = stream.call
+        call: ServedCall | None = stream.call
         if call is None:
             return
         if call.has_begun:
@@ -427,7 +480,7 @@ class ServedConnection:
         else:
             self._drop(call, CANCELLED)
 
-    def _drop(self, call: _ServedCall, code: int) -> None:
+    def _drop(self, call: ServedCall, code: int) -> None:
         """Count a call that ends before it has started."""
         call.route.calls.ended[code] += 1
         if not call.route.method.is_stream:

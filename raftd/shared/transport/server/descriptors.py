@@ -9,9 +9,13 @@ from contextlib import suppress
 from enum import Enum
 from typing import Final
 
+from raftd.shared.process import memory
+
 RESERVED_MAX: Final = 512
 """The descriptors that clients cannot use; a quarter of the limit if that is less."""
 SOFT_LIMIT_MAX: Final = 1024 * 1024
+MEMORY_PER_CONNECTION_BYTES: Final = 128 * 1024
+"""An idle TLS connection takes about a quarter of this, so connections get a quarter of the memory."""
 
 
 class Priority(Enum):
@@ -25,8 +29,8 @@ class Priority(Enum):
 def first_reserved(priority: Priority) -> float:
     """Return the lowest descriptor that a listener's connections may not have."""
     limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if limit == resource.RLIM_INFINITY:
-        return float("inf")
+    affordable = memory.limit_bytes() // MEMORY_PER_CONNECTION_BYTES
+    limit = affordable if limit == resource.RLIM_INFINITY else min(limit, affordable)
     return limit - priority.value * min(RESERVED_MAX, limit // 4)
 
 

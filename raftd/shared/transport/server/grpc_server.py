@@ -13,8 +13,13 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import trio
 
+from raftd.shared.clients.client import HOST, address_of, host_of
+from raftd.shared.clients.eviction import Candidate
+from raftd.shared.clients.lanes import Lane
+from raftd.shared.clients.registry import is_long, name_of
 from raftd.shared.http2.frames import PREFACE
 from raftd.shared.log import get_logger
+from raftd.shared.process.memory import scaled
 from raftd.shared.transport import options
 from raftd.shared.transport.call import LogFailure
 from raftd.shared.transport.server.active_calls import Calls
@@ -60,8 +65,9 @@ async def serve(
     handler that raises `Status` ends its call with it. Any other exception is sent as INTERNAL and passed to
     `log_failure`, which logs it by default. `application` serves plain HTTP on the same ports. `guard`
     provides TLS, if it has certificates, and access control; without one, all calls are served. `unsent`
-    tracks the bytes queued for gRPC clients, and `traffic` counts calls and bytes. Messages are limited to
-    `receive_bytes`, and connections by `priority`. Raises `AddressInUse` or `CannotListen`.
+    tracks the bytes queued for gRPC clients, and `traffic` counts calls and bytes, and may isolate clients.
+    Messages are limited to `receive_bytes`, and connections by `priority`. Raises `AddressInUse` or
+    `CannotListen`.
     """
     listeners: list[Listener] = []
     ports: dict[int, int] = {}
@@ -74,6 +80,10 @@ async def serve(
         server = Server(
             services, application, guard, log_failure or log_unexpected, receive_bytes, traffic or Traffic()
         )
+        if (clients := server.clients) is not None:
+            clients.connections.append(server.candidates)
+            for listener in listeners:
+                listener.evict = clients.evict_connections
         if unsent is not None:
             unsent.add(server.connections)
         async with trio.open_nursery() as server.tasks:
@@ -100,6 +110,9 @@ class Route(NamedTuple):
     handler: Handler | None
     start: Start | None
     calls: MethodCalls
+    lane: Lane | None = None
+    is_long: bool = False
+    """See `Call`."""
 
 
 class Server:
@@ -114,11 +127,21 @@ class Server:
         receive_bytes: int,
         traffic: Traffic,
     ) -> None:
+        self.clients = clients = traffic.clients
+        self.unsent_bytes_max = scaled(options.CONNECTION_UNSENT_BYTES)
+        lanes = {} if clients is None else clients.lanes.of_method
         self._numbers = itertools.count(1)
         self.traffic = traffic
         self.receive_bytes = receive_bytes
         self.routes = {
-            method.path: Route(method, handler, service.starts.get(name), traffic.calls_of(method))
+            method.path: Route(
+                method,
+                handler,
+                service.starts.get(name),
+                traffic.calls_of(method),
+                lanes.get(name),
+                is_long(method),
+            )
             for service in services
             for name, (method, handler) in service.methods.items()
         }
@@ -219,6 +242,7 @@ class Server:
             if is_http1(data) and self.application is not None:
                 opening.deadline = float("inf")
                 connection = Http1Connection(wrapped, self.application, self.scope_of(peer, certificate))
+                connection.peer = peer
                 self._web_connections[connection] = certificate
                 await connection.run(data)
                 del self._web_connections[connection]
@@ -232,6 +256,20 @@ class Server:
             wrapped.close()
             raise
         wrapped.close()
+
+    def identity_in(self, certificate: bytes) -> Identity | None:
+        return None if self.guard is None else self.guard.identity_in(certificate)
+
+    def owner_of(self, peer: str, certificate: bytes) -> str:
+        """Return whom a connection without a user is counted for: its certificate, or else its host."""
+        return name_of(self.identity_in(certificate)) or HOST + host_of(address_of(peer))
+
+    def candidates(self) -> list[Candidate]:
+        """Return the open connections."""
+        return [connection.as_candidate() for connection in self.connections] + [
+            Candidate(it, self.owner_of(it.peer, certificate), not it.is_idle, it.used_at)
+            for it, certificate in self._web_connections.items()
+        ]
 
     def _why_not(self, certificate: bytes) -> str:
         """Return why this certificate is no longer allowed although TLS accepts it; empty if it is

@@ -4,6 +4,7 @@ Requests are answered one at a time; a pipelined request waits.
 """
 
 import math
+import time
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -51,6 +52,9 @@ class Http1Connection:
     def __init__(self, connected: Socket, application: asgi.Application, scope: asgi.Scope) -> None:
         self._idle: trio.CancelScope | None = None
         """Set while waiting for the next request."""
+        self.peer = ""
+        self.used_at = -math.inf
+        """When its last request arrived, on `time.monotonic`."""
         self._is_stopping = False
         self._has_served = False
         self._serving = trio.CancelScope()
@@ -78,6 +82,15 @@ class Http1Connection:
         """Close now, aborting any request in flight."""
         self._serving.cancel()
 
+    @property
+    def is_idle(self) -> bool:
+        return self._idle is not None
+
+    def evict(self) -> None:
+        """See `raftd.shared.clients.eviction.Closable`."""
+        self.close()
+        self._socket.close()  # the descriptor is needed now
+
     def stop(self) -> None:
         """Accept no further requests."""
         self._is_stopping = True
@@ -104,7 +117,7 @@ class Http1Connection:
                     if math.isinf(self._idle.deadline) and self._has_request_begun():
                         self._idle.deadline = trio.current_time() + HTTP_IDLE_S
                     self._http.receive_data(await self._socket.receive())
-                self._has_served = True
+                self._has_served, self.used_at = True, time.monotonic()
             self._idle = None
             if not isinstance(event, h11.Request):
                 return False

@@ -5,6 +5,7 @@ import math
 import os
 import socket
 import stat
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
@@ -17,12 +18,14 @@ from raftd.shared.transport.server.descriptors import Priority, first_reserved
 
 ACCEPTS_PER_ROUND: Final = 16
 """Connections accepted before yielding to other tasks; their TLS handshakes take about 20 ms in total."""
+EVICTION_RETRY_S: Final = 0.1
+"""The pause after a search of all connections has found none to evict."""
 
 
 class Listener(trio.abc.Listener[trio.SocketStream]):
     """Accepts waiting connections in batches. At one per round, a busy server would reach each connection
-    only after its client had given up and opened another. Closes connections that would use a reserved
-    descriptor."""
+    only after its client had given up and opened another. A connection that would use a reserved
+    descriptor replaces those that `evict` closes, or else is closed."""
 
     def __init__(
         self, listening: trio.socket.SocketType, priority: Priority, path: str | None = None
@@ -33,6 +36,9 @@ class Listener(trio.abc.Listener[trio.SocketStream]):
         self._waiting = trio.SocketListener(listening)
         self._in_this_round = ACCEPTS_PER_ROUND
         self._priority = priority
+        self.evict: Callable[[], bool] = lambda: False
+        """Closes some connections of a client that has too many. Returns False if there is none."""
+        self._next_eviction_at = -math.inf
         self._next_warning_at = -math.inf
 
     async def accept(self) -> trio.SocketStream:
@@ -41,7 +47,23 @@ class Listener(trio.abc.Listener[trio.SocketStream]):
             if accepted.socket.fileno() < (limit := first_reserved(self._priority)):
                 return accepted
             with accepted.socket:
+                if (moved := self._below(accepted.socket, limit)) is not None:
+                    return trio.SocketStream(moved)
                 self._warn_of_refusal(accepted.socket, limit)
+
+    def _below(self, accepted: trio.socket.SocketType, limit: float) -> trio.socket.SocketType | None:
+        """Evict other connections, and return a duplicate of this one with one of their descriptors."""
+        if trio.current_time() < self._next_eviction_at:
+            return None
+        if not self.evict():
+            self._next_eviction_at = trio.current_time() + EVICTION_RETRY_S
+            return None
+        with suppress(OSError):
+            moved = accepted.dup()
+            if moved.fileno() < limit:
+                return moved
+            moved.close()
+        return None
 
     def _warn_of_refusal(self, refused: trio.socket.SocketType, limit: float) -> None:
         if trio.current_time() >= self._next_warning_at:

@@ -130,6 +130,10 @@ class Guard:
             return ""
         return self._objection(self._read(certificate), self.certificates)
 
+    def identity_in(self, certificate: bytes) -> Identity | None:
+        """Return the identity in a certificate that TLS has verified, whether or not it is admitted."""
+        return self._read(certificate).identity if certificate else None
+
     def expires_soon(self, certificate: bytes) -> bool:
         """True if an admitted certificate is still valid, but only for a few more seconds."""
         if self.certificates is None or not self._needs_certificates:

@@ -1,0 +1,255 @@
+"""The commands that show who and what uses the cluster: `top` and `du`."""
+
+import os
+import shutil
+import sys
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from clientctl.cli.admin.endpoint import CLUSTER, servers
+from clientctl.cli.command import subcommand, until_signal, with_client
+from clientctl.cli.output.formats import refuse_formats
+from clientctl.cli.output.streams import DONE, plain_reason, say, write
+from clientctl.cli.output.tables import columns, printable
+from clientctl.cli.settings import Settings
+
+if TYPE_CHECKING:
+    from clientctl.client import Client
+    from raftd.shared.pb.usage_pb2 import ClientUsage, PrefixUsage, TopResponse
+
+REFRESH_S: Final = 2.0
+_BAR_STEPS: Final = 1000
+_MEASURES: Final = ("calls", "bytes", "watches", "connections", "refusals")
+_REDRAW: Final = "\x1b[H\x1b[2J"
+_CLIENT_HEADINGS: Final = ("CALLS/S", "IN/S", "OUT/S", "IN FLIGHT", "WATCHES", "CONNS", "REFUSED/S", "CLIENT")
+_PREFIX_HEADINGS: Final = ("CALLS/S", "BYTES/S", "WATCHES", "REFUSED/S", "PREFIX", "MOSTLY BY")
+
+_Answers = dict[str, "TopResponse | str"]
+"""Each endpoint's response, or why it has given none."""
+
+
+def add_commands(group: click.Group) -> None:
+    """Add `top` and `du` to the root command."""
+    subcommand(group, "top")(_top)
+    subcommand(group, "du")(_du)
+
+
+@CLUSTER
+@click.option(
+    "--sort", type=click.Choice(_MEASURES), help="Rank by one measure, not by the largest share of any."
+)
+@click.option("--limit", type=click.IntRange(1, 200), default=10, show_default=True, help="Rows per table.")
+@click.option("--once", is_flag=True, help="Print once, even on a terminal.")
+def _top(settings: Settings, cluster: bool, sort: str | None, limit: int, once: bool) -> int:
+    """Show the clients and key prefixes with the most calls, bytes, watches, connections and refusals.
+
+    On a terminal the tables are refreshed until Ctrl-C. Rates cover the last 5 to 10 s. A node also shows the
+    clients of all proxies. Needs root, and an administrator's certificate.
+    """
+    import trio
+
+    refuse_formats(settings, "protobuf", "fields")
+    is_live = not once and settings.write_out != "json" and sys.stdout is not None and sys.stdout.isatty()
+
+    async def show(client: "Client") -> int:
+        endpoints = await servers(client, settings, cluster=cluster)
+        answers = await _ask(client, endpoints, limit, must_succeed=True)
+        while is_live:
+            _redraw(_tables(answers, sort, limit))
+            await trio.sleep(REFRESH_S)
+            answers = await _ask(client, endpoints, limit, must_succeed=False)
+        failed = {endpoint: it for endpoint, it in answers.items() if isinstance(it, str)}
+        for endpoint, reason in failed.items():
+            say(f"Failed to get the usage of endpoint {endpoint} ({reason})")
+            del answers[endpoint]
+        write(
+            _top_json(answers, sort)
+            if settings.write_out == "json"
+            else _tables(answers, sort, limit).encode()
+        )
+        return settings.not_done if failed else DONE
+
+    return with_client(settings, lambda client: until_signal(lambda: show(client))) or DONE
+
+
+async def _ask(client: "Client", endpoints: Sequence[str], rows: int, *, must_succeed: bool) -> _Answers:
+    """Ask all endpoints concurrently. With `must_succeed`, raise an error if none answers."""
+    import trio
+
+    from clientctl.errors import KeyValueError
+
+    answers: _Answers = dict.fromkeys(endpoints, "")
+    failures: list[KeyValueError] = []
+
+    async def ask(endpoint: str) -> None:
+        try:
+            answers[endpoint] = await client.top(endpoint, rows=rows)
+        except KeyValueError as error:
+            answers[endpoint] = plain_reason(str(error))
+            failures.append(error)
+
+    async with trio.open_nursery() as nursery:
+        for endpoint in answers:
+            nursery.start_soon(ask, endpoint)
+    if must_succeed and failures and len(failures) == len(answers):
+        raise failures[0]
+    return answers
+
+
+def _measures(row: "ClientUsage | PrefixUsage") -> dict[str, float]:
+    size_fields = ("bytes_per_second", "received_bytes_per_second", "sent_bytes_per_second")
+    return {
+        "calls": row.calls_per_second,
+        "bytes": sum(getattr(row, field, 0) for field in size_fields),
+        "watches": row.watches,
+        "connections": getattr(row, "connections", 0),
+        "refusals": row.refusals_per_second,
+    }
+
+
+def _ranked(rows: Sequence[Any], sort: str | None) -> list[Any]:
+    """Sort rows by one measure, or by how close they come to the highest in any, so that each measure's
+    leader is near the top."""
+    measured = [_measures(row) for row in rows]
+    highest = {name: max((it[name] for it in measured), default=0) or 1 for name in _MEASURES}
+
+    def rank(index: int) -> list[float]:
+        shares = [measured[index][name] / highest[name] for name in ((sort,) if sort else _MEASURES)]
+        return [max(shares), measured[index]["calls"]]
+
+    return [rows[index] for index in sorted(range(len(rows)), key=rank, reverse=True)]
+
+
+def _tables(answers: _Answers, sort: str | None, limit: int) -> str:
+    parts = []
+    for endpoint, answer in answers.items():
+        if isinstance(answer, str):
+            parts.append(f"{endpoint}: {printable(answer.encode())}\n")
+            continue
+        clients = [_client_row(it) for it in _ranked(answer.clients, sort)[:limit]]
+        prefixes = [_prefix_row(it) for it in _ranked(answer.prefixes, sort)[:limit]]
+        parts += [
+            f"{endpoint}, the last {answer.seconds:.0f} s\n",
+            columns(_CLIENT_HEADINGS, clients, text_from=7),
+            columns(_PREFIX_HEADINGS, prefixes, text_from=4),
+        ]
+    return "\n".join(parts)
+
+
+def _client_row(it: "ClientUsage") -> list[str]:
+    from clientctl.cli.output.replies import size
+
+    name = it.name + (f" at {it.address}" if it.address and not it.name.endswith(it.address) else "")
+    name += f" via {', '.join(it.via)}" if it.via else ""
+    sizes = size(round(it.received_bytes_per_second)), size(round(it.sent_bytes_per_second))
+    counts = [f"{count:,}" for count in (it.in_flight, it.watches, it.connections)]
+    return [
+        _rate(it.calls_per_second),
+        *sizes,
+        *counts,
+        _rate(it.refusals_per_second),
+        printable(name.encode()),
+    ]
+
+
+def _prefix_row(it: "PrefixUsage") -> list[str]:
+    from clientctl.cli.output.replies import size
+
+    figures = _rate(it.calls_per_second), size(round(it.bytes_per_second)), f"{it.watches:,}"
+    return [*figures, _rate(it.refusals_per_second), printable(it.prefix), printable(it.client.encode())]
+
+
+def _rate(per_second: float) -> str:
+    return f"{per_second:.1f}" if 0 < per_second < 10 else f"{per_second:,.0f}"
+
+
+def _redraw(text: str) -> None:
+    """Replace the screen's content with as much of `text` as fits."""
+    width, height = shutil.get_terminal_size()
+    lines = [line[:width] for line in text.splitlines()[: max(height - 1, 1)]]
+    write((_REDRAW + "\n".join(lines) + "\n").encode())
+
+
+def _top_json(answers: _Answers, sort: str | None) -> bytes:
+    from clientctl.cli.output.replies import json_line
+
+    def fields(row: Any) -> dict[str, Any]:
+        return {field.name: _json_value(getattr(row, field.name)) for field in row.DESCRIPTOR.fields}
+
+    return json_line(
+        [
+            {
+                "endpoint": endpoint,
+                "seconds": round(answer.seconds, 1),
+                "clients": [fields(row) for row in _ranked(answer.clients, sort)],
+                "prefixes": [fields(row) for row in _ranked(answer.prefixes, sort)],
+            }
+            for endpoint, answer in answers.items()
+            if not isinstance(answer, str)
+        ]
+    )
+
+
+def _json_value(value: Any) -> Any:
+    if isinstance(value, bytes):
+        return value.decode("utf-8", "backslashreplace")
+    if isinstance(value, float):
+        return round(value, 2)
+    return value if isinstance(value, int | str) else list(value)
+
+
+@click.argument("prefix", default="")
+@click.option("--depth", type=click.IntRange(1, 64), default=1, show_default=True, help="Levels of folders.")
+@click.option("--separator", default="/", show_default=True, help="What ends a folder's name.")
+@click.option("--limit", type=click.IntRange(0), default=50, show_default=True, help="Rows to show; 0: all.")
+def _du(settings: Settings, prefix: str, depth: int, separator: str, limit: int) -> int:
+    """Show keys, live bytes and history bytes by folder, largest first.
+
+    History is what a compaction would free: old versions, and deleted keys. The row named PREFIX has the keys
+    that are in no folder below it. Needs permission to read all keys with PREFIX.
+    """
+    from clientctl.cli.output.replies import json_line, size
+
+    refuse_formats(settings, "protobuf", "fields")
+    if not separator:
+        raise click.UsageError("--separator is empty; give the text that ends a folder's name, such as /")
+    hidden = sys.stderr is None or not sys.stderr.isatty()
+    bar = click.progressbar(length=_BAR_STEPS, label="Measuring", file=sys.stderr)
+
+    def measure(progress: Callable[[float], None]) -> Any:
+        arguments: dict[str, Any] = {
+            "separator": os.fsencode(separator),
+            "depth": depth,
+            "progress": progress,
+        }
+        return with_client(settings, lambda client: client.sizes(os.fsencode(prefix), **arguments))
+
+    if hidden:
+        folders = measure(lambda done: None)
+    else:
+        with bar:
+            folders = measure(lambda done: bar.update(max(0, round(done * _BAR_STEPS) - bar.pos)))
+    if settings.write_out == "json":
+        write(
+            json_line([{name: _json_value(value) for name, value in it._asdict().items()} for it in folders])
+        )
+        return DONE
+
+    def row(some: Sequence[Any], name: str) -> list[str]:
+        keys, live, history = (sum(it[column] for it in some) for column in (1, 2, 3))
+        return [f"{keys:,}", size(live), size(history), name]
+
+    shown, rest = folders[: limit or None], folders[limit or len(folders) :]
+    own = os.fsencode(prefix)
+    rows = [
+        row([it], printable(it.name) if it.name != own else f"{printable(own)} (in no folder)".lstrip())
+        for it in shown
+    ]
+    if rest:
+        rows.append(row(rest, f"({len(rest):,} more folders)"))
+    write(
+        columns(("KEYS", "LIVE", "HISTORY", "FOLDER"), [*rows, row(folders, "(total)")], text_from=3).encode()
+    )
+    return DONE

@@ -1,0 +1,76 @@
+"""The Usage service of a proxy, and its reports to the nodes."""
+
+from typing import Final
+
+import trio
+
+from proxyd.cluster.leader_table import LeaderTable
+from proxyd.cluster.node_link import HasLinks, NodeLink
+from proxyd.routing.unary_calls import Nodes
+from raftd.shared import errors
+from raftd.shared.clients import limits
+from raftd.shared.clients.registry import Clients
+from raftd.shared.clients.top import top
+from raftd.shared.errors import Status
+from raftd.shared.pb import auth_pb2, usage_pb2
+from raftd.shared.pb.usage_pb2 import TopRequest, TopResponse
+from raftd.shared.transport.call import Call
+from raftd.shared.transport.service import Service
+
+_USAGE: Final = usage_pb2.DESCRIPTOR.services_by_name["Usage"]
+_AUTH_STATUS: Final = auth_pb2.DESCRIPTOR.services_by_name["Auth"].methods_by_name["AuthStatus"]
+
+
+class UsageService:
+    """Handlers of raftd.usage.Usage."""
+
+    def __init__(self, clients: Clients, table: LeaderTable, nodes: Nodes) -> None:
+        self._clients = clients
+        self._table = table
+        self._nodes = nodes
+
+    def service(self) -> Service:
+        return Service(_USAGE, {"Top": self.top, "Sizes": self.sizes}, raw={"Sizes"})
+
+    async def top(self, request: TopRequest, call: Call) -> TopResponse:
+        if self._table.has_users or not self._table.members:
+            await self._nodes.ask_any(_AUTH_STATUS, b"", call)  # only root may call it
+        return top(self._clients, request.rows)
+
+    async def sizes(self, request: bytes, call: Call) -> bytes:
+        return await self._nodes.ask_any(_USAGE.methods_by_name["Sizes"], request, call)
+
+
+async def account(clients: Clients, endpoints: HasLinks) -> None:
+    """Run a proxy's accounting of clients, and its reports, until cancelled."""
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(clients.run)
+        nursery.start_soon(Reporter(clients, endpoints).run)
+
+
+class Reporter:
+    """Tells every node which clients are the busiest here, since most calls reach it on shared streams."""
+
+    def __init__(self, clients: Clients, endpoints: HasLinks) -> None:
+        self._clients = clients
+        self._endpoints = endpoints
+        self._paused_until: dict[str, float] = {}
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        while True:
+            await trio.sleep(limits.REPORT_INTERVAL_S)
+            report, now = top(self._clients, limits.TOP_ROWS), trio.current_time()
+            self._paused_until = {address: at for address, at in self._paused_until.items() if at > now}
+            async with trio.open_nursery() as nursery:
+                for link in self._endpoints.links.values():
+                    if report.clients and link.connected and link.address not in self._paused_until:
+                        nursery.start_soon(self._send, link, report.SerializeToString())
+
+    async def _send(self, link: NodeLink, report: bytes) -> None:
+        deadline = trio.current_time() + limits.REPORT_TIMEOUT_S
+        try:
+            await link.unary(_USAGE.methods_by_name["Report"], report, deadline, None)
+        except Status as status:
+            if status.code not in (errors.UNAVAILABLE, errors.DEADLINE_EXCEEDED):  # an older release, say
+                self._paused_until[link.address] = trio.current_time() + limits.REPORT_PAUSE_S

@@ -1,0 +1,63 @@
+"""The Usage service of a node: its busiest clients, including those behind proxies, and sizes by folder."""
+
+import trio
+
+from raftd.kv import StateMachine
+from raftd.kv.schema.tables import Reader
+from raftd.node.read import Budget, Cost, Read
+from raftd.services.unary import Unary
+from raftd.shared import errors
+from raftd.shared.clients import limits
+from raftd.shared.clients.registry import Clients
+from raftd.shared.clients.top import top
+from raftd.shared.errors import Status
+from raftd.shared.frontend.parsing import parse
+from raftd.shared.pb import usage_pb2
+from raftd.shared.pb.usage_pb2 import ReportResponse, SizesRequest, TopRequest, TopResponse
+from raftd.shared.transport.call import Call
+from raftd.shared.transport.service import Service
+
+
+class Usage:
+    """Handlers of raftd.usage.Usage."""
+
+    def __init__(self, clients: Clients, unary: Unary, state_machine: StateMachine) -> None:
+        self._clients = clients
+        self._unary = unary
+        self._state_machine = state_machine
+        self._reports: dict[str, tuple[float, TopResponse]] = {}
+        """The latest report of each proxy, with its time."""
+
+    def service(self) -> Service:
+        descriptor = usage_pb2.DESCRIPTOR.services_by_name["Usage"]
+        return Service(
+            descriptor, {"Top": self.top, "Sizes": self.sizes, "Report": self.report}, raw={"Sizes"}
+        )
+
+    async def top(self, request: TopRequest, call: Call) -> TopResponse:
+        self._drop_stale_reports()
+        return top(self._clients, request.rows, {name: it for name, (_, it) in self._reports.items()})
+
+    async def report(self, request: TopResponse, call: Call) -> ReportResponse:
+        if not call.client.is_proxy:
+            raise Status(*errors.PERMISSION_DENIED_ERROR)
+        self._drop_stale_reports()
+        has_place = call.client.name in self._reports or len(self._reports) < limits.MAX_PROXIES
+        if has_place and request.ByteSize() <= limits.REPORT_BYTES:
+            self._reports[call.client.name] = trio.current_time(), request
+        return ReportResponse()
+
+    def _drop_stale_reports(self) -> None:
+        oldest = trio.current_time() - 2 * limits.REPORT_INTERVAL_S
+        self._reports = {name: report for name, report in self._reports.items() if report[0] >= oldest}
+
+    async def sizes(self, request: bytes, call: Call) -> bytes:
+        parsed = parse(SizesRequest, request)
+
+        def run(reader: Reader, budget: Budget) -> bytes | None:
+            if budget is Budget.INLINE:
+                return None
+            return self._state_machine.sizes(reader, parsed, call.user).SerializeToString()
+
+        read = Read(run, cost=Cost.RANGE, needs_flush=False, client=call.client)
+        return await self._unary.answered(read, call.deadline)
