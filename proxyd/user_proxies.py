@@ -103,6 +103,8 @@ class UserProxies:
             while True:
                 had_users = self._table.has_users
                 await self._table.wait_change()
+                if self._table.has_users != had_users:
+                    self._anonymous.proxy.clients.forget_callers()
                 if self._table.has_users and not had_users:
                     self._anonymous.end_streams()
 

@@ -382,6 +382,7 @@ class Server:
         ]
         authenticator = Authenticator(node, state_machine, unary, self._token_renewals)
         self.clients.user_of = authenticator.user_name
+        authenticator.policy_changed = self.clients.forget_callers
         auth = Auth(node, authenticator, unary, self._token_renewals, headers)
         auth.backup_age = table.backup_age
         services.append(auth.service())

@@ -244,7 +244,7 @@ def _du(settings: Settings, prefix: str, depth: int, separator: str, limit: int)
     shown, rest = folders[: limit or None], folders[limit or len(folders) :]
     own = os.fsencode(prefix)
     rows = [
-        row([it], printable(it.name) if it.name != own else f"{printable(own)} (in no folder)".lstrip())
+        row([it], printable(it.name) if it.name != own else f"{printable(own)} (in no subfolder)".lstrip())
         for it in shown
     ]
     if rest:

@@ -5,7 +5,7 @@ checked where the keys are read and written (`raftd.kv.auth.authorization`). Wit
 only certificate roles restrict what may be called.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from enum import Enum
 from functools import partial
@@ -130,6 +130,7 @@ class Authenticator:
         self._long_calls: dict[Call, Need] = {}
         """The open streams and other long-running calls, each with its method's requirement."""
         self._tokens: dict[str, _Token] = {}
+        self.policy_changed: Callable[[], None] = lambda: None
         node.applied.append(self._applied)
 
     def guarded(self, service: Service) -> Service:
@@ -256,6 +257,7 @@ class Authenticator:
         if policy is not None and policy is not before:
             self._policy = policy
             if _generation(policy) != _generation(before):
+                self.policy_changed()
                 self._node.announce()  # proxies depend on it
                 self._recheck_streams(was_enabled=before.enabled)
 

@@ -84,7 +84,12 @@ def _keys_of_txn(request: rpc_pb2.TxnRequest, reply: rpc_pb2.TxnResponse | None)
 
 def first_keys(operation: str, request: bytes) -> Keys | None:
     """Return the first key or range of a serialized request, if it has any."""
-    found = keys_of(operation, parsed(operation, request))
+    message = parsed(operation, request)
+    while isinstance(message, rpc_pb2.TxnRequest):  # it may have thousands of operations
+        steps = message.success or message.failure
+        field = steps[0].WhichOneof("request") if steps else None
+        message = None if field is None else getattr(steps[0], field)
+    found = keys_of(operation, message)
     return found[0] if found else None
 
 

@@ -22,7 +22,7 @@ from raftd.shared.clients.client import (
 )
 from raftd.shared.clients.eviction import Candidate, choose_victims
 from raftd.shared.clients.lanes import Lanes
-from raftd.shared.clients.operations import first_keys, logged_range
+from raftd.shared.clients.operations import first_keys, is_read, logged_range
 from raftd.shared.clients.reply_budget import ReplyBudget
 from raftd.shared.clients.samples import PrefixSamples
 from raftd.shared.clients.shares import has_share
@@ -56,8 +56,9 @@ class Clients:
         self.connections: list[Callable[[], Iterable[Candidate]]] = []
         """For each listening server, a function that returns its open connections."""
         self.by_name: dict[str, Client] = {}
-        self.window = 0
-        """Increases with each window of the counters. A connection may cache its client within one."""
+        self.epoch = 0
+        """A connection may cache its client until this changes: with each window, and when the users
+        change."""
         self.counted_since = self._window_began = time.monotonic()
         self.lanes = Lanes()
         self.replies = ReplyBudget()
@@ -83,7 +84,7 @@ class Clients:
 
     def next_window(self) -> None:
         now = time.monotonic()
-        self.window += 1
+        self.forget_callers()
         self.counted_since, self._window_began = self._window_began, now
         self.by_name = {name: client for name, client in self.by_name.items() if client.next_window()}
         self.samples.next_window()
@@ -92,6 +93,10 @@ class Clients:
         self.lanes.expire(now)
 
     # Identity.
+
+    def forget_callers(self) -> None:
+        """Make connections identify their next calls again."""
+        self.epoch += 1
 
     def identify(self, call: Call) -> bool:
         """Set `call.client`. Return False if further calls with the same credentials may get another one."""
@@ -149,7 +154,11 @@ class Clients:
         is_refused = status is not None and errors.is_refusal(status)
         if status is not None and is_refused:
             self.refused(client, self.caller_of(call), operation, request, status)
-        elif self.audit is not None and operation in CHANGES:
+        elif (
+            self.audit is not None
+            and operation in CHANGES
+            and not (reply_bytes > limits.LARGE_REPLY_BYTES and is_read(operation, request))
+        ):
             self.audit.add(self.caller_of(call), operation, request, status or bytes(call.reply or b""))
         self.samples.countdown -= 1
         if self.samples.countdown <= 0:

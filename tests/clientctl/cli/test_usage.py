@@ -49,7 +49,7 @@ def test_du_lists_the_largest_first(ask):
     assert [line.split(None, 5) for line in ask("du").splitlines()[1:]] == [
         ["2", "30", "kB", "50", "kB", "/big/"],
         ["1", "922", "B", "0", "B", "/odd\\x1b[2J\\n/"],
-        ["1", "14", "B", "0", "B", "(in no folder)"],
+        ["1", "14", "B", "0", "B", "(in no subfolder)"],
         ["4", "31", "kB", "50", "kB", "(total)"],
     ]
     assert "(2 more folders)" in ask("du", "--limit", "1")

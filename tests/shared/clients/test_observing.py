@@ -56,6 +56,7 @@ async def test_top_names_users_and_their_prefixes_to_root_only(tmp_path, via):
         assert ann.refusals_per_second * top.seconds == pytest.approx(1)
         assert ann.received_bytes_per_second * top.seconds > 20_000
         assert (root.watches, root.refusals_per_second, prefixes[b"/7/"].watches) == (7, 0, 7)
+        assert root.connections == 1
         assert (top.prefixes[0].prefix, top.prefixes[0].client) == (b"a/hot/", "user ann")
         assert (await ask("Sizes", usage.SizesRequest(prefix=b"a/"), "ann")).folders[0].name == b"a/hot/"
         for method, request, name in (

@@ -60,8 +60,8 @@ class ServedConnection:
         self._clients = server.clients
         self._caller: Client = NOBODY
         self._caller_metadata: Metadata | None = None
-        self._caller_window = 0
-        """In this window of `Clients`, calls with that metadata are `_caller`'s."""
+        self._caller_epoch = 0
+        """In this epoch of `Clients`, calls with that metadata are `_caller`'s."""
         self._used_at = -math.inf
         self._http2 = ServerConnection(
             server.receive_bytes, options.PENDING_CALLS, has_pages=server.application is not None
@@ -159,8 +159,8 @@ class ServedConnection:
         for stream in list(self._http2.streams.values()):
             if stream.unsent_bytes and stream.call is None:
                 self._http2.outgoing.drop(stream)
-                # The reply may be a write's, so the status must not claim that nothing was done.
-                self._end(stream, Status(status.code, status.text))
+                # The reply may be a write's, and stock clients take any other code for a rejection.
+                self._end(stream, Status(UNAVAILABLE, status.text, UNKNOWN_OUTCOME))
                 self._refused("", b"", status)
         self._output.send()
         # The rest is already in frames, or belongs to streams, which clients resume after a lost connection.
@@ -270,11 +270,11 @@ class ServedConnection:
 
     def _identify(self, clients: Clients, call: ServedCall, metadata: Metadata) -> None:
         """Set the call's client. Raises Status if that may open no more streams."""
-        if metadata is self._caller_metadata and clients.window == self._caller_window:
+        if metadata is self._caller_metadata and clients.epoch == self._caller_epoch:
             call.client = self._caller
         else:
             self._caller_metadata = metadata if clients.identify(call) else None
-            self._caller, self._caller_window = call.client, clients.window
+            self._caller, self._caller_epoch = call.client, clients.epoch
             if not self.client.is_proxy:
                 self.client = call.client
         if call.route.is_long:

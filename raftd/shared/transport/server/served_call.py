@@ -53,6 +53,11 @@ class ServedCall(Call):
     def _start_task(self) -> None:
         self.connection.start_task(self)
 
+    def identify_again(self) -> None:
+        super().identify_again()
+        if not self.connection.client.is_proxy:
+            self.connection.client = self.client
+
     def schedule(self, request: bytes) -> None:
         """Start a call on the fast path, now or when it is its client's turn."""
         clients, usual = self.client.registry, self.route.lane
