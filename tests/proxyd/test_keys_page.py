@@ -246,7 +246,7 @@ async def test_one_deletion_comes_back_without_the_next(tmp_path):
         await browser.click("What was deleted here")
         await browser.until(says("3 keys, revision 6"))
         await browser.evaluate("document.querySelector('#shown tr:last-child button').click()")
-        await browser.until(says("Make 2 keys what they were at revision 5?"))
+        await browser.until(says("Restore 2 keys to revision 5?"))
         await browser.click_in_dialog("Restore")
         await browser.until(says("Restored."))
         found = await client.get("t/", prefix=True)
