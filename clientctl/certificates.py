@@ -153,6 +153,36 @@ class CertificateDirectory:
                 renewed.append(name)
         return renewed
 
+    def extend(self, folder: Path, days: float) -> bool:
+        """Give the certificates in a holder's folder a new lifetime, keeping their keys. Returns False, and
+        changes nothing, if one is revoked. Needs only `authorities/`.
+
+        A revocable certificate also keeps its serial number, so that a revocation covers all its extensions
+        without their being in the register.
+        """
+        paths = {kind: path for kind in AUTHORITIES if (path := folder / f"{kind}.crt").exists()}
+        if not paths:
+            raise CertificatesRefused(f"{folder} has no certificates; name the folder of a holder")
+        period, extended = Period.from_now(days), {}
+        for kind, path in paths.items():
+            old = _read_certificate(path, "certs renew recreates it")
+            lists = (self._authority_path(kind, "crl"), folder / f"{kind}.crl")
+            if any(_is_listed(old, listed) for listed in lists if listed.exists()):
+                return False
+            serial = old.serial_number if kind in REVOCABLE else x509.random_serial_number()
+            authority = self.authority(kind)
+            try:
+                extended[path] = authority.extend(old, period, serial)
+            except CertificatesRefused as refused:
+                raise CertificatesRefused(f"{path}: {refused}") from None
+        for path, certificate in extended.items():
+            write_output(path, _certificate_pem(certificate), 0o644)
+        return True
+
+    def folders(self) -> list[Path]:
+        """Return the folders of all holders."""
+        return [self.directory / name for name in self._load()["holders"]]
+
     def revoke(self, name: str) -> list[Path]:
         """Revoke all certificates that `name` ever had. Returns the paths of the new revocation lists."""
         register = self._load()
@@ -332,6 +362,14 @@ def _read_certificate(path: Path, remedy: str) -> x509.Certificate:
         raise CertificatesRefused(f"{path} is missing; {remedy}") from None
     except ValueError:
         raise CertificatesRefused(f"{path} is damaged; {remedy}") from None
+
+
+def _is_listed(certificate: x509.Certificate, path: Path) -> bool:
+    try:
+        listed = x509.load_pem_x509_crl(path.read_bytes())
+    except ValueError:
+        raise CertificatesRefused(f"{path} is damaged; restore it from a backup") from None
+    return listed.get_revoked_certificate_by_serial_number(certificate.serial_number) is not None
 
 
 def _certificate_pem(certificate: x509.Certificate) -> bytes:

@@ -7,9 +7,9 @@ Description: >-
 # - Nothing is reachable from outside the VPC. Operators log in through Session Manager; data is reached from the client
 #   instance.
 # - A node's data volume is kept when its instance or the stack is deleted.
-# - An update of the stack does not change nodes; deploy/ec2/stack-policy.json refuses it. An update would replace or stop
-#   all nodes at the same time, so software is upgraded in place, one node after another (docs/ec2.md).
-# - A root volume is no larger than that of the image, 8 GiB: EC2 can then replace it with a newer image's (docs/ec2.md).
+# - An update of the stack changes no running instance, only what the next one is launched with; the groups have no update
+#   policy, and deploy/ec2/stack-policy.json refuses to replace them. Software is upgraded in place (docs/ec2.md).
+# - An instance that is lost comes back by itself, with its address and its volume.
 
 Parameters:
   Zone1:
@@ -26,10 +26,10 @@ Parameters:
     Default: m7g.large
     Description: Type of all instances. Types with burst credits (t3, t4g) are for trials, not for benchmarks.
   Ami:
-    # Not an SSM parameter that names the newest image: CloudFormation would resolve it again at every update, and replace
-    # all instances because of a new image.
+    # Not an SSM parameter that names the newest image: CloudFormation would resolve it again at every update, and a lost
+    # instance would come back with an image that nobody has tried.
     Type: AWS::EC2::Image::Id
-    Description: ID of an Amazon Linux 2023 image for the processor of InstanceType. Do not change it in an update.
+    Description: ID of an Amazon Linux 2023 image for the processor of InstanceType.
   DataVolumeGiB:
     Type: Number
     Default: 20
@@ -41,6 +41,13 @@ Parameters:
     Default: "no"
     AllowedValues: ["yes", "no"]
     Description: Whether there is a second proxy instance, in the second zone. An update can add it.
+  RenewCertificates:
+    Type: String
+    Default: "yes"
+    AllowedValues: ["yes", "no"]
+    Description: >-
+      Whether the client instance renews all certificates, with the secret PREFIX/authorities. With no, the authorities' keys
+      can stay offline, and you renew.
   AddressPrefix:
     Type: String
     Default: "10.80"
@@ -70,6 +77,7 @@ Rules:
 
 Conditions:
   HasSecondProxy: !Equals [!Ref SecondProxy, "yes"]
+  RenewsCertificates: !Equals [!Ref RenewCertificates, "yes"]
 
 Resources:
 
@@ -266,6 +274,42 @@ Resources:
             Action: secretsmanager:GetSecretValue
             Resource: !Sub "arn:${AWS::Partition}:secretsmanager:${AWS::Region}:${AWS::AccountId}:secret:\
               ${SecretPrefix}/${!aws:PrincipalTag/raftd-name}-??????"
+  VolumePolicy:
+    Type: AWS::IAM::ManagedPolicy
+    Properties:
+      Description: Lets a node of a raftd cluster attach its own data volume, and create one if that is gone
+      PolicyDocument:
+        Version: "2012-10-17"
+        Statement:
+          - {Effect: Allow, Action: "ec2:DescribeVolumes", Resource: "*"}
+          - Effect: Allow
+            Action: ec2:AttachVolume
+            Resource:
+              - !Sub "arn:${AWS::Partition}:ec2:${AWS::Region}:${AWS::AccountId}:instance/*"
+              - !Sub "arn:${AWS::Partition}:ec2:${AWS::Region}:${AWS::AccountId}:volume/*"
+            Condition:
+              StringEquals: {"aws:ResourceTag/raftd-owner": !Sub "${AWS::StackName}-${!aws:PrincipalTag/raftd-name}"}
+          - Effect: Allow
+            Action: ec2:CreateVolume
+            Resource: !Sub "arn:${AWS::Partition}:ec2:${AWS::Region}:${AWS::AccountId}:volume/*"
+            Condition:
+              StringEquals: {"aws:RequestTag/raftd-owner": !Sub "${AWS::StackName}-${!aws:PrincipalTag/raftd-name}"}
+          - Effect: Allow
+            Action: ec2:CreateTags
+            Resource: !Sub "arn:${AWS::Partition}:ec2:${AWS::Region}:${AWS::AccountId}:volume/*"
+            Condition:
+              StringEquals: {"ec2:CreateAction": CreateVolume}
+  RenewalPolicy:
+    Type: AWS::IAM::ManagedPolicy
+    Condition: RenewsCertificates
+    Properties:
+      Description: Lets the client instance of a raftd cluster renew all certificates
+      PolicyDocument:
+        Version: "2012-10-17"
+        Statement:
+          - Effect: Allow
+            Action: ["secretsmanager:GetSecretValue", "secretsmanager:PutSecretValue"]
+            Resource: !Sub "arn:${AWS::Partition}:secretsmanager:${AWS::Region}:${AWS::AccountId}:secret:${SecretPrefix}/*"
   Node1Role:
     Type: AWS::IAM::Role
     Properties:
@@ -276,6 +320,7 @@ Resources:
       ManagedPolicyArns:
         - !Sub "arn:${AWS::Partition}:iam::aws:policy/AmazonSSMManagedInstanceCore"
         - !Ref InstancePolicy
+        - !Ref VolumePolicy
       Tags: [{Key: raftd-name, Value: n1}]
   Node1Profile:
     Type: AWS::IAM::InstanceProfile
@@ -291,6 +336,7 @@ Resources:
       ManagedPolicyArns:
         - !Sub "arn:${AWS::Partition}:iam::aws:policy/AmazonSSMManagedInstanceCore"
         - !Ref InstancePolicy
+        - !Ref VolumePolicy
       Tags: [{Key: raftd-name, Value: n2}]
   Node2Profile:
     Type: AWS::IAM::InstanceProfile
@@ -306,6 +352,7 @@ Resources:
       ManagedPolicyArns:
         - !Sub "arn:${AWS::Partition}:iam::aws:policy/AmazonSSMManagedInstanceCore"
         - !Ref InstancePolicy
+        - !Ref VolumePolicy
       Tags: [{Key: raftd-name, Value: n3}]
   Node3Profile:
     Type: AWS::IAM::InstanceProfile
@@ -354,6 +401,7 @@ Resources:
         - !Sub "arn:${AWS::Partition}:iam::aws:policy/AmazonSSMManagedInstanceCore"
         - !Ref InstancePolicy
         - !Ref BackupPolicy
+        - !If [RenewsCertificates, !Ref RenewalPolicy, !Ref AWS::NoValue]
       Tags: [{Key: raftd-name, Value: client}]
   ClientProfile:
     Type: AWS::IAM::InstanceProfile
@@ -400,7 +448,7 @@ Resources:
     Type: AWS::CloudFormation::WaitConditionHandle
   Ready:
     Type: AWS::CloudFormation::WaitCondition
-    DependsOn: [Node1Attachment, Node2Attachment, Node3Attachment, Proxy1, Client]
+    DependsOn: [Node1, Node2, Node3, Proxy1, Client]
     Properties:
       Handle: !Ref Signal
       Timeout: "1200"
@@ -418,9 +466,11 @@ Resources:
       Timeout: "1200"
       Count: 1
 
-  # The data nodes. A volume is attached when its instance runs; setup.sh waits for it.
-  # DeletionPolicy of the attachments: a mounted volume cannot be detached, and CloudFormation would wait for that when it
-  # deletes the stack or rolls back its creation. EC2 detaches the volume when it terminates the instance.
+  # Each machine is an auto-scaling group of one instance, which EC2 replaces when it is terminated or fails its status checks.
+  # The address belongs to a network interface that outlives the instance. A group that launches with an existing interface
+  # names its zone, not a subnet. A first boot that fails is repeated after five minutes.
+
+  # The data nodes. Each attaches its volume at its first boot. n1 is preferred as leader, because the proxy is in its zone.
 
   Node1Volume:
     Type: AWS::EC2::Volume
@@ -431,42 +481,53 @@ Resources:
       VolumeType: gp3
       Size: !Ref DataVolumeGiB
       Encrypted: true
-      Tags: [{Key: Name, Value: !Sub "${AWS::StackName}-n1-data"}]
-  Node1Attachment:
-    Type: AWS::EC2::VolumeAttachment
-    DeletionPolicy: Retain
-    UpdateReplacePolicy: Delete
+      Tags:
+        - {Key: Name, Value: !Sub "${AWS::StackName}-n1-data"}
+        - {Key: raftd-owner, Value: !Sub "${AWS::StackName}-n1"}
+  Node1Interface:
+    Type: AWS::EC2::NetworkInterface
     Properties:
-      VolumeId: !Ref Node1Volume
-      InstanceId: !Ref Node1
-      Device: /dev/sdf
-  Node1:
-    Type: AWS::EC2::Instance
-    DependsOn: [RoutesOfSubnet1, PrivateRoute, StorageEndpoint]
-    Properties:
-      ImageId: !Ref Ami
-      InstanceType: !Ref InstanceType
       SubnetId: !Ref Subnet1
       PrivateIpAddress: !Sub "${AddressPrefix}.1.11"
-      SecurityGroupIds: [!GetAtt NodeGroup.GroupId]
-      IamInstanceProfile: !Ref Node1Profile
-      MetadataOptions: {HttpTokens: required, HttpPutResponseHopLimit: 1}
-      BlockDeviceMappings:
-        - DeviceName: /dev/xvda
-          Ebs: {VolumeType: gp3, VolumeSize: 8, Encrypted: true, DeleteOnTermination: true}
-      Tags: [{Key: Name, Value: !Sub "${AWS::StackName}-n1"}, {Key: raftd-role, Value: node}]
-      UserData:
-        Fn::Base64: !Sub |
-          #!/bin/bash
-          set -euo pipefail
-          export AWS_DEFAULT_REGION=${AWS::Region}
-          aws s3 cp --only-show-errors s3://${Bucket}/raftd/release.tar.gz /root/release.tar.gz
-          mkdir -p /opt/raftd-release
-          tar -xzf /root/release.tar.gz -C /opt/raftd-release
-          exec /opt/raftd-release/deploy/ec2/setup.sh node --name n1 \
-            --secret ${SecretPrefix}/n1 --signal '${Signal}' \
-            --volume ${Node1Volume} \
-            --members n1=${AddressPrefix}.1.11,n2=${AddressPrefix}.2.12,n3=${AddressPrefix}.3.13
+      GroupSet: [!GetAtt NodeGroup.GroupId]
+  Node1Template:
+    Type: AWS::EC2::LaunchTemplate
+    Properties:
+      LaunchTemplateData:
+        ImageId: !Ref Ami
+        InstanceType: !Ref InstanceType
+        NetworkInterfaces: [{DeviceIndex: 0, NetworkInterfaceId: !Ref Node1Interface}]
+        IamInstanceProfile: {Name: !Ref Node1Profile}
+        MetadataOptions: {HttpTokens: required, HttpPutResponseHopLimit: 1}
+        BlockDeviceMappings:
+          - DeviceName: /dev/xvda
+            Ebs: {VolumeType: gp3, VolumeSize: 8, Encrypted: true, DeleteOnTermination: true}
+        UserData:
+          Fn::Base64: !Sub |
+            #!/bin/bash
+            set -euo pipefail
+            trap '[ $? = 0 ] || systemd-run --on-active=5m /var/lib/cloud/instance/scripts/part-001' EXIT
+            export AWS_DEFAULT_REGION=${AWS::Region}
+            aws s3 cp --only-show-errors s3://${Bucket}/raftd/release.tar.gz /root/release.tar.gz
+            mkdir -p /opt/raftd-release
+            tar -xzf /root/release.tar.gz -C /opt/raftd-release
+            /opt/raftd-release/deploy/ec2/setup.sh node --name n1 \
+              --secret ${SecretPrefix}/n1 --signal '${Signal}' \
+              --volume ${Node1Volume} --attach ${AWS::StackName}-n1,${Zone1},${DataVolumeGiB} --priority 1 \
+              --members n1=${AddressPrefix}.1.11,n2=${AddressPrefix}.2.12,n3=${AddressPrefix}.3.13
+  Node1:
+    Type: AWS::AutoScaling::AutoScalingGroup
+    DependsOn: [RoutesOfSubnet1, PrivateRoute, StorageEndpoint]
+    Properties:
+      LaunchTemplate: {LaunchTemplateId: !Ref Node1Template, Version: !GetAtt Node1Template.LatestVersionNumber}
+      AvailabilityZones: [!Ref Zone1]
+      MinSize: "0"
+      MaxSize: "1"
+      DesiredCapacity: "1"
+      Tags:
+        - {Key: Name, Value: !Sub "${AWS::StackName}-n1", PropagateAtLaunch: true}
+        - {Key: raftd-owner, Value: !Sub "${AWS::StackName}-n1", PropagateAtLaunch: true}
+        - {Key: raftd-role, Value: node, PropagateAtLaunch: true}
   Node2Volume:
     Type: AWS::EC2::Volume
     DeletionPolicy: RetainExceptOnCreate
@@ -476,42 +537,53 @@ Resources:
       VolumeType: gp3
       Size: !Ref DataVolumeGiB
       Encrypted: true
-      Tags: [{Key: Name, Value: !Sub "${AWS::StackName}-n2-data"}]
-  Node2Attachment:
-    Type: AWS::EC2::VolumeAttachment
-    DeletionPolicy: Retain
-    UpdateReplacePolicy: Delete
+      Tags:
+        - {Key: Name, Value: !Sub "${AWS::StackName}-n2-data"}
+        - {Key: raftd-owner, Value: !Sub "${AWS::StackName}-n2"}
+  Node2Interface:
+    Type: AWS::EC2::NetworkInterface
     Properties:
-      VolumeId: !Ref Node2Volume
-      InstanceId: !Ref Node2
-      Device: /dev/sdf
-  Node2:
-    Type: AWS::EC2::Instance
-    DependsOn: [RoutesOfSubnet2, PrivateRoute, StorageEndpoint]
-    Properties:
-      ImageId: !Ref Ami
-      InstanceType: !Ref InstanceType
       SubnetId: !Ref Subnet2
       PrivateIpAddress: !Sub "${AddressPrefix}.2.12"
-      SecurityGroupIds: [!GetAtt NodeGroup.GroupId]
-      IamInstanceProfile: !Ref Node2Profile
-      MetadataOptions: {HttpTokens: required, HttpPutResponseHopLimit: 1}
-      BlockDeviceMappings:
-        - DeviceName: /dev/xvda
-          Ebs: {VolumeType: gp3, VolumeSize: 8, Encrypted: true, DeleteOnTermination: true}
-      Tags: [{Key: Name, Value: !Sub "${AWS::StackName}-n2"}, {Key: raftd-role, Value: node}]
-      UserData:
-        Fn::Base64: !Sub |
-          #!/bin/bash
-          set -euo pipefail
-          export AWS_DEFAULT_REGION=${AWS::Region}
-          aws s3 cp --only-show-errors s3://${Bucket}/raftd/release.tar.gz /root/release.tar.gz
-          mkdir -p /opt/raftd-release
-          tar -xzf /root/release.tar.gz -C /opt/raftd-release
-          exec /opt/raftd-release/deploy/ec2/setup.sh node --name n2 \
-            --secret ${SecretPrefix}/n2 --signal '${Signal}' \
-            --volume ${Node2Volume} \
-            --members n1=${AddressPrefix}.1.11,n2=${AddressPrefix}.2.12,n3=${AddressPrefix}.3.13
+      GroupSet: [!GetAtt NodeGroup.GroupId]
+  Node2Template:
+    Type: AWS::EC2::LaunchTemplate
+    Properties:
+      LaunchTemplateData:
+        ImageId: !Ref Ami
+        InstanceType: !Ref InstanceType
+        NetworkInterfaces: [{DeviceIndex: 0, NetworkInterfaceId: !Ref Node2Interface}]
+        IamInstanceProfile: {Name: !Ref Node2Profile}
+        MetadataOptions: {HttpTokens: required, HttpPutResponseHopLimit: 1}
+        BlockDeviceMappings:
+          - DeviceName: /dev/xvda
+            Ebs: {VolumeType: gp3, VolumeSize: 8, Encrypted: true, DeleteOnTermination: true}
+        UserData:
+          Fn::Base64: !Sub |
+            #!/bin/bash
+            set -euo pipefail
+            trap '[ $? = 0 ] || systemd-run --on-active=5m /var/lib/cloud/instance/scripts/part-001' EXIT
+            export AWS_DEFAULT_REGION=${AWS::Region}
+            aws s3 cp --only-show-errors s3://${Bucket}/raftd/release.tar.gz /root/release.tar.gz
+            mkdir -p /opt/raftd-release
+            tar -xzf /root/release.tar.gz -C /opt/raftd-release
+            /opt/raftd-release/deploy/ec2/setup.sh node --name n2 \
+              --secret ${SecretPrefix}/n2 --signal '${Signal}' \
+              --volume ${Node2Volume} --attach ${AWS::StackName}-n2,${Zone2},${DataVolumeGiB} \
+              --members n1=${AddressPrefix}.1.11,n2=${AddressPrefix}.2.12,n3=${AddressPrefix}.3.13
+  Node2:
+    Type: AWS::AutoScaling::AutoScalingGroup
+    DependsOn: [RoutesOfSubnet2, PrivateRoute, StorageEndpoint]
+    Properties:
+      LaunchTemplate: {LaunchTemplateId: !Ref Node2Template, Version: !GetAtt Node2Template.LatestVersionNumber}
+      AvailabilityZones: [!Ref Zone2]
+      MinSize: "0"
+      MaxSize: "1"
+      DesiredCapacity: "1"
+      Tags:
+        - {Key: Name, Value: !Sub "${AWS::StackName}-n2", PropagateAtLaunch: true}
+        - {Key: raftd-owner, Value: !Sub "${AWS::StackName}-n2", PropagateAtLaunch: true}
+        - {Key: raftd-role, Value: node, PropagateAtLaunch: true}
   Node3Volume:
     Type: AWS::EC2::Volume
     DeletionPolicy: RetainExceptOnCreate
@@ -521,130 +593,194 @@ Resources:
       VolumeType: gp3
       Size: !Ref DataVolumeGiB
       Encrypted: true
-      Tags: [{Key: Name, Value: !Sub "${AWS::StackName}-n3-data"}]
-  Node3Attachment:
-    Type: AWS::EC2::VolumeAttachment
-    DeletionPolicy: Retain
-    UpdateReplacePolicy: Delete
+      Tags:
+        - {Key: Name, Value: !Sub "${AWS::StackName}-n3-data"}
+        - {Key: raftd-owner, Value: !Sub "${AWS::StackName}-n3"}
+  Node3Interface:
+    Type: AWS::EC2::NetworkInterface
     Properties:
-      VolumeId: !Ref Node3Volume
-      InstanceId: !Ref Node3
-      Device: /dev/sdf
-  Node3:
-    Type: AWS::EC2::Instance
-    DependsOn: [RoutesOfSubnet3, PrivateRoute, StorageEndpoint]
-    Properties:
-      ImageId: !Ref Ami
-      InstanceType: !Ref InstanceType
       SubnetId: !Ref Subnet3
       PrivateIpAddress: !Sub "${AddressPrefix}.3.13"
-      SecurityGroupIds: [!GetAtt NodeGroup.GroupId]
-      IamInstanceProfile: !Ref Node3Profile
-      MetadataOptions: {HttpTokens: required, HttpPutResponseHopLimit: 1}
-      BlockDeviceMappings:
-        - DeviceName: /dev/xvda
-          Ebs: {VolumeType: gp3, VolumeSize: 8, Encrypted: true, DeleteOnTermination: true}
-      Tags: [{Key: Name, Value: !Sub "${AWS::StackName}-n3"}, {Key: raftd-role, Value: node}]
-      UserData:
-        Fn::Base64: !Sub |
-          #!/bin/bash
-          set -euo pipefail
-          export AWS_DEFAULT_REGION=${AWS::Region}
-          aws s3 cp --only-show-errors s3://${Bucket}/raftd/release.tar.gz /root/release.tar.gz
-          mkdir -p /opt/raftd-release
-          tar -xzf /root/release.tar.gz -C /opt/raftd-release
-          exec /opt/raftd-release/deploy/ec2/setup.sh node --name n3 \
-            --secret ${SecretPrefix}/n3 --signal '${Signal}' \
-            --volume ${Node3Volume} \
-            --members n1=${AddressPrefix}.1.11,n2=${AddressPrefix}.2.12,n3=${AddressPrefix}.3.13
-
-  # The proxies, each nginx in front of two proxyd, and the client, which also runs benchmarks.
-
-  Proxy1:
-    Type: AWS::EC2::Instance
-    DependsOn: [RoutesOfSubnet1, PrivateRoute, StorageEndpoint]
+      GroupSet: [!GetAtt NodeGroup.GroupId]
+  Node3Template:
+    Type: AWS::EC2::LaunchTemplate
     Properties:
-      ImageId: !Ref Ami
-      InstanceType: !Ref InstanceType
+      LaunchTemplateData:
+        ImageId: !Ref Ami
+        InstanceType: !Ref InstanceType
+        NetworkInterfaces: [{DeviceIndex: 0, NetworkInterfaceId: !Ref Node3Interface}]
+        IamInstanceProfile: {Name: !Ref Node3Profile}
+        MetadataOptions: {HttpTokens: required, HttpPutResponseHopLimit: 1}
+        BlockDeviceMappings:
+          - DeviceName: /dev/xvda
+            Ebs: {VolumeType: gp3, VolumeSize: 8, Encrypted: true, DeleteOnTermination: true}
+        UserData:
+          Fn::Base64: !Sub |
+            #!/bin/bash
+            set -euo pipefail
+            trap '[ $? = 0 ] || systemd-run --on-active=5m /var/lib/cloud/instance/scripts/part-001' EXIT
+            export AWS_DEFAULT_REGION=${AWS::Region}
+            aws s3 cp --only-show-errors s3://${Bucket}/raftd/release.tar.gz /root/release.tar.gz
+            mkdir -p /opt/raftd-release
+            tar -xzf /root/release.tar.gz -C /opt/raftd-release
+            /opt/raftd-release/deploy/ec2/setup.sh node --name n3 \
+              --secret ${SecretPrefix}/n3 --signal '${Signal}' \
+              --volume ${Node3Volume} --attach ${AWS::StackName}-n3,${Zone3},${DataVolumeGiB} \
+              --members n1=${AddressPrefix}.1.11,n2=${AddressPrefix}.2.12,n3=${AddressPrefix}.3.13
+  Node3:
+    Type: AWS::AutoScaling::AutoScalingGroup
+    DependsOn: [RoutesOfSubnet3, PrivateRoute, StorageEndpoint]
+    Properties:
+      LaunchTemplate: {LaunchTemplateId: !Ref Node3Template, Version: !GetAtt Node3Template.LatestVersionNumber}
+      AvailabilityZones: [!Ref Zone3]
+      MinSize: "0"
+      MaxSize: "1"
+      DesiredCapacity: "1"
+      Tags:
+        - {Key: Name, Value: !Sub "${AWS::StackName}-n3", PropagateAtLaunch: true}
+        - {Key: raftd-owner, Value: !Sub "${AWS::StackName}-n3", PropagateAtLaunch: true}
+        - {Key: raftd-role, Value: node, PropagateAtLaunch: true}
+
+  # The proxies, each nginx in front of two proxyd, and the client, which also runs benchmarks and renews certificates.
+
+  Proxy1Interface:
+    Type: AWS::EC2::NetworkInterface
+    Properties:
       SubnetId: !Ref Subnet1
       PrivateIpAddress: !Sub "${AddressPrefix}.1.21"
-      SecurityGroupIds: [!GetAtt ProxyGroup.GroupId]
-      IamInstanceProfile: !Ref Proxy1Profile
-      MetadataOptions: {HttpTokens: required, HttpPutResponseHopLimit: 1}
-      BlockDeviceMappings:
-        - DeviceName: /dev/xvda
-          Ebs: {VolumeType: gp3, VolumeSize: 8, Encrypted: true, DeleteOnTermination: true}
-      Tags: [{Key: Name, Value: !Sub "${AWS::StackName}-p1"}, {Key: raftd-role, Value: proxy}]
-      UserData:
-        Fn::Base64: !Sub |
-          #!/bin/bash
-          set -euo pipefail
-          export AWS_DEFAULT_REGION=${AWS::Region}
-          aws s3 cp --only-show-errors s3://${Bucket}/raftd/release.tar.gz /root/release.tar.gz
-          mkdir -p /opt/raftd-release
-          tar -xzf /root/release.tar.gz -C /opt/raftd-release
-          exec /opt/raftd-release/deploy/ec2/setup.sh proxy --name p1 \
-            --secret ${SecretPrefix}/p1 --signal '${Signal}' \
-            --members n1=${AddressPrefix}.1.11,n2=${AddressPrefix}.2.12,n3=${AddressPrefix}.3.13
+      GroupSet: [!GetAtt ProxyGroup.GroupId]
+  Proxy1Template:
+    Type: AWS::EC2::LaunchTemplate
+    Properties:
+      LaunchTemplateData:
+        ImageId: !Ref Ami
+        InstanceType: !Ref InstanceType
+        NetworkInterfaces: [{DeviceIndex: 0, NetworkInterfaceId: !Ref Proxy1Interface}]
+        IamInstanceProfile: {Name: !Ref Proxy1Profile}
+        MetadataOptions: {HttpTokens: required, HttpPutResponseHopLimit: 1}
+        BlockDeviceMappings:
+          - DeviceName: /dev/xvda
+            Ebs: {VolumeType: gp3, VolumeSize: 8, Encrypted: true, DeleteOnTermination: true}
+        UserData:
+          Fn::Base64: !Sub |
+            #!/bin/bash
+            set -euo pipefail
+            trap '[ $? = 0 ] || systemd-run --on-active=5m /var/lib/cloud/instance/scripts/part-001' EXIT
+            export AWS_DEFAULT_REGION=${AWS::Region}
+            aws s3 cp --only-show-errors s3://${Bucket}/raftd/release.tar.gz /root/release.tar.gz
+            mkdir -p /opt/raftd-release
+            tar -xzf /root/release.tar.gz -C /opt/raftd-release
+            /opt/raftd-release/deploy/ec2/setup.sh proxy --name p1 \
+              --secret ${SecretPrefix}/p1 --signal '${Signal}' \
+              --members n1=${AddressPrefix}.1.11,n2=${AddressPrefix}.2.12,n3=${AddressPrefix}.3.13
+  Proxy1:
+    Type: AWS::AutoScaling::AutoScalingGroup
+    DependsOn: [RoutesOfSubnet1, PrivateRoute, StorageEndpoint]
+    Properties:
+      LaunchTemplate: {LaunchTemplateId: !Ref Proxy1Template, Version: !GetAtt Proxy1Template.LatestVersionNumber}
+      AvailabilityZones: [!Ref Zone1]
+      MinSize: "0"
+      MaxSize: "1"
+      DesiredCapacity: "1"
+      Tags:
+        - {Key: Name, Value: !Sub "${AWS::StackName}-p1", PropagateAtLaunch: true}
+        - {Key: raftd-owner, Value: !Sub "${AWS::StackName}-p1", PropagateAtLaunch: true}
+        - {Key: raftd-role, Value: proxy, PropagateAtLaunch: true}
+  Proxy2Interface:
+    Type: AWS::EC2::NetworkInterface
+    Condition: HasSecondProxy
+    Properties:
+      SubnetId: !Ref Subnet2
+      PrivateIpAddress: !Sub "${AddressPrefix}.2.22"
+      GroupSet: [!GetAtt ProxyGroup.GroupId]
+  Proxy2Template:
+    Type: AWS::EC2::LaunchTemplate
+    Condition: HasSecondProxy
+    Properties:
+      LaunchTemplateData:
+        ImageId: !Ref Ami
+        InstanceType: !Ref InstanceType
+        NetworkInterfaces: [{DeviceIndex: 0, NetworkInterfaceId: !Ref Proxy2Interface}]
+        IamInstanceProfile: {Name: !Ref Proxy2Profile}
+        MetadataOptions: {HttpTokens: required, HttpPutResponseHopLimit: 1}
+        BlockDeviceMappings:
+          - DeviceName: /dev/xvda
+            Ebs: {VolumeType: gp3, VolumeSize: 8, Encrypted: true, DeleteOnTermination: true}
+        UserData:
+          Fn::Base64: !Sub |
+            #!/bin/bash
+            set -euo pipefail
+            trap '[ $? = 0 ] || systemd-run --on-active=5m /var/lib/cloud/instance/scripts/part-001' EXIT
+            export AWS_DEFAULT_REGION=${AWS::Region}
+            aws s3 cp --only-show-errors s3://${Bucket}/raftd/release.tar.gz /root/release.tar.gz
+            mkdir -p /opt/raftd-release
+            tar -xzf /root/release.tar.gz -C /opt/raftd-release
+            /opt/raftd-release/deploy/ec2/setup.sh proxy --name p2 \
+              --secret ${SecretPrefix}/p2 --signal '${SecondSignal}' \
+              --members n1=${AddressPrefix}.1.11,n2=${AddressPrefix}.2.12,n3=${AddressPrefix}.3.13
   Proxy2:
-    Type: AWS::EC2::Instance
+    Type: AWS::AutoScaling::AutoScalingGroup
     Condition: HasSecondProxy
     DependsOn: [RoutesOfSubnet2, PrivateRoute, StorageEndpoint]
     Properties:
-      ImageId: !Ref Ami
-      InstanceType: !Ref InstanceType
-      SubnetId: !Ref Subnet2
-      PrivateIpAddress: !Sub "${AddressPrefix}.2.22"
-      SecurityGroupIds: [!GetAtt ProxyGroup.GroupId]
-      IamInstanceProfile: !Ref Proxy2Profile
-      MetadataOptions: {HttpTokens: required, HttpPutResponseHopLimit: 1}
-      BlockDeviceMappings:
-        - DeviceName: /dev/xvda
-          Ebs: {VolumeType: gp3, VolumeSize: 8, Encrypted: true, DeleteOnTermination: true}
-      Tags: [{Key: Name, Value: !Sub "${AWS::StackName}-p2"}, {Key: raftd-role, Value: proxy}]
-      UserData:
-        Fn::Base64: !Sub |
-          #!/bin/bash
-          set -euo pipefail
-          export AWS_DEFAULT_REGION=${AWS::Region}
-          aws s3 cp --only-show-errors s3://${Bucket}/raftd/release.tar.gz /root/release.tar.gz
-          mkdir -p /opt/raftd-release
-          tar -xzf /root/release.tar.gz -C /opt/raftd-release
-          exec /opt/raftd-release/deploy/ec2/setup.sh proxy --name p2 \
-            --secret ${SecretPrefix}/p2 --signal '${SecondSignal}' \
-            --members n1=${AddressPrefix}.1.11,n2=${AddressPrefix}.2.12,n3=${AddressPrefix}.3.13
-  Client:
-    Type: AWS::EC2::Instance
-    DependsOn: [RoutesOfSubnet1, PrivateRoute, StorageEndpoint]
+      LaunchTemplate: {LaunchTemplateId: !Ref Proxy2Template, Version: !GetAtt Proxy2Template.LatestVersionNumber}
+      AvailabilityZones: [!Ref Zone2]
+      MinSize: "0"
+      MaxSize: "1"
+      DesiredCapacity: "1"
+      Tags:
+        - {Key: Name, Value: !Sub "${AWS::StackName}-p2", PropagateAtLaunch: true}
+        - {Key: raftd-owner, Value: !Sub "${AWS::StackName}-p2", PropagateAtLaunch: true}
+        - {Key: raftd-role, Value: proxy, PropagateAtLaunch: true}
+  ClientInterface:
+    Type: AWS::EC2::NetworkInterface
     Properties:
-      ImageId: !Ref Ami
-      InstanceType: !Ref InstanceType
       SubnetId: !Ref Subnet1
       PrivateIpAddress: !Sub "${AddressPrefix}.1.31"
-      SecurityGroupIds: [!GetAtt ClientGroup.GroupId]
-      IamInstanceProfile: !Ref ClientProfile
-      MetadataOptions: {HttpTokens: required, HttpPutResponseHopLimit: 1}
-      BlockDeviceMappings:
-        - DeviceName: /dev/xvda
-          Ebs: {VolumeType: gp3, VolumeSize: 8, Encrypted: true, DeleteOnTermination: true}
-      Tags: [{Key: Name, Value: !Sub "${AWS::StackName}-client"}, {Key: raftd-role, Value: client}]
-      UserData:
-        Fn::Base64: !Sub
-          - |
-              #!/bin/bash
-              set -euo pipefail
-              export AWS_DEFAULT_REGION=${AWS::Region}
-              aws s3 cp --only-show-errors s3://${Bucket}/raftd/release.tar.gz /root/release.tar.gz
-              mkdir -p /opt/raftd-release
-              tar -xzf /root/release.tar.gz -C /opt/raftd-release
-              exec /opt/raftd-release/deploy/ec2/setup.sh client --name client \
-                --secret ${SecretPrefix}/client --signal '${Signal}' \
-                --backup s3://${BackupBucket}/cluster \
-                --proxies ${Proxies}
-          - Proxies: !If
-              - HasSecondProxy
-              - !Sub "${AddressPrefix}.1.21:2379,${AddressPrefix}.2.22:2379"
-              - !Sub "${AddressPrefix}.1.21:2379"
+      GroupSet: [!GetAtt ClientGroup.GroupId]
+  ClientTemplate:
+    Type: AWS::EC2::LaunchTemplate
+    Properties:
+      LaunchTemplateData:
+        ImageId: !Ref Ami
+        InstanceType: !Ref InstanceType
+        NetworkInterfaces: [{DeviceIndex: 0, NetworkInterfaceId: !Ref ClientInterface}]
+        IamInstanceProfile: {Name: !Ref ClientProfile}
+        MetadataOptions: {HttpTokens: required, HttpPutResponseHopLimit: 1}
+        BlockDeviceMappings:
+          - DeviceName: /dev/xvda
+            Ebs: {VolumeType: gp3, VolumeSize: 8, Encrypted: true, DeleteOnTermination: true}
+        UserData:
+          Fn::Base64: !Sub
+            - |
+                #!/bin/bash
+                set -euo pipefail
+                trap '[ $? = 0 ] || systemd-run --on-active=5m /var/lib/cloud/instance/scripts/part-001' EXIT
+                export AWS_DEFAULT_REGION=${AWS::Region}
+                aws s3 cp --only-show-errors s3://${Bucket}/raftd/release.tar.gz /root/release.tar.gz
+                mkdir -p /opt/raftd-release
+                tar -xzf /root/release.tar.gz -C /opt/raftd-release
+                /opt/raftd-release/deploy/ec2/setup.sh client --name client \
+                  --secret ${SecretPrefix}/client --signal '${Signal}' \
+                  --backup s3://${BackupBucket}/cluster --renew ${RenewCertificates} \
+                  --proxies ${Proxies}
+            - Proxies: !If
+                - HasSecondProxy
+                - !Sub "${AddressPrefix}.1.21:2379,${AddressPrefix}.2.22:2379"
+                - !Sub "${AddressPrefix}.1.21:2379"
+  Client:
+    Type: AWS::AutoScaling::AutoScalingGroup
+    DependsOn: [RoutesOfSubnet1, PrivateRoute, StorageEndpoint]
+    Properties:
+      LaunchTemplate: {LaunchTemplateId: !Ref ClientTemplate, Version: !GetAtt ClientTemplate.LatestVersionNumber}
+      AvailabilityZones: [!Ref Zone1]
+      MinSize: "0"
+      MaxSize: "1"
+      DesiredCapacity: "1"
+      Tags:
+        - {Key: Name, Value: !Sub "${AWS::StackName}-client", PropagateAtLaunch: true}
+        - {Key: raftd-owner, Value: !Sub "${AWS::StackName}-client", PropagateAtLaunch: true}
+        - {Key: raftd-role, Value: client, PropagateAtLaunch: true}
 
 Outputs:
   Proxies:
@@ -654,14 +790,14 @@ Outputs:
       - !Sub "${AddressPrefix}.1.21:2379,${AddressPrefix}.2.22:2379"
       - !Sub "${AddressPrefix}.1.21:2379"
   Client:
-    Description: Client instance, for aws ssm start-session --target
+    Description: Auto-scaling group of the client instance
     Value: !Ref Client
   Backup:
     Description: URL of the continuous backup; kept when the stack is deleted
     Value: !Sub "s3://${BackupBucket}/cluster"
   Nodes:
-    Description: Instances of n1, n2, n3
+    Description: Auto-scaling groups of n1, n2, n3
     Value: !Sub "${Node1} ${Node2} ${Node3}"
   Volumes:
-    Description: Data volumes of n1, n2, n3; kept when the stack is deleted
+    Description: First data volumes of n1, n2, n3; kept when the stack is deleted
     Value: !Sub "${Node1Volume} ${Node2Volume} ${Node3Volume}"

@@ -2,6 +2,7 @@
 # Installs raftd, proxyd, clientctl and bench on this machine, upgrades them in place, or removes them. Run as root.
 #
 #   install.sh                       install or upgrade; running services keep their release until rolling-restart.sh
+#   install.sh FOLDER                the same, and configure and start this machine from its folder of `clientctl setup`
 #   install.sh --uninstall           stop the services and remove the programs; keep data, configuration and user
 #   install.sh --uninstall --purge   remove data, configuration and user as well
 #   install.sh --build DIR           only build the wheel, into DIR, for --wheel on other machines; needs no root
@@ -28,7 +29,7 @@ fail() {
     exit "${2:-1}"
 }
 
-root='' wheel='' wheels='' python='' uninstall='' purge='' build='' compiled='' pure=''
+root='' wheel='' wheels='' python='' uninstall='' purge='' build='' compiled='' pure='' folder=''
 while (($#)); do
     case $1 in
         --wheel | --wheels | --python | --root | --build)
@@ -44,9 +45,16 @@ while (($#)); do
             sed -n '2,/^set /{/^set /d;s/^# \{0,1\}//;p}' "$0"
             exit
             ;;
-        *) fail "unknown option $1; see install.sh --help" 2 ;;
+        -*) fail "unknown option $1; see install.sh --help" 2 ;;
+        *)
+            [[ ! $folder ]] || fail "give one folder, not $folder and $1" 2
+            [[ -f $1/clientctl.toml && -f $1/ssh-destination ]] || fail "$1 is not a machine's folder of \`clientctl setup\`" 2
+            folder=$1
+            shift
+            ;;
     esac
 done
+[[ ! $folder || ! $uninstall$build ]] || fail 'a folder excludes --uninstall and --build' 2
 [[ ! $purge || $uninstall ]] || fail '--purge needs --uninstall' 2
 [[ ! $compiled || ! $pure ]] || fail '--compiled and --pure exclude each other' 2
 [[ ! $root ]] || root=$(mkdir -p "$root" && cd "$root" && pwd)
@@ -56,6 +64,7 @@ readonly base=$root/opt/raftd
 readonly units=$root/etc/systemd/system
 readonly configuration=$root/etc/raftd
 readonly users=$root/etc/sysusers.d/raftd.conf
+readonly profile=$root/etc/profile.d/raftd-clientctl.sh
 readonly links=$root/usr/local/bin
 readonly commands=(raftd proxyd clientctl)
 
@@ -143,7 +152,7 @@ find_compiled_wheel() {
 make_release() {
     local version
     version=$(basename "$1" | cut -d- -f2)
-    release=$version-$(cat "$1" "$here"/{requirements.txt,*.service,*.sh} <("$found" --version) | sha256sum | cut -c1-12)
+    release=$version-$(cat "$1" "$here"/{requirements.txt,*.service,*.timer,*.sh} <("$found" --version) | sha256sum | cut -c1-12)
     if [[ -e $base/releases/$release/complete ]]; then
         touch "$base/releases/$release"  # the newest, for remove_old_releases
         return
@@ -156,8 +165,8 @@ make_release() {
     pip "$base/releases/$release" check
     local share=$base/releases/$release/share/raftd
     mkdir -p "$share"
-    install -m 644 "$here"/*.service "$here"/examples/*.toml "$here/requirements.txt" "$share"
-    install -m 755 "$here/rolling-restart.sh" "$share"
+    install -m 644 "$here"/*.{service,timer} "$here"/examples/*.toml "$here/requirements.txt" "$share"
+    install -m 755 "$here"/{rolling-restart,renew-certificates}.sh "$share"
     [[ ! -e $here/../docs/operations.md ]] || install -m 644 "$here/../docs/operations.md" "$share"
     touch "$base/releases/$release/complete"
 }
@@ -181,7 +190,7 @@ remove_old_releases() {
 install_files() {
     mkdir -p "$units" "$links" "${users%/*}"
     install -d -m 755 "$configuration" "$configuration/tls"
-    install -m 644 "$here"/*.service "$units"
+    install -m 644 "$here"/*.{service,timer} "$units"
     local example
     for example in "$here"/examples/*.toml; do
         install -m 644 "$example" "$configuration/$(basename "$example").example"
@@ -196,13 +205,67 @@ install_files() {
     systemd daemon-reload
 }
 
+# Installs the certificates of folder $1 in $2, unless those there are the same ones, extended since the folder was copied.
+install_certificates() {
+    local file
+    install -d -m 755 "$2"
+    for file in "$1"/*.key; do
+        file=$(basename "$file" .key)
+        if cmp --silent "$1/$file.key" "$2/$file.key" && ends_later "$2/$file.crt" "$1/$file.crt"; then
+            echo "install.sh: kept $2, whose certificates are newer"
+            return
+        fi
+    done
+    install -m 640 "$1"/*.key "$2"
+    [[ $root ]] || chgrp raftd "$2"/*.key
+    install -m 644 "$1"/*.cr[tl] "$2"
+}
+
+# Succeeds if the certificate $1 expires after $2.
+ends_later() {
+    "$base/releases/$release/bin/python" - "$1" "$2" 2>/dev/null <<'END'
+import pathlib, sys
+from cryptography import x509
+
+first, second = (x509.load_pem_x509_certificate(pathlib.Path(it).read_bytes()) for it in sys.argv[1:])
+sys.exit(first.not_valid_after_utc <= second.not_valid_after_utc)
+END
+}
+
+# Configures this machine from the folder $1 of `clientctl setup`, and starts its services. Existing configuration files stay.
+set_up_from() {
+    local file name services=()
+    install_certificates "$1" "$configuration/tls"
+    [[ ! -d $1/operator ]] || install_certificates "$1/operator" "$configuration/operator"
+    for file in "$1"/*.toml "$1/backup.env"; do
+        [[ -e $file ]] || continue
+        name=$(basename "$file")
+        if [[ ! -e $configuration/$name ]]; then
+            install -m 644 "$file" "$configuration"
+        elif ! cmp --silent "$file" "$configuration/$name"; then
+            echo "install.sh: kept $configuration/$name, which differs from $file; delete it to take the folder's"
+        fi
+        case $name in
+            clientctl.toml) ;;
+            proxyd.toml) services+=(proxyd.service) ;;
+            backup.env) services+=(raftd-backup.service) ;;
+            *) services+=("raftd@${name%.toml}.service") ;;
+        esac
+    done
+    mkdir -p "${profile%/*}"
+    echo 'export CLIENTCTL_CONFIG_FILE=/etc/raftd/clientctl.toml' >"$profile"
+    ((${#services[@]} == 0)) || systemd enable --quiet --now "${services[@]}"
+    echo "install.sh: release $release is installed, and configured from $1; services: ${services[*]:-none}"
+}
+
 remove_everything() {
     local unit
     for unit in $(systemd list-units --all --plain --no-legend 'raftd@*.service' 'proxyd*.service' raftd-backup.service | cut -d' ' -f1) \
         $(systemd list-unit-files --plain --no-legend --state=enabled 'raftd@*.service' 'proxyd*.service' raftd-backup.service | cut -d' ' -f1); do
         [[ $unit == *@.service ]] || systemd disable --quiet --now "$unit"
     done
-    rm -f "$units"/{raftd@,raftd-backup,proxyd,proxyd@}.service "$users" "$configuration"/*.toml.example
+    [[ ! -e $units/raftd-renewal.timer ]] || systemd disable --quiet --now raftd-renewal.timer
+    rm -f "$units"/{raftd@,raftd-backup,raftd-renewal,proxyd,proxyd@}.service "$units/raftd-renewal.timer" "$profile" "$users" "$configuration"/*.toml.example
     local name
     for name in "${commands[@]}"; do
         [[ $(readlink "$links/$name" || true) != /opt/raftd/* ]] || rm "$links/$name"
@@ -245,4 +308,8 @@ make_release "$wheel"
 install_files
 switch_to "$release"
 remove_old_releases
-echo "install.sh: release $release is installed; configure it as in $configuration/*.example"
+if [[ $folder ]]; then
+    set_up_from "$folder"
+else
+    echo "install.sh: release $release is installed; configure it as in $configuration/*.example"
+fi

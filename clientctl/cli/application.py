@@ -64,6 +64,7 @@ class _LazyGroup(CommandGroup):
             endpoint,
             member,
             move_leader,
+            setup,
             snapshot,
             usage,
         )
@@ -91,6 +92,7 @@ class _LazyGroup(CommandGroup):
             user,
             role,
             certs,
+            setup,
             downgrade,
             completion,
             help,

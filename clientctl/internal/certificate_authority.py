@@ -7,6 +7,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Final
 
 from cryptography import x509
+from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
@@ -71,14 +72,8 @@ class Authority:
 
         Raises CertificatesRefused if the authority has expired.
         """
-        authority_end = self.certificate.not_valid_after_utc
-        if authority_end <= max(period.start, datetime.now(UTC)):
-            raise CertificatesRefused(
-                f"the authority expired at {authority_end:%Y-%m-%dT%H:%M:%SZ}; create new ones with "
-                "certs init in another directory"
-            )
+        period = self._within_lifetime(period)
         key = ec.generate_private_key(ec.SECP256R1())
-        period = Period(period.start, min(period.end, authority_end))
         issuer = self.certificate.subject
         builder = _builder(_common_name(identity.name), issuer, key.public_key(), period)
         names = [x509.UniformResourceIdentifier(str(identity)), *map(general_name, hosts)]
@@ -92,6 +87,28 @@ class Authority:
         ):
             builder = builder.add_extension(extension, critical)
         return builder.sign(self.key, hashes.SHA256()), key
+
+    def extend(self, old: x509.Certificate, period: Period, serial: int) -> x509.Certificate:
+        """Return a certificate like `old`, with the same key, for another period. Raises CertificatesRefused
+        if this authority did not issue `old`, or has expired."""
+        try:
+            old.verify_directly_issued_by(self.certificate)
+        except (ValueError, TypeError, InvalidSignature):
+            raise CertificatesRefused("another authority issued it") from None
+        period = self._within_lifetime(period)
+        builder = x509.CertificateBuilder(
+            old.issuer, old.subject, old.public_key(), serial, period.start, period.end, list(old.extensions)
+        )
+        return builder.sign(self.key, hashes.SHA256())
+
+    def _within_lifetime(self, period: Period) -> Period:
+        end = self.certificate.not_valid_after_utc
+        if end <= max(period.start, datetime.now(UTC)):
+            raise CertificatesRefused(
+                f"the authority expired at {end:%Y-%m-%dT%H:%M:%SZ}; create new ones with certs init in "
+                "another directory"
+            )
+        return Period(period.start, min(period.end, end))
 
     def revoke(self, serials: Iterable[int], now: datetime) -> x509.CertificateRevocationList:
         """Return a signed certificate revocation list.

@@ -49,13 +49,22 @@ services:
         chown -R raftd: n1 n2 n3 proxy operator
     healthcheck:
       disable: true
-    volumes:
+    volumes: &certificates
       - authorities:/authorities
       - n1-certificates:/authorities/n1
       - n2-certificates:/authorities/n2
       - n3-certificates:/authorities/n3
       - proxy-certificates:/authorities/proxy
       - operator:/authorities/operator
+
+  renewal:
+    <<: *raftd
+    user: root
+    init: true
+    command: [sh, -c, "while sleep 86400; do clientctl certs extend --dir /authorities --days 365; done"]
+    healthcheck:
+      disable: true
+    volumes: *certificates
 
   n1:
     <<: *raftd

@@ -2,17 +2,50 @@
 # Downloads this instance's certificates to /etc/raftd/tls from its secret in Secrets Manager, a tar archive that release.sh
 # wrote.
 #
-#   certificates.sh install SECRET   download them now and, by a systemd timer, every day
-#   certificates.sh fetch SECRET     download them now; running services are reloaded if there are new ones
+#   certificates.sh install SECRET [yes]   download them now and, by a systemd timer, every day; with yes, renew before
+#   certificates.sh fetch SECRET           download them now; running services are reloaded if there are new ones
+#   certificates.sh renew PREFIX           extend the certificates in the secrets of all instances, with PREFIX/authorities
 set -Eeuo pipefail
 readonly tls=/etc/raftd/tls
+readonly instances=(n1 n2 n3 p1 p2 client)
+
+# Unpacks the secret $1 into the directory $2.
+download() {
+    aws secretsmanager get-secret-value --secret-id "$1" --query SecretBinary --output text |
+        base64 --decode | tar --extract --gzip --no-same-owner --directory "$2"
+}
+
+renew() {
+    local name status=0
+    # In memory: the authorities' keys never reach a disk.
+    work=$(mktemp -d /run/raftd-renewal.XXXXXX)
+    trap 'rm -rf "$work"' EXIT
+    mkdir "$work/authorities"
+    download "$1/authorities" "$work/authorities" || {
+        echo "certificates.sh: cannot read the secret $1/authorities; run release.sh authorities, or set RenewCertificates=no" >&2
+        exit 1
+    }
+    for name in "${instances[@]}"; do
+        mkdir "$work/$name"
+        if ! download "$1/$name" "$work/$name" 2>"$work/errors"; then
+            # There need not be a second proxy.
+            [[ $name == p2 ]] || { cat "$work/errors" >&2 && status=1; }
+        elif /opt/raftd/venv/bin/clientctl certs extend --dir "$work" "$work/$name" >/dev/null &&
+            tar --create --gzip --file "$work/folder.tar.gz" --directory "$work/$name" . &&
+            aws secretsmanager put-secret-value --secret-id "$1/$name" --secret-binary "fileb://$work/folder.tar.gz" >/dev/null; then
+            echo "certificates.sh: renewed $1/$name"
+        else
+            status=1
+        fi
+    done
+    return "$status"
+}
 
 fetch() {
     mkdir -p "${tls%/*}"
     new=$(mktemp -d "$tls.XXXXXX")
     trap 'rm -rf "$new"' EXIT
-    aws secretsmanager get-secret-value --secret-id "$1" --query SecretBinary --output text |
-        base64 --decode | tar --extract --gzip --no-same-owner --directory "$new"
+    download "$1" "$new"
     chmod 755 "$new"
     chmod 644 "$new"/*.cr?
     # Services can read the keys, and so load new ones without a restart.
@@ -31,6 +64,10 @@ fetch() {
     for unit in $(systemctl list-units --plain --no-legend --state=active 'raftd@*' 'proxyd*' 2>/dev/null | cut -d' ' -f1); do
         systemctl reload "$unit"
     done
+    # A service that started with expired certificates has stopped for good.
+    for unit in $(systemctl list-units --plain --no-legend --state=failed 'raftd@*' 'proxyd*' 'raftd-backup*' 2>/dev/null | cut -d' ' -f1); do
+        [[ $(systemctl show --value --property=ExecMainStatus "$unit") != 2 ]] || systemctl restart --no-block "$unit"
+    done
 }
 
 install_timer() {
@@ -44,6 +81,8 @@ Type=oneshot
 Environment=AWS_DEFAULT_REGION=$AWS_DEFAULT_REGION
 ExecStart=$(realpath "$0") fetch $1
 END
+    # With -: this instance still fetches its own certificates if another's could not be renewed.
+    [[ $2 != yes ]] || echo "ExecStartPre=-$(realpath "$0") renew ${1%/*}" >>/etc/systemd/system/raftd-certificates.service
     cat >/etc/systemd/system/raftd-certificates.timer <<END
 [Unit]
 Description=Download this machine's raftd certificates every day
@@ -61,12 +100,15 @@ END
 
 case ${1:-} in
     install)
-        fetch "${2:?name the secret}"
-        install_timer "$2"
+        : "${2:?name the secret}"
+        [[ ${3:-} != yes ]] || "$0" renew "${2%/*}"
+        fetch "$2"
+        install_timer "$2" "${3:-}"
         ;;
+    renew) renew "${2:?name the prefix of the secrets}" ;;
     fetch) fetch "${2:?name the secret}" ;;
     *)
-        echo 'certificates.sh: usage: certificates.sh install SECRET, or certificates.sh fetch SECRET' >&2
+        echo 'certificates.sh: usage: certificates.sh install SECRET [yes], fetch SECRET, or renew PREFIX' >&2
         exit 2
         ;;
 esac

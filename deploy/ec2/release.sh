@@ -4,7 +4,9 @@
 #
 #   release.sh software BUCKET                   build this tree and upload it as s3://BUCKET/raftd/release.tar.gz
 #   release.sh certificates DIRECTORY [PREFIX]   store each folder that `clientctl certs` created in DIRECTORY as the secret
-#                                                PREFIX/FOLDER (raftd/n1 and so on). authorities/ is never uploaded.
+#                                                PREFIX/FOLDER (raftd/n1 and so on). authorities/ is not uploaded.
+#   release.sh authorities DIRECTORY [PREFIX]    store the authorities, with their keys, as the secret PREFIX/authorities, with
+#                                                which the client instance renews all certificates
 set -Eeuo pipefail
 deploy=$(cd "$(dirname "$0")/.." && pwd)
 readonly deploy
@@ -43,6 +45,11 @@ publish_certificates() {
         echo "release.sh: $1 has no certificates; create them with clientctl certs init --dir $1" >&2
         exit 2
     }
+    # The secrets are extended every day, but this directory is not.
+    if clientctl certs show --dir "$1" 2>/dev/null | grep ', expired$' >&2; then
+        echo "release.sh: these have expired; run clientctl certs extend --dir $1 first" >&2
+        exit 2
+    fi
     for folder in "$1"/*/; do
         name=$(basename "$folder")
         [[ $name != authorities ]] || continue
@@ -52,11 +59,22 @@ publish_certificates() {
     done
 }
 
+publish_authorities() {
+    [[ -e $1/authorities/peer-ca.key ]] || {
+        echo "release.sh: $1 has no authorities; create them with clientctl certs init --dir $1" >&2
+        exit 2
+    }
+    tar --create --gzip --file "$scratch/folder.tar.gz" --directory "$1/authorities" .
+    write_secret "$2/authorities" "$scratch/folder.tar.gz"
+    echo "release.sh: stored $1/authorities as secret $2/authorities"
+}
+
 case ${1:-} in
     software) publish_software "${2:?name the bucket}" ;;
     certificates) publish_certificates "${2:?name the directory}" "${3:-raftd}" ;;
+    authorities) publish_authorities "${2:?name the directory}" "${3:-raftd}" ;;
     *)
-        echo 'release.sh: usage: release.sh software BUCKET, or release.sh certificates DIRECTORY [PREFIX]' >&2
+        echo 'release.sh: usage: release.sh software BUCKET, or release.sh certificates|authorities DIRECTORY [PREFIX]' >&2
         exit 2
         ;;
 esac

@@ -8,6 +8,9 @@
 #   setup.sh client --name client --secret raftd/client --proxies ADDRESS:PORT,… [--backup s3://…]        [--signal URL]
 #
 # --signal: URL to which the result is sent, for CloudFormation.
+# --attach OWNER,ZONE,GIB: attach the volume, or its successor (attach-volume.sh). Without it, the stack attaches it.
+# --priority NUMBER: the node's --leader-priority.
+# --renew yes: the client renews all certificates.
 set -Eeuo pipefail
 release=$(cd "$(dirname "$0")/../.." && pwd)
 readonly release
@@ -21,10 +24,10 @@ readonly volume_wait_s=300
 
 role=${1:-}
 shift || true
-name='' secret='' volume='' members='' proxies='' backup='' signal=''
+name='' secret='' volume='' members='' proxies='' backup='' signal='' attach='' priority=0 renew=''
 while (($#)); do
     case $1 in
-        --name | --secret | --volume | --members | --proxies | --backup | --signal)
+        --name | --secret | --volume | --members | --proxies | --backup | --signal | --attach | --priority | --renew)
             declare "${1#--}=${2:?"$1 needs a value"}"
             shift 2
             ;;
@@ -106,12 +109,16 @@ mount_volume() {
 }
 
 set_up_node() {
-    local address state=/var/lib/raftd
+    local address owner zone gib state=/var/lib/raftd
     address=$(address_of "$name")
+    if [[ $attach ]]; then
+        IFS=, read -r owner zone gib <<<"$attach"
+        volume=$(trap - ERR && "$release/deploy/ec2/attach-volume.sh" "$volume" "$owner" "$zone" "$gib")
+    fi
     mount_volume "$state"
     install -d "/etc/systemd/system/raftd@$name.service.d"
     cat >"/etc/systemd/system/raftd@$name.service.d/volume.conf" <<END
-# Without its volume the node would start with an empty directory, and forget its votes and its log.
+# Without its volume the node would start with an empty directory, and replace its member on the root volume.
 [Unit]
 RequiresMountsFor=$state
 AssertPathIsMountPoint=$state
@@ -131,6 +138,8 @@ peer-crl-file = "$tls/peer.crl"
 
 initial-cluster = "$(initial_cluster)"
 initial-cluster-token = "${secret%/*}"
+leader-priority = $priority
+auto-compaction-retention = "24h"
 listen-metrics-urls = "http://127.0.0.1:2381"
 END
     systemctl daemon-reload
@@ -197,7 +206,7 @@ esac
 packages
 "$release/deploy/install.sh" --wheel "$release"/raftd-*.whl
 install -d -m 755 "$configuration"
-"$release/deploy/ec2/certificates.sh" install "$secret"
+"$release/deploy/ec2/certificates.sh" install "$secret" "$renew"
 "set_up_$role"
 echo "setup.sh: $role $name is set up"
 signal_stack SUCCESS "$role $name is set up"

@@ -36,10 +36,20 @@ answer() {
 bucket=$(of_stack "Parameters[?ParameterKey=='Bucket'].ParameterValue")
 region=$(of_stack StackId | cut -d: -f4)
 declare -A instances=()
-while read -r name instance; do
+while read -r name type instance; do
+    # Stacks of an earlier template have plain instances.
+    if [[ $type == *AutoScalingGroup ]]; then
+        instance=$(aws autoscaling describe-auto-scaling-groups --output text --query \
+            "AutoScalingGroups[?AutoScalingGroupName=='$instance'].Instances[] | [?LifecycleState=='InService'].InstanceId")
+        [[ $instance ]] || {
+            echo "upgrade.sh: $name has no instance in service; wait for it, then run this again" >&2
+            exit 1
+        }
+    fi
     instances[$name]=$instance
 done < <(aws cloudformation describe-stack-resources --stack-name "$stack" --output text \
-    --query "StackResources[?ResourceType=='AWS::EC2::Instance'].[LogicalResourceId,PhysicalResourceId]")
+    --query "StackResources[?ResourceType=='AWS::EC2::Instance' || ResourceType=='AWS::AutoScaling::AutoScalingGroup']\
+.[LogicalResourceId,ResourceType,PhysicalResourceId]")
 
 for name in "${!instances[@]}"; do
     echo "upgrade.sh: installing on $name; its services keep running"

@@ -14,6 +14,9 @@ from pathlib import Path
 HOME = Path(os.environ.get("AWS_STAND_IN", "/aws"))
 INSTANCES = "instances.json"
 """File that maps each instance's ID to the argv prefix that runs a command on it."""
+VOLUMES = "volumes"
+SUCCESSOR = "vol-05ecc"
+"""The ID of the volume that create-volume makes."""
 
 
 def environment(home: Path) -> dict[str, str]:
@@ -29,7 +32,7 @@ def environment(home: Path) -> dict[str, str]:
 
 
 def main(service: str, operation: str, *rest: str) -> None:
-    words = [word for word in rest if word != "--only-show-errors"]
+    words = [word for word in rest if word not in ("--only-show-errors", "--encrypted")]
     if (service, operation) == ("s3", "cp"):
         source, target = (HOME / "s3" / it[5:] if it.startswith("s3://") else Path(it) for it in words)
         target.parent.mkdir(parents=True, exist_ok=True)
@@ -39,7 +42,9 @@ def main(service: str, operation: str, *rest: str) -> None:
     match service:
         case "secretsmanager":
             answer = secret(operation, options)
-        case "cloudformation":
+        case "ec2":
+            answer = volume(operation, options)
+        case "cloudformation" | "autoscaling":
             answer = json.loads((HOME / f"{operation}.json").read_text())
         case "ssm":
             answer = command(operation, options)
@@ -66,6 +71,27 @@ def secret(operation: str, options: dict[str, str]) -> dict[str, object]:
         file.parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(options["--secret-binary"].removeprefix("fileb://"), file)
     return {"SecretBinary": base64.b64encode(file.read_bytes()).decode()}
+
+
+def volume(operation: str, options: dict[str, str]) -> dict[str, object]:
+    """Volumes are the lines of one file: ID, state, instance, and the ID of the volume that it replaces. The
+    description is what the query of attach-volume.sh selects, for instances have no jmespath."""
+    file = HOME / VOLUMES
+    rows = [line.split() for line in file.read_text().splitlines()]
+    answer: dict[str, object] = {}
+    if operation == "describe-volumes":
+        name, value = (part.partition("=")[2] for part in options["--filters"].split(","))
+        column = {"volume-id": 0, "tag:raftd-replaces": 3}[name]
+        return {options["--query"]: [row[:3] for row in rows if row[column] == value]}
+    if operation == "create-volume":
+        replaces = options["--tag-specifications"].rpartition("raftd-replaces,Value=")[2].rstrip("}]")
+        answer["VolumeId"] = SUCCESSOR
+        rows.append([SUCCESSOR, "available", "None", replaces])
+    else:
+        (row,) = (row for row in rows if row[:2] == [options["--volume-id"], "available"])
+        row[1:3] = "in-use", options["--instance-id"]
+    file.write_text("".join(f"{' '.join(row)}\n" for row in rows))
+    return answer
 
 
 def command(operation: str, options: dict[str, str]) -> dict[str, object]:

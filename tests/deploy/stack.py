@@ -1,6 +1,6 @@
 """The CloudFormation template, parsed, and stacks that are created from it on moto, an in-memory AWS.
 
-moto supports only a part of CloudFormation: instances, subnets, ingress rules, volumes and attachments. It
+moto supports only a part of CloudFormation: auto-scaling groups, subnets, ingress rules and volumes. It
 ignores the security groups of an instance, egress rules, disk types, metadata options and policies, so the
 tests check these in the template itself.
 """
@@ -38,10 +38,11 @@ class Stack:
     """A created stack. `cloudformation` and `ec2` are boto3 clients of moto, which may hold other stacks
     too."""
 
-    def __init__(self, name: str, cloudformation: Any, ec2: Any) -> None:
+    def __init__(self, name: str, cloudformation: Any, ec2: Any, autoscaling: Any) -> None:
         self.name = name
         self.cloudformation = cloudformation
         self.ec2 = ec2
+        self.autoscaling = autoscaling
         self._own = [{"Name": "tag:aws:cloudformation:stack-name", "Values": [name]}]
 
     def answers(self) -> dict[str, Any]:
@@ -49,12 +50,39 @@ class Stack:
         return {
             "describe-stacks": self.cloudformation.describe_stacks(StackName=self.name),
             "describe-stack-resources": self.cloudformation.describe_stack_resources(StackName=self.name),
+            "describe-auto-scaling-groups": self.autoscaling.describe_auto_scaling_groups(),
         }
 
     def instances(self) -> dict[str, Any]:
         """Its instances, by logical name."""
-        reservations = self.ec2.describe_instances(Filters=self._own)["Reservations"]
-        return {_logical_name(each): each for one in reservations for each in one["Instances"]}
+        groups = {it.get("PhysicalResourceId"): it.get("LogicalResourceId") for it in self._resources()}
+        found = {}
+        for group in self.autoscaling.describe_auto_scaling_groups()["AutoScalingGroups"]:
+            if logical := groups.get(group["AutoScalingGroupName"]):
+                [instance] = group["Instances"]
+                [reservation] = self.ec2.describe_instances(InstanceIds=[instance["InstanceId"]])[
+                    "Reservations"
+                ]
+                found[logical] = reservation["Instances"][0] | {"Launched": self._launch_data(group)}
+        return found
+
+    def address(self, instance: Mapping[str, Any]) -> tuple[str, str]:
+        """The address and zone of the interface in the instance's launch template, which moto ignores."""
+        [wanted] = instance["Launched"]["NetworkInterfaces"]
+        answer = self.ec2.describe_network_interfaces(NetworkInterfaceIds=[wanted["NetworkInterfaceId"]])
+        [interface] = answer["NetworkInterfaces"]
+        assert interface["AvailabilityZone"] == instance["Placement"]["AvailabilityZone"]
+        return interface["PrivateIpAddress"], interface["AvailabilityZone"]
+
+    def _resources(self) -> list[Any]:
+        return self.cloudformation.describe_stack_resources(StackName=self.name)["StackResources"]
+
+    def _launch_data(self, group: Mapping[str, Any]) -> Any:
+        identity = group["LaunchTemplate"]["LaunchTemplateId"]
+        [version] = self.ec2.describe_launch_template_versions(LaunchTemplateId=identity)[
+            "LaunchTemplateVersions"
+        ]
+        return version["LaunchTemplateData"]
 
     def data_volumes(self) -> dict[str, Any]:
         volumes = self.ec2.describe_volumes(Filters=self._own)["Volumes"]
@@ -62,9 +90,7 @@ class Stack:
 
     def user_data(self, instance: Mapping[str, Any]) -> str:
         """The user data of an instance, decoded: the script of its first boot."""
-        identity = instance["InstanceId"]
-        answer = self.ec2.describe_instance_attribute(InstanceId=identity, Attribute="userData")
-        return base64.b64decode(answer["UserData"]["Value"]).decode()
+        return base64.b64decode(instance["Launched"]["UserData"]).decode()
 
     def rules(self) -> set[tuple[str, int, int, str]]:
         """Allowed connections: (source group, first port, last port, destination group), by logical name."""
@@ -103,7 +129,7 @@ def created(name: str, **parameters: str) -> Iterator[Stack]:
         )
         [stack] = cloudformation.describe_stacks(StackName=name)["Stacks"]
         assert stack["StackStatus"] == "CREATE_COMPLETE"
-        yield Stack(name, cloudformation, boto3.client("ec2", REGION))
+        yield Stack(name, cloudformation, boto3.client("ec2", REGION), boto3.client("autoscaling", REGION))
 
 
 def _logical_name(resource: Mapping[str, Any]) -> str:

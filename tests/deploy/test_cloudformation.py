@@ -113,17 +113,14 @@ def test_a_second_proxy_changes_no_other_resource_but_the_client(resources: Mapp
     """It can be added by an update that leaves nodes and the first proxy alone."""
     added = {name for name, each in resources.items() if each.get("Condition") == "HasSecondProxy"}
     assert "Proxy2" in added
-    for name in resources.keys() - added - {"Client"}:
+    for name in resources.keys() - added - {"ClientTemplate"}:
         text = json.dumps(resources[name])
         assert not [word for word in (*added, "SecondProxy") if word in text], name
 
 
 def test_instances_and_their_addresses(stack: Stack) -> None:
     a, b, c = ZONES
-    assert {
-        name: (each["PrivateIpAddress"], each["Placement"]["AvailabilityZone"])
-        for name, each in stack.instances().items()
-    } == {
+    assert {name: stack.address(each) for name, each in stack.instances().items()} == {
         "Node1": ("10.80.1.11", a),
         "Node2": ("10.80.2.12", b),
         "Node3": ("10.80.3.13", c),
@@ -133,15 +130,14 @@ def test_instances_and_their_addresses(stack: Stack) -> None:
     }
     for each in stack.instances().values():
         assert each["InstanceType"] == "m7g.large"
-        assert each["ImageId"] == IMAGE
-        assert "PublicIpAddress" not in each
+        assert each["Launched"]["ImageId"] == IMAGE
 
 
 def test_five_without_a_second_proxy() -> None:
     with created("five", AddressPrefix="172.16", InstanceType="c7g.xlarge") as stack:
         instances = stack.instances()
         assert set(instances) == set(ALL) - {"Proxy2"}
-        assert instances["Node3"]["PrivateIpAddress"] == "172.16.3.13"
+        assert stack.address(instances["Node3"])[0] == "172.16.3.13"
         assert instances["Node3"]["InstanceType"] == "c7g.xlarge"
         assert "--proxies 172.16.1.21:2379\n" in stack.user_data(instances["Client"])
 
@@ -172,14 +168,14 @@ def test_who_may_talk_to_whom(stack: Stack, resources: Mapping[str, Any]) -> Non
 
 def test_each_instance_is_closed(resources: Mapping[str, Any]) -> None:
     """IMDSv2 only, no key pair, no public address, encrypted disks, and one group."""
-    instances = of_type(resources, "AWS::EC2::Instance")
-    assert set(instances) == set(ALL)
-    for name, instance in instances.items():
-        properties = instance["Properties"]
+    assert set(of_type(resources, "AWS::AutoScaling::AutoScalingGroup")) == set(ALL)
+    for name in ALL:
+        properties = resources[f"{name}Template"]["Properties"]["LaunchTemplateData"]
         assert properties["MetadataOptions"]["HttpTokens"] == "required"
         assert "KeyName" not in properties
-        assert "NetworkInterfaces" not in properties
-        [group] = properties["SecurityGroupIds"]
+        interface = {"DeviceIndex": 0, "NetworkInterfaceId": {"Ref": f"{name}Interface"}}
+        assert properties["NetworkInterfaces"] == [interface]
+        [group] = resources[f"{name}Interface"]["Properties"]["GroupSet"]
         assert group == {"Fn::GetAtt": [f"{name.rstrip('123')}Group", "GroupId"]}
         for disk in properties["BlockDeviceMappings"]:
             assert disk["Ebs"]["Encrypted"]
@@ -198,27 +194,50 @@ def test_data_volumes(stack: Stack, resources: Mapping[str, Any]) -> None:
         volume = volumes[f"{node}Volume"]
         assert volume["Size"] == 50
         assert volume["AvailabilityZone"] == instances[node]["Placement"]["AvailabilityZone"]
-        [attachment] = volume["Attachments"]
-        assert attachment["InstanceId"] == instances[node]["InstanceId"]
-        [disk] = [each for each in instances[node]["BlockDeviceMappings"] if each["DeviceName"] == "/dev/sdf"]
-        assert not disk["Ebs"]["DeleteOnTermination"]
-        assert f"--volume {volume['VolumeId']} " in stack.user_data(instances[node])
+        name = node.replace("Node", "n")
+        wanted = f"--volume {volume['VolumeId']} --attach six-{name},{volume['AvailabilityZone']},50"
+        assert wanted in stack.user_data(instances[node])
+        assert ("--priority 1" in stack.user_data(instances[node])) is (node == "Node1")
+        # The tag by which its policy lets the instance attach the volume.
+        for tagged in (node, f"{node}Volume"):
+            tags = {it["Key"]: it["Value"] for it in resources[tagged]["Properties"]["Tags"]}
+            assert tags["raftd-owner"] == {"Fn::Sub": f"${{AWS::StackName}}-{name}"}
         declared = resources[f"{node}Volume"]
         assert declared["DeletionPolicy"] == "RetainExceptOnCreate"
         assert declared["UpdateReplacePolicy"] == "Retain"
         assert declared["Properties"]["VolumeType"] == "gp3"
         assert declared["Properties"]["Encrypted"]
-        # Detaching would fail while the volume is mounted.
-        assert resources[f"{node}Attachment"]["DeletionPolicy"] == "Retain"
+
+
+def test_a_terminated_instance_comes_back_with_its_address_and_volume(stack: Stack) -> None:
+    for name, before in stack.instances().items():
+        stack.autoscaling.terminate_instance_in_auto_scaling_group(
+            InstanceId=before["InstanceId"], ShouldDecrementDesiredCapacity=False
+        )
+        after = stack.instances()[name]
+        assert after["InstanceId"] != before["InstanceId"]
+        assert (stack.address(after), stack.user_data(after)) == (
+            stack.address(before),
+            stack.user_data(before),
+        )
 
 
 def test_an_update_may_not_touch_nodes(resources: Mapping[str, Any]) -> None:
-    """A changed image or instance type would replace or stop all of them at once."""
-    allow, deny = json.loads((DEPLOY / "ec2" / "stack-policy.json").read_text())["Statement"]
-    assert (allow["Effect"], deny["Effect"], deny["Action"]) == ("Allow", "Deny", "Update:*")
-    wanted = {f"{node}{part}" for node in NODES for part in ("", "Volume", "Attachment")}
-    assert wanted <= set(resources)
-    assert {each.removeprefix("LogicalResourceId/") for each in deny["Resource"]} == wanted
+    """It would replace or stop all of them at once."""
+    allow, fixed, kept = json.loads((DEPLOY / "ec2" / "stack-policy.json").read_text())["Statement"]
+    assert (allow["Effect"], fixed["Effect"], kept["Effect"]) == ("Allow", "Deny", "Deny")
+    assert (fixed["Action"], kept["Action"]) == ("Update:*", ["Update:Replace", "Update:Delete"])
+    for statement, parts in ((fixed, ("Volume", "Interface")), (kept, ("",))):
+        wanted = {f"{node}{part}" for node in NODES for part in parts}
+        assert wanted <= set(resources)
+        assert {each.removeprefix("LogicalResourceId/") for each in statement["Resource"]} == wanted
+    assert not [name for name in ALL if "UpdatePolicy" in resources[name]]
+
+
+def test_only_the_client_may_renew_and_only_if_asked_to(resources: Mapping[str, Any]) -> None:
+    roles = of_type(resources, "AWS::IAM::Role")
+    assert [name for name, role in roles.items() if "RenewalPolicy" in json.dumps(role)] == ["ClientRole"]
+    assert resources["RenewalPolicy"]["Condition"] == "RenewsCertificates"
 
 
 def test_each_instance_reads_its_own_secret_only(stack: Stack, resources: Mapping[str, Any]) -> None:

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.deploy.aws import INSTANCES, environment
+from tests.deploy.aws import INSTANCES, SUCCESSOR, VOLUMES, environment
 from tests.deploy.conftest import ADDRESSES, Releases
-from tests.deploy.machine import BOUND_S, Fleet, Machine, needs_machines, until, writing
+from tests.deploy.machine import BOUND_S, Fleet, Machine, by_id, needs_machines, until, writing
 from tests.deploy.stack import DEPLOY, created, needs_aws
 
 pytestmark = [
@@ -60,11 +60,10 @@ class Cluster:
         self.command("aws", "s3", "cp", "release.tar.gz", f"s3://{BUCKET}/raftd/release.tar.gz")
 
     def publish(self, *names: str) -> None:
-        """Copy the bucket to these instances, and to each its own secret."""
+        """Copy the bucket to these instances, and to each its own secret; to the client all."""
         for name in names:
-            packed = subprocess.check_output(
-                ["tar", "-C", self.home / "aws", "-c", "s3", f"secrets/raftd/{name}"]
-            )
+            secrets = "secrets" if name == "client" else f"secrets/raftd/{name}"
+            packed = subprocess.check_output(["tar", "-C", self.home / "aws", "-c", "s3", secrets])
             self.machines[name].run("mkdir", "--parents", "/aws")
             self.machines[name].run("tar", "-x", "-C", "/aws", stdin=packed)
 
@@ -84,6 +83,7 @@ def cluster(
     (certs,) = re.findall(r"clientctl certs init [^`]*?--admin client", RUNBOOK.read_text())
     made.command(*certs.replace("\\\n", " ").split())
     made.command(RELEASE, "certificates", "certs")
+    made.command(RELEASE, "authorities", "certs")
     with created("five") as stack, ExitStack() as running:
         for operation, answer in stack.answers().items():
             (home / "aws" / f"{operation}.json").write_text(json.dumps(answer, default=str))
@@ -100,6 +100,10 @@ def cluster(
             machine.write("/user-data", user_data.encode(), "755")
             volume = re.search(r"--volume (\S+)", user_data)
             volumes = {volume[1]: machines.volume(f"{name}.disk")} if volume else {}
+            if volume:
+                volumes[SUCCESSOR] = machines.volume(f"{name}.successor")
+                machine.write(f"/aws/{VOLUMES}", f"{volume[1]} available None -\n".encode())
+            machine.write("/var/lib/cloud/data/instance-id", instance["InstanceId"].encode())
             running.enter_context(machine.booted(volumes))
             machine.run("/user-data")
             argvs[instance["InstanceId"]] = machine.argv()
@@ -155,28 +159,37 @@ def test_a_damaged_volume_is_not_formatted(cluster: Cluster) -> None:
     assert "data.mdb" in machine.run("ls", "/var/lib/raftd/n3")
 
 
-def test_a_node_with_an_empty_volume_is_let_in_by_one_command(cluster: Cluster) -> None:
+def test_a_node_whose_volume_is_gone_comes_back_by_itself(cluster: Cluster) -> None:
     """After the same user data as at the first boot; and the new volume is mounted at the next boot."""
     machine = cluster.machines["n3"]
     assert cluster.client("clientctl put before loss") == "OK\n"
-    device = machine.run("findmnt", "--noheadings", "--output=SOURCE", "/var/lib/raftd").strip()
+    before = cluster.client("clientctl member list")
     machine.run("systemctl", "stop", "raftd@n3")
     machine.run("umount", "/var/lib/raftd")
-    machine.run("/opt/raftd-release/deploy/ec2/format-volume.sh", device, "--overwrite")
-    machine.run("/user-data")
-    uuid = machine.run("blkid", "--probe", "--match-tag=UUID", "--output=value", device).strip()
+    machine.write(f"/aws/{VOLUMES}", b"")
+    for _ in range(2):
+        machine.run("/user-data")
+    (volume,) = machine.run("cat", f"/aws/{VOLUMES}").splitlines()
+    assert volume.startswith(f"{SUCCESSOR} in-use")
+    uuid = machine.run("blkid", "--probe", "--match-tag=UUID", "--output=value", by_id(SUCCESSOR)).strip()
     lines = machine.run("grep", "/var/lib/raftd", "/etc/fstab").splitlines()
     assert [line.split()[0] for line in lines] == [f"UUID={uuid}"]
-    cluster.client("clientctl member replace n3")
-    until(lambda: re.search(r"started, n3, .*, false", cluster.client("clientctl member list")) is not None)
+    until(lambda: (now := cluster.client("clientctl member list")) != before and now.count(", false") == 3)
     assert cluster.client("clientctl get before") == "before\nloss\n"
+
+
+def test_the_user_data_of_an_earlier_stack_still_works(cluster: Cluster) -> None:
+    machine = cluster.machines["n2"]
+    earlier = re.sub(r" --attach \S+", "", machine.run("cat", "/user-data"))
+    machine.run("rm", f"/aws/{VOLUMES}")
+    assert "is set up" in machine.run("bash", "-c", earlier)
 
 
 def test_the_runbook_verifies(cluster: Cluster) -> None:
     """The commands of "Verify"."""
     assert cluster.client("clientctl put hello world") == "OK\n"
     assert cluster.client("clientctl get hello") == "hello\nworld\n"
-    assert f"{PROXY} is healthy" in cluster.client("clientctl endpoint health 2>&1")
+    until(lambda: "3 of 3 voters are healthy" in cluster.client("clientctl doctor || true"))
 
 
 def test_a_proxy_and_the_leader_are_killed(cluster: Cluster) -> None:
@@ -208,8 +221,11 @@ def until_reloaded(machine: Machine, services: int) -> None:
 
 def test_renewed_certificates_arrive_without_a_restart(cluster: Cluster) -> None:
     before = pids(cluster)
-    cluster.command("clientctl", "certs", "renew", "--all")
-    cluster.command(RELEASE, "certificates", "certs")
+    client = cluster.machines["client"]
+    client.run("systemctl", "start", "raftd-certificates")
+    renewed = subprocess.check_output(client.argv("tar", "-C", "/aws", "-c", "secrets"))
+    subprocess.run(["tar", "-x", "-C", cluster.home / "aws"], input=renewed, check=True)
+    assert "raftd-renewal" not in client.run("ls", "/run")
     for name, units in UNITS.items():
         cluster.publish(name)
         machine = cluster.machines[name]

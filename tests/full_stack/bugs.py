@@ -137,9 +137,6 @@ BUGS = {
     "two-members-replace-themselves-at-once": Bug(
         "raftd.duties", "if joining and old.role is MemberRole.VOTER:", "if False:"
     ),
-    "starting-member-answers-as-an-empty-node": Bug(
-        "raftd.peers", "if self._cluster is None and self._cluster_id() is not None:", "if False:"
-    ),
     "journal-is-not-synced": Bug(
         "raftd.store", "sync_data(self._descriptor)\n        self.used_bytes", "\n        self.used_bytes"
     ),

@@ -19,6 +19,7 @@ from tests.full_stack.stage import SUBJECTS, TIME
 from tests.full_stack.vocabulary import BLANKS, KEYS, NODES, PROXIES, sentences
 
 SIZES = (1, 1, 2, *(3,) * 11, 5)
+SIZES_WITH_LOST_DISKS = (3, 3, 5)
 FEATURES = {
     "users": 0.55,
     "json": 0.5,
@@ -47,6 +48,7 @@ SCALES = (1,) * 9 + (3,)
 """Factors for the length, the calls and the faults. Most histories are short, so that there can be many."""
 LONG_DURATION = re.compile(r"for [2-9]\.\d s")
 """Only long histories have these."""
+LOST_DISK = re.compile("loses its disk|empty disk")
 LENGTH_S = (0.5, 1.8)
 CLIENTS_USED = (2, 4)
 CALLS = (8, 20)
@@ -70,9 +72,7 @@ SHORT_LOG_SHARE, SMALL_BOUND_SHARE = 0.5, 0.15
 
 def features_of(seed: int) -> list[str]:
     random = Random(f"{seed} features")
-    drawn = [feature for feature, share in FEATURES.items() if random.random() < share]
-    # An administrator could remove the members that a lost disk has left as the majority.
-    return [feature for feature in drawn if feature != "lost disks" or "members" not in drawn]
+    return [feature for feature, share in FEATURES.items() if random.random() < share]
 
 
 def script_of(seed: int) -> Script:
@@ -114,10 +114,13 @@ def script_of(seed: int) -> Script:
             steps = plot + _later(steps, plot[-1].at)
         else:
             steps += _later(plot, random.uniform(0, length_s / 2))
+    if any(step.who == ADMINISTRATOR and not step.words.startswith("lets") for step in steps):
+        # An administrator could remove the members that a lost disk has left as the majority.
+        steps = [step for step in steps if not LOST_DISK.search(step.words)]
     if scale == 1:
         steps = [step._replace(words=LONG_DURATION.sub("for 0.7 s", step.words)) for step in steps]
     switches = tuple(Setting(name, 1) for name in ("users", "priorities") if name in features)
-    return Script(seed, _settings(random) + switches, tuple(sorted(steps)))
+    return Script(seed, _settings(random, features) + switches, tuple(sorted(steps)))
 
 
 def _steps(random: Random, features: list[str], names: list[str], times: list[float]) -> list[Step]:
@@ -142,8 +145,9 @@ def _later(steps: list[Step], seconds: float) -> list[Step]:
     return [step._replace(at=round(step.at + seconds, 3)) for step in steps]
 
 
-def _settings(random: Random) -> tuple[Setting, ...]:
-    choices = {"nodes": SIZES, "proxies": (1, 1, 2), "busy_ms": (0, 0, 3, 8)} | (
+def _settings(random: Random, features: list[str]) -> tuple[Setting, ...]:
+    sizes = SIZES_WITH_LOST_DISKS if "lost disks" in features else SIZES
+    choices = {"nodes": sizes, "proxies": (1, 1, 2), "busy_ms": (0, 0, 3, 8)} | (
         bounds.SHORT_LOG if random.random() < SHORT_LOG_SHARE else {}
     )
     choices |= {name: values for name, values in bounds.OTHERS.items() if random.random() < SMALL_BOUND_SHARE}

@@ -79,7 +79,7 @@ def _add(settings: Settings, name: str, peer_urls: str, learner: bool) -> int:
         settings,
         reply,
         f"Member {reply.member.ID:16x} added{part}to cluster {reply.header.cluster_id:16x}\n",
-        _start_settings(name, reply.member, reply.members),
+        _start_settings(settings, name, reply.member, reply.members),
     )
     return DONE
 
@@ -93,20 +93,34 @@ def _check_new(name: str, listed: "MemberListResponse") -> None:
         )
 
 
-def _start_settings(name: str, added: "Member", members: "Sequence[Member]") -> str:
-    """Return the etcd environment variables for starting the new member."""
+def _start_settings(settings: Settings, name: str, added: "Member", members: "Sequence[Member]") -> str:
+    """Return the etcd environment variables for starting the new member. Unless this runs as etcdctl, the
+    same settings follow for a configuration file, as comments, so that a shell can still evaluate the
+    lines."""
+    from clientctl.machine_folders import as_toml
+
     cluster = [
         f"{name if member.ID == added.ID else member.name}={url}"
         for member in members
         if member.name or member.ID == added.ID
         for url in member.peerURLs
     ]
+    peer_urls = ",".join(added.peerURLs)
+    in_file = {
+        "listen-peer-urls": peer_urls,
+        "initial-advertise-peer-urls": peer_urls,
+        "initial-cluster": ",".join(cluster),
+        "initial-cluster-state": "existing",
+    }
+    about = f"Or, in /etc/raftd/{name}.toml, with its client URLs, certificates and initial-cluster-token:"
+    comments = () if settings.as_etcdctl else (about, *as_toml(in_file).splitlines())
     return "\n".join(
         (
             f'ETCD_NAME="{name}"',
             f'ETCD_INITIAL_CLUSTER="{",".join(cluster)}"',
-            f'ETCD_INITIAL_ADVERTISE_PEER_URLS="{",".join(added.peerURLs)}"',
+            f'ETCD_INITIAL_ADVERTISE_PEER_URLS="{peer_urls}"',
             'ETCD_INITIAL_CLUSTER_STATE="existing"',
+            *(f"#{line}" for line in comments),
         )
     )
 
@@ -144,7 +158,7 @@ def _replace(settings: Settings, member: str) -> int:
         settings,
         reply,
         f"Member {lost.ID:16x} replaced by {reply.member.ID:16x} in cluster {reply.header.cluster_id:16x}\n",
-        _start_settings(lost.name, reply.member, reply.members),
+        _start_settings(settings, lost.name, reply.member, reply.members),
     )
     return DONE
 

@@ -1,4 +1,4 @@
-"""The `certs` commands (init, issue, renew, revoke, show), which manage a cluster's certificates.
+"""The `certs` commands (init, issue, renew, extend, revoke, show), which manage a cluster's certificates.
 
 They need no server, and run on the machine that holds the certificate authorities' keys.
 """
@@ -47,6 +47,8 @@ def add_commands(group: click.Group) -> None:
     subcommand(certs, "init")(_directory(cluster(_holders(_DAYS(authority_days(_init))))))
     subcommand(certs, "issue")(_directory(_holders(_DAYS(_issue))))
     subcommand(certs, "renew")(_directory(names(renew_all(_DAYS(_renew)))))
+    folders = click.argument("folders", metavar="[FOLDER]...", nargs=-1, type=click.Path(path_type=Path))
+    subcommand(certs, "extend")(_directory(folders(_DAYS(_extend))))
     subcommand(certs, "revoke")(_directory(click.argument("name")(_revoke)))
     subcommand(certs, "show")(_directory(_show))
 
@@ -101,7 +103,7 @@ def _init(
         say(f"Keep {directory}/authorities secret, and do not copy it to the cluster's machines.")
         _print_folders(directory, (holder.name for holder in holders))
 
-    return _run_in_directory(directory, init)
+    return run_in_directory(directory, init)
 
 
 def _issue(
@@ -123,7 +125,7 @@ def _issue(
             certificates.issue(holder, days)
             _print_folders(directory, [holder.name])
 
-    return _run_in_directory(directory, issue)
+    return run_in_directory(directory, issue)
 
 
 def _renew(settings: Settings, directory: Path, names: tuple[str, ...], renew_all: bool, days: float) -> int:
@@ -135,7 +137,23 @@ def _renew(settings: Settings, directory: Path, names: tuple[str, ...], renew_al
         if not renewed:
             say("No certificate is due.")
 
-    return _run_in_directory(directory, renew)
+    return run_in_directory(directory, renew)
+
+
+def _extend(settings: Settings, directory: Path, folders: tuple[Path, ...], days: float) -> int:
+    """Give the certificates of all holders, or those in each FOLDER, a new lifetime with the same keys.
+
+    Only the .crt files change, and they are public. Revoked holders are skipped.
+    """
+
+    def extend(certificates: "CertificateDirectory") -> None:
+        for folder in folders or certificates.folders():
+            if certificates.extend(folder, days):
+                write_line(f"{folder}")
+            else:
+                say(f"{folder} is revoked, and was not extended.")
+
+    return run_in_directory(directory, extend)
 
 
 def _revoke(settings: Settings, directory: Path, name: str) -> int:
@@ -146,7 +164,7 @@ def _revoke(settings: Settings, directory: Path, name: str) -> int:
             write_line(f"{path}")
         say("Copy client.crl and peer.crl to the nodes and proxies, which then read them within seconds.")
 
-    return _run_in_directory(directory, revoke)
+    return run_in_directory(directory, revoke)
 
 
 def _show(settings: Settings, directory: Path) -> int:
@@ -166,7 +184,7 @@ def _show(settings: Settings, directory: Path) -> int:
         else:
             write(replies.simple_lines(rows))
 
-    return _run_in_directory(directory, show, changes=False)
+    return run_in_directory(directory, show, changes=False)
 
 
 def _row(name: str, kind: str, identity: object, expires: datetime, state: str) -> list[str]:
@@ -200,9 +218,11 @@ def _parse_holders(
     return holders
 
 
-def _run_in_directory(
+def run_in_directory(
     directory: Path, operate: "Callable[[CertificateDirectory], None]", *, changes: bool = True
 ) -> int:
+    """Call `operate`, with the directory locked if it `changes`. Print any error, and return the exit
+    status."""
     from clientctl.certificates import CertificateDirectory
     from clientctl.internal.certificate_authority import CertificatesRefused
 

@@ -59,16 +59,14 @@ def of_security(counted: Mapping[str, int]) -> Iterator[Metric]:
         "Calls refused because of the caller's identity or a missing certificate.",
         refused,
     )
-    about = "When a certificate in use expires, in seconds since 1970."
-    ends = {
-        name.removesuffix("expires_s").rstrip("_"): float(end)
-        for name, end in counted.items()
-        if name.endswith("certificate_expires_s")
-    }
-    yield gauges("raftd_certificate_expires_seconds", about, "certificate", ends)
-    if "authority_expires_s" in counted:
-        about = "When the first trusted authority without a successor expires, in seconds since 1970."
-        yield gauge("raftd_authority_expires_seconds", about, counted["authority_expires_s"])
+    for kind, what in (("certificate", "a certificate in use"), ("authority", "a file's newest authority")):
+        ends = {
+            name.removesuffix("_expires_s"): float(end)
+            for name, end in counted.items()
+            if name.endswith(f"{kind}_expires_s")
+        }
+        about = f"When {what} expires, in seconds since 1970."
+        yield gauges(f"raftd_{kind}_expires_seconds", about, kind, ends)
 
 
 def of_traffic(traffic: Traffic) -> Iterator[Metric]:

@@ -1,6 +1,7 @@
 """A node with an empty directory replaces the member of its name, and the cases in which it must not."""
 
 import shutil
+import threading
 from dataclasses import replace
 from pathlib import Path
 
@@ -14,7 +15,7 @@ from raftd.peers.bootstrap import Introductions, canonical
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb.peer_pb2 import IdentifyRequest, MemberChange
-from raftd.store import ClusterIdentity, MemberRole
+from raftd.store import ClusterIdentity, MemberRole, Store
 from tests.node.lifecycle.test_member_rules import CLUSTER, NEW_ID, change, member, refusal
 from tests.node.serving import serving, until
 
@@ -113,6 +114,35 @@ async def test_a_wiped_leader_returns_and_its_old_disk_is_refused(tmp_path: Path
         await lost.ended.wait()
         assert "was removed" in lost.refusal.text
         assert (tmp_path / "old" / "data.mdb").exists()
+
+
+async def test_an_empty_majority_forms_no_cluster_with_a_member_that_is_starting(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    may_recover, recover, identify, askers = threading.Event(), Store.recover, Introductions.identify, []
+
+    async def counting(self: Introductions, request: IdentifyRequest, call: object) -> object:
+        askers.extend([request.name] * (self._me.name == "n3"))
+        return await identify(self, request, call)
+
+    async with serving(tmp_path, 3) as members:
+        *wiped, _ = members.all
+        for each in members.all:
+            await each.stop()
+        for each in wiped:
+            shutil.rmtree(each.configuration.directory)
+        monkeypatch.setattr(Introductions, "identify", counting)
+        monkeypatch.setattr(
+            Store, "recover", lambda it: (it.identity.name != "n3" or may_recover.wait()) and recover(it)
+        )
+        for each in members.all:
+            members.start(each)
+        try:
+            await until(lambda: askers.count("n1") > 1 or any(it.process.is_ready.is_set() for it in wiped))
+        finally:
+            may_recover.set()
+        assert not any(it.process.is_ready.is_set() for it in wiped)
+        await until(lambda: all("joining the cluster" in it.process.told for it in wiped))
 
 
 async def test_a_namesake_from_another_cluster_replaces_nobody(tmp_path: Path) -> None:

@@ -27,9 +27,9 @@ class DaemonCertificates:
 
     def counters(self) -> dict[str, int]:
         expiries = {counter: certificates.expires_s for counter, certificates in self._in_use.items()}
-        validities = [it.material.authority_validity for it in self._in_use.values()]
-        if ends_s := [int(it[1].timestamp()) for it in validities if it is not None]:
-            expiries["authority_expires_s"] = min(ends_s)
+        for counter, certificates in self._in_use.items():
+            if validity := certificates.material.authority_validity:
+                expiries[counter.replace("certificate", "authority")] = int(validity[1].timestamp())
         return {"calls_refused": self.refusals.count, **expiries}
 
     def warnings(self) -> list[str]:

@@ -15,7 +15,7 @@ from raftd.shared.log import get_logger
 from raftd.shared.transport.options import CERTIFICATES_POLL_S, EXPIRY_REPEAT_S, RENEWAL_DUE
 from raftd.shared.transport.tls.credentials import TlsCredentials
 from raftd.shared.transport.tls.identity import Identity
-from raftd.shared.transport.tls.loader import CertificateRefused, Material, Usage, as_text, load
+from raftd.shared.transport.tls.loader import CertificateRefused, Material, NotValidYet, Usage, as_text, load
 from raftd.shared.transport.tls.options import CertificateFiles
 from raftd.shared.transport.tls.steady_clock import SteadyWallClock
 
@@ -87,6 +87,8 @@ class Certificates:
             material = await trio.to_thread.run_sync(self._load_again)
         except CertificateRefused as refused:
             log.error("certificates not reloaded: the old ones stay in use", reason=str(refused))
+            if isinstance(refused, NotValidYet):  # the issuer's clock is ahead: the same files will do soon
+                self._stamps = ()
             return
         if material == self.material:
             return

@@ -1,0 +1,86 @@
+#!/usr/bin/env bash
+# Renews a cluster's certificates, and delivers them by SSH. raftd-renewal.timer runs it every day on the machine that keeps the
+# authorities' keys. Keys stay the same, so only public files travel.
+#
+#   renew-certificates.sh send DIRECTORY [FLAG…]   extend all certificates in DIRECTORY, with these flags of `clientctl certs
+#                                                  extend`, and deliver each folder that has a file ssh-destination
+#   renew-certificates.sh receive [DIRECTORY]      on a machine: install the archive on standard input below DIRECTORY, by
+#                                                  default /etc/raftd. It can be the forced command of an SSH key.
+#
+# RAFTD_SSH replaces the command ssh. The exit status is 1 if a machine was not reached; the others are still served.
+set -Eeuo pipefail
+shopt -s nullglob
+readonly clientctl=${CLIENTCTL:-/opt/raftd/venv/bin/clientctl}
+readonly installed=/opt/raftd/venv/share/raftd/renew-certificates.sh
+readonly delivery_s=60
+
+send() {
+    local directory=$1 extended folder destination status=0
+    shift
+    extended=$("$clientctl" certs extend --dir "$directory" "$@")
+    while read -r folder; do
+        [[ -e $folder/ssh-destination ]] || continue
+        destination=$(tr -d '[:space:]' <"$folder/ssh-destination")
+        [[ ! -d $folder/operator ]] || cp --preserve=mode "$directory"/root/*.{crt,key} "$folder/operator"
+        # shellcheck disable=SC2086
+        if (cd "$folder" && tar --create -- *.cr[tl] operator/*.crt) |
+            timeout "$delivery_s" ${RAFTD_SSH:-ssh -o BatchMode=yes} -- "$destination" "$installed" receive; then
+            echo "renew-certificates.sh: delivered $folder to $destination"
+        else
+            echo "renew-certificates.sh: could not deliver $folder to $destination" >&2
+            status=1
+        fi
+    done <<<"$extended"
+    return "$status"
+}
+
+# Succeeds if the certificate $1 belongs to the key $2.
+fits() {
+    "$(dirname "$(realpath "$clientctl")")/python" - "$1" "$2" <<'END'
+import pathlib, sys
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
+
+certificate, key = (pathlib.Path(it).read_bytes() for it in sys.argv[1:])
+sys.exit(x509.load_pem_x509_certificate(certificate).public_key() != load_pem_private_key(key, None).public_key())
+END
+}
+
+# The path below $2 at which the file $1 of an archive is installed.
+target_of() { [[ $1 == operator/* ]] && echo "$2/$1" || echo "$2/tls/$1"; }
+
+receive() {
+    local configuration=$1 file key status=0 unit
+    new=$(mktemp -d "$configuration/renewal.XXXXXX")
+    trap 'rm -rf "$new"' EXIT
+    tar --extract --no-same-owner --no-same-permissions --directory "$new"
+    cd "$new"
+    for file in *.cr[tl] operator/*.crt; do
+        [[ -f $file && ! -L $file && ! -L operator ]] || continue
+        key=$(target_of "${file%.*}.key" "$configuration")
+        # With a certificate for another key, the service could not start again.
+        if [[ $file == *.crt && $file != *-ca.crt ]] && ! { [[ -e $key ]] && fits "$file" "$key"; }; then
+            echo "renew-certificates.sh: $file is not for $key; copy the whole folder, and run install.sh FOLDER" >&2
+            status=1
+            continue
+        fi
+        chmod 644 "$file"
+        mv "$file" "$(target_of "$file" "$configuration")"
+    done
+    # Running services notice the files. One that started with expired certificates has stopped for good.
+    if [[ $configuration == /etc/raftd ]]; then
+        for unit in $(systemctl list-units --plain --no-legend --state=failed 'raftd@*' 'proxyd*' 'raftd-backup*' | cut -d' ' -f1); do
+            [[ $(systemctl show --value --property=ExecMainStatus "$unit") != 2 ]] || systemctl restart --no-block "$unit"
+        done
+    fi
+    return "$status"
+}
+
+case ${1:-} in
+    send) send "${2:?name the directory}" "${@:3}" ;;
+    receive) receive "$(realpath "${2:-/etc/raftd}")" ;;
+    *)
+        echo 'renew-certificates.sh: usage: renew-certificates.sh send DIRECTORY, or renew-certificates.sh receive' >&2
+        exit 2
+        ;;
+esac
