@@ -76,6 +76,8 @@ class Lanes:
     def bypassed(self, client: Client, now: float) -> None:
         """Record the end of a request that needed no lane. At its start, a flood looks modest too."""
         if client.demanding_at < now - limits.MODEST_S and not client.is_proxy:
+            if now >= self.contended_until:
+                self.large.shrink()  # its window was sized for a much longer delay
             self.contended_until = now + limits.MODEST_S
 
     def may_queue(self, client: Client) -> bool:
@@ -83,7 +85,7 @@ class Lanes:
 
 
 class Lane:
-    """Admits requests while less than a window is in flight, and queues the others by self-clocked fair
+    """Admits a window of requests, or a single larger one, and queues the others by self-clocked fair
     queuing. `lone_delay_s` is the queuing delay allowed while no modest client is present."""
 
     def __init__(self, lanes: Lanes, windows: tuple[int, int], lone_delay_s: float) -> None:
@@ -112,7 +114,7 @@ class Lane:
 
     def try_enter(self, cost: int, now: float) -> bool:
         """Admit a request if it need not wait. The caller must call `leave` when it ends."""
-        if self._waiting or not self._has_capacity(now):
+        if self._waiting or not self._has_capacity(cost, now):
             return False
         self.in_flight += cost
         return True
@@ -169,9 +171,14 @@ class Lane:
             self._will_start = True
             Poller.get().call_soon(self._start_waiting)
 
-    def _has_capacity(self, now: float) -> bool:
+    def shrink(self) -> None:
+        """Restart from the minimal window."""
+        self.window = self._window_min
+        self._window_after_probe = min(self._window_after_probe, self._window_min)
+
+    def _has_capacity(self, cost: int, now: float) -> bool:
         is_on = self._is_always_on or now < self._lanes.contended_until
-        return self.in_flight < (self.window if is_on else self._window_max)
+        return not self.in_flight or self.in_flight + cost <= (self.window if is_on else self._window_max)
 
     def _end_round(self, now: float) -> None:
         latency_s = self._round_s / self._round_count
@@ -185,7 +192,8 @@ class Lane:
             delay_s = limits.QUEUING_DELAY_S if now < self._lanes.contended_until else self._lone_delay_s
             least, most = limits.WINDOW_STEP
             factor = (self._base_s + delay_s) / max(latency_s, 1e-6)
-            if latency_s < self._base_s + delay_s / 2:
+            is_coarse = self._is_always_on and now < self._lanes.contended_until  # one more request is a lot
+            if latency_s < self._base_s + delay_s / 2 and not is_coarse:
                 factor = max(factor, 2.0)  # slow start; over a long link the ratio is close to 1
             factor = max(least, min(factor, most if self._was_full else 1.0))
             self.window = max(self._window_min, min(math.ceil(self.window * factor), self._window_max))
@@ -195,7 +203,7 @@ class Lane:
     def _start_waiting(self) -> None:
         self._will_start = False
         now = time.monotonic()
-        while self._waiting and self._has_capacity(now):
+        while self._waiting and self._has_capacity(self._queue[0][2].cost, now):
             self._virtual_time, _, waiter = heapq.heappop(self._queue)
             self._admit(waiter)
 
