@@ -3,7 +3,7 @@
 import ctypes
 from typing import Final
 
-from raftd.shared.process.memory import scaled
+from raftd.shared.process.memory import AMPLE_BYTES, limit_bytes, scaled
 
 KEPT_BYTES: Final = scaled(64 << 20)
 """How much free memory the process may keep."""
@@ -14,6 +14,7 @@ LARGEST_BYTES: Final = scaled(32 << 20)
 # From glibc's malloc.h.
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
+_M_ARENA_MAX: Final = -8
 
 
 def keep_freed_memory() -> None:
@@ -23,3 +24,5 @@ def keep_freed_memory() -> None:
     if mallopt is not None:  # only glibc has it
         mallopt(_M_TRIM_THRESHOLD, KEPT_BYTES)
         mallopt(_M_MMAP_THRESHOLD, LARGEST_BYTES)
+        if limit_bytes() < AMPLE_BYTES:
+            mallopt(_M_ARENA_MAX, 1)  # or each thread that has built a large reply keeps that memory
