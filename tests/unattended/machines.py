@@ -19,7 +19,7 @@ from clientctl.tls import Tls
 from tests.support.programs import environment_of, installed_packages
 
 NODES, PROXIES = ("n1", "n2", "n3"), ("p1", "p2")
-DISK_BYTES = 64 << 20
+DISK_BYTES = 80 << 20
 CERTIFICATE_S = 12
 RENEWAL_S = 2.0
 DAYS = CERTIFICATE_S / 86_400

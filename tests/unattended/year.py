@@ -17,7 +17,9 @@ from raftd.shared.limits import MIB
 from tests.unattended.machines import CERTIFICATE_S, DISK_BYTES, NODES, PROXIES, Site
 
 VALUE = bytes(48 << 10)
-WRITTEN_BYTES_PER_S = 12 * MIB
+FAULTY_BYTES_PER_S, CALM_BYTES_PER_S = 2 * MIB, 14 * MIB
+"""At the higher rate the log and unflushed writes take so much of these small disks that a snapshot for a
+wiped node would not fit."""
 LEDGER_EVERY = 50
 """One write in so many also creates a key that stays."""
 BULK_KEYS = 250
@@ -31,6 +33,7 @@ class Year:
         self._began = trio.current_time()
         self._acknowledged: Counter[str] = Counter()
         self._is_over = False
+        self._bytes_per_s = FAULTY_BYTES_PER_S
         self._turns = {name: trio.Lock() for name in PROXIES}
         """Held during a call of the client that has only this proxy, and while the proxy is down."""
 
@@ -69,7 +72,7 @@ class Year:
     async def _keep_writing(self, name: str, client: Client, writers: int) -> None:
         turn = self._turns.get(name, trio.Lock())
         while not self._is_over:
-            due = trio.current_time() + writers * len(VALUE) / WRITTEN_BYTES_PER_S
+            due = trio.current_time() + writers * len(VALUE) / self._bytes_per_s
             number = self._acknowledged[name] + 1
             async with turn:
                 await client.put(f"app/last/{name}", b"%d " % number + VALUE)
@@ -103,6 +106,7 @@ class Year:
     async def _calm(self, disks: float) -> None:
         """Let the same processes run on, and compare their usage in the two halves of that time."""
         self._say("calm")
+        self._bytes_per_s = CALM_BYTES_PER_S
         samples, end = defaultdict(list), trio.current_time() + CALM_S
         while trio.current_time() < end or self.written_bytes < disks * DISK_BYTES:
             await trio.sleep(0.5)
