@@ -2,6 +2,8 @@
 
 from collections.abc import Iterable, Sequence
 
+_PADDED_WIDTH_MAX = 40
+
 
 class Table:
     """A table that can be streamed: pass all rows to `measure` first, and then draw them with `rows`."""
@@ -43,8 +45,11 @@ def table(headings: Sequence[str], rows: Sequence[Sequence[str]]) -> bytes:
 
 def columns(headings: Sequence[str], rows: Sequence[Sequence[str]], *, text_from: int) -> str:
     """Return plain columns without rules: figures aligned right, and from column `text_from` on, text aligned
-    left."""
-    widths = [max(map(len, column)) for column in zip(headings, *rows, strict=True)]
+    left. A very long cell shifts only the rest of its own row."""
+    widths = [
+        max(len(cell) for cell in column if len(cell) <= _PADDED_WIDTH_MAX)
+        for column in zip(headings, *rows, strict=True)
+    ]
     lines = [
         [
             cell.rjust(width) if index < text_from else cell.ljust(width)

@@ -5,6 +5,7 @@ import json
 import pytest
 
 from clientctl.cli.application import run
+from clientctl.cli.output.tables import columns
 from raftd.shared.pb import rpc_pb2
 from raftd.testing import Cluster
 
@@ -67,3 +68,10 @@ def test_members_are_named_except_by_etcdctl(ask, node):
         client.call_once(ALARM, request)
     assert ask("alarm", "list", as_etcdctl=True) == f"memberID:{member} alarm:NOSPACE \n"
     assert ask("alarm", "disarm") == f"memberID:{member} alarm:NOSPACE name:{name} \n"
+
+
+def test_one_long_prefix_does_not_push_the_other_rows_off_the_screen():
+    rows = [["1", "/" + "x" * 127, "user alice"], ["22", "/jobs/", "user bob"]]
+    heading, long, short = columns(("N", "PREFIX", "MOSTLY BY"), rows, text_from=1).splitlines()
+    assert (heading, short) == (" N  PREFIX  MOSTLY BY", "22  /jobs/  user bob")
+    assert long.endswith("x" * 127 + "  user alice")
