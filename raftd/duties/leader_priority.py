@@ -26,6 +26,8 @@ class Health:
     arrivals: int = 0
     healthy_since: float = math.inf
     failures: deque[float] = field(default_factory=lambda: deque(maxlen=config.FLAPPING_FAILURES))
+    logged_failure: float | None = None
+    """The latest failure when its flapping was last logged."""
 
     def note(self, now: float, *, is_healthy: bool) -> None:
         if is_healthy:
@@ -36,12 +38,12 @@ class Health:
             self.failures.append(now)
         self.healthy_since = math.inf
 
+    def is_flapping(self, now: float) -> bool:
+        return len(self.failures) == self.failures.maxlen and now - self.failures[0] < config.FLAPPING_S
+
     def is_stable(self, now: float) -> bool:
         """True if it has been healthy for a while, and is not flapping."""
-        is_flapping = (
-            len(self.failures) == self.failures.maxlen and now - self.failures[0] < config.FLAPPING_S
-        )
-        return now - self.healthy_since >= config.PRIORITY_STABLE_S and not is_flapping
+        return now - self.healthy_since >= config.PRIORITY_STABLE_S and not self.is_flapping(now)
 
 
 class LeaderPriority:
@@ -65,9 +67,10 @@ class LeaderPriority:
             await trio.sleep(config.PRIORITY_CHECK_S)
             ready = self._check_health()
             now, priorities = trio.current_time(), self._links.priorities()
-            better = [
-                it for it in ready if priorities[it] > self._priority and self._health[it].is_stable(now)
-            ]
+            preferred = [it for it in ready if priorities[it] > self._priority]
+            for member in preferred:
+                self._log_if_flapping(member, now)
+            better = [it for it in preferred if self._health[it].is_stable(now)]
             if better and not self._node.leaving:
                 await self._hand_over(max(better, key=priorities.__getitem__))
 
@@ -111,6 +114,19 @@ class LeaderPriority:
             )
             health.note(now, is_healthy=not has_failed)
         return [member for member in caught_up if member in self._health]
+
+    def _log_if_flapping(self, member: int, now: float) -> None:
+        """Log why a preferred member does not lead, once for each failure."""
+        health = self._health[member]
+        if health.is_flapping(now) and health.logged_failure != health.failures[-1]:
+            health.logged_failure = health.failures[-1]
+            log.warning(
+                "not handing over to a member of higher priority, because it is flapping",
+                member=f"{member:x}",
+                name=self._node.name_of(member),
+                failures=len(health.failures),
+                retry_in_s=round(health.failures[0] + config.FLAPPING_S - now),
+            )
 
     async def _hand_over(self, member: int) -> None:
         node = self._node

@@ -9,7 +9,7 @@ import trio
 
 from raftd import config
 from raftd.core.messages import AppendEntriesReply
-from raftd.duties.leader_priority import Health
+from raftd.duties.leader_priority import Health, LeaderPriority
 from raftd.duties.timer_advice import TimerAdvice
 from raftd.shared.process.histogram import Histogram
 from tests.node.serving import serving, until
@@ -77,6 +77,21 @@ def test_a_member_that_flaps_is_not_stable_until_its_failures_are_old():
     health.note(now, is_healthy=True)
     assert not health.is_stable(now + 600)
     assert health.is_stable(now + config.FLAPPING_S)
+
+
+async def test_the_leader_logs_once_why_it_passes_over_a_flapping_member(autojump_clock):
+    node = SimpleNamespace(name_of=lambda member: f"n{member}")
+    duty = LeaderPriority(node, SimpleNamespace(priorities=lambda: {2: 1, 3: 0}), 0, 300)
+    duty._check_health = lambda: [2, 3]
+    for member in (2, 3):
+        duty._health[member] = health = Health(healthy_since=trio.current_time())
+        health.failures.extend([trio.current_time()] * config.FLAPPING_FAILURES)
+    with structlog.testing.capture_logs() as log, trio.move_on_after(60):
+        await duty.run()
+    (line,) = log
+    assert "flapping" in line["event"]
+    assert line["name"] == "n2"
+    assert line["retry_in_s"] == pytest.approx(config.FLAPPING_S, abs=config.PRIORITY_CHECK_S + 1)
 
 
 @pytest.mark.parametrize(
