@@ -190,7 +190,7 @@ class Lane:
         else:
             self._base_s = min(self._base_s, latency_s)
             delay_s = limits.QUEUING_DELAY_S if now < self._lanes.contended_until else self._lone_delay_s
-            least, most = limits.WINDOW_STEP
+            least, most = limits.WINDOW_STEP_MIN, limits.WINDOW_STEP_MAX
             factor = (self._base_s + delay_s) / max(latency_s, 1e-6)
             is_coarse = self._is_always_on and now < self._lanes.contended_until  # one more request is a lot
             if latency_s < self._base_s + delay_s / 2 and not is_coarse:

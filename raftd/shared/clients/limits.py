@@ -32,7 +32,8 @@ QUEUING_DELAY_S: Final = 0.015
 """The latency that busy clients may add to a modest client's."""
 LONE_QUEUING_DELAY_S: Final = 0.25
 """The same for large requests while this server sees no modest client. Other servers may have some."""
-WINDOW_STEP: Final = (0.5, 4.0)
+WINDOW_STEP_MIN: Final = 0.5  # not a pair: mypyc takes a final tuple of floats for unset
+WINDOW_STEP_MAX: Final = 4.0
 """The bounds on the factor by which a window changes in one round."""
 PROBE_INTERVAL_S: Final = 10.0
 """How often a window shrinks to its minimum for one round, to measure the latency without queuing."""
