@@ -29,6 +29,7 @@ from raftd.security import Security
 from raftd.services.peer import PeerService
 from raftd.shared.limits import LARGE_MESSAGE_BYTES_MAX
 from raftd.shared.log import get_logger
+from raftd.shared.process.allocator import release_memory
 from raftd.shared.process.daemon import EXIT_FAILURE, EXIT_OK, Daemon
 from raftd.shared.transport.server.descriptors import Priority
 from raftd.shared.transport.server.grpc_server import serve
@@ -221,7 +222,10 @@ async def _serve_as_member(
             recovered = await trio.to_thread.run_sync(store.recover)
             server = Server(configuration, security, store, recovered, peer_service)
             servers.append(server)
-            daemon.program = server
+            has_restarted, daemon.program = daemon.program is not None, server
+            if has_restarted:
+                # The previous server's caches are in reference cycles, and in the heaps of ended threads.
+                release_memory()
             introductions.joined(server.membership)
             monitoring.show(server.node, server.metrics)
             await server.run(daemon, monitoring.pages)

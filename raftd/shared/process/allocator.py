@@ -1,9 +1,10 @@
 """Tunes glibc's allocator to keep freed memory for reuse by large messages."""
 
 import ctypes
+import gc
 from typing import Final
 
-from raftd.shared.process.memory import AMPLE_BYTES, limit_bytes, scaled
+from raftd.shared.process.memory import scaled
 
 KEPT_BYTES: Final = scaled(64 << 20)
 """How much free memory the process may keep."""
@@ -24,5 +25,15 @@ def keep_freed_memory() -> None:
     if mallopt is not None:  # only glibc has it
         mallopt(_M_TRIM_THRESHOLD, KEPT_BYTES)
         mallopt(_M_MMAP_THRESHOLD, LARGEST_BYTES)
-        if limit_bytes() < AMPLE_BYTES:
-            mallopt(_M_ARENA_MAX, 1)  # or each thread that has built a large reply keeps that memory
+        # With an arena for each thread, each would keep its own peak, and memory would creep up for days.
+        # Threads hardly contend for the one, because they allocate under the GIL.
+        mallopt(_M_ARENA_MAX, 1)
+
+
+def release_memory() -> None:
+    """Collect all garbage, and return free memory to the kernel. This stalls all threads, so call it only
+    while nothing is served."""
+    gc.collect()
+    trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
+    if trim is not None:
+        trim(0)

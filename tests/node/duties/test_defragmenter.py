@@ -1,5 +1,6 @@
 """Defragmentation returns the disk space of deleted data, one node at a time."""
 
+import weakref
 from pathlib import Path
 
 import pytest
@@ -49,6 +50,18 @@ async def test_the_file_shrinks_and_nothing_is_lost(tmp_path: Path, count: int) 
             assert size(member) < before / 4
             assert await member.get(b"small") == b"value"
             await member.put(b"more", b"value")
+
+
+async def test_a_restart_frees_the_previous_server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(config, "DEFRAGMENT_GAIN_BYTES", -(1 << 40))
+    async with serving(tmp_path, 3) as members:
+        await members.leader()
+        member = (await members.followers())[0]
+        await member.put(b"key", b"value")
+        previous = weakref.ref(member.server._store)
+        await member.call(DEFRAGMENT, rpc_pb2.DefragmentRequest())
+        await until(lambda: member.server._store is not previous())
+        assert previous() is None
 
 
 async def test_a_node_with_little_to_gain_does_not_restart(tmp_path: Path) -> None:
