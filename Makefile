@@ -8,17 +8,20 @@ READY := $(VENV)/.ready
 UV := build/uv/bin/uv
 PACKAGES := proto raftd proxyd clientctl bench
 
-.PHONY: help venv demo test test-slow test-processes test-oldest campaign torture lint wheel proto requirements clean
+.PHONY: help venv demo test test-slow test-processes test-oldest campaign torture lint docs reference figures wheel proto requirements clean
 
 help:
 	@echo 'make demo    a cluster on this machine, its leader killed under load'
 	@echo 'make test    the tests in process, a sample of each simulation and one real cluster: under three minutes'
 	@echo 'make test-slow   the seeds, matrices and seeded bugs that make test only samples: some three minutes'
-	@echo 'make test-processes   the tests of real programs, installations and stock clients: some 25 minutes'
+	@echo 'make test-processes   the tests of real programs, installations and stock clients: some 15 minutes'
 	@echo 'make test-oldest   some of them with the oldest versions of all dependencies that setup.cfg allows'
 	@echo 'make campaign MINUTES=30   new random simulations and examples, exhaustive searches, comparisons with etcd'
 	@echo 'make torture MINUTES=30   as root: real clusters on links and disks that fail, and power losses of the store'
 	@echo 'make lint    ruff and mypy'
+	@echo 'make docs    the manual as a searchable site, in build/site'
+	@echo 'make reference   regenerates the reference pages from the code'
+	@echo 'make figures   measures the figures and plots of docs/design/benchmarks.md beside an etcd: some 15 minutes'
 	@echo 'make wheel   into dist: a portable wheel and, with a C compiler, a compiled one for this platform'
 	@echo 'make venv    the virtual environment that the others use, in $(VENV)'
 	@echo 'make proto   regenerates the code from proto/*.proto'
@@ -95,6 +98,31 @@ lint: $(READY)
 	@$(BIN)/ruff check .
 	@$(BIN)/ruff format --check .
 	@$(BIN)/mypy
+
+docs: $(READY)
+	@$(BIN)/mkdocs build --strict --quiet
+	@echo 'make docs: to read it, run python3 -m http.server --bind 127.0.0.1 --directory build/site'
+
+reference: $(READY)
+	@$(BIN)/python -m tests.manual.reference
+
+build/etcdload: bench/etcdload/main.go
+	@test -d /usr/share/gocode/src/go.etcd.io/etcd/clientv3 || \
+	  { echo 'make: this needs: sudo apt-get install golang-go golang-etcd-server-dev' >&2; exit 1; }
+	@GO111MODULE=off GOPATH=/usr/share/gocode GOFLAGS= go build -o $@ $<
+
+# Compares with the newest etcd on the PATH, and rewrites the figures in the README and the manual.
+ROUNDS ?= 3
+COMPARE = $(INSTALLED)/opt/raftd/venv/bin/bench compare --quick --peer-load build/etcdload --peer-load-only \
+  --seconds 1 --warmup 0.3 --trials 5
+DISTANT = --rounds 1 --task '1 client' --task 'put, 64 clients'
+figures: $(READY) build/etcdload
+	@deploy/install.sh --root $(INSTALLED) --python $(BIN)/python $(INSTALL)
+	@$(BIN)/python -m pip install -qq --disable-pip-version-check 'matplotlib >= 3.8'
+	@mkdir -p build/figures
+	@$(COMPARE) --rounds $(ROUNDS) --json build/figures/0.json
+	@for ms in 2 40; do $(COMPARE) $(DISTANT) --round-trip $$ms --json build/figures/$$ms.json || exit; done
+	@$(BIN)/python -m tests.manual.figures build/figures
 
 # Compiling takes minutes, so the wheels are rebuilt only if something has changed.
 wheel: dist/.ready

@@ -54,6 +54,16 @@ FAILOVER_PATHS = ("proxy", "stock", "etcd")
     metavar="COMMAND",
     help="A compiled load generator: etcd's benchmark, or one with etcdload's flags and JSON.",
 )
+@click.option(
+    "--peer-load-only", is_flag=True, help="Leave out the Python generator wherever --peer-load can run."
+)
+@click.option(
+    "--task",
+    "wanted",
+    multiple=True,
+    metavar="TEXT",
+    help="Only the rows whose names contain this; may be repeated.",
+)
 @click.option("--rounds", type=click.IntRange(1, 1000), help=f"[{FULL['rounds']}, quick {QUICK['rounds']}]")
 @click.option(
     "--seconds",
@@ -93,6 +103,8 @@ def compare(
 ) -> None:
     """Compare raftd with an etcd that this command starts: throughput, latency, cost, failover."""
     flags = (QUICK if quick else FULL) | {name: value for name, value in given.items() if value is not None}
+    if flags["peer_load_only"] and not peer_load_command:
+        raise click.UsageError("--peer-load-only needs --peer-load")
     base = directory or Path(tempfile.gettempdir())
     document: dict[str, Any] = {}
     failed = False
@@ -155,14 +167,25 @@ async def _run(
 ) -> None:
     """Fill in the document step by step, so that an interrupted run keeps the completed steps."""
     stop = trio.Event()
-    chosen = tasks(quick, peer_load)
+    chosen = [
+        it for it in tasks(quick, peer_load) if any(text in it.name for text in flags["wanted"] or [""])
+    ]
+    if not chosen:
+        raise LoadFailed("--task matches no row; try 'put' or '64 clients'")
     progress = StepProgress(_length_s(chosen, peer_load, flags))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(stop_at_signal, stop)
         try:
             async with booted(ours) as raftd, booted(theirs) as peer:
                 comparison = Comparison(
-                    raftd, peer, peer_load, flags["seconds"], flags["warmup"], flags["processes"], progress
+                    raftd,
+                    peer,
+                    peer_load,
+                    flags["seconds"],
+                    flags["warmup"],
+                    flags["processes"],
+                    progress,
+                    flags["peer_load_only"],
                 )
                 await comparison.prepare()
                 document["idle_cpu_share"] = await comparison.idle()

@@ -313,7 +313,9 @@ class CertificateDirectory:
         try:
             register = json.loads(self._register.read_text())
         except FileNotFoundError:
-            raise CertificatesRefused(f"{self.directory} has no authorities; certs init makes them") from None
+            raise CertificatesRefused(
+                f"{self.directory} has no authorities; give --dir, or create them with certs init"
+            ) from None
         except ValueError:
             register = None
         if not isinstance(register, dict) or not {"cluster", "holders", "revoked"} <= register.keys():

@@ -15,6 +15,7 @@ import json
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Final
 
 from clientctl.certificates import CertificateDirectory, Holder
@@ -28,7 +29,7 @@ on."""
 CLIENT_PORT, PEER_PORT, PROXY_PORT = 2379, 2380, 5379
 _TLS: Final = "/etc/raftd/tls"
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
-_HOST_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9.-]{0,252}")
+_HOST_NAME: Final = re.compile(r"(?![\d.]+$)[A-Za-z0-9][A-Za-z0-9.-]{0,252}")
 _RESERVED: Final = re.compile(rf"{OPERATOR}|clientctl|proxyd(-.*)?")
 """Names that would collide with the operator's folder, or with another file in /etc/raftd."""
 
@@ -51,6 +52,8 @@ def write_machine_folders(certificates: CertificateDirectory, plan: Plan, days: 
     certificates.init(plan.cluster, [*plan.machines, Holder(OPERATOR, Role.ADMIN)], days)
     nodes, proxies = plan.of(Role.NODE), plan.of(Role.PROXY)
     endpoints = _urls(proxies, PROXY_PORT) or _urls(nodes, CLIENT_PORT)
+    # The nodes too, so that the operator's commands work while no proxy does.
+    every = ",".join(filter(None, (_urls(proxies, PROXY_PORT), _urls(nodes, CLIENT_PORT))))
     operator = certificates.directory.resolve() / OPERATOR
     for machine in plan.machines:
         folder = certificates.directory / machine.name
@@ -58,12 +61,8 @@ def write_machine_folders(certificates: CertificateDirectory, plan: Plan, days: 
         if machine.role is Role.CLIENT:
             files["clientctl.toml"] = as_toml(_calling(endpoints, _TLS))
         else:
-            # The nodes too, so that the operator's commands work while no proxy does.
-            every = ",".join(filter(None, (_urls(proxies, PROXY_PORT), _urls(nodes, CLIENT_PORT))))
             files["clientctl.toml"] = as_toml(_calling(every, "/etc/raftd/operator"))
             (folder / "operator").mkdir(mode=0o700)
-            for file in operator.iterdir():
-                write_output(folder / "operator" / file.name, file.read_bytes(), file.stat().st_mode & 0o777)
         if machine.role is Role.NODE:
             files[f"{machine.name}.toml"] = as_toml(_node(plan, machine))
         elif machine.role is Role.PROXY:
@@ -72,7 +71,15 @@ def write_machine_folders(certificates: CertificateDirectory, plan: Plan, days: 
             files["backup.env"] = f"BACKUP_URL={plan.backup}\n"
         for name, text in files.items():
             write_output(folder / name, text.encode(), 0o644)
-    write_output(operator / "clientctl.toml", as_toml(_calling(endpoints, str(operator))).encode(), 0o644)
+    write_output(operator / "clientctl.toml", as_toml(_calling(every, str(operator))).encode(), 0o644)
+    copy_operator(certificates.directory)
+
+
+def copy_operator(directory: Path) -> None:
+    """Copy the operator's current certificate into every machine's folder that has one."""
+    for folder in directory.glob("*/operator"):
+        for file in (*(directory / OPERATOR).glob("*.crt"), *(directory / OPERATOR).glob("*.key")):
+            write_output(folder / file.name, file.read_bytes(), file.stat().st_mode & 0o777)
 
 
 def as_toml(settings: Mapping[str, str]) -> str:
@@ -91,6 +98,8 @@ def _check(plan: Plan) -> None:
         raise CertificatesRefused(
             f"--backup {plan.backup!r}: give a URL without spaces, quotes or backslashes"
         )
+    if plan.backup and not re.match(r"/|s3://[^/]", plan.backup):
+        raise CertificatesRefused(f"--backup {plan.backup!r}: give an absolute path, or s3://BUCKET/PREFIX")
     seen: dict[str, str] = {}
     for machine in plan.machines:
         if not _NAME.fullmatch(machine.name) or _RESERVED.fullmatch(machine.name):

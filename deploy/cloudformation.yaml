@@ -1,14 +1,14 @@
 AWSTemplateFormatVersion: "2010-09-09"
 Description: >-
   raftd on five instances in three zones: three data nodes, a proxy (nginx in front of two proxyd) and a client.
-  docs/ec2.md is the runbook.
+  docs/guides/ec2.md is the runbook.
 
 # This template keeps four rules:
 # - Nothing is reachable from outside the VPC. Operators log in through Session Manager; data is reached from the client
 #   instance.
 # - A node's data volume is kept when its instance or the stack is deleted.
 # - An update of the stack changes no running instance, only what the next one is launched with; the groups have no update
-#   policy, and deploy/ec2/stack-policy.json refuses to replace them. Software is upgraded in place (docs/ec2.md).
+#   policy, and deploy/ec2/stack-policy.json refuses to replace them. Software is upgraded in place (docs/guides/ec2.md).
 # - An instance that is lost comes back by itself, with its address and its volume.
 
 Parameters:

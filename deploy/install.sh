@@ -167,7 +167,7 @@ make_release() {
     mkdir -p "$share"
     install -m 644 "$here"/*.{service,timer} "$here"/examples/*.toml "$here/requirements.txt" "$share"
     install -m 755 "$here"/{rolling-restart,renew-certificates}.sh "$share"
-    [[ ! -e $here/../docs/operations.md ]] || install -m 644 "$here/../docs/operations.md" "$share"
+    [[ ! -d $here/../docs ]] || cp --recursive --no-preserve=mode "$here/../docs" "$share"
     touch "$base/releases/$release/complete"
 }
 

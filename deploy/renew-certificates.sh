@@ -21,7 +21,6 @@ send() {
     while read -r folder; do
         [[ -e $folder/ssh-destination ]] || continue
         destination=$(tr -d '[:space:]' <"$folder/ssh-destination")
-        [[ ! -d $folder/operator ]] || cp --preserve=mode "$directory"/root/*.{crt,key} "$folder/operator"
         # shellcheck disable=SC2086
         if (cd "$folder" && tar --create -- *.cr[tl] operator/*.crt) |
             timeout "$delivery_s" ${RAFTD_SSH:-ssh -o BatchMode=yes} -- "$destination" "$installed" receive; then

@@ -1,6 +1,6 @@
 """Builds, writes and reads the JSON document of a run.
 
-`docs/benchmarks.md` describes every field. A change that affects readers must increment SCHEMA_VERSION.
+`docs/reference/formats.md` describes every field. A change that affects readers increments SCHEMA_VERSION.
 """
 
 import json

@@ -93,9 +93,8 @@ EQUAL_RATE = Task("put", "linearizable", config.COMPARE_OPEN_CLIENTS, share_of_p
 
 
 def tasks(quick: bool, peer_load: PeerLoad | None = None) -> list[Task]:
-    read_clients = (64, 256) if quick else (1, 64, 256)
     consistencies: tuple[Consistency, ...] = ("linearizable", "serializable")
-    gets = [Task("get", kind, clients) for kind in consistencies for clients in read_clients]
+    gets = [Task("get", kind, clients) for kind in consistencies for clients in (1, 64, 256)]
     others = [
         Task("put", "linearizable", clients, stock_operation=name)
         for name in STOCK_OPERATIONS
@@ -116,6 +115,7 @@ class Comparison:
     warmup_s: float
     processes: int
     progress: StepProgress
+    peer_load_only: bool = False
 
     async def prepare(self) -> None:
         """Write the keys that are read later. With sites, also put both leaders at the clients' site. Raises
@@ -164,7 +164,10 @@ class Comparison:
 
         outcomes: list[dict[str, Any]] = []
         expected_ops_per_s = 0.0
-        if not task.stock_operation:
+        peer_load = (
+            self.peer_load if access_path.stock and self.peer_load and self.peer_load.can(workload) else None
+        )
+        if not (task.stock_operation or (peer_load and self.peer_load_only)):
             await trio.sleep(config.COMPARE_PAUSE_S)
             processes = min(self.processes, task.clients)
             result = await generate(workload, processes, sample=sample, on_interval=self.progress.take)
@@ -176,10 +179,10 @@ class Comparison:
                 {"generator": "python", "limited": result.limited_by_generator, "rate": rate, **figures}
             )
             expected_ops_per_s = figures["ops_per_s"]
-        if access_path.stock and self.peer_load is not None and self.peer_load.can(workload):
+        if peer_load is not None:
             await trio.sleep(config.COMPARE_PAUSE_S)
             before = sample()
-            compiled = await self.peer_load.run(
+            compiled = await peer_load.run(
                 workload, expected_ops_per_s, peer=cluster is self.peer, operation=task.stock_operation
             )
             outcomes.append(

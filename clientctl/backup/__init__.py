@@ -1,1 +1,1 @@
-"""Continuous backup to a directory or a bucket, and restore to any moment. See docs/backup.md."""
+"""Continuous backup to a directory or a bucket, and restore to any moment. See docs/guides/backup.md."""

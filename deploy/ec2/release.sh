@@ -16,9 +16,8 @@ trap 'rm -rf "$scratch"' EXIT
 
 publish_software() {
     "$deploy/install.sh" --build "$scratch/release"
-    mkdir "$scratch/release/docs"
     cp -R "$deploy" "$scratch/release"
-    cp "$deploy/../docs/operations.md" "$scratch/release/docs"
+    cp -R "$deploy/../docs" "$scratch/release"
     tar --create --gzip --file "$scratch/release.tar.gz" --directory "$scratch/release" .
     aws s3 cp --only-show-errors "$scratch/release.tar.gz" "s3://$1/raftd/release.tar.gz"
     echo "release.sh: uploaded $(basename "$scratch"/release/*.whl) to s3://$1/raftd/release.tar.gz"

@@ -1,4 +1,4 @@
-# docs/operations.md says what to do about each alert.
+# Each runbook_url names the installed runbook. If you publish the site of `make docs`, put its address there.
 groups:
   - name: raftd
     rules:
@@ -7,40 +7,47 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
+          runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#main-process-exited
           summary: "{{ $labels.instance }} cannot be scraped: the node or its machine is down."
       - alert: RaftdNoLeader
         expr: max by (cluster) (etcd_server_has_leader) == 0
         for: 30s
         labels: {severity: critical}
         annotations:
+          runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#etcdserver-no-leader
           summary: "No node knows a leader: all requests fail except serializable reads."
       - alert: RaftdNodeWithoutLeader
         expr: etcd_server_has_leader == 0
         for: 1m
         labels: {severity: warning}
         annotations:
+          runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#etcdserver-no-leader
           summary: "{{ $labels.instance }} knows no leader: it cannot reach a majority of the nodes."
       - alert: RaftdLeaderChanges
         expr: increase(etcd_server_leader_changes_seen_total[15m]) >= 4
         labels: {severity: warning}
         annotations:
+          runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#context-deadline-exceeded
           summary: "{{ $labels.instance }} saw {{ $value | humanize }} leader changes in 15 minutes."
       - alert: RaftdProposalsFailing
         expr: rate(etcd_server_proposals_failed_total[5m]) > 1
         for: 5m
         labels: {severity: warning}
         annotations:
+          runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#context-deadline-exceeded
           summary: "{{ $labels.instance }} rejects {{ $value | humanize }} proposals per second."
       - alert: RaftdSlowDisk
         expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m])) > 0.1
         for: 10m
         labels: {severity: warning}
         annotations:
+          runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#context-deadline-exceeded
           summary: "The 99th percentile of the sync time on {{ $labels.instance }} is {{ $value | humanizeDuration }}."
       - alert: RaftdSyncHangs
         expr: raftd_sync_under_way_seconds > 5
         labels: {severity: critical}
         annotations:
+          runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#main-process-exited
           summary: "A disk sync on {{ $labels.instance }} has been running for {{ $value | humanizeDuration }}."
       - alert: RaftdDiskFilling
         expr: |
@@ -49,34 +56,40 @@ groups:
         for: 10m
         labels: {severity: critical}
         annotations:
+          runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#mvcc-database-space-exceeded
           summary: "The disk of {{ $labels.instance }} will be full within a day: then the cluster takes no new data."
       - alert: RaftdNoSpace
         expr: raftd_nospace == 1
         labels: {severity: critical}
         annotations:
+          runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#mvcc-database-space-exceeded
           summary: "{{ $labels.instance }} lacks space: the cluster takes no new data."
       - alert: RaftdCorrupt
         expr: raftd_corrupt == 1
         labels: {severity: critical}
         annotations:
+          runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#etcdserver-corrupt-cluster
           summary: "The data of {{ $labels.instance }} differ from those of other members."
       - alert: RaftdFollowerBehind
         expr: raftd_follower_entries_behind > 1000
         for: 2m
         labels: {severity: warning}
         annotations:
+          runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#context-deadline-exceeded
           summary: "Follower {{ $labels.follower }} is {{ $value | humanize }} entries behind its leader."
       - alert: RaftdPeerDown
         expr: raftd_peer_up == 0
         for: 2m
         labels: {severity: warning}
         annotations:
+          runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#etcdserver-no-leader
           summary: "{{ $labels.instance }} has lost its peer connection with {{ $labels.peer }}."
       - alert: RaftdLoopLag
         expr: histogram_quantile(0.99, rate(raftd_loop_lag_seconds_bucket[5m])) > 0.1
         for: 10m
         labels: {severity: warning}
         annotations:
+          runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#context-deadline-exceeded
           summary: "The event loop of {{ $labels.instance }} is {{ $value | humanizeDuration }} late: the process gets too little CPU."
   - name: certificates
     rules:
@@ -84,17 +97,20 @@ groups:
         expr: raftd_certificate_expires_seconds - time() < 5 * 24 * 3600
         labels: {severity: warning}
         annotations:
+          runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#certificate-has-expired
           summary: "Certificate {{ $labels.certificate }} of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
       - alert: RaftdAuthorityExpires
         expr: raftd_authority_expires_seconds - time() < 180 * 24 * 3600
         labels: {severity: warning}
         annotations:
+          runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#certificate-has-expired
           summary: "An authority that {{ $labels.instance }} trusts expires in {{ $value | humanizeDuration }}."
       - alert: RaftdCallsRefused
         expr: rate(raftd_calls_refused_total[5m]) > 1
         for: 5m
         labels: {severity: warning}
         annotations:
+          runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#certificate-has-expired
           summary: "{{ $labels.instance }} rejects connections because of their certificates; its log names the clients."
   - name: proxyd
     rules:
@@ -103,18 +119,21 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
+          runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#etcdserver-no-leader
           summary: "{{ $labels.instance }} cannot be scraped: the proxy or its machine is down."
       - alert: ProxydNoLeader
         expr: proxyd_has_leader == 0
         for: 30s
         labels: {severity: critical}
         annotations:
+          runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#etcdserver-no-leader
           summary: "{{ $labels.instance }} cannot reach a node that knows a leader."
       - alert: ProxydNodeUnhealthy
         expr: proxyd_node_healthy == 0
         for: 2m
         labels: {severity: warning}
         annotations:
+          runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#etcdserver-no-leader
           summary: "Proxy {{ $labels.instance }} finds node {{ $labels.node }} down, unresponsive, far behind or without a leader."
   # These look back a week, so that they also fire when no uploader runs any more. Of several, the best one counts.
   - name: backup
@@ -124,10 +143,12 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
+          runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#the-backup-is-old-or-unverified
           summary: "The backup is {{ $value | humanizeDuration }} behind."
       - alert: RaftdBackupUnverified
         expr: time() - max without (instance) (max_over_time(raftd_backup_verified_timestamp_seconds[7d])) > 3 * 3600
         for: 30m
         labels: {severity: warning}
         annotations:
+          runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#the-backup-is-old-or-unverified
           summary: "The backup has not been verified for more than three hours."

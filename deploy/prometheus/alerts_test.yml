@@ -26,6 +26,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, instance: n1}
             exp_annotations:
+              runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#mvcc-database-space-exceeded
               summary: "n1 lacks space: the cluster takes no new data."
       - {eval_time: 5m, alertname: RaftdCorrupt, exp_alerts: []}
       - eval_time: 6m
@@ -33,6 +34,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, instance: n3}
             exp_annotations:
+              runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#etcdserver-corrupt-cluster
               summary: "The data of n3 differ from those of other members."
       - {eval_time: 5m, alertname: RaftdDown, exp_alerts: []}
       - eval_time: 7m
@@ -40,6 +42,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: raftd, instance: n1}
             exp_annotations:
+              runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#main-process-exited
               summary: "n1 cannot be scraped: the node or its machine is down."
       # n2 still knows a leader, so the cluster works.
       - {eval_time: 9m, alertname: RaftdNoLeader, exp_alerts: []}
@@ -48,18 +51,21 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, cluster: c, instance: n1}
             exp_annotations:
+              runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#etcdserver-no-leader
               summary: "n1 knows no leader: it cannot reach a majority of the nodes."
       - eval_time: 8m
         alertname: RaftdPeerDown
         exp_alerts:
           - exp_labels: {severity: warning, instance: n2, peer: n1}
             exp_annotations:
+              runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#etcdserver-no-leader
               summary: "n2 has lost its peer connection with n1."
       - eval_time: 6m
         alertname: ProxydNoLeader
         exp_alerts:
           - exp_labels: {severity: critical, instance: p1}
             exp_annotations:
+              runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#etcdserver-no-leader
               summary: "p1 cannot reach a node that knows a leader."
   - interval: 15s
     input_series:
@@ -74,6 +80,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, cluster: c}
             exp_annotations:
+              runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#etcdserver-no-leader
               summary: "No node knows a leader: all requests fail except serializable reads."
   - interval: 1h
     input_series:
@@ -87,6 +94,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: n1, certificate: peer_certificate}
             exp_annotations:
+              runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#certificate-has-expired
               summary: "Certificate peer_certificate of n1 expires in 4d 23h 0m 0s."
   - interval: 1m
     input_series:
@@ -118,18 +126,21 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, instance: n2}
             exp_annotations:
+              runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#mvcc-database-space-exceeded
               summary: "The disk of n2 will be full within a day: then the cluster takes no new data."
       - eval_time: 1h
         alertname: RaftdSlowDisk
         exp_alerts:
           - exp_labels: {severity: warning, instance: n2}
             exp_annotations:
+              runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#context-deadline-exceeded
               summary: "The 99th percentile of the sync time on n2 is 509.4ms."
       - eval_time: 1h
         alertname: RaftdLeaderChanges
         exp_alerts:
           - exp_labels: {severity: warning, instance: n2}
             exp_annotations:
+              runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#context-deadline-exceeded
               summary: "n2 saw 15 leader changes in 15 minutes."
   # One uploader ends after ten minutes, the other one after an hour.
   - interval: 1m
@@ -148,6 +159,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical}
             exp_annotations:
+              runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#the-backup-is-old-or-unverified
               summary: "The backup is 20m 0s behind."
       - eval_time: 3h
         alertname: RaftdBackupUnverified
@@ -156,4 +168,5 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning}
             exp_annotations:
+              runbook_url: file:///opt/raftd/venv/share/raftd/docs/runbook.md#the-backup-is-old-or-unverified
               summary: "The backup has not been verified for more than three hours."

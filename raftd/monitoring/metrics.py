@@ -1,7 +1,7 @@
 """A node's metrics. They use etcd's names where the meaning is the same; the others start with `raftd_`.
 
-The node's components keep plain counters, which are converted to metrics on each scrape. `docs/operations.md`
-explains which ones matter.
+The node's components keep plain counters, which are converted to metrics on each scrape. `make reference`
+lists them in the manual.
 """
 
 import time
@@ -124,8 +124,14 @@ class NodeMetrics:
         about = "The shortest round trip to a peer in the last five minutes."
         yield gauges("raftd_peer_round_trip_seconds", about, "peer", trips)
         counted = self._links.counters
-        for name, about in _PEER_COUNTERS.items():
-            yield counter(f"raftd_{name}_total", about, counted[name])
+        about = "Messages to peers that found no stream, or a full one."
+        yield counter("raftd_peer_messages_dropped_total", about, counted["peer_messages_dropped"])
+        about = "Messages from peers that could not be read."
+        yield counter("raftd_peer_messages_malformed_total", about, counted["peer_messages_malformed"])
+        about = "Streams that were refused: from a non-member, or another cluster."
+        yield counter("raftd_peer_streams_refused_total", about, counted["peer_streams_refused"])
+        about = "Peers' refusals of this node."
+        yield counter("raftd_peer_refusals_received_total", about, counted["peer_refusals_received"])
 
     def _data(self) -> Iterator[Metric]:
         node, checksums = self._node, self._store.state.checksums
@@ -151,11 +157,3 @@ class NodeMetrics:
         synced, lagging = self._hub.counts
         yield gauge("etcd_debugging_mvcc_watcher_total", "Watchers.", synced + lagging)
         yield gauge("etcd_debugging_mvcc_slow_watcher_total", "Watchers that lag.", lagging)
-
-
-_PEER_COUNTERS = {
-    "peer_messages_dropped": "Messages to peers that found no stream, or a full one.",
-    "peer_messages_malformed": "Messages from peers that could not be read.",
-    "peer_streams_refused": "Streams that were refused: from a non-member, or another cluster.",
-    "peer_refusals_received": "Peers' refusals of this node.",
-}

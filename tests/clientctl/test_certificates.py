@@ -171,7 +171,7 @@ def test_impossible_requests_are_reported(
 
 
 def test_without_authorities_nothing_is_issued(tmp_path: Path, directory: Path) -> None:
-    with pytest.raises(CertificatesRefused, match="certs init makes them"):
+    with pytest.raises(CertificatesRefused, match="create them with certs init"):
         CertificateDirectory(tmp_path).renew([], 1)
     (directory / "authorities" / "client-ca.key").unlink()
     with pytest.raises(CertificatesRefused, match="is missing"):

@@ -66,12 +66,22 @@ def test_each_server_accepts_its_configuration(made: Path) -> None:
         ("--node", "n1=10.0.0.1", "--node", "n1=10.0.0.2"),
         ("--node", "n1=10.0.0.1", "--proxy", "p1=10.0.0.1"),
         ("--node", "n1=10.0.0.1", "--backup", "a\nb"),
+        ("--node", "n1=10.0.0.1", "--backup", "ftp://host/path"),
+        ("--node", "n1=10.0.0.1", "--backup", "relative"),
+        ("--node", "n1=10.0.0.311"),
     ],
 )
 def test_a_bad_plan_writes_nothing(tmp_path: Path, flags: tuple, capsys: pytest.CaptureFixture) -> None:
     assert run(["setup", "--dir", str(tmp_path / "certs"), *flags]) == 3
     assert len(capsys.readouterr().err.splitlines()) == 1
     assert not (tmp_path / "certs").exists()
+
+
+@pytest.mark.parametrize("verb", [("extend",), ("renew", "--all")])
+def test_a_renewal_refreshes_the_operators_copies(made: Path, verb: tuple) -> None:
+    before = (made / "n1/operator/client.crt").read_bytes()
+    assert run(["certs", *verb, "--dir", str(made)]) == 0
+    assert before != (made / "n1/operator/client.crt").read_bytes() == (made / "root/client.crt").read_bytes()
 
 
 def test_a_revocation_covers_extensions_made_elsewhere(made: Path, tmp_path: Path) -> None:

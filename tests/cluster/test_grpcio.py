@@ -17,7 +17,7 @@ from raftd.testing import Cluster
 from tests.auth.test_etcd_certificates import MASTERS, programs, serving
 from tests.shared.etcd_certificates import TOOLS, EtcdAuthority
 
-MANUAL = (Path(__file__).parents[2] / "docs" / "clients.md").read_text()
+MANUAL = (Path(__file__).parents[2] / "docs/guides/python.md").read_text()
 
 
 def test_the_example_of_the_manual(capsys):

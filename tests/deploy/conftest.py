@@ -25,8 +25,15 @@ ADDRESSES = {
     "plain-proxy": "10.80.9.2",
     "host": "10.80.9.8",
     "image": "10.80.9.9",
+    "guide-admin": "10.0.1.5",
+    "guide-p1": "10.0.1.10",
+    "guide-n1": "10.0.1.11",
+    "guide-n2": "10.0.1.12",
+    "guide-n3": "10.0.1.13",
+    "guide-app": "10.0.1.20",
 }
-"""Addresses of all test machines; those of the EC2 instances are the template's."""
+"""Addresses of all test machines. Those of the EC2 instances are the template's, and the last ones are the
+install guide's."""
 COMMANDS = {
     "systemctl status": (
         *("systemctl", "status", "--no-pager", "--full", "--lines=0", "--all"),

@@ -1,4 +1,4 @@
-"""The commands of docs/ec2.md, from the first one to the upgrade, without AWS: five machines with a real
+"""The commands of docs/guides/ec2.md, from the first to the upgrade, without AWS: five machines with a real
 systemd run the template's user data. Files replace the bucket and the secrets, loop devices the volumes."""
 
 import json
@@ -31,7 +31,7 @@ CURL = """#!/bin/sh
 # Records the signals that CloudFormation would get.
 echo "$@" >>/aws/signals
 """
-RUNBOOK = DEPLOY.parent / "docs" / "ec2.md"
+RUNBOOK = DEPLOY.parent / "docs/guides/ec2.md"
 BACKUP = "/var/lib/raftd-backup"
 BUCKET = "a-bucket"
 PROXY = f"{ADDRESSES['p1']}:2379"

@@ -23,7 +23,6 @@ pytestmark = [pytest.mark.processes]
 PROMETHEUS = DEPLOY / "prometheus"
 DASHBOARD = json.loads((DEPLOY / "grafana" / "raftd.json").read_text())
 ALERTS = (PROMETHEUS / "alerts.yml").read_text()
-OPERATIONS = (DEPLOY.parent / "docs" / "operations.md").read_text()
 METRIC = re.compile(r"\b(?:etcd|raftd|proxyd|process)_[a-z0-9_]+\b|\bup\b")
 
 
@@ -53,17 +52,11 @@ def test_the_agent_scrapes_what_the_server_scrapes() -> None:
     assert scraped_by["agent.yml"] == scraped_by["prometheus.yml"]
 
 
-def test_every_alert_is_explained() -> None:
-    alerts = re.findall(r"- alert: (\w+)", ALERTS)
-    assert alerts
-    assert set(re.findall(r"\b(?:Raftd|Proxyd)[A-Z]\w+", OPERATIONS)) == set(alerts)
-
-
 def expressions() -> Iterator[str]:
     for panel in DASHBOARD["panels"]:
         for target in panel["targets"]:
             yield target["expr"]
-    yield from (line for line in ALERTS.splitlines() if not re.search("summary|alert|name|#", line))
+    yield from (line for line in ALERTS.splitlines() if not re.search("summary|runbook|alert|name|#", line))
 
 
 async def scraped(directory: Path) -> set[str]:

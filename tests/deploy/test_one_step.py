@@ -1,4 +1,4 @@
-"""The setup in one step of docs/operations.md, on machines with a real systemd."""
+"""The setup in one step of docs/guides/install.md, on machines with a real systemd."""
 
 import subprocess
 

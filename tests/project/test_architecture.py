@@ -1,4 +1,4 @@
-"""Enforces the structure that docs/architecture.md describes: import rules and size limits."""
+"""Enforces the structure that docs/design/architecture.md describes: import rules and size limits."""
 
 import ast
 import re

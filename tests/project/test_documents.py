@@ -9,7 +9,7 @@ from raftd.shared.pb import auth_pb2, election_pb2, lock_pb2, rpc_pb2
 from raftd.shared.transport.tls.method_roles import ALLOWED_ROLES
 
 ROOT = Path(__file__).parents[2]
-PAGES = sorted([ROOT / "README.md", ROOT / "CHANGELOG.md", *(ROOT / "docs").glob("*.md")])
+PAGES = sorted([ROOT / "README.md", ROOT / "CHANGELOG.md", *(ROOT / "docs").rglob("*.md")])
 PROGRAMS = ("proto", "clientctl", "proxyd", "raftd", "bench")
 
 
@@ -17,17 +17,28 @@ def page(name):
     return (ROOT / "docs" / name).read_text()
 
 
-@pytest.mark.parametrize("path", PAGES, ids=lambda path: path.name)
+def anchors(path):
+    headings = re.findall(r"^#+ (.+)$", path.read_text(), re.MULTILINE)
+    return {re.sub(r"[^\w -]", "", heading).lower().replace(" ", "-") for heading in headings}
+
+
+@pytest.mark.parametrize("path", PAGES, ids=lambda path: str(path.relative_to(ROOT)))
 def test_links_lead_somewhere(path):
     for target, anchor in re.findall(r"\]\((?!https?:)([^)#]*)#?([^)]*)\)", path.read_text()):
         linked = (path.parent / target).resolve() if target else path
         assert linked.exists(), target
-        if anchor:
-            headings = re.findall(r"^#+ (.+)$", linked.read_text(), re.MULTILINE)
-            assert anchor in {heading.lower().replace(" ", "-") for heading in headings}
+        assert not anchor or anchor in anchors(linked)
 
 
-@pytest.mark.parametrize("path", PAGES, ids=lambda path: path.name)
+def test_every_alert_links_to_a_section_of_the_runbook():
+    _, *alerts = (ROOT / "deploy/prometheus/alerts.yml").read_text().split("- alert: ")
+    assert alerts
+    for alert in alerts:
+        (anchor,) = re.findall(r"runbook_url: \S+/docs/runbook.md#(\S+)", alert)
+        assert anchor in anchors(ROOT / "docs/runbook.md")
+
+
+@pytest.mark.parametrize("path", PAGES, ids=lambda path: str(path.relative_to(ROOT)))
 def test_files_that_are_named_exist(path):
     named = re.findall(r"`((?:proto|raftd|proxyd|clientctl|bench|deploy|tests)/[\w./-]+)`", path.read_text())
     assert not [name for name in named if not (ROOT / name).exists()]
@@ -40,12 +51,15 @@ def test_the_architecture_page_names_every_folder():
         for path in (ROOT / program).rglob("*.py")
         if path.name != "__init__.py"
     }
-    table = page("architecture.md").split("## Folders")[1].split("##")[0]
-    assert set(re.findall(r"^\| `([\w/]+)` \|", table, re.MULTILINE)) == folders | {"deploy"}
+    table = page("design/architecture.md").split("## Folders")[1].split("##")[0]
+    assert set(re.findall(r"^\| `([\w/]+)` \|", table, re.MULTILINE)) == folders | {
+        "deploy",
+        "bench/etcdload",
+    }
 
 
 def test_the_hazards_page_explains_every_number_that_is_cited():
-    shown = dict(re.findall(r"^\| (\d+) \| .+ \| `(.+)` \|$", page("hazards.md"), re.MULTILINE))
+    shown = dict(re.findall(r"^\| (\d+) \| .+ \| `(.+)` \|$", page("design/hazards.md"), re.MULTILINE))
     cited = {}
     for program in (*PROGRAMS, "tests"):
         for path in (ROOT / program).rglob("*.py"):
@@ -66,11 +80,10 @@ def test_the_page_of_the_api_names_each_method():
         for service in module.DESCRIPTOR.services_by_name.values()
         for method in service.methods
     }
-    rows = re.findall(r"^\| ([\w, ]+) \|", page("api.md"), re.MULTILINE)
+    rows = re.findall(r"^\| ([\w, ]+) \|", page("reference/etcd-api.md").split("## Limits")[0], re.MULTILINE)
     assert {name for row in rows for name in row.split(", ")} - {"method"} == methods
 
 
-@pytest.mark.parametrize("path", ["docs/operations.md", "deploy/container/compose.yaml"])
-def test_the_operators_certificate_may_take_a_backup(path):
-    (role,) = re.findall(r"--(\w+) operator\b", (ROOT / path).read_text())
+def test_the_operators_certificate_may_take_a_backup():
+    (role,) = re.findall(r"--(\w+) operator\b", (ROOT / "deploy/container/compose.yaml").read_text())
     assert role in ALLOWED_ROLES["/etcdserverpb.Maintenance/Snapshot"]

@@ -1,9 +1,9 @@
-"""The metrics that docs/metrics.md documents."""
+"""The metrics that docs/reference/metrics.md documents."""
 
 import re
 from pathlib import Path
 
-PAGE = Path(__file__).parents[2] / "docs" / "metrics.md"
+PAGE = Path(__file__).parents[2] / "docs/reference/metrics.md"
 NOT_OURS = ("process_", "python_")
 
 

@@ -1,4 +1,4 @@
-"""The programs in docs/recipes.md run as they stand there."""
+"""The programs in docs/guides/recipes.md run as they stand there."""
 
 import re
 from pathlib import Path
@@ -7,7 +7,7 @@ import pytest
 
 from raftd.testing import Cluster
 
-PAGE = (Path(__file__).parents[2] / "docs" / "recipes.md").read_text()
+PAGE = (Path(__file__).parents[2] / "docs/guides/recipes.md").read_text()
 RECIPES = re.findall(r"^## (.+?)$.*?^```python\n(.+?)^```$", PAGE, re.MULTILINE | re.DOTALL)
 SAYS = {
     "One scheduler among many workers": "stored: True",

@@ -136,7 +136,9 @@ def _quorum(voters: int, tolerated: int, *, has_leader: bool) -> Iterator[Proble
         )
     elif tolerated < (voters - 1) // 2:
         problem = f"can tolerate {max(0, tolerated)} more failures, not {(voters - 1) // 2}"
-        yield Problem("cluster", problem, "repair the members below before you restart any other")
+        yield Problem(
+            "cluster", problem, "wait for the other members, or repair them, before you restart any other"
+        )
     elif voters == 2:
         yield Problem("cluster", "has two voters, and stops if either fails", "get a third one to vote")
 
@@ -155,7 +157,11 @@ def _member(survey: Survey, member: TableMember, view: NodeReport) -> Iterator[P
             name, "replicates, but does not answer clients", "check its client port and certificate"
         )
     elif report is None:
-        remedy = "start it; with an empty data directory it replaces itself"
+        remedy = (
+            "start it; with an empty data directory it replaces itself"
+            if leader is not None
+            else 'start it with its old data; if that is lost, see "no quorum" in the runbook'
+        )
         yield Problem(name, "does not answer, or waits without data", remedy)
     elif leader is not None and not report.table.leader:
         yield Problem(name, "is cut off from the leader", "check its peer port, peer certificate and clock")
@@ -188,7 +194,7 @@ def _alarms(survey: Survey) -> Iterator[Problem]:
     for member_id, alarm in _raised(survey):
         name = survey.name_of(member_id) if member_id else "cluster"
         if alarm == rpc_pb2.CORRUPT:
-            remedy = 'wait for its repair; if this lasts, see "Data that differ" in operations.md'
+            remedy = 'wait for its repair; if this lasts, see "corrupt cluster" in the runbook'
             yield Problem(name, "has the alarm CORRUPT", remedy)
         else:
             remedy = (
@@ -232,7 +238,7 @@ def _space(name: str, node: NodeReport) -> Iterator[Problem]:
 
 def _certificate(name: str, warning: str) -> Problem:
     if warning.startswith("authority"):
-        return Problem(name, warning, 'see "Replace authorities" in security.md')
+        return Problem(name, warning, 'see "Revoke and replace" in the security guide')
     return Problem(name, warning, "renew it; `journalctl -u raftd-renewal` says why the timer has not")
 
 

@@ -24,7 +24,9 @@ def add_commands(group: click.Group) -> None:
 @click.option(
     "--client", multiple=True, metavar="NAME=HOST", help="An application's machine. May be repeated."
 )
-@click.option("--backup", default="", metavar="URL", help="Where the first proxy keeps a continuous backup.")
+@click.option(
+    "--backup", default="", metavar="URL", help="Where the first proxy, or else node, keeps a backup."
+)
 @click.option("--cluster", default="raftd-cluster", show_default=True, help="The cluster's name.")
 @click.option(
     "--dir",

@@ -131,8 +131,11 @@ def _issue(
 def _renew(settings: Settings, directory: Path, names: tuple[str, ...], renew_all: bool, days: float) -> int:
     """Renew the certificates of the holders NAME, or of all with less than a third of their lifetime left."""
 
+    from clientctl.machine_folders import copy_operator
+
     def renew(certificates: "CertificateDirectory") -> None:
         renewed = certificates.renew(names, days, all_of_them=renew_all)
+        copy_operator(directory)
         _print_folders(directory, renewed)
         if not renewed:
             say("No certificate is due.")
@@ -146,12 +149,15 @@ def _extend(settings: Settings, directory: Path, folders: tuple[Path, ...], days
     Only the .crt files change, and they are public. Revoked holders are skipped.
     """
 
+    from clientctl.machine_folders import copy_operator
+
     def extend(certificates: "CertificateDirectory") -> None:
         for folder in folders or certificates.folders():
             if certificates.extend(folder, days):
                 write_line(f"{folder}")
             else:
                 say(f"{folder} is revoked, and was not extended.")
+        copy_operator(directory)
 
     return run_in_directory(directory, extend)
 

@@ -1,7 +1,7 @@
 """The Downgrade method of etcd's Maintenance service, which prepares a cluster for an earlier etcd release.
 
-No etcd release can open raftd's data (docs/formats.md). So a request that etcd would accept is refused with a
-hint at what does work, and any other gets etcd's own error.
+No etcd release can open raftd's data (docs/reference/formats.md). So a request that etcd would accept is
+refused with a hint at what does work, and any other gets etcd's own error.
 """
 
 import re

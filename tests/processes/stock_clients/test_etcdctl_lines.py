@@ -65,7 +65,7 @@ STATUS_ONLY = {
     "lock k/lock --ttl=x": "etcdctl quotes Go",
     "snapshot save /absent/file": "etcdctl quotes Go",
 }
-"""Lines whose error texts differ, and why. docs/clients.md has the list for users."""
+"""Lines whose error texts differ, and why. docs/reference/etcd-api.md has the list for users."""
 
 _CHANGING: Mapping[str, str] = {
     r',"hash_revision":\d+': "",  # younger than this etcdctl

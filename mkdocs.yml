@@ -1,0 +1,46 @@
+# `make docs` builds the manual into build/site.
+site_name: raftd
+site_dir: build/site
+theme:
+  name: readthedocs
+  highlightjs: false  # it would be loaded from another site
+validation:
+  nav: {omitted_files: warn}
+  links: {anchors: warn}
+nav:
+  - Overview: index.md
+  - Tutorial: tutorial.md
+  - Runbook: runbook.md
+  - Guides:
+      - guides/install.md
+      - guides/operate.md
+      - guides/usage.md
+      - guides/security.md
+      - guides/backup.md
+      - guides/distance.md
+      - guides/migrate.md
+      - guides/kubernetes.md
+      - guides/ec2.md
+      - guides/nginx.md
+      - guides/python.md
+      - guides/recipes.md
+      - guides/clients.md
+  - Reference:
+      - reference/guarantees.md
+      - reference/raftd.md
+      - reference/proxyd.md
+      - reference/clientctl.md
+      - reference/bench.md
+      - reference/python.md
+      - reference/metrics.md
+      - reference/etcd-api.md
+      - reference/formats.md
+      - reference/glossary.md
+  - Design:
+      - design/architecture.md
+      - design/decisions.md
+      - design/benchmarks.md
+      - design/evidence.md
+      - design/hazards.md
+      - design/torture.md
+      - design/contributing.md

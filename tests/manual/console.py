@@ -1,0 +1,46 @@
+"""Reads the `console` blocks of the manual: commands behind a prompt, each followed by its output."""
+
+import re
+import textwrap
+from dataclasses import dataclass
+from pathlib import Path
+
+DOCS = Path(__file__).parents[2] / "docs"
+PROMPT = re.compile(r"(?:\$|(\w+)#) (.*)")
+
+
+@dataclass
+class Step:
+    machine: str | None
+    command: str
+    output: str = ""
+
+    def accepts(self, printed):
+        """Whether the command printed what the page shows, if it shows anything. `…` stands for any text."""
+        pattern = ".*".join(map(re.escape, self.output.strip().split("…")))
+        return not self.output or bool(re.fullmatch(pattern, printed.strip(), re.DOTALL))
+
+
+def sections(page):
+    """Return the steps of a page by heading."""
+    found = {}
+    for section in f"## \n{(DOCS / page).read_text()}".split("\n## "):
+        blocks = re.findall(r"^ *```console\n(.+?)^ *```$", section, re.MULTILINE | re.DOTALL)
+        if blocks:
+            heading = section.removeprefix("## ").partition("\n")[0]
+            found[heading] = [step for block in blocks for step in _steps(textwrap.dedent(block))]
+    return found
+
+
+def _steps(block):
+    steps, in_here_document = [], False
+    for line in block.splitlines():
+        if not in_here_document and (prompt := PROMPT.fullmatch(line)):
+            steps.append(Step(*prompt.groups()))
+            in_here_document = line.endswith("<<'END'")
+        elif in_here_document or line.startswith(" "):
+            steps[-1].command += f"\n{line}"
+            in_here_document = in_here_document and line != "END"
+        else:
+            steps[-1].output += f"{line}\n"
+    return steps

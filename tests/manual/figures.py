@@ -1,0 +1,124 @@
+"""Writes the results of `make figures` into the README and the benchmarks page, and draws their plots."""
+
+import json
+import re
+import sys
+from pathlib import Path
+
+from bench.results.compare_tables import COMPILED, busiest_cpu_of, cell, p50_of, rate_of, ratio, task_names
+from bench.results.plots import new_figure, save_figure
+from bench.results.plots_compare import _draw_failovers, _draw_rates
+from tests.manual.reference import ROOT, table
+
+PAGE, IMAGES = ROOT / "docs" / "design" / "benchmarks.md", ROOT / "docs" / "images"
+PATHS = {
+    "stock-leader": "at the leader",
+    "stock-nodes": "at all nodes",
+    "stock": "through a proxy",
+    "proxy": "Python library, through a proxy",
+}
+HEADLINES = ("put, 1 client", "put, 64 clients", "linearizable get, 1 client", "linearizable get, 64 clients")
+
+
+def ratio_text(runs, task, path):
+    found = ratio(cell(runs, task, path), cell(runs, task, "etcd", COMPILED))
+    return "" if found is None else f"{found.median:.2f}"
+
+
+def rates(runs):
+    rows = [
+        [task, f"{etcd.median(rate_of):,.0f}", *(ratio_text(runs, task, path) for path in PATHS)]
+        for task in task_names(runs)
+        if (etcd := cell(runs, task, "etcd", COMPILED))
+    ]
+    return table(["operations per second", "etcd", *(f"× {it}" for it in PATHS.values())], rows)
+
+
+def by_path(runs, task, figure, form):
+    return [
+        format(figure(cell(runs, task, path)), form)
+        for path in ("etcd", "stock-leader", "stock-nodes", "stock")
+    ]
+
+
+def busiest(runs):
+    rows = [
+        [task, *by_path(runs, task, lambda its: 1000 * its.median(busiest_cpu_of), ".0f")]
+        for task in ("put, 256 clients", "linearizable get, 256 clients")
+    ]
+    return table(["µs of CPU per operation", "etcd", *list(PATHS.values())[:3]], rows)
+
+
+def outage(document, fault, path):
+    its = document["failover"][fault][path]
+    gap = its["summary_ms"]["unavailable"]
+    return f"{gap['p50']:,.0f} / {gap['max']:,.0f}, {sum(its['errors'].values())} errors"
+
+
+def failovers(documents):
+    rows = [
+        [f"{signal}, {name}", outage(document, fault, "etcd"), outage(document, fault, "stock")]
+        for fault, signal in (("kill", "SIGKILL"), ("term", "SIGTERM"))
+        for name, document in documents.items()
+    ]
+    return table(["ms without a write, median / worst", "etcd", "through a proxy"], rows)
+
+
+def distances(documents):
+    rows = [
+        [
+            f"{task}, {name}",
+            *(f"{cell(it['runs'], task, path).median(p50_of):.1f}" for path in ("etcd", "stock")),
+        ]
+        for name, it in list(documents.items())[1:]
+        for task in task_names(it["runs"])
+    ]
+    return table(["median latency in ms", "etcd", "through a proxy"], rows)
+
+
+def headlines(document):
+    runs = document["runs"]
+    rows = [
+        [task, *(f"{ratio_text(runs, task, path)} × etcd" for path in ("stock-leader", "stock"))]
+        for task in HEADLINES
+    ]
+    return table(["operations per second", "at the leader", "through a proxy"], rows)
+
+
+def fill(page, **blocks):
+    """Replace what stands between `<!-- figures: NAME -->` and `<!-- end -->`."""
+    content = page.read_text()
+    for name, block in blocks.items():
+        content, count = re.subn(
+            rf"(?s)(?<=<!-- figures: {name} -->).*?(?=<!-- end -->)", f"\n\n{block}\n\n", content
+        )
+        assert count == 1, name
+    page.write_text(content)
+
+
+def main(folder):
+    names = {"0": "loopback", "2": "2 ms apart", "40": "40 ms apart"}
+    documents = {name: json.loads((Path(folder) / f"{it}.json").read_text()) for it, name in names.items()}
+    near = documents["loopback"]
+    fill(ROOT / "README.md", headlines=headlines(near))
+    runs = near["runs"]
+    fill(
+        PAGE,
+        rates=rates(runs),
+        busiest=busiest(runs),
+        failovers=failovers(documents),
+        distances=distances(documents),
+    )
+    figure, ((axes,),) = new_figure(1)
+    _draw_rates(
+        axes,
+        near | {"ways": {path: near["ways"][path] for path in ("stock-leader", "stock", "proxy", "etcd")}},
+    )
+    save_figure(figure, IMAGES / "latency.png")
+    figure, ((axes,),) = new_figure(1)
+    _draw_failovers(axes, "The leader is killed", near["failover"]["kill"])
+    save_figure(figure, IMAGES / "failover.png")
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

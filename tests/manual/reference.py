@@ -1,0 +1,213 @@
+"""Generates the reference pages of flags, commands, metrics and the Python API: `make reference`."""
+
+import ast
+import dataclasses
+import importlib
+import inspect
+import re
+from pathlib import Path
+
+import click
+
+from bench.main import main as bench
+from clientctl.cli.application import root as clientctl
+from proxyd.options import ProxyConfiguration
+from raftd.options import NodeConfiguration
+from raftd.shared.settings import configuration
+
+ROOT = Path(__file__).parents[2]
+FOLDER = ROOT / "docs" / "reference"
+NOTICE = "<!-- Generated from the code by `make reference`. -->"
+
+PYTHON_API = {
+    "clientctl.sync": ("Client", "Watch", "Cache", "Election", "Leadership"),
+    "clientctl.schedule": ("Tick",),
+    "clientctl.requests": (),
+    "clientctl.errors": (),
+    "clientctl.tls": ("Tls",),
+    "clientctl.history": (),
+    "clientctl.folders": (),
+    "raftd.testing": ("Cluster",),
+}
+"""The documented names by module; () stands for all public ones that it defines."""
+
+METRIC_TYPES = {
+    **dict.fromkeys(("gauge", "gauges", "GaugeMetricFamily"), "gauge"),
+    **dict.fromkeys(("counter", "counters", "CounterMetricFamily"), "counter"),
+    "histogram": "histogram",
+}
+METRIC_SOURCES = {
+    "Nodes": "raftd/monitoring",
+    "Proxies": "proxyd",
+    "Nodes and proxies": "raftd/shared",
+    "Continuous backup": "clientctl",
+}
+
+
+def text(docstring):
+    """Return a docstring as Markdown in which nothing is mistaken for HTML."""
+    cleaned = inspect.cleandoc(docstring or "").replace("\b\n", "")
+    return re.sub(r"(`[^`]*`)|<", lambda found: found[1] or "&lt;", cleaned)
+
+
+def table(header, rows):
+    cells = [[" ".join(cell.split()).replace("|", "&#124;") for cell in row] for row in rows]
+    return "\n".join(f"| {' | '.join(row)} |" for row in (header, ["---"] * len(header), *cells))
+
+
+def daemon_page(program, options):
+    rows = []
+    for field in dataclasses.fields(options):
+        if "flag" in field.metadata:
+            about, default = field.metadata, field.default
+            value = "" if about["parse"] is configuration.boolean else f" {about['metavar']}"
+            shown = "required" if default is dataclasses.MISSING else ""
+            if not (shown or about["retired"] or default in (None, (), "")):
+                shown = f"`{configuration._shown(default)}`"
+            rows.append([f"`--{about['flag']}{value}`", shown, text(about["help"])])
+    return [
+        f"# {program}",
+        f"Each flag is also an environment variable (`{program.upper()}_LOG_LEVEL`) and a key in the TOML\n"
+        "file (`log-level`). A flag takes precedence over a variable, and a variable over the file.",
+        "Exit status: 0 stopped, 1 failure, 2 usage or configuration, 3 data refused, 4 storage error.",
+        table(["flag", "default", "meaning"], rows),
+    ]
+
+
+def command_sections(command, path, parent=None):
+    context = click.Context(command, parent, info_name=path[-1])
+    is_group = isinstance(command, click.Group)
+    yield f"{'#' * min(len(path), 3)} {' '.join(path)}"
+    if not is_group:
+        arguments = [it for it in command.params if isinstance(it, click.Argument)]
+        yield "    " + " ".join([*path, *map(argument_of, arguments)])
+    yield text(command.help)
+    options = [it for it in command.params if isinstance(it, click.Option) and not it.hidden]
+    if options:
+        yield table(["flag", "meaning"], map(option_row, options))
+    for name in command.list_commands(context) if is_group else ():
+        if not (subcommand := command.get_command(context, name)).hidden:
+            yield from command_sections(subcommand, [*path, name], context)
+
+
+def argument_of(argument):
+    name = argument.metavar or argument.name.upper() + "…" * (argument.nargs < 0)
+    return name if argument.required or argument.metavar else f"[{name}]"
+
+
+def option_row(option):
+    value = option.metavar or "|".join(map(str, getattr(option.type, "choices", ()))) or "VALUE"
+    spellings = ", ".join(option.opts + option.secondary_opts) + ("" if option.is_flag else f" {value}")
+    default = f" Default: {option.default}." if option.show_default is True else ""
+    return [f"`{spellings}`".replace("|", "` or `"), text(option.help) + default]
+
+
+def metrics_in(path):
+    """Yield a row for each metric that a module builds. A help text may be in a variable."""
+    nodes = sorted(
+        (it for it in ast.walk(ast.parse(path.read_text())) if isinstance(it, ast.Assign | ast.Call)),
+        key=lambda node: node.lineno,
+    )
+    variables = {}
+
+    def value_of(node):
+        if isinstance(node, ast.List):
+            return [part for it in node.elts for part in as_list(value_of(it))]
+        if isinstance(node, ast.Starred):
+            return value_of(node.value)
+        return variables.get(node.id) if isinstance(node, ast.Name) else getattr(node, "value", None)
+
+    for node in nodes:
+        if isinstance(node, ast.Assign):
+            variables[ast.unparse(node.targets[0])] = value_of(node.value)
+        elif (kind := METRIC_TYPES.get(function := ast.unparse(node.func))) and isinstance(
+            node.args[0], ast.Constant
+        ):
+            name = node.args[0].value
+            labels = [value_of(it.value) for it in node.keywords if it.arg == "labels"]
+            labels += [value_of(node.args[2])] if function in ("gauges", "counters") else []
+            if kind == "counter" and not name.endswith("_total"):
+                name += "_total"
+            yield [
+                f"`{name}`",
+                kind,
+                ", ".join(as_list(labels[0])) if labels else "",
+                text(value_of(node.args[1])),
+            ]
+
+
+def as_list(value):
+    return value if isinstance(value, list) else [value]
+
+
+def metrics_page():
+    yield "# Metrics"
+    yield (
+        "`/metrics` serves these in Prometheus' format ([monitoring](../guides/operate.md#monitor)). A\n"
+        "metric has etcd's name if it means the same. `process_…` and `python_…` are Prometheus' own."
+    )
+    for title, folder in METRIC_SOURCES.items():
+        paths = [it for it in (ROOT / folder).rglob("*.py") if "prometheus_client" in it.read_text()]
+        yield f"## {title}"
+        yield table(
+            ["metric", "type", "labels", "meaning"], sorted(row for it in paths for row in metrics_in(it))
+        )
+
+
+def signature(function):
+    """Annotations are left out, because each version of Python prints them differently."""
+    found = inspect.signature(function)
+    parameters = [it.replace(annotation=it.empty) for it in found.parameters.values() if it.name != "self"]
+    return str(found.replace(parameters=parameters, return_annotation=found.empty))
+
+
+def python_sections(name, thing):
+    is_exception = inspect.isclass(thing) and issubclass(thing, BaseException)
+    yield f"### {name}"
+    yield f"    {name}({thing.__bases__[0].__name__})" if is_exception else f"    {name}{signature(thing)}"
+    yield text(thing.__doc__)
+    members = inspect.getmembers(thing) if inspect.isclass(thing) and not is_exception else ()
+    for member, value in members:
+        if not member.startswith("_") and (inspect.isfunction(value) or isinstance(value, property)):
+            module = getattr(getattr(value, "fget", value), "__module__", "")
+            if module.startswith(("clientctl", "raftd")):
+                yield f"#### {name}.{member}"
+                if inspect.isfunction(value):
+                    yield f"    {member}{signature(value)}"
+                yield text(value.__doc__)
+
+
+def python_page():
+    yield "# Python API"
+    yield (
+        "This is the blocking client. `clientctl.Client` for Trio and `clientctl.aio.Client` for asyncio\n"
+        "have the same methods, as coroutines. Start with the [guide](../guides/python.md)."
+    )
+    for module_name, names in PYTHON_API.items():
+        module = importlib.import_module(module_name)
+        defined = [
+            name
+            for name, thing in vars(module).items()
+            if not name.startswith("_") and getattr(thing, "__module__", "") == module_name
+        ]
+        yield f"## {module_name}"
+        for name in names or defined:
+            yield from python_sections(name, getattr(module, name))
+
+
+def pages():
+    """Return the content of each generated page, by file name."""
+    parts = {
+        "raftd.md": daemon_page("raftd", NodeConfiguration),
+        "proxyd.md": daemon_page("proxyd", ProxyConfiguration),
+        "clientctl.md": command_sections(clientctl, ["clientctl"]),
+        "bench.md": command_sections(bench, ["bench"]),
+        "metrics.md": metrics_page(),
+        "python.md": python_page(),
+    }
+    return {name: "\n\n".join([NOTICE, *filter(None, its)]) + "\n" for name, its in parts.items()}
+
+
+if __name__ == "__main__":
+    for name, content in pages().items():
+        (FOLDER / name).write_text(content)

@@ -1,0 +1,83 @@
+"""The manual is current, builds, and its examples run as printed."""
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.manual import reference
+from tests.manual.console import DOCS, Step, sections
+
+ROOT = DOCS.parent
+BOUND_S = 600
+
+
+def test_the_reference_is_current():
+    stale = [
+        name for name, text in reference.pages().items() if (reference.FOLDER / name).read_text() != text
+    ]
+    assert not stale, "run: make reference"
+
+
+@pytest.mark.slow
+def test_the_site_builds_without_warnings(tmp_path):
+    argv = [sys.executable, "-m", "mkdocs", "build", "--strict", "--site-dir", str(tmp_path)]
+    done = subprocess.run(argv, cwd=ROOT, capture_output=True, text=True, timeout=BOUND_S)
+    assert done.returncode == 0, done.stderr
+    assert "force-new-cluster" in (tmp_path / "search/search_index.json").read_text()
+
+
+def test_the_example_of_the_readme(capsys):
+    (program,) = re.findall(
+        r"^```python\n(.+?)^```$", (ROOT / "README.md").read_text(), re.MULTILINE | re.DOTALL
+    )
+    exec(program, {})
+    assert capsys.readouterr().out == "b'hello'\n"
+
+
+def test_a_step_accepts_only_the_output_that_it_shows():
+    assert Step(None, "", "a…c\n").accepts("a\nb\nc\n")
+    assert not Step(None, "", "a…c\n").accepts("a\nb\n")
+    assert not Step(None, "", "OK\n").accepts("")
+
+
+@pytest.mark.processes
+@pytest.mark.needs("root", "unshare", "ip", "curl")
+def test_the_tutorial(tmp_path):
+    """The tutorial uses fixed ports, so it runs in its own namespaces, which also end all its processes."""
+    create, install, *steps = (step for section in sections("tutorial.md").values() for step in section)
+    checkout = tmp_path / "checkout"
+    checkout.mkdir()
+    parts = (
+        "proto",
+        "raftd",
+        "proxyd",
+        "clientctl",
+        "bench",
+        "deploy",
+        "setup.cfg",
+        "setup.py",
+        "pyproject.toml",
+    )
+    subprocess.run(["cp", "-R", *parts, "README.md", "LICENSE", str(checkout)], cwd=ROOT, check=True)
+    # HOME stays as it is for pip, whose configuration may be there.
+    for step in (create, install):
+        command = step.command.replace("~", str(tmp_path))
+        environ = {**os.environ, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
+        subprocess.run(["bash", "-c", command], cwd=checkout, env=environ, check=True, timeout=BOUND_S)
+
+    script = "".join(f"{step.command}\nprintf '\\0%s\\0' $?\n" for step in steps)
+    done = subprocess.run(
+        ["unshare", "--net", "--pid", "--kill-child", "bash", "-c", f"ip link set lo up\n{script}"],
+        env={"HOME": str(tmp_path), "PATH": f"{os.defpath}:/usr/sbin:/sbin"},
+        capture_output=True,
+        text=True,
+        timeout=BOUND_S,
+    )
+    fields = done.stdout.split("\0")
+    for step, printed, status in zip(steps, fields[:-1:2], fields[1::2], strict=True):
+        assert (status, step.accepts(printed)) == ("0", True), (step, printed, done.stderr)
+    assert not (tmp_path / "raftd-tutorial").exists()
