@@ -104,6 +104,18 @@ def test_generator_expressions_are_read_at_once():
     assert not found
 
 
+def test_no_constant_is_a_tuple_of_floats():
+    """Compiled code takes such a `Final` for unset, and raises NameError."""
+    found = [
+        (path.name, node.lineno)
+        for path in compiled_modules()
+        for node in ast.parse(path.read_text()).body
+        if isinstance(node, ast.AnnAssign) and isinstance(node.value, ast.Tuple)
+        if {type(getattr(part, "value", None)) for part in node.value.elts} == {float}
+    ]
+    assert not found
+
+
 def named_tuples(thing):
     """Yield the NamedTuples that a module's variable is, holds or decodes."""
     if inspect.isclass(thing) and hasattr(thing, "_fields"):

@@ -116,7 +116,12 @@ def _merge(
                 total.client = it.client
             _add(total, it, _PREFIX_MEASURES)
     for name, row in reported.items():
-        usage[name] = _larger(row, usage.get(name), _CLIENT_MEASURES)
+        direct = usage.get(name)
+        if direct is not None and direct.calls_per_second > 2 * row.calls_per_second:
+            # Most of its calls bypass the proxies.
+            usage[name] = _larger(direct, row, _CLIENT_MEASURES)
+        else:
+            usage[name] = _larger(row, direct, _CLIENT_MEASURES)
     for prefix, total in reported_prefixes.items():
         own = prefixes.get(prefix)
         if (

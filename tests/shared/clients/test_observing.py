@@ -16,10 +16,12 @@ from raftd.shared import errors
 from raftd.shared.clients import limits
 from raftd.shared.clients.audit_log import AuditLog, Caller
 from raftd.shared.clients.options import check_audit_log
+from raftd.shared.clients.top import _merge
 from raftd.shared.errors import Status
 from raftd.shared.pb import auth_pb2 as auth
 from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.pb import usage_pb2 as usage
+from raftd.shared.pb.usage_pb2 import ClientUsage, TopResponse
 from raftd.shared.settings.configuration import ConfigurationError
 from raftd.shared.transport.client.channel import connect
 from tests.auth.test_authentication import a_server, address_of, with_users
@@ -221,3 +223,13 @@ async def test_an_audit_log_that_cannot_be_written_says_how_much_is_missing(tmp_
     await audit._flush()
     _, gap, line = path.read_text().splitlines()
     assert (json.loads(gap)["dropped"], json.loads(line)["result"], audit.dropped) == (1, "unknown", 1)
+
+
+@pytest.mark.parametrize(
+    ("direct_rate", "address", "via"), [(900, "direct:1", []), (10, "proxied:1", ["p1"])]
+)
+def test_top_shows_the_way_that_most_calls_of_a_user_take(direct_rate, address, via):
+    rows = {"user ann": ClientUsage(name="user ann", address="direct:1", calls_per_second=direct_rate)}
+    report = TopResponse(clients=[ClientUsage(name="user ann", address="proxied:1", calls_per_second=20)])
+    _merge(rows, {}, {"proxy p1": report})
+    assert (rows["user ann"].address, list(rows["user ann"].via)) == (address, via)
