@@ -24,8 +24,8 @@ def test_the_order_of_access_paths_rotates() -> None:
     assert len(set(first)) == 4
 
 
-def test_even_a_quick_one_reads_at_64_and_256_clients() -> None:
-    assert {task.clients for task in tasks(quick=True) if task.operation == "get"} == {64, 256}
+def test_even_a_quick_one_reads_at_1_64_and_256_clients() -> None:
+    assert {task.clients for task in tasks(quick=True) if task.operation == "get"} == {1, 64, 256}
 
 
 def test_the_equal_rate_is_half_of_what_etcd_reached_in_the_same_round_by_either_generator() -> None:

@@ -59,14 +59,18 @@ def of_security(counted: Mapping[str, int]) -> Iterator[Metric]:
         "Calls refused because of the caller's identity or a missing certificate.",
         refused,
     )
-    for kind, what in (("certificate", "a certificate in use"), ("authority", "a file's newest authority")):
-        ends = {
-            name.removesuffix("_expires_s"): float(end)
-            for name, end in counted.items()
-            if name.endswith(f"{kind}_expires_s")
-        }
-        about = f"When {what} expires, in seconds since 1970."
-        yield gauges(f"raftd_{kind}_expires_seconds", about, kind, ends)
+    about = "When a certificate in use expires, in seconds since 1970."
+    yield gauges("raftd_certificate_expires_seconds", about, "certificate", _expiries(counted, "certificate"))
+    about = "When a file's newest authority expires, in seconds since 1970."
+    yield gauges("raftd_authority_expires_seconds", about, "authority", _expiries(counted, "authority"))
+
+
+def _expiries(counted: Mapping[str, float], kind: str) -> dict[str, float]:
+    return {
+        name.removesuffix("_expires_s"): float(end)
+        for name, end in counted.items()
+        if name.endswith(f"{kind}_expires_s")
+    }
 
 
 def of_traffic(traffic: Traffic) -> Iterator[Metric]:
