@@ -260,7 +260,7 @@ set_up_from() {
 
 remove_everything() {
     local unit
-    for unit in $(systemd list-units --all --plain --no-legend 'raftd@*.service' 'proxyd*.service' raftd-backup.service | cut -d' ' -f1) \
+    for unit in $(systemd list-units --state=loaded --plain --no-legend 'raftd@*.service' 'proxyd*.service' raftd-backup.service | cut -d' ' -f1) \
         $(systemd list-unit-files --plain --no-legend --state=enabled 'raftd@*.service' 'proxyd*.service' raftd-backup.service | cut -d' ' -f1); do
         [[ $unit == *@.service ]] || systemd disable --quiet --now "$unit"
     done

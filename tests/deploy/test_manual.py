@@ -10,7 +10,8 @@ import pytest
 from tests.deploy.machine import BOUND_S, needs_machines, until
 from tests.manual.console import Step, sections
 
-pytestmark = [needs_machines, pytest.mark.xdist_group("manual")]
+# One group for all tests with machines, whose services of the same name would share a cgroup.
+pytestmark = [needs_machines, pytest.mark.xdist_group("services")]
 
 NODES = ("n1", "n2", "n3")
 RUNBOOK = sections("runbook.md")
