@@ -46,6 +46,7 @@ async def test_a_directory_resumes_the_same_cluster_on_the_same_ports(tmp_path: 
             "pid",
             "client_url",
             "peer_url",
+            "relayed_url",
             "data_dir",
             "log",
             "argv",
