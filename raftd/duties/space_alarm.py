@@ -38,7 +38,7 @@ class SpaceAlarm:
         live data near the limit would leave no history at all.
         """
         if space.free_bytes < _spare_disk_bytes(space):
-            return False  # freed pages do not return to the disk, so history would be lost in vain
+            return False  # freed pages do not return to the disk, so compacting would not help
         is_short = (
             space.used_bytes > config.COMPACT_AT_SHARE * self.quota_bytes
             or space.used_bytes > config.COMPACT_AT_SHARE * (space.available_bytes - _reserved_bytes(space))

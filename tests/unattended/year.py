@@ -21,7 +21,7 @@ FAULTY_BYTES_PER_S, CALM_BYTES_PER_S = 2 * MIB, 14 * MIB
 """At the higher rate the log and unflushed writes take so much of these small disks that a snapshot for a
 wiped node would not fit."""
 LEDGER_EVERY = 50
-"""One write in so many also creates a key that stays."""
+"""Every nth write also creates a permanent key."""
 BULK_KEYS = 250
 CALM_S = 2 * CERTIFICATE_S
 PATIENCE_S = 60
@@ -196,7 +196,7 @@ class Year:
                     if result := await attempt():
                         return result
                 await trio.sleep(0.3)
-        raise AssertionError(f"waited in vain for {what}: {diagnose(await survey(self._operator))}")
+        raise AssertionError(f"timed out waiting for {what}: {diagnose(await survey(self._operator))}")
 
     def _say(self, line: str) -> None:
         seconds = trio.current_time() - self._began

@@ -92,7 +92,7 @@ class ServedCall(Call):
         self._waiter, self.admitted_at = None, time.monotonic()
         clients = self.client.registry
         assert clients is not None
-        # Behind reads that wait for room, another one would probably be executed in vain.
+        # Behind reads that wait for room, another one would probably be discarded.
         size_bytes = clients.replies.expected_bytes(self.connection) if self.method.name == "Range" else 0
         if size_bytes:
             self._leave_lane(math.nan)
