@@ -5,6 +5,7 @@ import sys
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from statistics import median
 
 import trio
 
@@ -104,7 +105,10 @@ class Year:
         await self._until_whole()
 
     async def _calm(self, disks: float) -> None:
-        """Let the same processes run on, and compare their usage in the two halves of that time."""
+        """Let the same processes run on, and compare their usage in the two halves of that time.
+
+        A leak raises the median. Peaks say little: a stall fills the bounded queues for some seconds.
+        """
         self._say("calm")
         self._bytes_per_s = CALM_BYTES_PER_S
         samples, end = defaultdict(list), trio.current_time() + CALM_S
@@ -113,12 +117,12 @@ class Year:
             for program in self._site.programs:
                 memory, descriptors = program.usage()
                 samples[program.name, "MiB of memory", 24].append(memory // MIB)
-                samples[program.name, "descriptors", 10].append(descriptors)
+                samples[program.name, "descriptors", 5].append(descriptors)
             for name in NODES:
-                samples[name, "MiB of disk", 24].append(shutil.disk_usage(self._site.disk(name)).used // MIB)
+                samples[name, "MiB of disk", 12].append(shutil.disk_usage(self._site.disk(name)).used // MIB)
         for (name, what, slack), values in samples.items():
-            before, after = max(values[: len(values) // 2]), max(values[len(values) // 2 :])
-            self._say(f"{name}: at most {before}, then {after} {what}")
+            before, after = max(values[: len(values) // 2]), median(values[len(values) // 2 :])
+            self._say(f"{name}: at most {before}, then typically {after} {what}")
             assert after <= before + slack, (name, what, values)
 
     async def _large_deletion(self) -> None:
