@@ -75,7 +75,7 @@ async def test_a_frozen_lister_holds_only_its_share(server, monkeypatch):
             assert frozen.held_bytes < 1_500_000
             assert len((await good.unary(KV["Range"], LIST)).kvs) == 4
         await until(lambda: not clients.replies.deferred)
-        assert not any(client.in_flight for client in clients.by_name.values())
+        await until(lambda: not any(client.in_flight for client in clients.by_name.values()))
 
 
 async def test_many_frozen_listers_are_evicted(server, monkeypatch):
