@@ -79,7 +79,8 @@ test-oldest: $(UV)
 	@$(BIN)/python -m venv --clear $(OLDEST)
 	@VIRTUAL_ENV=$(OLDEST) $(UV) pip install --quiet --resolution lowest-direct --editable '.[dev]'
 	@$(OLDEST)/bin/python -m pytest --quiet --dist loadgroup --numprocesses auto -k 'not powershell' $(ARGS) \
-	  tests/clientctl/cli/test_command_line.py tests/clientctl/cli/test_verbs.py tests/shared/tls/test_tls.py tests/testing
+	  tests/clientctl/cli/test_command_line.py tests/clientctl/cli/test_verbs.py tests/shared/tls/test_tls.py tests/testing \
+	  tests/shared/test_event_loop.py
 
 MINUTES ?= 10
 campaign: $(READY)

@@ -20,6 +20,7 @@ from raftd.node.read_queue import ReadQueue
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.http2.chunks import Chunks, Serialized
+from raftd.shared.tasks import event_loop
 from raftd.store import FATAL_STORE_ERRORS, AppliedView, CorruptRecord, Store, WriteTransaction
 
 _T = TypeVar("_T")
@@ -153,13 +154,13 @@ class ReadExecutors:
             batch.has_ended = True
 
     async def _call_on_apply_thread(self, function: Callable[[WriteTransaction], _T]) -> _T:
-        token, ended = trio.lowlevel.current_trio_token(), trio.Event()
+        call_on_trio, ended = event_loop.call_from_thread(), trio.Event()
         results: list[_T] = []
 
         def call(transaction: WriteTransaction) -> None:
             results.append(function(transaction))
             with suppress(trio.RunFinishedError):
-                token.run_sync_soon(ended.set)
+                call_on_trio(ended.set)
 
         self._on_apply_thread(call)
         await ended.wait()

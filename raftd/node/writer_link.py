@@ -11,6 +11,7 @@ import trio
 from raftd import config
 from raftd.core.messages import Entry, Envelope
 from raftd.kv.schema.log_entry import Applied
+from raftd.shared.tasks import event_loop
 from raftd.store import AppliedEntries, Flushed, Logged, Store, WriteJob, Writer, WriteTransaction
 
 Report = Logged | AppliedEntries[Applied] | Flushed | Exception
@@ -90,7 +91,7 @@ class WriterLink:
         return self._writer is not None
 
     def start(self, apply: Apply) -> None:
-        token = trio.lowlevel.current_trio_token()
+        call_on_trio = event_loop.call_from_thread()
 
         def done(reports: list[Report]) -> None:
             """Receive reports, on one of the writer's threads."""
@@ -102,7 +103,7 @@ class WriterLink:
             if self._is_awaited(reports):
                 self._has_unseen_reports = False
                 with contextlib.suppress(trio.RunFinishedError):
-                    token.run_sync_soon(self._turn)
+                    call_on_trio(self._turn)
 
         self._writer = self._start(apply, done)
 

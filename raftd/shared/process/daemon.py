@@ -27,6 +27,7 @@ from raftd.shared.settings.configuration import (
     without_effect,
 )
 from raftd.shared.settings.installed_version import installed_version
+from raftd.shared.tasks import event_loop
 from raftd.shared.transport.server.descriptors import raise_soft_limit
 
 EXIT_OK: Final = 0
@@ -123,7 +124,7 @@ def run(
     daemon.on_reload.append(partial(_reload, load_configuration, configuration))
     _install_fallback_handlers(daemon)
     try:
-        status = trio.run(_supervise, main, configuration, daemon, output)
+        status = event_loop.run(_supervise, main, configuration, daemon, output)
     except Exception as error:
         status = _report_error(program, error, known, output)
     if daemon.shutdown_requested.is_set():

@@ -15,7 +15,7 @@ from typing import Generic, TypeVar
 
 import trio
 
-from raftd.shared.tasks import greenlets
+from raftd.shared.tasks import event_loop, greenlets
 
 _T = TypeVar("_T")
 
@@ -68,18 +68,18 @@ class TrioThread:
         self._pid = os.getpid()
         self._stopping: trio.Event
         self._nursery: trio.Nursery
-        self._token: trio.lowlevel.TrioToken
+        self._call_on_trio: event_loop.CallFromThread
         self._over = threading.Event()
         has_started = threading.Event()
         if greenlets.are_threads_replaced():
             run = partial(trio.lowlevel.spawn_system_task, self._run, has_started, context=context)
             _SharedRun.get().token.run_sync_soon(run)
         else:
-            _start_thread(partial(trio.run, self._run, has_started), context or Context())
+            _start_thread(partial(event_loop.run, self._run, has_started), context or Context())
         has_started.wait()
 
     async def _run(self, has_started: threading.Event) -> None:
-        self._token = trio.lowlevel.current_trio_token()
+        self._call_on_trio = event_loop.call_from_thread()
         self._stopping = trio.Event()
         try:
             async with trio.open_nursery() as self._nursery:
@@ -146,7 +146,7 @@ class TrioThread:
                 fail(self._ended())
 
         try:
-            self._token.run_sync_soon(begin)
+            self._call_on_trio(begin)
         except trio.RunFinishedError:
             raise self._ended() from None
         return scope
@@ -155,7 +155,7 @@ class TrioThread:
         """Schedule a call on the thread. Does nothing once the thread has ended, or in a forked child."""
         if not self.is_gone:
             with suppress(trio.RunFinishedError):
-                self._token.run_sync_soon(function)
+                self._call_on_trio(function)
 
     def wait(self, function: Callable[[], Awaitable[_T]]) -> _T:
         """Run an async function and return its result. Ctrl-C cancels it."""

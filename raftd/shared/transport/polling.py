@@ -37,11 +37,16 @@ class _EpollWaiter:
         if not self._epoll.closed:
             self._epoll.unregister(watched)
 
+    def serve(self) -> bool:
+        found = self._epoll.poll(0, _SOCKETS_PER_ROUND)
+        self._ready(found)
+        return bool(found)
+
     async def _run(self) -> None:
         try:
             while True:
                 await trio.lowlevel.wait_readable(self._epoll.fileno())
-                self._ready(self._epoll.poll(0, _SOCKETS_PER_ROUND))
+                self.serve()
         finally:
             self._epoll.close()
 
@@ -75,7 +80,7 @@ class Poller:
 
     def __init__(self) -> None:
         self._readers: dict[int, Callable[[], None]] = {}
-        self._due: list[Callable[[], None]] = []
+        self._due: list[Callable[[], object]] = []
         self._due_later: set[Callable[[], None]] = set()
         self._later = trio.Event()
         self._is_in_round = False
@@ -103,8 +108,12 @@ class Poller:
         if self._readers.pop(watched.fileno(), None) is not None:
             self._sockets.forget(watched)
 
+    def serve_readable(self) -> bool:
+        """Run a round now, without waiting for the poller's task. Return False if it served no socket."""
+        return isinstance(self._sockets, _EpollWaiter) and self._sockets.serve()
+
     @uninterrupted
-    def call_soon(self, function: Callable[[], None]) -> None:
+    def call_soon(self, function: Callable[[], object]) -> None:
         """Call a function at the end of this round, or once all tasks that are ready now have run."""
         self._due.append(function)
         if self._idle is not None and not self._is_in_round:
@@ -151,7 +160,7 @@ class Poller:
                 _call(function)
 
 
-def _call(function: Callable[[], None]) -> None:
+def _call(function: Callable[[], object]) -> None:
     try:
         function()
     except Exception as error:

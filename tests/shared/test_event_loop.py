@@ -1,0 +1,126 @@
+"""The event loop's fast path serves sockets and threads without a task, and delays none of Trio's work."""
+
+import math
+import os
+import socket
+import threading
+from contextlib import contextmanager
+from functools import partial, wraps
+
+import pytest
+import trio
+
+from raftd.shared.tasks import event_loop
+from raftd.shared.transport.polling import Poller
+
+BOUND_S = 30
+
+
+def on_event_loop(test):
+    """Run an async test by `event_loop.run`. It fails if only its timeout woke the loop."""
+
+    async def bounded(arguments):
+        with trio.fail_after(BOUND_S) as scope:
+            await test(**arguments)
+        assert trio.current_time() < scope.deadline
+
+    @wraps(test)
+    def run(**arguments):
+        event_loop.run(bounded, arguments)
+
+    return run
+
+
+@contextmanager
+def watched(callback):
+    """Yield the sending end of a socket that the poller watches. `callback` gets the receiving end."""
+    reader, writer = socket.socketpair()
+    with reader, writer:
+        Poller.get().watch(reader, partial(callback, reader))
+        try:
+            yield writer
+        finally:
+            Poller.get().forget(reader)
+
+
+def is_in_task():
+    try:
+        trio.lowlevel.current_task()
+    except RuntimeError:
+        return False
+    return True
+
+
+@on_event_loop
+async def test_a_socket_is_served_without_a_task_and_the_task_that_it_wakes_runs():
+    in_task = []
+
+    def readable(reader):
+        reader.recv(1)
+        in_task.append(is_in_task())
+        served.set()
+
+    with watched(readable) as writer:
+        for _ in range(5):
+            served = trio.Event()
+            writer.send(b"x")
+            await served.wait()
+    assert in_task[1:] == [False] * 4, "this release of Trio has lost the fast path"
+
+
+@on_event_loop
+async def test_a_deadline_that_a_callback_brings_forward_is_kept():
+    def readable(reader):
+        reader.recv(1)
+        scope.deadline = trio.current_time() + 0.001
+
+    with watched(readable) as writer:
+        for _ in range(3):
+            with trio.CancelScope(deadline=math.inf) as scope:
+                writer.send(b"x")
+                await trio.sleep_forever()
+
+
+@on_event_loop
+async def test_a_socket_that_is_always_readable_starves_nothing():
+    rounds = []
+    with watched(rounds.append) as writer:
+        writer.send(b"x")
+        left, right = trio.socket.socketpair()
+        with left, right:
+            await left.send(b"x")
+            await trio.lowlevel.wait_readable(right)
+        assert 0 < len(rounds) <= 4 * event_loop.ROUNDS_PER_TURN
+        await trio.to_thread.run_sync(int)
+
+
+@pytest.mark.parametrize("has_fast_path", [True, False])
+def test_calls_from_a_thread_run_in_order_until_the_end(has_fast_path, monkeypatch):
+    if not has_fast_path:
+        monkeypatch.setattr(event_loop, "select", None)
+    count, done, made = 10_000, [], []
+
+    def send(call, numbers):
+        for number in numbers:
+            call(partial(done.append, number))
+
+    def send_while_the_loop_is_busy(numbers):
+        thread = threading.Thread(target=send, args=(made[0], numbers))
+        thread.start()
+        thread.join()
+
+    async def main():
+        made.append(event_loop.call_from_thread())
+        assert (made[0] != trio.lowlevel.current_trio_token().run_sync_soon) == has_fast_path
+        send_while_the_loop_is_busy(range(count))  # more wake-ups than a socket holds
+        made[0]((arrived := trio.Event()).set)
+        with trio.fail_after(BOUND_S):
+            await arrived.wait()
+        send_while_the_loop_is_busy(range(count, 2 * count))
+
+    descriptors = len(os.listdir("/proc/self/fd"))
+    event_loop.run(main)
+    assert done == list(range(2 * count))
+    assert len(os.listdir("/proc/self/fd")) <= descriptors
+    with pytest.raises(trio.RunFinishedError):
+        made[0](int)
