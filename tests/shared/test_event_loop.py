@@ -3,6 +3,8 @@
 import math
 import os
 import socket
+import subprocess
+import sys
 import threading
 from contextlib import contextmanager
 from functools import partial, wraps
@@ -124,3 +126,27 @@ def test_calls_from_a_thread_run_in_order_until_the_end(has_fast_path, monkeypat
     assert len(os.listdir("/proc/self/fd")) <= descriptors
     with pytest.raises(trio.RunFinishedError):
         made[0](int)
+
+
+FEW_DESCRIPTORS = """
+import gc, os, resource
+from raftd.shared.tasks.trio_thread import TrioThread
+
+in_use = len(os.listdir("/proc/self/fd")) - 1
+for spare in range(32):
+    gc.collect()
+    resource.setrlimit(resource.RLIMIT_NOFILE, (in_use + spare, 100))
+    try:
+        TrioThread()
+    except OSError as error:
+        print(error.strerror)
+    else:
+        print("started")
+        break
+"""
+
+
+def test_a_thread_without_descriptors_raises_instead_of_hanging():
+    output = subprocess.check_output([sys.executable, "-c", FEW_DESCRIPTORS], text=True, timeout=BOUND_S)
+    *refusals, last = output.splitlines()
+    assert (set(refusals), last) == ({"Too many open files"}, "started")

@@ -87,19 +87,18 @@ class _PollingClock(trio.abc.Clock):
         return _CLOCK_OFFSET_S + time.perf_counter()
 
     async def serve(self, main: Callable[..., Awaitable[_T]], *arguments: object) -> _T:
-        """Run `main` with the fast path, or without it on a system or a release of Trio that lacks its
-        parts."""
+        """Run `main`, with the fast path if possible."""
         try:
             # Trio has no public way to ask whether it has work.
             self._runner = vars(trio)["_core"]._run.GLOBAL_RUN_CONTEXT.runner
             self._trio_epoll = select.poll()
             self._trio_epoll.register(self._runner.io_manager._epoll, select.POLLIN)
             self._idle_s()
-        except AttributeError:
+        except AttributeError:  # a system without epoll, or a release of Trio with other internals
             pass
         else:
+            self.mailbox = _Mailbox(Poller.get())
             self._poller = Poller.get()
-            self.mailbox = _Mailbox(self._poller)
         try:
             return await main(*arguments)
         finally:

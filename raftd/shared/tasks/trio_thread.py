@@ -70,20 +70,28 @@ class TrioThread:
         self._nursery: trio.Nursery
         self._call_on_trio: event_loop.CallFromThread
         self._over = threading.Event()
-        has_started = threading.Event()
+        started: Future[None] = Future()
         if greenlets.are_threads_replaced():
-            run = partial(trio.lowlevel.spawn_system_task, self._run, has_started, context=context)
+            run = partial(trio.lowlevel.spawn_system_task, self._run, started, context=context)
             _SharedRun.get().token.run_sync_soon(run)
         else:
-            _start_thread(partial(event_loop.run, self._run, has_started), context or Context())
-        has_started.wait()
+            _start_thread(partial(self._run_loop, started), context or Context())
+        started.result()
 
-    async def _run(self, has_started: threading.Event) -> None:
+    def _run_loop(self, started: Future[None]) -> None:
+        try:
+            event_loop.run(self._run, started)
+        except OSError as error:
+            if started.done():
+                raise
+            started.set_exception(error)  # such as EMFILE
+
+    async def _run(self, started: Future[None]) -> None:
         self._call_on_trio = event_loop.call_from_thread()
         self._stopping = trio.Event()
         try:
             async with trio.open_nursery() as self._nursery:
-                has_started.set()
+                started.set_result(None)
                 await self._stopping.wait()
                 self._nursery.cancel_scope.cancel()
         finally:

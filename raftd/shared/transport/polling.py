@@ -38,7 +38,7 @@ class _EpollWaiter:
             self._epoll.unregister(watched)
 
     def serve(self) -> bool:
-        found = self._epoll.poll(0, _SOCKETS_PER_ROUND)
+        found = [] if self._epoll.closed else self._epoll.poll(0, _SOCKETS_PER_ROUND)
         self._ready(found)
         return bool(found)
 
