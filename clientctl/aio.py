@@ -187,7 +187,7 @@ class Client:
     @property
     def on_trio(self) -> trio_client.Client:
         """The underlying Trio client."""
-        return self._require_background().opened.result()
+        return self._require_background().client
 
     async def __aenter__(self) -> Self:
         background = self._background = Background(self, self._make)

@@ -102,12 +102,15 @@ def _as_async(make: Callable[[], _T]) -> Callable[[], Awaitable[_T]]:
     return call
 
 
-def _value_of(entered: Entered[_T]) -> _T:
-    """Wait until a context manager is entered, and return its value. Ctrl-C cancels the attempt."""
+@contextmanager
+def _cancelled_on_error(thread: TrioThread) -> Iterator[trio.CancelScope]:
+    """Yield a scope for a task on the thread. It exists before the task, so that Ctrl-C at any point of the
+    block cancels the task."""
+    scope = trio.CancelScope()
     try:
-        return entered.value.result()
+        yield scope
     except BaseException:
-        entered.over.cancel()
+        thread.call_soon(scope.cancel)
         raise
 
 
@@ -115,15 +118,16 @@ def _value_of(entered: Entered[_T]) -> _T:
 def _enter_on_thread(
     thread: TrioThread, manager: Callable[[], AbstractAsyncContextManager[_T]]
 ) -> Iterator[tuple[_T, Entered[_T]]]:
-    entered = Entered(thread, manager)
-    value = _value_of(entered)
-    try:
-        yield value, entered
-    except BaseException:
-        with suppress(KeyValueError, ClientClosed):
-            entered.leave().result()
-        raise
-    entered.leave().result()
+    with _cancelled_on_error(thread) as scope:
+        entered = Entered(thread, manager, scope)
+        value = entered.value.result()
+        try:
+            yield value, entered
+        except BaseException:
+            with suppress(KeyValueError, ClientClosed):
+                entered.leave().result()
+            raise
+        entered.leave().result()
 
 
 class Client:
@@ -165,7 +169,7 @@ class Client:
     @property
     def on_trio(self) -> trio_client.Client:
         """The underlying Trio client."""
-        return self._background.opened.result()
+        return self._background.client
 
     def close(self) -> None:
         """Close the client, failing any operations that other threads are waiting for. Idempotent."""
@@ -319,8 +323,9 @@ class Cache(OpenCache):
                 made.fallback = None if inherited is None else inherited.snapshot()
                 return made
 
-            entered = Entered(client.thread, make)
-            self._latest = _value_of(entered)
+            with _cancelled_on_error(client.thread) as scope:
+                entered = Entered(client.thread, make, scope)
+                self._latest = entered.value.result()
             return entered
 
         self._entered = PerProcess(enter)

@@ -9,8 +9,9 @@ import os
 import threading
 import warnings
 import weakref
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from concurrent.futures import Future
+from contextlib import asynccontextmanager
 from functools import partial, wraps
 from typing import Any, Generic, TypeVar
 
@@ -49,8 +50,15 @@ class PerProcess(Generic[_T]):
 class _Running:
     def __init__(self, make: Callable[[], Client]) -> None:
         self.thread = TrioThread(ended=_closed)
-        self.entered = Entered(self.thread, make)
+        self.client: Client | None = None
+        self.entered = Entered(self.thread, partial(self._open, make))
         self.entered.over.add_done_callback(lambda _: self.thread.stop_soon())
+
+    @asynccontextmanager
+    async def _open(self, make: Callable[[], Client]) -> AsyncIterator[Client]:
+        async with make() as self.client:
+            yield self.client
+            await self.thread.begin_closing()  # a waiter needs the client to leave its queue
 
 
 class Background:
@@ -75,6 +83,13 @@ class Background:
         """Resolves to the client once it is running, which needs no server."""
         return self._current().entered.value
 
+    @property
+    def client(self) -> Client:
+        """The client, once it is running."""
+        running = self._current()
+        # Ctrl-C in `Future.result` can leave the future locked for all threads, so calls avoid it.
+        return running.client or running.entered.value.result()
+
     def close(self) -> None:
         """Close this process's client and stop its thread. Blocks; idempotent."""
         self._finalizer.detach()
@@ -82,7 +97,8 @@ class Background:
             try:
                 running.entered.leave().result()
             finally:
-                running.thread.stop()
+                if not running.thread.is_current:  # it stops by itself once the client has closed
+                    running.thread.stop()
 
     def _close_dropped(self) -> None:
         """Close a client whose owner was garbage collected. Must not block: the collector may run on any

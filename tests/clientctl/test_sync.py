@@ -4,8 +4,10 @@ import _thread
 import pydoc
 import re
 import socket
+import sys
 import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pytest
@@ -210,3 +212,101 @@ def test_a_put_continues_in_a_new_session_when_its_own_has_expired(cluster, clie
     cluster.advance_clock(3600)
     client.put("a", "2")
     assert client.get("a").kvs[0].version == 2
+
+
+BOUND_S = 30
+
+
+def wait_until_gone(client, prefix):
+    with client.watch(prefix, prefix=True) as watch:
+        while client.get(prefix, prefix=True).count:
+            watch.receive(timeout=BOUND_S)
+
+
+@pytest.mark.parametrize(
+    "take", [lambda it: it.lock("name", ttl=600), lambda it: it.election("name", ttl=600).campaign()]
+)
+def test_closing_a_client_ends_its_waits_and_leaves_their_queues(cluster, client, take):
+    other = cluster.client()
+    with take(client), client.watch("name/", prefix=True) as queue, ThreadPoolExecutor() as threads:
+        leaders = other.election("name").observe()
+        next(leaders)
+        waits = [take(other).__enter__, other.watch("k").receive, leaders.__next__]
+        waiting = [threads.submit(wait) for wait in waits]
+        queue.receive(timeout=BOUND_S)
+        other.close()
+        assert [type(it.exception(BOUND_S)) for it in waiting] == [ClientClosed] * 3
+        assert client.get("name/", prefix=True).count == 1
+
+
+def at_line(number, act, function):
+    """Call `function`, and `act` before its nth line in our code. Return False if it has fewer lines."""
+    lines = 0
+
+    def trace(frame, event, _):
+        nonlocal lines
+        if not frame.f_globals["__name__"].startswith(("clientctl", "raftd")):
+            return None
+        lines += event == "line"
+        if event == "line" and lines == number:
+            act()
+        return trace
+
+    before = sys.gettrace()
+    sys.settrace(trace)
+    try:
+        function()
+    except KeyboardInterrupt:
+        pass
+    finally:
+        sys.settrace(before)
+    return lines >= number
+
+
+def test_ctrl_c_at_any_line_leaves_no_lock_held(client):
+    def interrupt():
+        raise KeyboardInterrupt
+
+    def hold():
+        with client.lock(f"locks/{number}", ttl=600):
+            pass
+
+    number = 1
+    while at_line(number, interrupt, hold):
+        number += 1
+    assert number > 30
+    with client.lock("after the others have been taken"):
+        wait_until_gone(client, "locks/")
+
+
+def test_a_signal_handler_at_any_line_of_a_call_can_wait_for_another_thread(client):
+    with ThreadPoolExecutor(1) as thread:
+        number = 1
+        while at_line(
+            number, lambda: thread.submit(client.get, "k").result(BOUND_S), lambda: client.get("k")
+        ):
+            number += 1
+    assert number > 20
+
+
+@pytest.mark.parametrize("finalize", ["leave", "close", "call"])
+def test_a_finalizer_on_the_clients_own_thread_does_not_hang_it(cluster, client, finalize):
+    other, outcomes, collected = cluster.client(), [], threading.Event()
+    block = other.lock("name", ttl=600)
+    block.__enter__()
+
+    class Garbage:
+        def __del__(self):
+            try:
+                {"leave": block.gen.close, "close": other.close, "call": lambda: other.get("k")}[finalize]()
+            except RuntimeError as error:
+                outcomes.append(str(error))
+            collected.set()
+
+    other.thread.call_soon(Garbage)
+    assert collected.wait(BOUND_S)
+    assert len(outcomes) == (finalize == "call")
+    block.gen.close()
+    if finalize != "close":
+        wait_until_gone(client, "name/")
+    other.close()

@@ -114,7 +114,7 @@ def test_calls_from_a_thread_run_in_order_until_the_end(has_fast_path, monkeypat
     async def main():
         made.append(event_loop.call_from_thread())
         assert (made[0] != trio.lowlevel.current_trio_token().run_sync_soon) == has_fast_path
-        send_while_the_loop_is_busy(range(count))  # more wake-ups than a socket holds
+        send_while_the_loop_is_busy(range(count))
         made[0]((arrived := trio.Event()).set)
         with trio.fail_after(BOUND_S):
             await arrived.wait()
@@ -143,6 +143,7 @@ for spare in range(32):
     else:
         print("started")
         break
+resource.setrlimit(resource.RLIMIT_NOFILE, (100, 100))  # glibc opens a library to end a thread
 """
 
 

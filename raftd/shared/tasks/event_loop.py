@@ -7,13 +7,13 @@ blocking get or put 10 to 20 % slower. The daemons and `TrioThread` run this way
 """
 
 import math
+import os
 import select
-import socket
-import threading
 import time
+import weakref
 from collections import deque
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from functools import partial
 from typing import Final, TypeVar
 
 import trio
@@ -29,47 +29,53 @@ _SLEEP_MAX_S: Final = 86_400.0
 """`poll` cannot wait much longer."""
 _CLOCK_OFFSET_S: Final = 100_000.0
 """As with Trio's own clock, an offset exposes code that mixes its times with those of `time.monotonic`."""
-_WAKEUPS_PER_READ: Final = 4096
+
+
+class _EventFd:
+    """Closed with its last reference, so that no thread can write to its number after it has been reused."""
+
+    def __init__(self) -> None:
+        self._number = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        weakref.finalize(self, os.close, self._number).atexit = False
+
+    def fileno(self) -> int:
+        return self._number
 
 
 class _Mailbox:
-    """Carries calls from other threads to the poller."""
+    """Carries calls from other threads to the poller. It has no lock, because a signal handler or a finalizer
+    may interrupt a caller and wait for another one."""
 
     def __init__(self, poller: Poller) -> None:
         self._poller = poller
         self._token = trio.lowlevel.current_trio_token()
         self._calls: deque[Callable[[], object]] = deque()
-        # Reentrant, because a finalizer may run on a thread that holds it.
-        self._closing = threading.RLock()
-        self._is_open = True
-        self._reader, self._writer = socket.socketpair()
-        self._reader.setblocking(False)
-        self._writer.setblocking(False)
-        poller.watch(self._reader, self._receive)
+        wakeup = _EventFd()
+        poller.watch(wakeup, partial(self._receive, wakeup.fileno()))
+        self._wakeup: _EventFd | None = wakeup
 
     def call(self, function: Callable[[], object]) -> None:
-        with self._closing:
-            if not self._is_open:
-                self._token.run_sync_soon(function)
-                return
-            self._calls.append(function)
-            with suppress(BlockingIOError):  # wake-ups are pending already
-                self._writer.send(b"\0")
+        self._calls.append(function)  # first, so that either `close` sees the call or this sees `close`
+        if (wakeup := self._wakeup) is None:
+            self._token.run_sync_soon(self._drain)
+        else:
+            os.eventfd_write(wakeup.fileno(), 1)
 
-    def _receive(self) -> None:
-        with suppress(BlockingIOError):
-            self._reader.recv(_WAKEUPS_PER_READ)
+    def _receive(self, descriptor: int) -> None:
+        os.eventfd_read(descriptor)
         for _ in range(len(self._calls)):
             self._poller.call_soon(self._calls.popleft())
 
+    def _drain(self) -> None:
+        while self._calls:
+            self._calls.popleft()()
+
     def close(self) -> None:
-        with self._closing:
-            self._is_open = False
-            while self._calls:
-                self._token.run_sync_soon(self._calls.popleft())
-        self._poller.forget(self._reader)
-        self._reader.close()
-        self._writer.close()
+        """Leave pending and further calls to Trio, which takes them until its run ends."""
+        if self._wakeup is not None:
+            self._poller.forget(self._wakeup)
+        self._wakeup = None
+        self._token.run_sync_soon(self._drain)
 
 
 class _PollingClock(trio.abc.Clock):
@@ -94,10 +100,10 @@ class _PollingClock(trio.abc.Clock):
             self._trio_epoll = select.poll()
             self._trio_epoll.register(self._runner.io_manager._epoll, select.POLLIN)
             self._idle_s()
-        except AttributeError:  # a system without epoll, or a release of Trio with other internals
+            self.mailbox = _Mailbox(Poller.get())
+        except AttributeError:  # not Linux, or a release of Trio with other internals
             pass
         else:
-            self.mailbox = _Mailbox(Poller.get())
             self._poller = Poller.get()
         try:
             return await main(*arguments)

@@ -69,7 +69,11 @@ class TrioThread:
         self._stopping: trio.Event
         self._nursery: trio.Nursery
         self._call_on_trio: event_loop.CallFromThread
+        self._ident = 0
         self._over = threading.Event()
+        self._is_closing = False
+        self._entering: dict[trio.CancelScope, trio.Event] = {}
+        """The scopes of the context managers that are being entered, and the ends of their tasks."""
         started: Future[None] = Future()
         if greenlets.are_threads_replaced():
             run = partial(trio.lowlevel.spawn_system_task, self._run, started, context=context)
@@ -88,6 +92,7 @@ class TrioThread:
 
     async def _run(self, started: Future[None]) -> None:
         self._call_on_trio = event_loop.call_from_thread()
+        self._ident = threading.get_ident()
         self._stopping = trio.Event()
         try:
             async with trio.open_nursery() as self._nursery:
@@ -108,10 +113,16 @@ class TrioThread:
         """True in a forked child and during interpreter shutdown, where waiting for the thread would hang."""
         return self.is_inherited or sys.is_finalizing()
 
+    @property
+    def is_current(self) -> bool:
+        """True on this thread itself, where the garbage collector may run any of the program's finalizers."""
+        return threading.get_ident() == self._ident and not self._over.is_set()
+
     def start(self, function: Callable[[], Awaitable[_T]]) -> Future[_T]:
         """Run an async function as a task. Cancelling the returned future cancels the task."""
         result: Future[_T] = Future()
-        scope = self._spawn(function, partial(_finish, result), partial(_fail, result))
+        scope = trio.CancelScope()
+        self._spawn(function, scope, partial(_finish, result), partial(_fail, result))
 
         def ended(_: Future[_T]) -> None:
             if result.cancelled():
@@ -123,15 +134,15 @@ class TrioThread:
     def _spawn(
         self,
         function: Callable[[], Awaitable[_T]],
+        scope: trio.CancelScope,
         finish: Callable[[_T], None],
         fail: Callable[[Exception], None],
-    ) -> trio.CancelScope:
-        """Run an async function as a task, which calls either `finish` or `fail`. Return the task's scope."""
+    ) -> None:
+        """Run an async function within `scope` as a task, which calls either `finish` or `fail`."""
         if self.is_inherited:
             raise RuntimeError(FORKED_TEXT)
         if self._over.is_set() or sys.is_finalizing():
             raise self._ended()
-        scope = trio.CancelScope()
 
         async def run() -> None:
             is_done = False
@@ -142,7 +153,7 @@ class TrioThread:
                     finish(value)
             except Exception as error:
                 is_done = True
-                fail(error)
+                fail(self._public(error))
             finally:
                 if not is_done:
                     fail(self._ended())
@@ -157,7 +168,19 @@ class TrioThread:
             self._call_on_trio(begin)
         except trio.RunFinishedError:
             raise self._ended() from None
-        return scope
+
+    def _public(self, error: Exception) -> Exception:
+        return self._ended() if self._is_closing and isinstance(error, trio.ClosedResourceError) else error
+
+    async def begin_closing(self) -> None:
+        """Cancel the context managers that are still being entered, and wait for them to clean up. From now
+        on, tasks that find a resource closed fail with the error of `ended`."""
+        self._is_closing = True
+        entering = dict(self._entering)
+        for scope in entering:
+            scope.cancel()
+        for ended in entering.values():
+            await ended.wait()
 
     def call_soon(self, function: Callable[[], object]) -> None:
         """Schedule a call on the thread. Does nothing once the thread has ended, or in a forked child."""
@@ -167,6 +190,8 @@ class TrioThread:
 
     def wait(self, function: Callable[[], Awaitable[_T]]) -> _T:
         """Run an async function and return its result. Ctrl-C cancels it."""
+        if self.is_current and not self.is_inherited:
+            raise RuntimeError("a finalizer cannot make a blocking call on the client's own thread")
         # A bare lock: a future's condition variable costs a blocking get several percent.
         pending = threading.Lock()
         pending.acquire()
@@ -176,8 +201,9 @@ class TrioThread:
             results.append(result)
             pending.release()
 
-        scope = self._spawn(function, finish, finish)
+        scope = trio.CancelScope()
         try:
+            self._spawn(function, scope, finish, finish)
             pending.acquire()
         except BaseException:
             self.call_soon(scope.cancel)
@@ -203,19 +229,26 @@ class TrioThread:
         self.call_soon(lambda: self._stopping.set())
 
     def stop(self) -> None:
-        """Stop the thread and all its tasks, and wait for them. Idempotent."""
-        if not self.is_gone:
-            self.stop_soon()
+        """Stop the thread and all its tasks, and wait for them unless this is the thread. Idempotent."""
+        self.stop_soon()
+        if not (self.is_gone or self.is_current):
             self._over.wait()
 
 
 class Entered(Generic[_T]):
-    """Enters an async context manager in a task on the thread, and holds it until `leave` is called."""
+    """Enters an async context manager in a task on the thread, and holds it until `leave` is called or
+    `scope` is cancelled."""
 
-    def __init__(self, thread: TrioThread, manager: Callable[[], AbstractAsyncContextManager[_T]]) -> None:
+    def __init__(
+        self,
+        thread: TrioThread,
+        manager: Callable[[], AbstractAsyncContextManager[_T]],
+        scope: trio.CancelScope | None = None,
+    ) -> None:
         self._thread = thread
         self._manager = manager
-        self._leaving: trio.Event
+        self._scope = scope or trio.CancelScope()
+        self._leaving = trio.Event()
         self.value: Future[_T] = Future()
         """Resolves to the value that the context manager returned on entry."""
         self.over = thread.start(self._hold)
@@ -236,24 +269,32 @@ class Entered(Generic[_T]):
         return self._thread.is_inherited or self.over.done()
 
     async def _hold(self) -> None:
-        self._leaving = trio.Event()
+        entering = self._thread._entering
+        ended = entering[self._scope] = trio.Event()
         try:
-            async with self._manager() as value:
-                _finish(self.value, value)
-                await self._leaving.wait()
+            with self._scope:
+                async with self._manager() as value:
+                    del entering[self._scope]
+                    _finish(self.value, value)
+                    await self._leaving.wait()
         except Exception as error:
             if self.value.done():
                 raise
-            _fail(self.value, error)
+            _fail(self.value, self._thread._public(error))
+        finally:
+            entering.pop(self._scope, None)
+            ended.set()
+        if self._scope.cancelled_caught:
+            raise self._thread._ended()
 
     def leave(self) -> Future[None]:
-        """Exit the context manager, and return a future for its completion. Does nothing in a forked
-        child."""
-        if self._thread.is_gone:
+        """Exit the context manager, and return a future for its completion. Does nothing in a forked child.
+        The future is already done wherever waiting for it would hang."""
+        self._thread.call_soon(self._leaving.set)
+        if self._thread.is_gone or self._thread.is_current:
             nothing: Future[None] = Future()
             nothing.set_result(None)
             return nothing
-        self._thread.call_soon(lambda: self._leaving.set())
         return self.over
 
 

@@ -5,9 +5,8 @@ sockets are served in one round, and the resulting output is sent at the end of 
 """
 
 import select
-import socket
 from collections.abc import Callable, Iterable
-from typing import Final
+from typing import Final, Protocol
 
 import trio
 
@@ -16,6 +15,12 @@ from raftd.shared.transport.interrupts import uninterrupted
 _LATER_S: Final = 0.02
 _SOCKETS_PER_ROUND: Final = 256
 """After this many sockets, other tasks get to run."""
+
+
+class Watched(Protocol):
+    """A socket, or anything else with a file descriptor."""
+
+    def fileno(self) -> int: ...
 
 
 _Ready = Callable[[Iterable[tuple[int, int]]], None]
@@ -30,10 +35,10 @@ class _EpollWaiter:
         self._epoll = select.epoll()
         trio.lowlevel.spawn_system_task(self._run)
 
-    def watch(self, watched: socket.socket) -> None:
+    def watch(self, watched: Watched) -> None:
         self._epoll.register(watched, select.EPOLLIN)
 
-    def forget(self, watched: socket.socket) -> None:
+    def forget(self, watched: Watched) -> None:
         if not self._epoll.closed:
             self._epoll.unregister(watched)
 
@@ -58,14 +63,14 @@ class _TaskWaiter:
         self._ready = ready
         self._waiting: dict[int, trio.CancelScope] = {}
 
-    def watch(self, watched: socket.socket) -> None:
+    def watch(self, watched: Watched) -> None:
         scope = self._waiting[watched.fileno()] = trio.CancelScope()
         trio.lowlevel.spawn_system_task(self._run, watched, scope)
 
-    def forget(self, watched: socket.socket) -> None:
+    def forget(self, watched: Watched) -> None:
         self._waiting.pop(watched.fileno()).cancel()
 
-    async def _run(self, watched: socket.socket, scope: trio.CancelScope) -> None:
+    async def _run(self, watched: Watched, scope: trio.CancelScope) -> None:
         with scope:
             while not scope.cancel_called:
                 await trio.lowlevel.wait_readable(watched)
@@ -98,12 +103,12 @@ class Poller:
             trio.lowlevel.spawn_system_task(poller._call_late)
         return poller
 
-    def watch(self, watched: socket.socket, readable: Callable[[], None]) -> None:
+    def watch(self, watched: Watched, readable: Callable[[], None]) -> None:
         """Call `readable` in each round in which the socket has data or has reached its end."""
         self._readers[watched.fileno()] = readable
         self._sockets.watch(watched)
 
-    def forget(self, watched: socket.socket) -> None:
+    def forget(self, watched: Watched) -> None:
         """Stop watching a socket. Idempotent."""
         if self._readers.pop(watched.fileno(), None) is not None:
             self._sockets.forget(watched)
