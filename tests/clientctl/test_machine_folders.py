@@ -40,6 +40,14 @@ def certificate(path: Path) -> x509.Certificate:
     return x509.load_pem_x509_certificate(path.read_bytes())
 
 
+@pytest.mark.parametrize("days", ["7", "9999"])
+def test_setup_states_the_lifetime_that_the_authorities_allow(tmp_path, capfd, days):
+    assert run(["setup", "--dir", str(tmp_path / "certs"), "--days", days, *NODES]) == 0
+    issued = certificate(tmp_path / "certs/n1/server.crt")
+    lifetime = issued.not_valid_after_utc - issued.not_valid_before_utc
+    assert f"Certificates last {lifetime.days} days" in "".join(capfd.readouterr())
+
+
 def test_each_server_accepts_its_configuration(made: Path) -> None:
     for name in ("n1", "n2", "n3"):
         flags = ["--config-file", str(made / name / f"{name}.toml"), "--name", name]

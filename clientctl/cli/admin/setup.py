@@ -59,7 +59,7 @@ def _setup(
     Copy each folder to its machine, and run `deploy/install.sh FOLDER` there. Machines are dialled at their
     first HOST.
     """
-    from clientctl.certificates import Holder
+    from clientctl.certificates import AUTHORITY_DAYS, Holder
     from clientctl.machine_folders import OPERATOR, Plan, write_machine_folders
     from raftd.shared.transport.tls.identity import Role
 
@@ -77,7 +77,7 @@ def _setup(
         say(f"Then check from here: clientctl --config-file {directory / OPERATOR}/clientctl.toml doctor")
         say(
             f"Keep {directory} secret. "
-            f"Certificates last {days:g} days: enable raftd-renewal.timer on this machine."
+            f"Certificates last {min(days, AUTHORITY_DAYS):g} days: enable raftd-renewal.timer on this machine."
         )
 
     return run_in_directory(directory, write)
