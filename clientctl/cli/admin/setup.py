@@ -75,9 +75,10 @@ def _setup(
             write_line(f"{directory / machine.name}")
         say("Copy each folder to its machine, and run there: deploy/install.sh FOLDER")
         say(f"Then check from here: clientctl --config-file {directory / OPERATOR}/clientctl.toml doctor")
+        granted_days = min(days, AUTHORITY_DAYS)
         say(
             f"Keep {directory} secret. "
-            f"Certificates last {min(days, AUTHORITY_DAYS):g} days: enable raftd-renewal.timer on this machine."
+            f"Certificates last {granted_days:g} days: enable raftd-renewal.timer on this machine."
         )
 
     return run_in_directory(directory, write)
