@@ -146,6 +146,14 @@ class Call(StreamMessages):
         """See `ServedStream`."""
         return status_for(error, self._log)
 
+    def run_at_end(self) -> None:
+        """Call `at_end`. An error in it is only logged, because the result must still be sent."""
+        if self.at_end is not None:
+            try:
+                self.at_end()
+            except Exception as error:
+                self._log(error)
+
     def _log(self, error: Exception) -> None:
         if self.log_failure is not None:
             self.log_failure(self.method.path, error)

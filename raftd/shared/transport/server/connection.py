@@ -367,8 +367,7 @@ class ServedConnection:
             return
         self._server.calls.in_flight.discard(call)
         call.route.calls.ended[OK if call.status is None else call.status.code] += 1
-        if call.at_end is not None:
-            call.at_end()
+        call.run_at_end()
         is_stream = call.route.method.is_stream
         if not is_stream:
             self._unary_calls -= 1
