@@ -26,6 +26,9 @@ LEDGER_EVERY = 50
 BULK_KEYS = 250
 CALM_S = 2 * CERTIFICATE_S
 PATIENCE_S = 60
+MEMORY_SLACK_MIB = {**dict.fromkeys(NODES, 32), **dict.fromkeys(PROXIES, 12), "backup": 64}
+"""The heap keeps the size of its largest backlog, which may first occur late. For the uploader that is a few
+copies of a 16 MiB segment. Each half of the calm writes about 400 MiB."""
 
 
 class Year:
@@ -116,7 +119,7 @@ class Year:
             await trio.sleep(0.5)
             for program in self._site.programs:
                 memory, descriptors = program.usage()
-                samples[program.name, "MiB of memory", 24].append(memory // MIB)
+                samples[program.name, "MiB of memory", MEMORY_SLACK_MIB[program.name]].append(memory // MIB)
                 samples[program.name, "descriptors", 5].append(descriptors)
             for name in NODES:
                 samples[name, "MiB of disk", 12].append(shutil.disk_usage(self._site.disk(name)).used // MIB)
