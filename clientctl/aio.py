@@ -18,8 +18,9 @@ import asyncio
 import math
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, AsyncContextDecorator, asynccontextmanager, suppress
 from functools import partial
+from types import TracebackType
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
 import trio
@@ -28,14 +29,16 @@ from clientctl import cache, election
 from clientctl import client as trio_client
 from clientctl.config import ELECTION_TTL_S, LOCK_TTL_S, STALE_AFTER_S, TIMEOUT_S
 from clientctl.connection.lifetime import NOT_ENTERED
-from clientctl.errors import ClientClosed, KeyValueError
+from clientctl.errors import ClientClosed, KeyValueError, WaitTimeout
 from clientctl.internal.background_client import Background, documented_as, with_arguments
-from clientctl.internal.thread_safe_handles import Lease, Lock, OpenCache, OpenElection, usable
+from clientctl.internal.durations import Duration
+from clientctl.internal.thread_safe_handles import Lease, Lock, OpenCache, OpenElection, OpenMutex, usable
 from clientctl.requests import Data
 from clientctl.tls import Tls
 from clientctl.watch import Watch as WatchOnTrio
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
 from raftd.shared.pb.rpc_pb2 import Compare, TxnResponse, WatchResponse
+from raftd.shared.tasks.promise import Promise
 from raftd.shared.tasks.trio_thread import FORKED_TEXT, Entered, TrioThread
 
 _P = ParamSpec("_P")
@@ -107,44 +110,75 @@ class _ThreadIterator(AsyncGenerator[_R, None]):
         return await anext(self._iterator)
 
 
-@asynccontextmanager
-async def _enter_on_thread(
-    thread: TrioThread, manager: Callable[[], AbstractAsyncContextManager[_T]]
-) -> AsyncIterator[tuple[_T, Entered[_T]]]:
-    """Hold a context manager of the Trio client for the block, and cancel the block if it exits early."""
-    entered = Entered(thread, manager)
+def _when_set(promise: Promise[_T], callback: Callable[[], object]) -> None:
+    """Call `callback` in the running loop once `promise` is set, perhaps twice."""
+    loop = asyncio.get_running_loop()
+
+    def schedule() -> None:
+        with suppress(RuntimeError):  # the loop is closed
+            loop.call_soon_threadsafe(callback)
+
+    promise.when_set(schedule)
+
+
+async def _result(promise: Promise[_T]) -> _T:
+    is_set = asyncio.Event()
+    _when_set(promise, is_set.set)
+    await is_set.wait()
+    return promise.result()
+
+
+async def _enter(entered: Entered[_T]) -> _T:
     try:
-        value = await asyncio.wrap_future(entered.value)
+        return await _result(entered.enter())
     except BaseException:
-        entered.over.cancel()
+        entered.abandon()
         raise
+
+
+@asynccontextmanager
+async def _block_of(entered: Entered[_T], lease: Lease | None = None) -> AsyncIterator[None]:
+    """Cancel the block if its counterpart on the client's thread is cancelled, and exit that afterwards."""
     task, loop = asyncio.current_task(), asyncio.get_running_loop()
     assert task is not None, "a coroutine is run by a task"
     cancellations = task.cancelling()
     is_in_block, is_lost = True, False
+    timer: asyncio.TimerHandle | None = None
 
     def cancel_block() -> None:
         nonlocal is_lost
-        if is_in_block:
+        if is_in_block and not is_lost and not entered.is_left:
             is_lost = True
             task.cancel()
 
-    def ended(_: object) -> None:
-        with suppress(RuntimeError):  # the loop is closed
-            loop.call_soon_threadsafe(cancel_block)
+    def watch_clock(lease: Lease) -> None:
+        """After a pause of the process, this loop may run before the client's thread does."""
+        nonlocal timer
+        if not lease.on_trio.remaining_s and lease.on_trio.lost:
+            cancel_block()
+        else:
+            timer = loop.call_later(lease.on_trio.remaining_s, watch_clock, lease)
 
-    entered.over.add_done_callback(ended)
+    _when_set(entered.ending, cancel_block)
+    if lease is not None:
+        timer = loop.call_later(lease.on_trio.remaining_s, watch_clock, lease)
     try:
-        yield value, entered
+        yield
     except BaseException as error:
         is_in_block = False
         is_ours = is_lost and task.uncancel() <= cancellations and isinstance(error, asyncio.CancelledError)
         if not is_ours:
             with suppress(KeyValueError, ClientClosed):
-                await asyncio.shield(asyncio.wrap_future(entered.leave()))
+                await _result(entered.leave())
             raise
-    is_in_block = False
-    await asyncio.shield(asyncio.wrap_future(entered.leave()))
+    else:
+        if is_lost:  # the block has swallowed its cancellation
+            task.uncancel()
+    finally:
+        is_in_block = False
+        if timer is not None:
+            timer.cancel()
+    await _result(entered.leave())
 
 
 class Client:
@@ -192,7 +226,7 @@ class Client:
     async def __aenter__(self) -> Self:
         background = self._background = Background(self, self._make)
         try:
-            await asyncio.wrap_future(background.opened)
+            await _result(background.opened)
         except BaseException:
             await asyncio.to_thread(background.close)
             raise
@@ -217,26 +251,23 @@ class Client:
     leases = _wrap_call(trio_client.Client.leases)
 
     @asynccontextmanager
-    async def lease(self, ttl: int, *, lease_id: int = 0) -> AsyncIterator[Lease]:
+    async def lease(self, ttl: Duration, *, lease_id: int = 0) -> AsyncIterator[Lease]:
         """Grant a lease, keep it alive while the block runs, and revoke it afterwards."""
-        grant = partial(self.on_trio.lease, ttl, lease_id=lease_id)
-        async with _enter_on_thread(self.thread, grant) as (lease, entered):
-            yield Lease(lease, entered)
+        entered = Entered(self.thread, partial(self.on_trio.lease, ttl, lease_id=lease_id), lingers=True)
+        lease = Lease(await _enter(entered), entered)
+        async with _block_of(entered, lease):
+            yield lease
 
-    @asynccontextmanager
-    async def lock(
-        self, name: Data, *, ttl: int = LOCK_TTL_S, lease: Lease | None = None, timeout: float | None = None
-    ) -> AsyncIterator[Lock]:
-        """Hold the lock `name` while the block runs. If this client crashes, the lock is released after `ttl`
-        seconds. The lock gets its own lease unless `lease` is given; callers that share a lease share the
-        lock.
-
-        Raises `WaitTimeout` if another client still holds it after `timeout` seconds; with `timeout=0` this
-        is a try-lock.
-        """
-        hold = partial(self.on_trio.lock, name, ttl=ttl, lease=usable(lease), timeout=timeout)
-        async with _enter_on_thread(self.thread, hold) as (lock, entered):
-            yield Lock.of(lock, entered)
+    @documented_as(trio_client.Client.lock, returns="Mutex")
+    def lock(
+        self,
+        name: Data,
+        *,
+        ttl: Duration = LOCK_TTL_S,
+        lease: Lease | None = None,
+        timeout: Duration | None = None,
+    ) -> "Mutex":
+        return Mutex(self, name, ttl, lease, timeout)
 
     @asynccontextmanager
     async def cache(self, prefix: Data, *, stale_after: float = STALE_AFTER_S) -> AsyncIterator["Cache"]:
@@ -246,13 +277,12 @@ class Client:
         `is_stale` is true if no server has confirmed its contents in the last `stale_after` seconds.
         """
         thread = self.thread
-        async with _enter_on_thread(thread, partial(self.on_trio.cache, prefix, stale_after=stale_after)) as (
-            opened,
-            _,
-        ):
+        entered = Entered(thread, partial(self.on_trio.cache, prefix, stale_after=stale_after))
+        opened = await _enter(entered)
+        async with _block_of(entered):
             yield Cache(thread, opened)
 
-    def election(self, name: Data, *, ttl: int = ELECTION_TTL_S) -> "Election":
+    def election(self, name: Data, *, ttl: Duration = ELECTION_TTL_S) -> "Election":
         """Return the election `name`: `async with client.election("name").campaign("me"):`."""
         return Election(self.thread, self.on_trio.election(name, ttl=ttl), self)
 
@@ -278,6 +308,40 @@ class Client:
 
 
 Client.__doc__ = with_arguments(Client.__doc__)
+
+
+class Mutex(OpenMutex, AsyncContextDecorator):
+    """Returned by `Client.lock`. Use it in `async with`, or call `acquire` and `release`, any number of
+    times. Tasks that share it exclude each other. It is not reentrant."""
+
+    _block: AbstractAsyncContextManager[None]
+
+    async def __aenter__(self) -> Lock:
+        entered = self._attempt(self._timeout_s)
+        lock = self._note(entered, await _enter(entered))
+        self._block = _block_of(entered, lock.lease)
+        await self._block.__aenter__()
+        return lock
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        await self._block.__aexit__(kind, error, traceback)
+
+    async def acquire(self, blocking: bool = True, timeout: Duration | None = -1) -> bool:
+        """Wait for the lock, and return True; or False if it is still taken after `timeout`, which defaults
+        to that of `Client.lock`. `blocking=False` does not wait. A loss cancels nothing: check `lost`."""
+        entered = self._attempt(self._wait_s(blocking, timeout))
+        try:
+            self._note(entered, await _enter(entered))
+        except WaitTimeout:
+            return False
+        return True
+
+    async def release(self) -> None:
+        """Release the lock. Raises `LeaseLost` if it was lost meanwhile, and RuntimeError if it is not
+        acquired."""
+        await _result(self._to_release().leave())
 
 
 class Watch:
@@ -367,15 +431,18 @@ class Election(OpenElection):
 
     @asynccontextmanager
     async def campaign(
-        self, value: Data = b"", *, lease: Lease | None = None, timeout: float | None = None
+        self, value: Data = b"", *, lease: Lease | None = None, timeout: Duration | None = None
     ) -> AsyncIterator["Leadership"]:
         """Campaign for leadership. The block runs once the election is won, and leaving it resigns.
 
         Raises `WaitTimeout` if another candidate still leads after `timeout` seconds.
         """
         campaign = partial(self._election.campaign, value, lease=usable(lease), timeout=timeout)
-        async with _enter_on_thread(self._thread, campaign) as (leadership, entered):
-            yield Leadership(self._thread, leadership, Lease(leadership.lease, entered))
+        entered = Entered(self._thread, campaign, lingers=True)
+        leadership = await _enter(entered)
+        held_by = Lease(leadership.lease, entered)
+        async with _block_of(entered, held_by):
+            yield Leadership(self._thread, leadership, held_by)
 
     async def leader(self) -> KeyValue | None:
         """Return the key and value of the leader, or None when there is none."""
@@ -397,6 +464,11 @@ class Leadership:
         self.lease = lease
         self._thread = thread
         self._leadership = leadership
+
+    @property
+    def lost(self) -> bool:
+        """True if this client has resigned or its lease is lost. It turns true before the next one leads."""
+        return self.lease.lost or self._leadership.lost
 
     async def proclaim(self, value: Data) -> TxnResponse:
         """Publish a new value to observers."""

@@ -38,7 +38,9 @@ from clientctl.connection.shared_link import SharedLink
 from clientctl.connection.watch_stream import WatchStreams
 from clientctl.election import Election
 from clientctl.errors import KeyValueError
+from clientctl.internal.durations import Duration, ttl_of, whole_seconds_of
 from clientctl.internal.kv_interface import Keys
+from clientctl.internal.wait_queue import QueueEntries
 from clientctl.leases import Lease, LeaseKeeper, renew_once
 from clientctl.requests import (
     Consistency,
@@ -156,6 +158,7 @@ class Client(Administration, Keys):
         )
         self._stack = AsyncExitStack()
         self._lifetime = Lifetime()
+        self.queue_entries = QueueEntries(self._open_nursery)
 
     async def __aenter__(self) -> Self:
         self._lifetime.begin()
@@ -193,6 +196,10 @@ class Client(Administration, Keys):
         self._lifetime.end()
         self._pipeline.shut(errors.UNAVAILABLE, CLOSED)
 
+    def _open_nursery(self) -> trio.Nursery:
+        self._lifetime.check()
+        return self._nursery
+
     def continue_session(self, session: int) -> None:
         """Resume a session whose first command has an unknown outcome. This client's first write must be that
         same command. Call this before entering the client."""
@@ -209,7 +216,7 @@ class Client(Administration, Keys):
         ignore_value: bool = False,
         ignore_lease: bool = False,
         lease: LeaseId = 0,
-        ttl: int = 0,
+        ttl: Duration = 0,
         timeout: float | None = None,
     ) -> PutResponse:
         """Set `key` to `value`. With `prev_kv`, the reply includes the previous key and value.
@@ -218,13 +225,13 @@ class Client(Administration, Keys):
         `lease` ends; `ttl` attaches it to a new lease of that many seconds instead. `ignore_lease` keeps the
         current lease.
         """
-        if id_of(lease) and ttl:
-            raise ValueError("lease and ttl exclude each other")
-        if ttl:
-            lease = (await self.lease_grant(ttl, timeout=timeout)).ID
         request = put_request(
             key, value, prev_kv=prev_kv, ignore_value=ignore_value, ignore_lease=ignore_lease, lease=lease
         )
+        if ttl:
+            if request.lease:
+                raise ValueError("lease and ttl exclude each other")
+            request.lease = (await self.lease_grant(ttl_of(ttl), timeout=timeout)).ID
         return await self.execute_put(request, timeout=timeout)
 
     async def get(
@@ -362,8 +369,7 @@ class Client(Administration, Keys):
         The cache survives failovers and compactions. `wait(revision)` waits until it reflects a write.
         `is_stale` is true if no server has confirmed its contents in the last `stale_after` seconds.
         """
-        self._lifetime.check()
-        return Cache(self, self._nursery, to_bytes(prefix), stale_after)
+        return Cache(self, self._open_nursery(), to_bytes(prefix), stale_after)
 
     async def compact(
         self, revision: int, *, physical: bool = False, timeout: float | None = None
@@ -375,18 +381,19 @@ class Client(Administration, Keys):
     # Leases
 
     async def lease_grant(
-        self, ttl: int, *, lease_id: int = 0, timeout: float | None = None
+        self, ttl: Duration, *, lease_id: int = 0, timeout: float | None = None
     ) -> LeaseGrantResponse:
         """Grant a lease of `ttl` seconds, to which keys can be attached.
 
         The server may grant a longer TTL. It chooses the id if `lease_id` is 0.
         """
-        request = LeaseGrantRequest(TTL=ttl, ID=lease_id)
+        request = LeaseGrantRequest(TTL=whole_seconds_of(ttl), ID=lease_id)
         return await self._write(Kind.LEASE_GRANT, request, LeaseGrantResponse(), timeout)
 
     async def lease_revoke(self, lease_id: LeaseId, *, timeout: float | None = None) -> LeaseRevokeResponse:
         """Revoke a lease and delete the keys attached to it."""
         request = LeaseRevokeRequest(ID=id_of(lease_id))
+        self._keeper.revoking(request.ID)
         return await self._write(Kind.LEASE_REVOKE, request, LeaseRevokeResponse(), timeout)
 
     async def lease_keep_alive(
@@ -418,13 +425,13 @@ class Client(Administration, Keys):
         )
 
     @asynccontextmanager
-    async def lease(self, ttl: int, *, lease_id: int = 0) -> AsyncIterator[Lease]:
+    async def lease(self, ttl: Duration, *, lease_id: int = 0) -> AsyncIterator[Lease]:
         """Grant a lease, keep it alive while the block runs, and revoke it afterwards.
 
         If the lease is lost, the block is cancelled, and leaving it raises `LeaseLost`.
         """
         requested_at = trio.current_time()
-        grant = await self.lease_grant(ttl, lease_id=lease_id)
+        grant = await self.lease_grant(ttl_of(ttl), lease_id=lease_id)
         try:
             async with self.keep_lease(grant.ID, grant.TTL, granted_at=requested_at) as lease:
                 yield lease
@@ -435,7 +442,7 @@ class Client(Administration, Keys):
                 await self.lease_revoke(grant.ID, timeout=timeout_s)
 
     def keep_lease(
-        self, lease_id: int, ttl: int, *, granted_at: float | None = None
+        self, lease_id: int, ttl: Duration, *, granted_at: float | None = None
     ) -> AbstractAsyncContextManager[Lease]:
         """Keep an existing lease alive while the block runs, like `lease`, but do not revoke it afterwards.
 
@@ -444,28 +451,37 @@ class Client(Administration, Keys):
         """
         self._lifetime.check()
         at = trio.current_time() if granted_at is None else granted_at
-        return self._keeper.kept(lease_id, ttl, at)
+        return self._keeper.kept(lease_id, ttl_of(ttl), at)
 
     # Locks and elections
 
     def lock(
-        self, name: Data, *, ttl: int = LOCK_TTL_S, lease: Lease | None = None, timeout: float | None = None
-    ) -> AbstractAsyncContextManager[locks.Lock]:
-        """Hold the lock `name` while the block runs: `async with client.lock("name"):`.
+        self,
+        name: Data,
+        *,
+        ttl: Duration = LOCK_TTL_S,
+        lease: Lease | None = None,
+        timeout: Duration | None = None,
+    ) -> locks.Mutex:
+        """Return the lock `name`. Hold it in a block, or from `acquire` to `release`.
 
-        If this client crashes, the lock is released after `ttl` seconds. If no server answers for that long,
-        the lock is lost: the block is cancelled, and leaving it raises `LeaseLost`. The lock gets its own
-        lease unless `lease` is given. Raises `WaitTimeout` if another client still holds it after `timeout`
-        seconds; with `timeout=0` this is a try-lock.
+        If this client crashes, the lock is released after `ttl`. If no server answers for that long, the lock
+        is lost: `lost` turns true, an asynchronous block is cancelled, and leaving the block raises
+        `LeaseLost`. The lock gets its own lease unless `lease` is given; callers that share a lease share the
+        lock. A block raises `WaitTimeout` if another client still holds the lock after `timeout`; with
+        `timeout=0` this is a try-lock.
+
+        As in etcd, every key below `name/` counts as a holder, so the lock `jobs` waits for the lock
+        `jobs/1`. Such a wait logs a warning. A key without a lease raises `InvalidRequest` instead.
         """
-        return locks.hold(self, to_bytes(name), ttl, lease, self._lease_limits, timeout)
+        return locks.Mutex(self, to_bytes(name), ttl_of(ttl), lease, self._lease_limits, timeout)
 
-    def election(self, name: Data, *, ttl: int = ELECTION_TTL_S) -> Election:
+    def election(self, name: Data, *, ttl: Duration = ELECTION_TTL_S) -> Election:
         """Return the election `name`: `async with client.election("name").campaign("me"):`.
 
         Candidates lead one at a time, in order of arrival. `ttl` is as in `lock`.
         """
-        return Election(self, to_bytes(name), ttl, self._lease_limits)
+        return Election(self, to_bytes(name), ttl_of(ttl), self._lease_limits)
 
     def every(
         self,

@@ -58,6 +58,12 @@ class LeaseLimits:
     release_timeout_s: float = 2.0
 
 
+LEASE_MARGIN_S: Final = 0.05
+"""A holder gives up an unrenewed lease this much before its TTL ends, to cancel its block in time."""
+
+CLOCK_DRIFT_MAX: Final = 0.001
+"""It also allows for a server's clock that is faster by this fraction. NTP slews each clock by up to half."""
+
 TXN_OPERATIONS: Final = 128
 """etcd's default limit on the operations in a transaction."""
 

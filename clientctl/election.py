@@ -8,7 +8,8 @@ from typing import Self
 
 from clientctl.config import LeaseLimits
 from clientctl.errors import Compacted, LeaseLost
-from clientctl.internal.wait_queue import KeyQueue, QueueClient, QueueEntry, leave, retry
+from clientctl.internal.durations import Duration
+from clientctl.internal.wait_queue import KeyQueue, QueueClient, QueueEntry, retry
 from clientctl.leases import Lease
 from clientctl.requests import Data, put_request, to_bytes, txn_request, watch_request
 from clientctl.watch import Watch
@@ -27,19 +28,26 @@ class Leadership:
         self.lease = lease
         self.held = place.held
         self._client = client
+        self._entry = place
         self._limits = limits
+
+    @property
+    def lost(self) -> bool:
+        """True if this client has resigned or its lease is lost. It turns true before the next one leads."""
+        return self._entry.is_lost
 
     async def proclaim(self, value: Data) -> TxnResponse:
         """Publish a new value to observers. Raises `LeaseLost` if this client no longer leads."""
         request = txn_request([self.held], [put_request(self.key, value, lease=self.lease.id)])
-        reply = await retry(lambda: self._client.execute_txn(request), self._limits)
+        with self.lease.guard():
+            reply = await retry(lambda: self._client.execute_txn(request), self._limits)
         if not reply.succeeded:
             raise LeaseLost(errors.NOT_FOUND, "no longer the leader of the election")
         return reply
 
     async def resign(self) -> None:
         """Let the next candidate lead. Leaving the `campaign` block also resigns."""
-        await leave(self._client, self.key, self._limits)
+        await self._entry.leave()
 
 
 class Election:
@@ -54,7 +62,7 @@ class Election:
 
     @asynccontextmanager
     async def campaign(
-        self, value: Data = b"", *, lease: Lease | None = None, timeout: float | None = None
+        self, value: Data = b"", *, lease: Lease | None = None, timeout: Duration | None = None
     ) -> AsyncIterator[Leadership]:
         """Campaign for leadership. The block runs once the election is won, and leaving it resigns.
 

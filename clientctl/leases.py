@@ -1,18 +1,18 @@
 """Keeps a client's leases alive on one shared stream, and cancels the holder of a lost lease.
 
-A lease is lost when the server says so, or when its TTL has elapsed since the last successful renewal was
-sent, because the server may have expired it by then. Client and server each measure durations on their own
-clock, so the clocks need not agree.
+A lease is lost when the server says so, or just before its TTL has elapsed since the last successful renewal
+was sent, because the server may expire it then. Client and server each measure durations on their own clock,
+so the clocks need not agree.
 """
 
 import heapq
 from collections import deque
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
 
 import trio
 
-from clientctl.config import LeaseLimits
+from clientctl.config import CLOCK_DRIFT_MAX, LEASE_MARGIN_S, LeaseLimits
 from clientctl.connection.link import LEASE, REFUSALS, REQUIRE_LEADER, Link
 from clientctl.connection.shared_link import SharedLink
 from clientctl.errors import LeaseLost, not_done
@@ -22,42 +22,101 @@ from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveRespons
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 
 
+def _trusted_until(sent_at: float, ttl: int) -> float:
+    """Return until when a holder may rely on a grant or a renewal that it sent at `sent_at`."""
+    return sent_at + ttl * (1 - CLOCK_DRIFT_MAX) - LEASE_MARGIN_S
+
+
 class Lease:
     """A lease that is being kept alive. `ttl` is the TTL in seconds that the server granted."""
 
     def __init__(self, lease_id: int, ttl: int, scope: trio.CancelScope) -> None:
         self.id = lease_id
         self.ttl = ttl
-        self._scope = scope
+        self._clock = trio.lowlevel.current_clock()
+        self._deadline = scope.deadline
+        self._is_lost = self._is_revoked = False
+        # The blocks that a loss cancels. A lock of another blocking or asyncio client is in another Trio run.
+        self._blocks = {scope: trio.lowlevel.current_trio_token()}
         # Used by `LeaseKeeper`: the send times of the renewals in flight, and when the next renewal is due.
         self.sent: deque[float] = deque()
         self.due_at = 0.0
 
     @property
     def lost(self) -> bool:
-        """True if the lease has ended, or may have."""
-        return self._scope.cancel_called
+        """True if the lease has ended, or may have. It turns true before a server can expire the lease, and
+        stays true. It reads the clock, so it is right on any thread, even if no task has run for long."""
+        if self._is_revoked or not self.remaining_s:
+            self._is_lost = True
+        return self._is_lost
+
+    @property
+    def remaining_s(self) -> float:
+        """The seconds until the lease is lost, unless it is renewed."""
+        return 0.0 if self._is_lost else max(0.0, self._deadline - self._clock.current_time())
 
     def check(self) -> None:
         """Raise `LeaseLost` if the lease is lost."""
         if self.lost:
-            raise LeaseLost(errors.NOT_FOUND, f"lease {self.id:016x} expired or revoked")
+            raise lease_lost(self.id)
+
+    @contextmanager
+    def guard(self) -> Iterator[None]:
+        """Cancel the block, which may be in any task, if the lease is lost; leaving it raises `LeaseLost`."""
+        self.check()
+        with trio.CancelScope() as scope:
+            self._blocks[scope] = trio.lowlevel.current_trio_token()
+            try:
+                self._limit(scope)
+                yield
+            finally:
+                del self._blocks[scope]
+        if scope.cancelled_caught or not self.remaining_s:
+            raise lease_lost(self.id)
 
     # Called by `LeaseKeeper`
 
     def renewed(self, response: LeaseKeepAliveResponse, pause_min_s: float) -> None:
         """Handle the server's response to a renewal."""
         sent_at = self.sent.popleft()
-        if response.TTL <= 0:
-            self._scope.cancel()
+        if response.TTL <= 0 or not self.remaining_s:
+            self.refused()
         else:
             self.ttl = response.TTL
-            self._scope.deadline = sent_at + response.TTL
+            self._deadline = _trusted_until(sent_at, response.TTL)
             self.due_at = sent_at + max(response.TTL / 3, pause_min_s)
+            self._limit_blocks()
 
     def refused(self) -> None:
         """Mark the lease as lost, because no server will renew it."""
-        self._scope.cancel()
+        self._is_lost = True
+        self._limit_blocks()
+
+    def revoking(self) -> None:
+        """Make `lost` true, because this client is about to revoke the lease. That cancels no block yet: the
+        revocation may come from one."""
+        self._is_revoked = True
+
+    def _limit_blocks(self) -> None:
+        for scope, token in self._blocks.copy().items():
+            if token is trio.lowlevel.current_trio_token():
+                self._limit(scope)
+            else:
+                with suppress(trio.RunFinishedError):
+                    token.run_sync_soon(self._limit, scope)
+
+    def _limit(self, scope: trio.CancelScope) -> None:
+        if not self.remaining_s:
+            scope.cancel()
+        elif trio.lowlevel.current_clock() is self._clock:
+            scope.deadline = self._deadline
+        else:
+            scope.deadline = trio.current_time() + self.remaining_s
+
+
+def lease_lost(lease_id: int) -> LeaseLost:
+    """Return the exception for a lost lease."""
+    return LeaseLost(errors.NOT_FOUND, f"lease {lease_id:016x} expired or revoked")
 
 
 class LeaseKeeper:
@@ -71,8 +130,8 @@ class LeaseKeeper:
         # the lease's `due_at`.
         self._due: list[tuple[float, int, Lease]] = []
         self._entries = 0
-        # The ids of the renewals in flight, oldest first; an ordered set.
-        self._unanswered: dict[int, None] = {}
+        # The leases with a renewal in flight, oldest first. One may have been left, and its id be kept anew.
+        self._unanswered: dict[int, Lease] = {}
         self._work = trio.Event()
 
     @asynccontextmanager
@@ -86,7 +145,7 @@ class LeaseKeeper:
             raise ValueError(f"lease {lease_id:016x} is kept already")
         if len(self._leases) >= self._limits.leases_max:
             raise not_done(errors.RESOURCE_EXHAUSTED, "clientctl: too many leases")
-        with trio.CancelScope(deadline=granted_at + ttl) as scope:
+        with trio.CancelScope(deadline=_trusted_until(granted_at, ttl)) as scope:
             lease = self._leases[lease_id] = Lease(lease_id, ttl, scope)
             lease.due_at = granted_at + ttl / 3
             self._schedule(lease)
@@ -94,7 +153,15 @@ class LeaseKeeper:
                 yield lease
             finally:
                 del self._leases[lease_id]
-        lease.check()
+                was_lost = not lease.remaining_s
+                lease.refused()  # locks in other tasks must end before the lease is revoked
+        if was_lost:
+            raise lease_lost(lease_id)
+
+    def revoking(self, lease_id: int) -> None:
+        """Tell the holder of a lease, if it is kept here, that this client is about to revoke it."""
+        if (lease := self._leases.get(lease_id)) is not None:
+            lease.revoking()
 
     async def run(self) -> None:
         """Renew leases when they are due, until cancelled."""
@@ -164,10 +231,13 @@ class LeaseKeeper:
             due_at, _, lease = heapq.heappop(self._due)
             if self._leases.get(lease.id) is not lease or lease.due_at != due_at:
                 continue
-            if lease.sent:
+            if not lease.remaining_s:
+                lease.refused()
+                continue
+            if lease.id in self._unanswered:
                 return False
             lease.sent.append(now)
-            self._unanswered[lease.id] = None
+            self._unanswered[lease.id] = lease
             lease.due_at = now + min(limits.answer_timeout_s, max(lease.ttl / 3, limits.renewal_pause_min_s))
             self._schedule(lease)
             await stream.send(LeaseKeepAliveRequest(ID=lease.id))
@@ -179,9 +249,7 @@ class LeaseKeeper:
             while True:
                 for response in await stream.receive_all():
                     self._link.served()
-                    self._unanswered.pop(response.ID, None)
-                    lease = self._leases.get(response.ID)
-                    if lease is not None and lease.sent:
+                    if (lease := self._unanswered.pop(response.ID, None)) is not None:
                         lease.renewed(response, self._limits.renewal_pause_min_s)
                         self._schedule(lease)
                 await trio.lowlevel.checkpoint()

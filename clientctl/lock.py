@@ -1,12 +1,24 @@
 """Named locks, using etcd's recipe: the client with the oldest key in the queue holds the lock."""
 
+from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, AsyncContextDecorator, asynccontextmanager
+from types import TracebackType
+from typing import Final, Generic, Protocol, TypeVar
+
+import trio
 
 from clientctl.config import LeaseLimits
+from clientctl.errors import WaitTimeout
+from clientctl.internal.durations import Duration, seconds_of, timeout_of
 from clientctl.internal.wait_queue import KeyQueue, QueueClient, QueueEntry
 from clientctl.leases import Lease
+from raftd.shared.etcd.lock_recipe import quoted
 from raftd.shared.pb.rpc_pb2 import Compare
+
+NOT_ACQUIRED: Final = "the lock is not acquired"
+
+_Lease_co = TypeVar("_Lease_co", covariant=True)
 
 
 class Lock:
@@ -21,11 +33,17 @@ class Lock:
         self.revision = place.revision
         self.lease = lease
         self._entry = place
+        self._held = place.held
 
     @property
     def held(self) -> Compare:
         """A condition for `Client.txn` that is true only while the lock is held."""
-        return self._entry.held
+        return self._held
+
+    @property
+    def lost(self) -> bool:
+        """True if the lock is released or its lease is lost. It turns true before the next holder starts."""
+        return self._entry.is_lost
 
 
 @asynccontextmanager
@@ -40,3 +58,199 @@ async def hold(
     """Hold a lock while the block runs. See `Client.lock`."""
     async with KeyQueue(client, name, limits).acquire(b"", ttl, lease, timeout) as (place, held_by):
         yield Lock(place, held_by)
+
+
+class _Held(Protocol[_Lease_co]):
+    @property
+    def key(self) -> bytes: ...
+
+    @property
+    def revision(self) -> int: ...
+
+    @property
+    def held(self) -> Compare: ...
+
+    @property
+    def lease(self) -> _Lease_co: ...
+
+    @property
+    def lost(self) -> bool: ...
+
+
+class BaseMutex(ABC, Generic[_Lease_co]):
+    """What the locks of all three clients have in common. Attributes that describe the held lock raise
+    RuntimeError while it is not acquired."""
+
+    def __init__(self, timeout: Duration | None) -> None:
+        self._timeout_s = timeout_of(timeout)
+
+    @abstractmethod
+    def _current(self) -> _Held[_Lease_co] | None:
+        """Return the lock that this object has acquired and not yet released."""
+
+    def locked(self) -> bool:
+        """True from `acquire` until `release` of this object, even if the lock is lost in between."""
+        return self._current() is not None
+
+    @property
+    def lost(self) -> bool:
+        """False only while this object holds the lock. It turns true before the next holder starts."""
+        lock = self._current()
+        return lock is None or lock.lost
+
+    @property
+    def key(self) -> bytes:
+        """The holder's key."""
+        return self._acquired().key
+
+    @property
+    def revision(self) -> int:
+        """A fencing token: it increases with each new holder."""
+        return self._acquired().revision
+
+    @property
+    def held(self) -> Compare:
+        """A condition for `Client.txn` that is true only while the lock is held."""
+        return self._acquired().held
+
+    @property
+    def lease(self) -> _Lease_co:
+        """The lease of the holder's key."""
+        return self._acquired().lease
+
+    def _acquired(self) -> _Held[_Lease_co]:
+        if (lock := self._current()) is None:
+            raise RuntimeError(NOT_ACQUIRED)
+        return lock
+
+    def _wait_s(self, blocking: bool, timeout: Duration | None) -> float:
+        """Return how long `acquire` waits. The arguments are those of `threading.Lock.acquire`."""
+        if not isinstance(blocking, int):
+            raise TypeError("blocking must be True or False: give a duration as timeout=")
+        if timeout is None or timeout == -1:
+            return self._timeout_s if blocking else 0
+        if not blocking:
+            raise ValueError("blocking=False and timeout exclude each other")
+        if seconds_of(timeout) < 0:
+            raise ValueError("timeout must not be negative, except for -1")
+        return seconds_of(timeout)
+
+
+class Mutex(BaseMutex[Lease], AsyncContextDecorator):
+    """Returned by `Client.lock`. Use it in `async with`, or call `acquire` and `release`, any number of
+    times. Tasks that share it exclude each other. It is not reentrant."""
+
+    def __init__(
+        self,
+        client: QueueClient,
+        name: bytes,
+        ttl: int,
+        lease: Lease | None,
+        limits: LeaseLimits,
+        timeout: Duration | None,
+    ) -> None:
+        super().__init__(timeout)
+        self._client, self._name, self._ttl, self._lease, self._limits = client, name, ttl, lease, limits
+        # Keeps this object's next user out until the last one has released it, even after a loss.
+        self._turn = trio.Semaphore(1)
+        self._lock: Lock | None = None
+        self._block: AbstractAsyncContextManager[Lock] | None = None
+        self._keeper: _Keeper | None = None
+
+    def _current(self) -> Lock | None:
+        return self._lock
+
+    async def __aenter__(self) -> Lock:
+        block = self.holding(self._timeout_s)
+        lock = await block.__aenter__()
+        self._block = block
+        return lock
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> bool | None:
+        block, self._block = self._block, None
+        assert block is not None, "it was entered"
+        return await block.__aexit__(kind, error, traceback)
+
+    @asynccontextmanager
+    async def holding(self, timeout_s: float) -> AsyncIterator[Lock]:
+        """Like `async with` on this object, with another timeout."""
+        block = await self._take_turn(timeout_s)
+        try:
+            async with block as self._lock:
+                yield self._lock
+        finally:
+            self._end_turn()
+
+    async def acquire(self, blocking: bool = True, timeout: Duration | None = -1) -> bool:
+        """Wait for the lock, and return True; or False if it is still taken after `timeout`, which defaults
+        to that of `Client.lock`. `blocking=False` does not wait. A loss cancels nothing: check `lost`."""
+        try:
+            keeper = _Keeper(await self._take_turn(self._wait_s(blocking, timeout)))
+            try:
+                self._lock = await self._client.queue_entries.nursery().start(keeper.run)
+            except BaseException:
+                self._end_turn()
+                raise
+        except WaitTimeout:
+            return False
+        self._keeper = keeper
+        return True
+
+    async def release(self) -> None:
+        """Release what `acquire` has taken, even if the caller is being cancelled. Raises `LeaseLost` if the
+        lock was lost meanwhile, and RuntimeError if it is not acquired."""
+        keeper, self._keeper = self._keeper, None
+        if keeper is None:
+            raise RuntimeError(NOT_ACQUIRED if self._block is None else "only its block releases this lock")
+        try:
+            await keeper.stop()
+        finally:
+            self._end_turn()
+
+    async def _take_turn(self, timeout_s: float) -> AbstractAsyncContextManager[Lock]:
+        """Wait for the other users of this object. Return the lock's block, with the remaining timeout."""
+        try:
+            self._turn.acquire_nowait()
+        except trio.WouldBlock:
+            with trio.move_on_at(trio.current_time() + timeout_s) as waiting:
+                await self._turn.acquire()
+            if waiting.cancelled_caught:
+                raise WaitTimeout.of(quoted(self._name), timeout_s) from None
+            timeout_s = waiting.deadline - trio.current_time()
+        return hold(self._client, self._name, self._ttl, self._lease, self._limits, timeout_s)
+
+    def _end_turn(self) -> None:
+        self._lock = None
+        self._turn.release()
+
+
+class _Keeper:
+    """Runs a lock's block in a task of the client, from `acquire` to `release`."""
+
+    def __init__(self, block: AbstractAsyncContextManager[Lock]) -> None:
+        self._block = block
+        self._stopping, self._stopped = trio.Event(), trio.Event()
+        self._error: Exception | None = None
+
+    async def run(self, task_status: trio.TaskStatus[Lock]) -> None:
+        is_started = False
+        try:
+            async with self._block as lock:
+                task_status.started(lock)
+                is_started = True
+                await self._stopping.wait()
+        except Exception as error:
+            if not is_started:
+                raise
+            self._error = error
+        finally:
+            self._stopped.set()
+
+    async def stop(self) -> None:
+        self._stopping.set()
+        with trio.CancelScope(shield=True):  # bounded by `LeaseLimits.release_timeout_s`
+            await self._stopped.wait()
+        if self._error is not None:
+            raise self._error

@@ -18,7 +18,7 @@ leaving the block raises `LeaseLost`, and `Lease.lost` can be polled before that
 import math
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from contextlib import AbstractAsyncContextManager, contextmanager, suppress
+from contextlib import AbstractAsyncContextManager, ContextDecorator, contextmanager, suppress
 from functools import partial
 from typing import Concatenate, ParamSpec, Self, TypeVar
 
@@ -27,9 +27,10 @@ import trio
 from clientctl import cache, election
 from clientctl import client as trio_client
 from clientctl.config import ELECTION_TTL_S, LOCK_TTL_S, STALE_AFTER_S, TIMEOUT_S
-from clientctl.errors import ClientClosed, KeyValueError
+from clientctl.errors import ClientClosed, KeyValueError, WaitTimeout
 from clientctl.internal.background_client import Background, PerProcess, documented_as, with_arguments
-from clientctl.internal.thread_safe_handles import Lease, Lock, OpenCache, OpenElection, usable
+from clientctl.internal.durations import Duration
+from clientctl.internal.thread_safe_handles import Lease, Lock, OpenCache, OpenElection, OpenMutex, usable
 from clientctl.requests import Data
 from clientctl.tls import Tls
 from clientctl.watch import Watch as WatchOnTrio
@@ -103,31 +104,34 @@ def _as_async(make: Callable[[], _T]) -> Callable[[], Awaitable[_T]]:
 
 
 @contextmanager
-def _cancelled_on_error(thread: TrioThread) -> Iterator[trio.CancelScope]:
-    """Yield a scope for a task on the thread. It exists before the task, so that Ctrl-C at any point of the
-    block cancels the task."""
-    scope = trio.CancelScope()
-    try:
-        yield scope
-    except BaseException:
-        thread.call_soon(scope.cancel)
-        raise
-
-
-@contextmanager
 def _enter_on_thread(
     thread: TrioThread, manager: Callable[[], AbstractAsyncContextManager[_T]]
 ) -> Iterator[tuple[_T, Entered[_T]]]:
-    with _cancelled_on_error(thread) as scope:
-        entered = Entered(thread, manager, scope)
-        value = entered.value.result()
+    """Hold a lease or a leadership of the Trio client for the block."""
+    entered = Entered(thread, manager, lingers=True)
+    try:
+        value = entered.enter().result()
         try:
             yield value, entered
         except BaseException:
-            with suppress(KeyValueError, ClientClosed):
-                entered.leave().result()
+            _leave(entered, has_failed=True)
             raise
+        _leave(entered)
+    except BaseException:
+        entered.abandon()
+        raise
+
+
+def _leave(entered: Entered[_T], *, has_failed: bool = False) -> None:
+    """Exit a context manager. If its block has failed, that error takes precedence."""
+    try:
         entered.leave().result()
+    except (KeyValueError, ClientClosed):
+        if not has_failed:
+            raise
+    except BaseException:
+        entered.abandon()
+        raise
 
 
 class Client:
@@ -197,26 +201,22 @@ class Client:
     leases = _wrap_call(trio_client.Client.leases)
 
     @contextmanager
-    def lease(self, ttl: int, *, lease_id: int = 0) -> Iterator[Lease]:
+    def lease(self, ttl: Duration, *, lease_id: int = 0) -> Iterator[Lease]:
         """Grant a lease, keep it alive while the block runs, and revoke it afterwards."""
         grant = partial(self.on_trio.lease, ttl, lease_id=lease_id)
         with _enter_on_thread(self.thread, grant) as (lease, entered):
             yield Lease(lease, entered)
 
-    @contextmanager
+    @documented_as(trio_client.Client.lock, returns="Mutex")
     def lock(
-        self, name: Data, *, ttl: int = LOCK_TTL_S, lease: Lease | None = None, timeout: float | None = None
-    ) -> Iterator[Lock]:
-        """Hold the lock `name` while the block runs. If this client crashes, the lock is released after `ttl`
-        seconds. The lock gets its own lease unless `lease` is given; callers that share a lease share the
-        lock.
-
-        Raises `WaitTimeout` if another client still holds it after `timeout` seconds; with `timeout=0` this
-        is a try-lock.
-        """
-        hold = partial(self.on_trio.lock, name, ttl=ttl, lease=usable(lease), timeout=timeout)
-        with _enter_on_thread(self.thread, hold) as (lock, entered):
-            yield Lock.of(lock, entered)
+        self,
+        name: Data,
+        *,
+        ttl: Duration = LOCK_TTL_S,
+        lease: Lease | None = None,
+        timeout: Duration | None = None,
+    ) -> "Mutex":
+        return Mutex(self, name, ttl, lease, timeout)
 
     def cache(self, prefix: Data, *, stale_after: float = STALE_AFTER_S) -> "Cache":
         """Return a read-only mapping of the keys under `prefix`, kept current until it is closed or its
@@ -227,7 +227,7 @@ class Client:
         """
         return Cache(self, prefix, stale_after)
 
-    def election(self, name: Data, *, ttl: int = ELECTION_TTL_S) -> "Election":
+    def election(self, name: Data, *, ttl: Duration = ELECTION_TTL_S) -> "Election":
         """Return the election `name`: `with client.election("name").campaign("me"):`."""
         return Election(self.thread, self.on_trio.election(name, ttl=ttl), self)
 
@@ -253,6 +253,42 @@ class Client:
 
 
 Client.__doc__ = with_arguments(Client.__doc__)
+
+
+class Mutex(OpenMutex, ContextDecorator):
+    """Returned by `Client.lock`, and used like a `threading.Lock`: in `with`, or by `acquire` and `release`,
+    any number of times. Threads that share it exclude each other. It is not reentrant."""
+
+    def __enter__(self) -> Lock:
+        entered = self._attempt(self._timeout_s)
+        try:
+            entered.abandon_with(self)  # Ctrl-C can keep `__exit__` from running
+            return self._note(entered, entered.enter().result())
+        except BaseException:
+            entered.abandon()
+            raise
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        assert self._hold is not None, "it was entered"
+        _leave(self._hold[0], has_failed=kind is not None)
+
+    def acquire(self, blocking: bool = True, timeout: Duration | None = -1) -> bool:
+        """Wait for the lock, and return True; or False if it is still taken after `timeout`, which defaults
+        to that of `Client.lock`. `blocking=False` does not wait."""
+        entered = self._attempt(self._wait_s(blocking, timeout))
+        try:
+            self._note(entered, entered.enter().result())
+            return True
+        except WaitTimeout:
+            return False
+        except BaseException:
+            entered.abandon()
+            raise
+
+    def release(self) -> None:
+        """Release the lock. Raises `LeaseLost` if it was lost meanwhile, and RuntimeError if it is not
+        acquired."""
+        _leave(self._to_release())
 
 
 class Watch:
@@ -323,9 +359,12 @@ class Cache(OpenCache):
                 made.fallback = None if inherited is None else inherited.snapshot()
                 return made
 
-            with _cancelled_on_error(client.thread) as scope:
-                entered = Entered(client.thread, make, scope)
-                self._latest = entered.value.result()
+            entered = Entered(client.thread, make)
+            try:
+                self._latest = entered.enter().result()
+            except BaseException:
+                entered.abandon()
+                raise
             return entered
 
         self._entered = PerProcess(enter)
@@ -364,7 +403,7 @@ class Election(OpenElection):
 
     @contextmanager
     def campaign(
-        self, value: Data = b"", *, lease: Lease | None = None, timeout: float | None = None
+        self, value: Data = b"", *, lease: Lease | None = None, timeout: Duration | None = None
     ) -> Iterator["Leadership"]:
         """Campaign for leadership. The block runs once the election is won, and leaving it resigns.
 
@@ -394,6 +433,11 @@ class Leadership:
         self.lease = lease
         self._thread = thread
         self._leadership = leadership
+
+    @property
+    def lost(self) -> bool:
+        """True if this client has resigned or its lease is lost. It turns true before the next one leads."""
+        return self.lease.lost or self._leadership.lost
 
     def proclaim(self, value: Data) -> TxnResponse:
         """Publish a new value to observers."""

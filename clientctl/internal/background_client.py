@@ -10,13 +10,13 @@ import threading
 import warnings
 import weakref
 from collections.abc import AsyncIterator, Callable
-from concurrent.futures import Future
 from contextlib import asynccontextmanager
 from functools import partial, wraps
 from typing import Any, Generic, TypeVar
 
 from clientctl.client import Client
 from clientctl.errors import ClientClosed
+from raftd.shared.tasks.promise import Promise
 from raftd.shared.tasks.trio_thread import Entered, TrioThread
 
 _T = TypeVar("_T")
@@ -52,13 +52,14 @@ class _Running:
         self.thread = TrioThread(ended=_closed)
         self.client: Client | None = None
         self.entered = Entered(self.thread, partial(self._open, make))
-        self.entered.over.add_done_callback(lambda _: self.thread.stop_soon())
+        self.entered.over.when_set(self.thread.stop_soon)
+        self.entered.enter()
 
     @asynccontextmanager
     async def _open(self, make: Callable[[], Client]) -> AsyncIterator[Client]:
         async with make() as self.client:
             yield self.client
-            await self.thread.begin_closing()  # a waiter needs the client to leave its queue
+            await self.thread.begin_closing(self.entered)  # a waiter needs the client to leave its queue
 
 
 class Background:
@@ -79,7 +80,7 @@ class Background:
         return self._current().thread
 
     @property
-    def opened(self) -> Future[Client]:
+    def opened(self) -> Promise[Client]:
         """Resolves to the client once it is running, which needs no server."""
         return self._current().entered.value
 
@@ -87,7 +88,6 @@ class Background:
     def client(self) -> Client:
         """The client, once it is running."""
         running = self._current()
-        # Ctrl-C in `Future.result` can leave the future locked for all threads, so calls avoid it.
         return running.client or running.entered.value.result()
 
     def close(self) -> None:

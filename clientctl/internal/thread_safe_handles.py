@@ -3,19 +3,20 @@
 
 from abc import abstractmethod
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Protocol
+from functools import partial
+from typing import Any, Protocol
 
 from clientctl import leases
 from clientctl.cache import Cache, CacheView, Snapshot
 from clientctl.client import Client
 from clientctl.election import Election
-from clientctl.errors import KeyValueError, LeaseLost
-from raftd.shared import errors
+from clientctl.errors import KeyValueError
+from clientctl.internal.durations import Duration
+from clientctl.lock import NOT_ACQUIRED, BaseMutex, Mutex
+from clientctl.lock import Lock as LockOnTrio
+from clientctl.requests import Data
 from raftd.shared.pb.rpc_pb2 import Compare
 from raftd.shared.tasks.trio_thread import Entered, TrioThread
-
-if TYPE_CHECKING:
-    from clientctl.lock import Lock as LockOnTrio
 
 
 class Lease:
@@ -33,14 +34,14 @@ class Lease:
 
     @property
     def lost(self) -> bool:
-        """True if the lease has ended, or may have. Always true in a forked child, because the lease belongs
-        to the parent."""
-        return self._entered.is_over
+        """True if the lease has ended, or may have. It turns true before a server can expire the lease, and
+        stays true. Always true in a forked child, because the lease belongs to the parent."""
+        return self._entered.is_over or self.on_trio.lost
 
     def check(self) -> None:
         """Raise `LeaseLost` if the lease is lost."""
         if self.lost:
-            raise LeaseLost(errors.NOT_FOUND, f"lease {self.id:016x} expired or revoked")
+            raise leases.lease_lost(self.id)
 
 
 def usable(lease: Lease | None) -> leases.Lease | None:
@@ -64,8 +65,13 @@ class Lock:
     held: Compare
     lease: Lease
 
+    @property
+    def lost(self) -> bool:
+        """True if the lock is released or its lease is lost. It turns true before the next holder starts."""
+        return self.lease.lost
+
     @classmethod
-    def of(cls, lock: "LockOnTrio", entered: Entered[Any]) -> "Lock":
+    def of(cls, lock: LockOnTrio, entered: Entered[Any]) -> "Lock":
         return cls(lock.key, lock.revision, lock.held, Lease(lock.lease, entered))
 
 
@@ -75,6 +81,40 @@ class _Client(Protocol):
 
     @property
     def on_trio(self) -> Client: ...
+
+
+class OpenMutex(BaseMutex[Lease]):
+    """A handle to a lock. A forked child finds it released, and acquires it on its own connection."""
+
+    def __init__(
+        self, client: _Client, name: Data, ttl: Duration, lease: Lease | None, timeout: Duration | None
+    ) -> None:
+        self._hold: tuple[Entered[LockOnTrio], Lock] | None = None
+        super().__init__(timeout)
+        self._client, self._name, self._ttl, self._lease = client, name, ttl, lease
+        self._mutexes: dict[TrioThread, Mutex] = {}
+
+    def _current(self) -> Lock | None:
+        hold = self._hold
+        return None if hold is None or hold[0].is_left else hold[1]
+
+    def _attempt(self, timeout_s: float) -> Entered[LockOnTrio]:
+        """Return the block that will hold the lock. It has not begun."""
+        thread = self._client.thread
+        fresh = self._client.on_trio.lock(self._name, ttl=self._ttl, lease=usable(self._lease))
+        mutex = self._mutexes.setdefault(thread, fresh)
+        return Entered(thread, partial(mutex.holding, timeout_s), lingers=True)
+
+    def _note(self, entered: Entered[LockOnTrio], on_trio: LockOnTrio) -> Lock:
+        lock = Lock.of(on_trio, entered)
+        self._hold = entered, lock
+        return lock
+
+    def _to_release(self) -> Entered[LockOnTrio]:
+        hold = self._hold
+        if hold is None or hold[0].is_left:
+            raise RuntimeError(NOT_ACQUIRED)
+        return hold[0]
 
 
 class OpenElection:

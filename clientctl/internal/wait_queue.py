@@ -3,16 +3,16 @@
 Every step is idempotent, so it is retried when its outcome is unknown, until the lease is lost.
 """
 
-import math
+import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
-from dataclasses import dataclass
 from typing import Protocol, TypeVar
 
 import trio
 
 from clientctl.config import TIMEOUT_S, LeaseLimits
 from clientctl.errors import Compacted, InvalidRequest, KeyValueError, LeaseLost, WaitTimeout
+from clientctl.internal.durations import Duration, timeout_of
 from clientctl.leases import Lease
 from clientctl.requests import (
     delete_request,
@@ -34,10 +34,15 @@ from raftd.shared.pb.rpc_pb2 import (
 )
 
 _Value = TypeVar("_Value")
+_ENDED_WHILE_WAITING = "the lease ended while waiting"
+
+log = logging.getLogger("clientctl")
 
 
 class QueueClient(Protocol):
     """The operations of `clientctl.client.Client` that locks and elections use."""
+
+    queue_entries: "QueueEntries"
 
     async def execute_range(self, request: RangeRequest) -> RangeResponse: ...
 
@@ -50,17 +55,78 @@ class QueueClient(Protocol):
     def lease(self, ttl: int) -> AbstractAsyncContextManager[Lease]: ...
 
 
-@dataclass(frozen=True, slots=True)
 class QueueEntry:
-    """An entry in the queue: its key, and the key's create revision, which determines the order."""
+    """A lease's key in a queue, and the key's create revision, which determines the order; 0 until it is
+    known. Callers that share a lease share the entry, and the last one to leave deletes it."""
 
-    key: bytes
-    revision: int
+    def __init__(self, client: QueueClient, key: bytes, lease: Lease, limits: LeaseLimits) -> None:
+        self.key = key
+        self.revision = 0
+        self.users = 0
+        self.has_left = False
+        self.gone = trio.Event()
+        self._client = client
+        self._lease = lease
+        self._limits = limits
+        self._refusal: InvalidRequest | None = None
 
     @property
     def held(self) -> Compare:
         """A transaction condition that is true while this entry exists."""
         return lock_recipe.is_held(self.key, self.revision)
+
+    @property
+    def is_lost(self) -> bool:
+        """True if the key is deleted, or may be."""
+        return self.has_left or self._lease.lost
+
+    async def leave(self) -> None:
+        """Delete the key, even if the caller is being cancelled.
+
+        If no server is reached in time, the deletion goes on in the background. Otherwise a lease that is
+        still renewed would keep the lock from everybody.
+        """
+        if not self.has_left:
+            self.has_left = True
+            self._client.queue_entries.nursery().start_soon(self._delete)
+        with trio.move_on_after(self._limits.release_timeout_s, shield=True):
+            await self.gone.wait()
+        if self._refusal is not None:
+            raise self._refusal
+
+    def forget(self) -> None:
+        """Note that the key is deleted, or is left to end with its lease."""
+        self.has_left = True
+        if not self.gone.is_set():
+            self.gone.set()
+            del self._client.queue_entries.by_key[self.key]
+
+    async def _delete(self) -> None:
+        async def attempt() -> None:
+            try:
+                if self.revision:  # a delayed attempt must not delete the lease's next entry
+                    await self._client.execute_txn(lock_recipe.release(self.key, self.revision))
+                else:
+                    await self._client.execute_delete(delete_request(self.key))
+            except KeyValueError:
+                if not self._lease.lost:
+                    raise
+
+        try:
+            with suppress(trio.ClosedResourceError):
+                await retry(attempt, self._limits)
+        except InvalidRequest as error:
+            self._refusal = error
+        finally:
+            self.forget()
+
+
+class QueueEntries:
+    """The entries that one client has in all queues. `nursery` returns the client's own."""
+
+    def __init__(self, nursery: Callable[[], trio.Nursery]) -> None:
+        self.nursery = nursery
+        self.by_key: dict[bytes, QueueEntry] = {}
 
 
 async def retry(operate: Callable[[], Awaitable[_Value]], limits: LeaseLimits) -> _Value:
@@ -77,15 +143,6 @@ async def retry(operate: Callable[[], Awaitable[_Value]], limits: LeaseLimits) -
             await trio.sleep(limits.renewal_pause_min_s)
 
 
-async def leave(client: QueueClient, key: bytes, limits: LeaseLimits) -> None:
-    """Delete a queue's key, even if the caller is being cancelled.
-
-    If no server is reached in time, the key is deleted when its lease expires.
-    """
-    with trio.CancelScope(shield=True, deadline=trio.current_time() + limits.release_timeout_s):
-        await retry(lambda: client.execute_delete(delete_request(key)), limits)
-
-
 class KeyQueue:
     """One client's view of the queue of a lock or an election."""
 
@@ -97,33 +154,50 @@ class KeyQueue:
 
     @asynccontextmanager
     async def acquire(
-        self, value: bytes, ttl: int, lease: Lease | None, timeout: float | None = None
+        self, value: bytes, ttl: int, lease: Lease | None, timeout: Duration | None = None
     ) -> AsyncIterator[tuple[QueueEntry, Lease]]:
         """Join the queue, run the block on reaching its head, and then leave the queue.
 
-        The key holds `value`, and is attached to `lease`, or to a new lease of `ttl` seconds. Raises
-        `WaitTimeout` if others are still ahead after `timeout` seconds.
+        The key holds `value`, and is attached to `lease`, or to a new lease of `ttl` seconds. A loss of the
+        lease cancels the block. Raises `WaitTimeout` if others are still ahead after `timeout`.
         """
-        deadline = math.inf if timeout is None else trio.current_time() + timeout
+        if not isinstance(lease, Lease | None):
+            raise TypeError(f"lease must be that of a `client.lease(…)` block, not {type(lease).__name__}")
+        timeout_s = timeout_of(timeout)
+        deadline = trio.current_time() + timeout_s
         async with AsyncExitStack() as stack:
-            # A lease created here is revoked on exit, which deletes the key anyway.
-            must_delete_key = lease is not None
+            owns_lease = lease is None
             if lease is None:
                 lease = await stack.enter_async_context(self._client.lease(ttl))
-            key = lock_recipe.key_of(self._name, lease.id)
-            try:
-                # The deadline only limits the wait for other holders, so a timeout of 0 still acquires a free
-                # lock.
-                with trio.move_on_at(deadline + TIMEOUT_S) as waiting:
-                    entry, is_first = await self._enter(key, lease.id, value)
-                    if not is_first:
-                        await self._wait_for_turn(entry, deadline, waiting)
-                if waiting.cancelled_caught:
-                    raise WaitTimeout.of(repr(self._name.decode(errors="backslashreplace")), timeout)
-                yield entry, lease
-            finally:
-                if must_delete_key:
-                    await leave(self._client, key, self._limits)
+            else:
+                stack.enter_context(lease.guard())
+            # The deadline only limits the wait for other holders, so a timeout of 0 still acquires a free
+            # lock.
+            with trio.move_on_at(deadline + TIMEOUT_S) as waiting:
+                entry = await self._entry_of(lease)
+                entry.users += 1
+                stack.push_async_callback(self._stop_using, entry, owns_lease)
+                if not await self._enter(entry, lease.id, value):
+                    await self._wait_for_turn(entry, deadline, waiting)
+            if waiting.cancelled_caught:
+                raise WaitTimeout.of(lock_recipe.quoted(self._name), timeout_s)
+            if entry.is_lost:
+                raise LeaseLost(errors.NOT_FOUND, _ENDED_WHILE_WAITING)
+            yield entry, lease
+
+    async def _entry_of(self, lease: Lease) -> QueueEntry:
+        """Return the entry that other users of the lease have, or a new one once its last one is deleted."""
+        key, entries = lock_recipe.key_of(self._name, lease.id), self._client.queue_entries.by_key
+        while key in entries and entries[key].has_left:
+            await entries[key].gone.wait()
+        return entries.setdefault(key, QueueEntry(self._client, key, lease, self._limits))
+
+    async def _stop_using(self, entry: QueueEntry, owns_lease: bool) -> None:
+        entry.users -= 1
+        if owns_lease:  # it is revoked next, which deletes the key
+            entry.forget()
+        elif not entry.users:
+            await entry.leave()
 
     async def first(self) -> RangeResponse:
         """Read the first key of the queue."""
@@ -135,17 +209,18 @@ class KeyQueue:
     async def _transact(self, request: TxnRequest) -> TxnResponse:
         return await retry(lambda: self._client.execute_txn(request), self._limits)
 
-    async def _enter(self, key: bytes, lease_id: int, value: bytes) -> tuple[QueueEntry, bool]:
-        """Create this lease's key in the queue, or update its value if it exists. Also return whether the key
-        is known to be first in the queue."""
+    async def _enter(self, entry: QueueEntry, lease_id: int, value: bytes) -> bool:
+        """Create the entry's key, or update its value if it exists. Return whether the key is known to be
+        first in the queue."""
         reply = await self._transact(lock_recipe.entry(self._name, lease_id, value))
         if reply.succeeded:
-            return QueueEntry(key, reply.header.revision), lock_recipe.is_first(key, reply)
+            entry.revision = reply.header.revision
+            return lock_recipe.is_first(entry.key, reply)
         found = reply.responses[0].response_range.kvs[0]
-        entry = QueueEntry(key, found.create_revision)
+        entry.revision = found.create_revision
         if found.value != value:
-            await self._transact(lock_recipe.change(key, entry.revision, lease_id, value))
-        return entry, False
+            await self._transact(lock_recipe.change(entry.key, entry.revision, lease_id, value))
+        return False
 
     async def _wait_for_turn(self, entry: QueueEntry, deadline: float, waiting: trio.CancelScope) -> None:
         """Wait until every older key is deleted, or cancel `waiting` if one remains at the deadline. Raises
@@ -155,9 +230,21 @@ class KeyQueue:
             waiting.deadline = deadline
             await self._until_deleted(key, start_revision)
 
-        turn = lock_recipe.wait_for_turn(self._name, entry.key, entry.revision, self._read, until_deleted)
-        if await turn is None:
-            raise LeaseLost(errors.NOT_FOUND, "the lease ended while waiting")
+        try:
+            turn = await lock_recipe.wait_for_turn(
+                self._name, entry.key, entry.revision, self._read, until_deleted, self._warn
+            )
+        except lock_recipe.Obstructed as error:
+            raise InvalidRequest(errors.FAILED_PRECONDITION, str(error)) from None
+        if turn is None:
+            raise LeaseLost(errors.NOT_FOUND, _ENDED_WHILE_WAITING)
+
+    def _warn(self, key: bytes) -> None:
+        log.warning(
+            "%s waits for the key %s: every key below the name of a lock or an election counts as a holder",
+            lock_recipe.quoted(self._name),
+            lock_recipe.quoted(key),
+        )
 
     async def _until_deleted(self, key: bytes, start_revision: int) -> None:
         """Wait until the key is deleted, or may have been while the connection was lost."""

@@ -122,3 +122,13 @@ async def test_renewing_once(autojump_clock: MockClock) -> None:
         assert (await client.lease_keep_alive(7)).TTL == 9
         there.renew = lambda lease: 0
         assert (await client.lease_keep_alive(7)).TTL == 0
+
+
+async def test_a_holder_is_cancelled_before_its_ttl_has_passed(autojump_clock, server):
+    server.renew = lambda lease: None
+    async with client_of(server) as client:
+        granted_at = trio.current_time()
+        with pytest.raises(LeaseLost):
+            async with client.keep_lease(7, 9):
+                await trio.sleep_forever()
+        assert 8.9 < trio.current_time() - granted_at < 8.99

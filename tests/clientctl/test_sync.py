@@ -292,7 +292,7 @@ def test_a_signal_handler_at_any_line_of_a_call_can_wait_for_another_thread(clie
 @pytest.mark.parametrize("finalize", ["leave", "close", "call"])
 def test_a_finalizer_on_the_clients_own_thread_does_not_hang_it(cluster, client, finalize):
     other, outcomes, collected = cluster.client(), [], threading.Event()
-    block = other.lock("name", ttl=600)
+    block = other.election("name", ttl=600).campaign()
     block.__enter__()
 
     class Garbage:

@@ -20,7 +20,7 @@ FOLDER = ROOT / "docs" / "reference"
 NOTICE = "<!-- Generated from the code by `make reference`. -->"
 
 PYTHON_API = {
-    "clientctl.sync": ("Client", "Watch", "Cache", "Election", "Leadership"),
+    "clientctl.sync": ("Client", "Mutex", "Watch", "Cache", "Election", "Leadership"),
     "clientctl.schedule": ("Tick",),
     "clientctl.requests": (),
     "clientctl.errors": (),

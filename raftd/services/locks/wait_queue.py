@@ -20,12 +20,15 @@ from raftd.services.unary import Unary
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.etcd import lock_recipe
+from raftd.shared.log import get_logger
 from raftd.shared.pb import kv_pb2, rpc_pb2
 from raftd.shared.session_stream.messages import Kind
 from raftd.shared.transport.call import Call
 from raftd.watch.hub import Watcher, WatchersOutbox
 from raftd.watch.publisher import Publisher
 from raftd.watch.range_index import key_range
+
+log = get_logger()
 
 DEFAULT_TTL_S: Final = 60
 """The TTL of the lease created for a caller that has none, as in etcd."""
@@ -83,16 +86,25 @@ class KeyQueues:
         if entry.is_first:
             return entry.header
         read = partial(self.range, deadline=call.deadline, user=call.user)
+
+        def warn(key: bytes) -> None:
+            shown = {"name": lock_recipe.quoted(name), "key": lock_recipe.quoted(key)}
+            log.warning("a lock waits for a key below its name that is no claim to it", **shown)
+
         try:
             return await lock_recipe.wait_for_turn(
-                name, entry.key, entry.revision, read, partial(self._until_deleted, entry.key)
+                name, entry.key, entry.revision, read, partial(self._until_deleted, entry.key), warn
             )
+        except lock_recipe.Obstructed as error:
+            await self._withdraw(name, entry, call)
+            raise Status(errors.FAILED_PRECONDITION, str(error)) from None
         except trio.Cancelled:
-            with trio.move_on_after(config.LEAVE_QUEUE_S, shield=True):
-                await self.execute(
-                    lock_recipe.withdrawal(name, entry.key, entry.revision), math.inf, call.user
-                )
+            await self._withdraw(name, entry, call)
             raise
+
+    async def _withdraw(self, name: bytes, entry: QueueEntry, call: Call) -> None:
+        with trio.move_on_after(config.LEAVE_QUEUE_S, shield=True):
+            await self.execute(lock_recipe.withdrawal(name, entry.key, entry.revision), math.inf, call.user)
 
     async def _until_deleted(self, own: bytes, other: bytes, start_revision: int) -> None:
         """Wait until one of the keys is deleted, or may have been."""

@@ -2,10 +2,13 @@
 
 Keys have the same form as in etcd's Go client, `<name>/<lease in hexadecimal>`. So Go clients, `clientctl`,
 and callers of a node's lock service all wait in the same queues.
+
+As in etcd, every key below the name has a place in the queue, even if it is no claim to this lock.
 """
 
 from collections.abc import Awaitable, Callable
 
+from raftd.shared.pb.kv_pb2 import KeyValue
 from raftd.shared.pb.rpc_pb2 import (
     Compare,
     DeleteRangeRequest,
@@ -19,6 +22,21 @@ from raftd.shared.pb.rpc_pb2 import (
 )
 
 
+class Obstructed(Exception):
+    """The head of a queue is a key without a lease. It is no claim, and nobody would ever release it."""
+
+    def __init__(self, name: bytes, key: bytes) -> None:
+        super().__init__(
+            f"{quoted(name)} would wait forever for the key {quoted(key)}, which has no lease: every key "
+            "below the name of a lock or an election counts as a holder. Move it, or choose another name"
+        )
+
+
+def quoted(key: bytes) -> str:
+    """Return a key or a name for use in a message."""
+    return repr(key.decode(errors="backslashreplace"))
+
+
 def keys_of(name: bytes) -> tuple[bytes, bytes]:
     """Return the prefix of all keys of a queue, and the end of its range."""
     return name + b"/", name + b"0"
@@ -27,6 +45,11 @@ def keys_of(name: bytes) -> tuple[bytes, bytes]:
 def key_of(name: bytes, lease: int) -> bytes:
     """Return the queue key for the holder of `lease`."""
     return b"%b/%x" % (name, lease)
+
+
+def is_claim(name: bytes, found: KeyValue) -> bool:
+    """Return True if a key in the queue was put there by this recipe, for this very name."""
+    return found.key == key_of(name, found.lease)
 
 
 def is_held(key: bytes, revision: int) -> Compare:
@@ -88,12 +111,16 @@ async def wait_for_turn(
     revision: int,
     read: Callable[[RangeRequest], Awaitable[RangeResponse]],
     until_deleted: Callable[[bytes, int], Awaitable[None]],
+    warn: Callable[[bytes], object],
 ) -> ResponseHeader | None:
     """Wait until the key created at `revision` is first in the queue. Return the header of the reply that
     shows this, or None if the key was deleted. `until_deleted` watches a key from a given revision, and may
-    return early."""
-    older = first(name)
-    older.sort_order, older.max_create_revision = RangeRequest.DESCEND, revision - 1
+    return early. `warn` is called once with each key that is waited for although it is no claim to this name.
+    Raises `Obstructed`."""
+    oldest, older = first(name), first(name)
+    oldest.max_create_revision = older.max_create_revision = revision - 1
+    older.sort_order = RangeRequest.DESCEND
+    strangers: set[bytes] = set()
     while True:
         before = await read(older)
         own = await read(RangeRequest(key=key))
@@ -101,5 +128,16 @@ async def wait_for_turn(
             return None
         if not before.kvs:
             return own.header
-        # Each waiter watches only its predecessor, so that a deletion wakes one waiter and not all.
-        await until_deleted(before.kvs[0].key, before.header.revision + 1)
+        if not (heads := (await read(oldest)).kvs):
+            continue
+        head, predecessor = heads[0], before.kvs[0]
+        if not head.lease:
+            raise Obstructed(name, head.key)
+        # Each waiter watches only its predecessor, so that a deletion wakes one waiter and not all. One
+        # without a lease may be the holder's own data, which obstructs only if the holder leaves it behind.
+        awaited = predecessor if predecessor.lease else head
+        for found in (head, awaited):
+            if not is_claim(name, found) and found.key not in strangers:
+                strangers.add(found.key)
+                warn(found.key)
+        await until_deleted(awaited.key, before.header.revision + 1)

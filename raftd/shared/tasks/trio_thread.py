@@ -6,16 +6,18 @@
 import os
 import sys
 import threading
+import weakref
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, ExitStack, suppress
 from contextvars import Context
 from functools import partial
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 import trio
 
 from raftd.shared.tasks import event_loop, greenlets
+from raftd.shared.tasks.promise import Promise
 
 _T = TypeVar("_T")
 
@@ -72,9 +74,9 @@ class TrioThread:
         self._ident = 0
         self._over = threading.Event()
         self._is_closing = False
-        self._entering: dict[trio.CancelScope, trio.Event] = {}
-        """The scopes of the context managers that are being entered, and the ends of their tasks."""
-        started: Future[None] = Future()
+        self._blocks: set[Entered[Any]] = set()
+        """The context managers that are being entered, held or exited."""
+        started: Promise[None] = Promise()
         if greenlets.are_threads_replaced():
             run = partial(trio.lowlevel.spawn_system_task, self._run, started, context=context)
             _SharedRun.get().token.run_sync_soon(run)
@@ -82,22 +84,24 @@ class TrioThread:
             _start_thread(partial(self._run_loop, started), context or Context())
         started.result()
 
-    def _run_loop(self, started: Future[None]) -> None:
+    def _run_loop(self, started: Promise[None]) -> None:
         try:
             event_loop.run(self._run, started)
         except OSError as error:
-            if started.done():
+            if started.is_set:
                 raise
-            started.set_exception(error)  # such as EMFILE
+            started.set(error)  # such as EMFILE
 
-    async def _run(self, started: Future[None]) -> None:
+    async def _run(self, started: Promise[None]) -> None:
         self._call_on_trio = event_loop.call_from_thread()
         self._ident = threading.get_ident()
         self._stopping = trio.Event()
         try:
             async with trio.open_nursery() as self._nursery:
-                started.set_result(None)
+                started.set(None)
                 await self._stopping.wait()
+                for block in self._blocks:
+                    block._leaving.set()
                 self._nursery.cancel_scope.cancel()
         finally:
             self._over.set()
@@ -172,15 +176,15 @@ class TrioThread:
     def _public(self, error: Exception) -> Exception:
         return self._ended() if self._is_closing and isinstance(error, trio.ClosedResourceError) else error
 
-    async def begin_closing(self) -> None:
-        """Cancel the context managers that are still being entered, and wait for them to clean up. From now
-        on, tasks that find a resource closed fail with the error of `ended`."""
+    async def begin_closing(self, closing: "Entered[Any]") -> None:
+        """Cancel the context managers that are still being entered, and wait for them and for those that are
+        exiting, except `closing`, to clean up. From now on, tasks that find a resource closed fail with the
+        error of `ended`."""
         self._is_closing = True
-        entering = dict(self._entering)
-        for scope in entering:
-            scope.cancel()
-        for ended in entering.values():
-            await ended.wait()
+        for block in [it for it in self._blocks if it.is_left or not it.value.is_set]:
+            block._end()
+        for block in [it for it in self._blocks if it._leaving.is_set() and it is not closing]:
+            await block._exited.wait()
 
     def call_soon(self, function: Callable[[], object]) -> None:
         """Schedule a call on the thread. Does nothing once the thread has ended, or in a forked child."""
@@ -236,66 +240,98 @@ class TrioThread:
 
 
 class Entered(Generic[_T]):
-    """Enters an async context manager in a task on the thread, and holds it until `leave` is called or
-    `scope` is cancelled."""
+    """Enters an async context manager in a task on the thread, and holds it from `enter` until `leave` or
+    `abandon`.
+
+    The context manager may cancel its block, as a lost lease does. It then exits at once, unless it
+    `lingers`: then it waits for `leave`, so that it cleans up after the caller's block has ended.
+    """
 
     def __init__(
         self,
         thread: TrioThread,
         manager: Callable[[], AbstractAsyncContextManager[_T]],
-        scope: trio.CancelScope | None = None,
+        *,
+        lingers: bool = False,
     ) -> None:
         self._thread = thread
         self._manager = manager
-        self._scope = scope or trio.CancelScope()
-        self._leaving = trio.Event()
-        self.value: Future[_T] = Future()
-        """Resolves to the value that the context manager returned on entry."""
-        self.over = thread.start(self._hold)
-        """Resolves once the context manager has exited. That happens early if it cancels its block, as a lost
-        lease does."""
-        self.over.add_done_callback(self._end_waiting)
+        self._lingers = lingers
+        self._scope = trio.CancelScope()
+        self._leaving, self._exited = trio.Event(), trio.Event()
+        self._is_left = False
+        self._owner: weakref.ref[object] | None = None
+        self.value: Promise[_T] = Promise()
+        """The value that the context manager returned on entry."""
+        self.ending: Promise[None] = Promise()
+        """Set when the block on the thread ends, before the context manager exits."""
+        self.over: Promise[None] = Promise()
+        """Set once the context manager has exited."""
 
-    def _end_waiting(self, over: Future[None]) -> None:
-        if over.cancelled():
-            self.value.cancel()  # no effect if it is already set
-        elif not self.value.done() and isinstance(error := over.exception(), Exception):
-            _fail(self.value, error)
+    def enter(self) -> Promise[_T]:
+        """Begin to enter. Whoever is interrupted from here on must call `abandon`."""
+        self._thread._spawn(self._hold, self._scope, self.over.set, self._fail)
+        return self.value
+
+    @property
+    def is_left(self) -> bool:
+        """True once the caller has left, and always in a forked child, where nothing keeps it alive."""
+        return self._is_left or self._thread.is_inherited
 
     @property
     def is_over(self) -> bool:
-        """True once the context manager has exited, and always in a forked child, where nothing keeps it
-        alive."""
-        return self._thread.is_inherited or self.over.done()
+        """True once the caller has left, or the block has been cancelled."""
+        return self.is_left or self.ending.is_set
+
+    def _fail(self, error: Exception) -> None:
+        self.over.set(error if self.value.is_set else None)
+        self.value.set(error)
 
     async def _hold(self) -> None:
-        entering = self._thread._entering
-        ended = entering[self._scope] = trio.Event()
+        self._thread._blocks.add(self)
         try:
-            with self._scope:
-                async with self._manager() as value:
-                    del entering[self._scope]
-                    _finish(self.value, value)
-                    await self._leaving.wait()
-        except Exception as error:
-            if self.value.done():
-                raise
-            _fail(self.value, self._thread._public(error))
+            async with self._manager() as value:
+                self.value.set(value)
+                await self._until_left()
         finally:
-            entering.pop(self._scope, None)
-            ended.set()
-        if self._scope.cancelled_caught:
-            raise self._thread._ended()
+            self._thread._blocks.remove(self)
+            self._exited.set()
 
-    def leave(self) -> Future[None]:
-        """Exit the context manager, and return a future for its completion. Does nothing in a forked child.
-        The future is already done wherever waiting for it would hang."""
+    async def _until_left(self) -> None:
+        try:
+            await self._leaving.wait()
+        finally:
+            self.ending.set(None)
+            if self._lingers and not self._thread._stopping.is_set():
+                with trio.CancelScope(shield=True):
+                    await self._leaving.wait()
+
+    def leave(self) -> Promise[None]:
+        """Exit the context manager, and return a promise of its completion. Does nothing in a forked child.
+        The promise is already set wherever waiting for it would hang."""
+        self._is_left = True
         self._thread.call_soon(self._leaving.set)
+        self._owner = None
         if self._thread.is_gone or self._thread.is_current:
-            nothing: Future[None] = Future()
-            nothing.set_result(None)
+            nothing: Promise[None] = Promise()
+            nothing.set(None)
             return nothing
         return self.over
+
+    def abandon(self) -> None:
+        """Stop entering, or exit, without waiting for either."""
+        self._is_left = True
+        self._thread.call_soon(self._end)
+        self._owner = None
+
+    def abandon_with(self, owner: object) -> None:
+        """Call `abandon` if `owner` is garbage collected before `leave`."""
+        self._owner = weakref.ref(owner, lambda _: self.abandon())
+
+    def _end(self) -> None:
+        if not self.value.is_set:
+            self._scope.cancel()
+        self._leaving.set()
 
 
 def _finish(result: Future[_T], value: _T) -> None:

@@ -239,3 +239,13 @@ async def test_a_free_lock_or_election_takes_one_transaction(tmp_path: Path) -> 
         await lock(member, b"lock", lease)
         await member.call(ELECTION["Campaign"], election_pb2.CampaignRequest(name=b"election", lease=lease))
         assert (member.node.reads.served, member.node.answered_index) == (reads, index + 2)
+
+
+async def test_a_key_without_a_lease_is_named_and_not_waited_for(tmp_path: Path) -> None:
+    async with serving(tmp_path, 1) as members:
+        (member,) = members.all
+        await member.put(b"name/state", b"done")
+        with pytest.raises(Status, match="would wait forever for the key 'name/state'") as refused:
+            await lock(member, b"name")
+        assert refused.value.code == errors.FAILED_PRECONDITION
+        await waiting(member, b"name", 1)

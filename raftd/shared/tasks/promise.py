@@ -1,0 +1,52 @@
+"""A result that one thread sets and others wait for.
+
+`concurrent.futures.Future` has a lock, which Ctrl-C in a waiting thread can leave locked; the thread that
+sets the result then hangs. A promise shares no lock.
+"""
+
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Generic, TypeVar
+
+_T = TypeVar("_T")
+
+
+class Promise(Generic[_T]):
+    """A value or an exception. The first one that is set counts."""
+
+    def __init__(self) -> None:
+        self._results: list[_T | Exception] = []
+        self._callbacks: list[Callable[[], object]] = []
+
+    @property
+    def is_set(self) -> bool:
+        return bool(self._results)
+
+    def set(self, result: _T | Exception) -> None:
+        if not self._results:
+            self._results.append(result)
+            while self._callbacks:
+                self._callbacks.pop()()
+
+    def when_set(self, callback: Callable[[], object]) -> None:
+        """Call `callback` once there is a result. It may run on either thread, or on both."""
+        self._callbacks.append(callback)
+        if self._results:
+            callback()
+
+    def result(self) -> _T:
+        """Wait for the result, and return or raise it."""
+        if not self._results:
+            pending = threading.Lock()
+            pending.acquire()
+
+            def wake() -> None:
+                with suppress(RuntimeError):  # it was called twice
+                    pending.release()
+
+            self.when_set(wake)
+            pending.acquire()
+        if isinstance(self._results[0], Exception):
+            raise self._results[0]
+        return self._results[0]
