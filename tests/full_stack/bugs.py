@@ -134,6 +134,14 @@ BUGS = {
         "raftd.shared", "compare=[is_oldest], failure=", "success="
     ),
     "lock-is-granted-to-the-second-in-line": Bug("raftd.shared", "if not before.kvs:", "if not before.more:"),
+    "lock-on-a-given-lease-is-never-lost": Bug("clientctl", "stack.enter_context(lease.guard())", "pass"),
+    "lock-without-a-block-is-never-lost": Bug(
+        "clientctl", "return self.has_left or self._lease.lost", "return False"
+    ),
+    "holder-trusts-its-lease-for-too-long": Bug(
+        "clientctl", "(1 - CLOCK_DRIFT_MAX) - LEASE_MARGIN_S", "(1 + CLOCK_DRIFT_MAX) + LEASE_MARGIN_S"
+    ),
+    "first-user-of-a-shared-lock-releases-it": Bug("clientctl", "elif not entry.users:", "else:"),
     "two-members-replace-themselves-at-once": Bug(
         "raftd.duties", "if joining and old.role is MemberRole.VOTER:", "if False:"
     ),

@@ -18,6 +18,7 @@ from raftd.shared.transport.client.channel import connect
 from tests.full_stack.accounts import Account
 from tests.full_stack.actor import RETRY_S, Actor
 from tests.full_stack.addresses import ROOT_CLIENT, endpoint_of
+from tests.full_stack.beliefs import Beliefs
 from tests.full_stack.cluster import Cluster
 from tests.full_stack.connections import Library, Plain
 from tests.full_stack.json_link import connect_json
@@ -44,6 +45,7 @@ class Knowledge:
     """The latest ID of each lease of the script."""
     observed: dict[int, bytes] = field(default_factory=dict)
     """The value that each open observer of the election has shown last."""
+    beliefs: Beliefs = field(default_factory=Beliefs)
     ticks: dict[object, int] = field(default_factory=dict)
     """The fencing token of each claimed tick, by its due time."""
     numbers: Iterator[int] = field(default_factory=partial(itertools.count, 100))

@@ -37,6 +37,8 @@ class Faults:
         """Return the machines of a group, or the one with a role or name."""
         if who in GROUPS:
             return GROUPS[who]
+        if who in CLIENTS:
+            return [who]
         name = self._cluster.server_in(who)
         if name != who:
             self._cluster.story.tell(f"{who}: {name}")

@@ -3,7 +3,7 @@
 import re
 from random import Random
 
-from tests.full_stack import bounds
+from tests.full_stack import beliefs, bounds
 from tests.full_stack.addresses import (
     ADMINISTRATOR,
     GRPC_CLIENTS,
@@ -67,6 +67,8 @@ CHAINED_SHARE, CHAINED_S = 0.3, 0.1
 """That share of the faults comes within this time after another."""
 PLOT_SHARE, PROLOGUE_SHARE = 0.3, 0.4
 """Of the plots the latter share comes before all other steps, which could spoil it."""
+CUT_OFF_HOLDER_SHARE = 0.3
+"""Of the histories with locks."""
 SHORT_LOG_SHARE, SMALL_BOUND_SHARE = 0.5, 0.15
 
 
@@ -114,6 +116,8 @@ def script_of(seed: int) -> Script:
             steps = plot + _later(steps, plot[-1].at)
         else:
             steps += _later(plot, random.uniform(0, length_s / 2))
+    if "locks" in features and random.random() < CUT_OFF_HOLDER_SHARE:
+        steps += _later(_plot(random, (beliefs.CUT_OFF_HOLDER,)), random.uniform(0, length_s / 2))
     if any(step.who == ADMINISTRATOR and not step.words.startswith("lets") for step in steps):
         # An administrator could remove the members that a lost disk has left as the majority.
         steps = [step for step in steps if not LOST_DISK.search(step.words)]
@@ -132,12 +136,16 @@ def _steps(random: Random, features: list[str], names: list[str], times: list[fl
     ]
 
 
-def _plot(random: Random) -> list[Step]:
-    choices = BLANKS | {
-        "writer": GRPC_CLIENTS,
-        "proxied": [name for name in GRPC_CLIENTS if name.endswith("p1")],
-    }
-    text = random.choice(PLOTS).format_map({name: random.choice(values) for name, values in choices.items()})
+def _plot(random: Random, plots: tuple[str, ...] = PLOTS) -> list[Step]:
+    choices = (
+        BLANKS
+        | beliefs.CHOICES
+        | {
+            "writer": GRPC_CLIENTS,
+            "proxied": [name for name in GRPC_CLIENTS if name.endswith("p1")],
+        }
+    )
+    text = random.choice(plots).format_map({name: random.choice(values) for name, values in choices.items()})
     return list(Script.parse(text).steps)
 
 

@@ -1,8 +1,10 @@
 """Clients that also take locks and stand for election: by the library, or by the servers' services."""
 
+from collections.abc import Callable
+
 import trio
 
-from clientctl.errors import KeyValueError
+from clientctl.errors import KeyValueError, LeaseLost
 from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.pb.election_pb2 import CampaignRequest, ResignRequest
 from raftd.shared.pb.kv_pb2 import KeyValue
@@ -15,6 +17,8 @@ from tests.histories.records import Hold
 
 LOCK, ELECTION = map(str.encode, QUEUES)
 TTL_S = 2
+GRAIN_S = 0.001
+"""Of cluster time."""
 WAIT_S = 1.5
 """A client leaves the queue if its turn has not come by then."""
 
@@ -27,6 +31,57 @@ class LockingClient(Client):
     @means("leads the election for {ms} ms", 4, "locks")
     async def lead(self, ms: int) -> None:
         await self._take_turn(ELECTION, b"v%d" % next(self._known.numbers), ms / 1000)
+
+    @means("holds the lock {way} for {seconds} s", 3, "locks")
+    async def keep_lock(self, way: str, seconds: float, wait_s: float = WAIT_S) -> None:
+        if not isinstance(self.connection, Library):
+            return
+        try:
+            await self.connection.credentials()
+            await getattr(self, f"_lock_{way.replace('-', '_')}")(seconds, wait_s)
+        except* KeyValueError as failed:
+            self.story.count("locks lost", bool(failed.subgroup(LeaseLost)))
+            self.story.tell(f"{self.name}: {LOCK.decode()}: {failed.exceptions[0]}")
+
+    @means("waits for the lock for {seconds} s", 2, "locks")
+    async def await_lock(self, seconds: float) -> None:
+        await self.keep_lock("in-a-block", 0.02, seconds)
+
+    async def _lock_in_a_block(self, seconds: float, wait_s: float) -> None:
+        async with self.connection.lock(LOCK, ttl=TTL_S, timeout=wait_s):
+            await self._believe(LOCK, seconds)
+
+    async def _lock_on_a_given_lease(self, seconds: float, wait_s: float) -> None:
+        """The lease's block is in another task, so cancelling that does not reach the holder."""
+
+        async def keep(task_status: trio.TaskStatus) -> None:
+            lease = None
+            try:
+                async with self.connection.lease(TTL_S) as lease:
+                    task_status.started(lease)
+                    await is_done.wait()
+            except KeyValueError:
+                if lease is None:
+                    raise
+
+        is_done = trio.Event()
+        try:
+            async with self.connection.lock(LOCK, lease=await self.tasks.start(keep), timeout=wait_s):
+                await self._believe(LOCK, seconds)
+        finally:
+            is_done.set()
+
+    async def _lock_twice_on_one_lease(self, seconds: float, wait_s: float) -> None:
+        async with self.connection.lock(LOCK, ttl=TTL_S, timeout=wait_s) as lock:
+            async with self.connection.lock(LOCK, lease=lock.lease, timeout=wait_s):
+                pass
+            await self._believe(LOCK, seconds)
+
+    async def _lock_without_a_block(self, seconds: float, wait_s: float) -> None:
+        lock = self.connection.lock(LOCK, ttl=TTL_S)
+        if await lock.acquire(timeout=wait_s):
+            await self._believe(LOCK, seconds, lambda: not lock.lost)
+            await lock.release()
 
     @means("observes the election", 1, "locks")
     async def observe(self) -> None:
@@ -81,16 +136,21 @@ class LockingClient(Client):
         request = LockRequest(name=name) if name == LOCK else CampaignRequest(name=name, value=value)
         request.lease = lease
         if won := await self._call(request, WAIT_S):
-            await self._hold(name, requested_at, min(seconds, requested_at + TTL_S - self.story.now))
+            left_s = requested_at + TTL_S - GRAIN_S - self.story.now
+            await self._hold(name, requested_at, min(seconds, left_s))
             await self._call(UnlockRequest(key=won.key) if name == LOCK else ResignRequest(leader=won.leader))
         await self._call(rpc.LeaseRevokeRequest(ID=lease))
 
     async def _hold(self, name: bytes, requested_at: float, seconds: float) -> None:
         begun = self.story.now
-        self.story.count("locks held")
-        self.story.tell(f"{self.name} holds {name.decode()}")
         try:
-            await trio.sleep(max(0, seconds))
+            await self._believe(name, seconds, lambda: self.story.now < begun + seconds)
         finally:
             ended = min(self.story.now, begun + seconds)
             self._known.history.holds.append(Hold(self.name, name, requested_at, begun, ended))
+
+    async def _believe(self, name: bytes, seconds: float, lasts: Callable[[], bool] = lambda: True) -> None:
+        self.story.count("locks held")
+        self.story.tell(f"{self.name} holds {name.decode()}")
+        with self._known.beliefs.held(self.cluster, self.name, name, lasts):
+            await trio.sleep(max(0, seconds))

@@ -91,6 +91,26 @@ def test_a_write_that_is_done_twice_is_noticed() -> None:
     assert "FAILED: revision … has no cause" in story
 
 
+def test_a_holder_that_is_cut_off_knows_before_its_successor_starts() -> None:
+    story = simulate("--replay", STORIES / "cut_off_holders.txt")
+    assert story.count("clientctl-at-n2 holds LOCK") == story.count("expired or revoked") == 4
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "bug",
+    [
+        "lock-on-a-given-lease-is-never-lost",
+        "lock-without-a-block-is-never-lost",
+        "holder-trusts-its-lease-for-too-long",
+        "first-user-of-a-shared-lock-releases-it",
+    ],
+)
+def test_two_holders_of_a_lock_are_noticed(bug: str) -> None:
+    story = simulate("--replay", STORIES / "cut_off_holders.txt", "--bug", bug, status=1)
+    assert "FAILED: two clients believe that they hold one lock" in story
+
+
 @pytest.mark.processes
 @pytest.mark.parametrize(
     "name",

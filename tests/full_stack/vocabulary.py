@@ -36,6 +36,7 @@ BLANKS = {
     "access": ("read", "write", "readwrite", "readwrite"),
     "token": ("first", "first", "missing"),
     "password": ("current", "first", "empty"),
+    "way": ("in-a-block", "on-a-given-lease", "twice-on-one-lease", "without-a-block"),
     "hours": (1, 7, 13, 13, 25, 25, 24 * 7),
 }
 """What random scripts fill in. Other scripts may have any value of the same type."""
