@@ -12,8 +12,10 @@ from typing import TYPE_CHECKING, Self
 import trio
 
 from clientctl.config import CACHE_RETRY_S
+from clientctl.connection.history import Seen
 from clientctl.errors import ClientClosed, Compacted, InvalidRequest, KeyValueError, NotDone, WaitTimeout
 from clientctl.requests import Data, to_bytes
+from raftd.shared.history import differ
 from raftd.shared.pb.rpc_pb2 import WatchResponse
 
 if TYPE_CHECKING:
@@ -21,10 +23,12 @@ if TYPE_CHECKING:
 
 
 class Snapshot(Mapping[bytes, bytes]):
-    """An immutable view of the keys and values at one `revision`. Keys may be looked up as bytes or str."""
+    """An immutable view of the keys and values at one `revision` of the history `cluster_id`. Keys may be
+    looked up as bytes or str."""
 
-    def __init__(self, values: dict[bytes, bytes], revision: int) -> None:
+    def __init__(self, values: dict[bytes, bytes], revision: int, cluster_id: int = 0) -> None:
         self.revision = revision
+        self.cluster_id = cluster_id
         self._values = values
 
     def __getitem__(self, key: Data) -> bytes:
@@ -50,11 +54,11 @@ class Snapshot(Mapping[bytes, bytes]):
                 values.pop(event.kv.key, None)
             else:
                 values[event.kv.key] = event.kv.value
-        return Snapshot(values, events[-1].kv.mod_revision)
+        return Snapshot(values, events[-1].kv.mod_revision, self.cluster_id)
 
     def at(self, revision: int) -> "Snapshot":
         """Return the same keys and values, labelled with a later revision."""
-        return Snapshot(self._values, revision)
+        return Snapshot(self._values, revision, self.cluster_id)
 
 
 class CacheView(Mapping[bytes, bytes]):
@@ -90,7 +94,14 @@ class CacheView(Mapping[bytes, bytes]):
 class Cache(CacheView):
     """The cache that `Client.cache` returns. Use it as an async context manager."""
 
-    def __init__(self, client: "Client", nursery: trio.Nursery, prefix: bytes, stale_after: float) -> None:
+    def __init__(
+        self,
+        client: "Client",
+        nursery: trio.Nursery,
+        prefix: bytes,
+        stale_after: float,
+        seen: Seen | None = None,
+    ) -> None:
         if not stale_after > 0:
             raise ValueError(f"stale_after must be above 0, not {stale_after}")
         self.error: KeyValueError | None = None
@@ -98,6 +109,7 @@ class Cache(CacheView):
         self.fallback: Snapshot | None = None
         """Stale contents to start from if no server answers when the cache is entered."""
         self._client = client
+        self._seen = seen or Seen()
         self._nursery = nursery
         self._prefix = prefix
         self._stale_after = stale_after
@@ -136,7 +148,12 @@ class Cache(CacheView):
     @property
     def is_stale(self) -> bool:
         """False only if the cache is known to reflect every change older than `stale_after` seconds."""
-        return self._is_closed or self._now() - self._confirmed_at > self._stale_after
+        return self._is_closed or self._is_forked or self._now() - self._confirmed_at > self._stale_after
+
+    @property
+    def _is_forked(self) -> bool:
+        """True if the client has seen that the cluster no longer has the snapshot's history."""
+        return self._snapshot is not None and differ(self._snapshot.cluster_id, self._seen.cluster_id)
 
     async def wait(self, revision: int, *, timeout: float | None = None) -> Snapshot:
         """Wait until the cache reaches `revision`, and return a snapshot. The revision may come from a write
@@ -146,7 +163,7 @@ class Cache(CacheView):
         prefix.
         """
         with trio.move_on_after(math.inf if timeout is None else timeout):
-            while self.revision < revision:
+            while self.revision < revision or self._is_forked:
                 if self._is_closed:
                     raise ClientClosed("this cache is closed")
                 with trio.move_on_after(CACHE_RETRY_S):
@@ -155,7 +172,7 @@ class Cache(CacheView):
                 await self._confirm()  # the write may have been outside the prefix
                 if isinstance(self.error, InvalidRequest) and not isinstance(self.error, Compacted):
                     raise self.error
-        if self.revision < revision:
+        if self.revision < revision or self._is_forked:
             raise WaitTimeout.of(f"revision {revision}", timeout)
         return self.snapshot()
 
@@ -171,12 +188,12 @@ class Cache(CacheView):
         requested_at = self._now()
         pages = [page async for page in self._client.get_pages(self._prefix, prefix=True)]
         values = {kv.key: kv.value for page in pages for kv in page.kvs}
-        self._publish(Snapshot(values, pages[0].header.revision))
+        self._publish(Snapshot(values, pages[0].header.revision, pages[0].header.cluster_id))
         self._confirmed_at, self.error = requested_at, None
 
     async def _follow(self) -> None:
-        """Apply watch events. Reload if events were compacted or the cluster was restored from a backup."""
-        is_loaded = True
+        """Apply watch events. Reload if events were compacted or the cluster has another history."""
+        is_loaded = self._snapshot is not self.fallback
         while True:
             try:
                 if not is_loaded:
@@ -191,9 +208,15 @@ class Cache(CacheView):
                 await trio.sleep(CACHE_RETRY_S)
 
     async def _watch(self) -> None:
-        async with self._client.watch(self._prefix, prefix=True, start_revision=self.revision + 1) as watch:
+        """Apply events, until they are of another history."""
+        cluster_id = self.snapshot().cluster_id
+        watch = self._client.watch(self._prefix, prefix=True, start_revision=self.revision + 1)
+        watch.position.cluster_id = cluster_id
+        async with watch:
             while True:
                 responses = await watch.receive_all()
+                if differ(cluster_id, responses[-1].header.cluster_id):
+                    return
                 self._publish(self.snapshot().after(responses))
 
     async def _confirm(self) -> None:
@@ -208,7 +231,9 @@ class Cache(CacheView):
             self.error = error
             return
         self.error, revision = None, changed.header.revision
-        if revision < snapshot.revision:
+        if snapshot.cluster_id != self.snapshot().cluster_id:
+            return  # it has been reloaded meanwhile
+        if revision < snapshot.revision or snapshot.cluster_id != changed.header.cluster_id:
             self._watching.cancel()
             return
         # `count` ignores the filter, so it reveals deletions.

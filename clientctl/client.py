@@ -31,6 +31,7 @@ from clientctl.connection import link as links
 from clientctl.connection import unary
 from clientctl.connection.administration import Administration
 from clientctl.connection.endpoints import parse_endpoints
+from clientctl.connection.history import Seen
 from clientctl.connection.lifetime import CLOSED, Lifetime
 from clientctl.connection.operations import CallbackRequest, Operations
 from clientctl.connection.pipeline_driver import PipelineDriver
@@ -146,15 +147,16 @@ class Client(Administration, Keys):
         self._lease_limits = lease_limits or LeaseLimits()
         self._pipeline = Pipeline(pipeline_limits)
         self._session = Session(self._pipeline, session_limits)
+        self._seen = Seen()
         self._session_link = SharedLink(addresses, self._dial, self._limits, dial_timeout)
-        self._driver = PipelineDriver(self._session_link, self._pipeline)
+        self._driver = PipelineDriver(self._session_link, self._pipeline, self._session, self._seen)
         # Watches have their own connection, so that a failed call does not interrupt them.
         self._watch_link = SharedLink(addresses, self._dial, self._limits, dial_timeout)
         self._side_link = SharedLink(addresses, self._dial, self._limits, dial_timeout)
-        self._watches = WatchStreams(self._watch_link, watch_limits or WatchLimits())
+        self._watches = WatchStreams(self._watch_link, watch_limits or WatchLimits(), self._seen)
         self._keeper = LeaseKeeper(self._side_link, self._lease_limits)
         self._operations = Operations(
-            self._pipeline, self._session, self._driver, self._side_link, self._limits
+            self._pipeline, self._session, self._driver, self._side_link, self._limits, self._seen
         )
         self._stack = AsyncExitStack()
         self._lifetime = Lifetime()
@@ -338,7 +340,8 @@ class Client(Administration, Keys):
 
         The watch starts now, or at `start_revision`. Events arrive in order and without gaps, even if servers
         or connections fail. The watch raises `clientctl.errors.Compacted` if its next events were compacted,
-        and `NotDone` if no server creates it within `timeout` seconds (by default the client's timeout).
+        its subclass `HistoryForked` if a restore has dropped revisions that it has passed, and `NotDone` if
+        no server creates it within `timeout` seconds (by default the client's timeout).
 
         `prev_kv` adds the previous key and value. `filters` omits puts or deletes. `progress_notify` requests
         empty responses while the watch is idle; `Watch.receive` returns them. `fragment` lets the server
@@ -366,10 +369,10 @@ class Client(Administration, Keys):
     def cache(self, prefix: Data, *, stale_after: float = STALE_AFTER_S) -> Cache:
         """Cache the keys under `prefix` in a read-only mapping while the block runs.
 
-        The cache survives failovers and compactions. `wait(revision)` waits until it reflects a write.
+        It survives failovers, compactions and restores. `wait(revision)` waits until it reflects a write.
         `is_stale` is true if no server has confirmed its contents in the last `stale_after` seconds.
         """
-        return Cache(self, self._open_nursery(), to_bytes(prefix), stale_after)
+        return Cache(self, self._open_nursery(), to_bytes(prefix), stale_after, self._seen)
 
     async def compact(
         self, revision: int, *, physical: bool = False, timeout: float | None = None

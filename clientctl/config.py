@@ -207,6 +207,9 @@ CATCH_UP_RETRY_S: Final = 0.1
 ROUND_PAUSE_S: Final = 0.1
 """The pause before an administrative call is retried after all endpoints have failed."""
 
+HISTORY_TIMEOUT_S: Final = 3.0
+"""How long a client that reconnects waits for a proxy to find its cluster, before it fails over."""
+
 STALE_AFTER_S: Final = 10.0
 """A cache is stale if no server has confirmed it for this long. It checks three times per period."""
 

@@ -63,6 +63,18 @@ class Compacted(InvalidRequest):
         return type(self), (self.compact_revision,)
 
 
+class HistoryForked(Compacted):
+    """The cluster was restored or replaced, and may lack revisions that the watch or read has seen.
+
+    Recover as from `Compacted`: read all keys again. `compact_revision` is the cluster's current revision.
+    """
+
+    def __init__(self, compact_revision: int) -> None:
+        code, text = errors.COMPACTED
+        InvalidRequest.__init__(self, code, f"{text} (the cluster was restored or replaced)")
+        self.compact_revision = compact_revision
+
+
 class WatchCanceled(NotDone):
     """The server cancelled the watch. The text gives its reason."""
 

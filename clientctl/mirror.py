@@ -59,6 +59,8 @@ class Mirror:
         self._limits = limits or MirrorLimits()
         self._say = say
         self._watch: Watch | None = None
+        self._cluster_id = 0
+        """The source's history, which `next_revision` refers to; 0 until it is known."""
         self._has_started = False
         # The destination's revision after the last transaction.
         self._written_revision = 0
@@ -67,7 +69,7 @@ class Mirror:
         """Mirror until cancelled, retrying through connection and server failures.
 
         Raises `NotDone` if a cluster does not answer at startup, `InvalidRequest` if a cluster rejects a
-        request, and `Compacted` if the source no longer has the next changes.
+        request, and `Compacted` if the source no longer has the next changes, or has lost mirrored ones.
         """
         self._written_revision = (await self._destination.get(self._new_prefix or b"\0")).header.revision
         if not self.next_revision:
@@ -79,7 +81,7 @@ class Mirror:
         pages = self._source.get_pages(self._prefix, prefix=True)
         revision = 0
         while page := await self._retry("source", lambda: anext(pages, None)):
-            revision = revision or page.header.revision
+            revision, self._cluster_id = revision or page.header.revision, page.header.cluster_id
             await self._apply([self._put(pair)] for pair in page.kvs)
         self.next_revision = revision + 1
 
@@ -95,6 +97,7 @@ class Mirror:
                 progress_notify=True,
                 timeout=math.inf,
             )
+            self._watch.position.cluster_id = self._cluster_id
         try:
             return await self._watch.receive_all()
         except KeyValueError:
@@ -109,7 +112,7 @@ class Mirror:
         )
         last = responses[-1]
         seen = last.events[-1].kv.mod_revision if last.events else last.header.revision
-        self.next_revision = max(self.next_revision, seen + 1)
+        self.next_revision, self._cluster_id = max(self.next_revision, seen + 1), last.header.cluster_id
 
     # At the destination
 

@@ -6,6 +6,7 @@ Without certificates, everything is plaintext and restricted to loopback; `proxy
 from contextlib import AbstractAsyncContextManager
 
 from proxyd.options import ProxyConfiguration
+from raftd.shared.history import CLUSTER_METADATA
 from raftd.shared.limits import PROXY_METADATA
 from raftd.shared.transport.client.channel import Channel, connect
 from raftd.shared.transport.options import LINK_OPTIONS
@@ -46,16 +47,16 @@ class Security(DaemonCertificates):
         certificate."""
         return self._calling is not None
 
-    def dial(self, address: str) -> AbstractAsyncContextManager[Channel]:
+    def dial(self, address: str, cluster_id: int = 0) -> AbstractAsyncContextManager[Channel]:
         """Open a dedicated connection to a node, so that one link's bulk traffic never delays another link's
-        heartbeats."""
+        heartbeats. With `cluster_id`, a node of another history refuses sessions and watches on it."""
         credentials = None if self._calling is None else self._calling.credentials
         return connect(
             address,
             credentials=credentials,
             options=LINK_OPTIONS,
             isolated=True,
-            metadata={PROXY_METADATA: "true"},
+            metadata={PROXY_METADATA: "true", **({CLUSTER_METADATA: str(cluster_id)} if cluster_id else {})},
         )
 
 

@@ -1,6 +1,7 @@
 """The main sequence of a proxyd process: opens its ports, serves, and shuts down gracefully."""
 
 from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
 from functools import partial
 
@@ -8,7 +9,8 @@ import structlog
 import trio
 
 from proxyd import config
-from proxyd.cluster.dial import address_of_url
+from proxyd.cluster.dial import Channel, address_of_url
+from proxyd.cluster.leader_watch import Successor
 from proxyd.monitoring import ProxyMonitoring
 from proxyd.options import ProxyConfiguration
 from proxyd.proxy import Proxy
@@ -38,29 +40,38 @@ async def run(
     security = await trio.to_thread.run_sync(Security, configuration)
     security.clients.warn_if_unrestricted()
     process.on_reload.append(security.reload)
-    port = await _serve(configuration, process, security, task_status.started)
+    port, successor = await _serve(configuration, process, security, None, task_status.started)
     host, _, _ = configuration.listen_addr.rpartition(":")
     configuration = replace(configuration, listen_addr=f"{host}:{port}")
     while not process.shutdown_requested.is_set():
         structlog.get_logger().warning("the cluster was replaced by another one: restarting with the new one")
-        await _serve(configuration, process, security, lambda port: None)
+        _, successor = await _serve(configuration, process, security, successor, lambda port: None)
     return daemon.EXIT_OK
 
 
 def _proxies(
-    configuration: ProxyConfiguration, security: Security, log: structlog.stdlib.BoundLogger
+    configuration: ProxyConfiguration,
+    security: Security,
+    log: structlog.stdlib.BoundLogger,
+    successor: Successor | None,
 ) -> tuple[Proxy, UserProxies]:
+    def dial(address: str) -> AbstractAsyncContextManager[Channel]:
+        return security.dial(address, proxy.table.cluster_id)
+
     clients = Clients(configuration.slow_request_s, configuration.audit_log)
-    proxy = Proxy(
+    proxy: Proxy = Proxy(
         configuration.addresses,
-        security.dial,
+        dial,
         log,
         security,
         notify_s=configuration.notify_s,
         clients=clients,
     )
     proxy.table.read_from = configuration.read_from
-    users = UserProxies(proxy, lambda user: Proxy((), security.dial, log, security, user=user))
+    if successor is not None:  # or a stale node of the former cluster might be seen first
+        proxy.table.observe(successor.address, successor.update, trio.current_time())
+        proxy.table.lost(successor.address)
+    users = UserProxies(proxy, lambda user: Proxy((), dial, log, security, user=user))
     proxy.clients.user_of = users.user_name
     return proxy, users
 
@@ -69,12 +80,13 @@ async def _serve(
     configuration: ProxyConfiguration,
     process: daemon.Daemon,
     security: Security,
+    successor: Successor | None,
     started: Callable[[int], None],
-) -> int:
+) -> tuple[int, Successor | None]:
     """Serve one cluster until asked to stop, or until another cluster replaces it. In that case all cached
-    state is invalid and clients must reconnect. Return the port."""
+    state is invalid and clients must reconnect. Return the port, and the successor for the next call."""
     log = structlog.get_logger()
-    proxy, users = _proxies(configuration, security, log)
+    proxy, users = _proxies(configuration, security, log, successor)
     services = users.services()
     stopping = process.shutdown_requested.is_set
     watched = ProxyMonitoring(proxy, lambda: process.why_not_alive(), stopping, configuration)
@@ -116,15 +128,20 @@ async def _serve(
             process.ready()
             started(port)
             await any_of(process.shutdown_requested, proxy.endpoints.is_replaced)
-            if process.shutdown_requested.is_set():
-                with trio.move_on_after(config.SHUTDOWN_STREAMS_S):
-                    await users.drain()
+            await _end_streams(users, proxy.endpoints.successor)
             gateway.stop(config.SHUTDOWN_DRAIN_S)
             serving.cancel_scope.cancel()  # lets unary calls finish
         if process.shutdown_requested.is_set():
             await users.close()
         nursery.cancel_scope.cancel()
-    return int(port)
+    return int(port), proxy.endpoints.successor
+
+
+async def _end_streams(users: UserProxies, successor: Successor | None) -> None:
+    """Let the clients' streams finish or, if the cluster was replaced, cancel the watches that cannot resume
+    in its successor."""
+    with trio.move_on_after(config.SHUTDOWN_STREAMS_S):
+        await (users.drain() if successor is None else users.cancel_forked_watches(successor.update))
 
 
 async def _report_status(proxy: Proxy, process: daemon.Daemon) -> None:

@@ -23,7 +23,9 @@ from raftd.shared.errors import Status
 from raftd.shared.etcd.token_format import TOKEN_METADATA, named_in, token_in
 from raftd.shared.frontend.watch_rules import METHOD as WATCH_METHOD
 from raftd.shared.frontend.watch_rules import refuse_watches
+from raftd.shared.history import History
 from raftd.shared.pb import auth_pb2
+from raftd.shared.pb.table_pb2 import TableUpdate
 from raftd.shared.process.supervisor import supervise
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Handler, Service, Start
@@ -113,6 +115,16 @@ class UserProxies:
         async with trio.open_nursery() as nursery:
             for proxy in self._proxies():
                 nursery.start_soon(proxy.relay.drain)
+
+    async def cancel_forked_watches(self, successor: TableUpdate) -> None:
+        """Cancel the watches that have passed a revision which the succeeding cluster may lack, and return
+        once their clients are told. Stock clients would otherwise resume them, and miss events."""
+        shared_revision = History.of_table(successor).shared_with(self._table.cluster_id)
+        streams = [stream for proxy in self._proxies() for stream in proxy.watch.streams]
+        for stream in streams:
+            stream.cancel_beyond(shared_revision, successor.revision)
+        for stream in streams:
+            await stream.flushed()
 
     async def close(self) -> None:
         """Close the sessions of all proxies, within a time limit."""

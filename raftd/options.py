@@ -12,7 +12,7 @@ from raftd.etcd_options import ETCD
 from raftd.kv.limits import ADMITTED, LIMITS, Limits
 from raftd.shared.clients.options import audit_log_option, check_audit_log, slow_request_option
 from raftd.shared.clients.slow_log import APPLY_S
-from raftd.shared.limits import BUMP_REVISION_MAX
+from raftd.shared.limits import BUMP_REVISION_AUTO
 from raftd.shared.settings.configuration import (
     Configuration,
     ConfigurationError,
@@ -25,6 +25,7 @@ from raftd.shared.settings.configuration import (
     path,
     port_if_any,
     retired,
+    revision_bump,
     seconds_of,
     text,
     url,
@@ -148,16 +149,16 @@ class NodeConfiguration(Configuration):
     )
     bump_revision: int = option(
         "bump-revision",
-        integer(0, BUMP_REVISION_MAX),
-        "With --restore and --mark-compacted, to go back to a backup: the new cluster starts this many "
-        "revisions later, more than have been written since the backup.",
+        revision_bump,
+        "With --restore or --force-new-cluster: skip revisions, so that none is used twice and all watchers "
+        "reload. auto skips enough; a number needs --mark-compacted, and must exceed the lost revisions.",
         "REVISIONS",
         default=0,
     )
     mark_compacted: bool = option(
         "mark-compacted",
         boolean,
-        "With --bump-revision: mark all earlier revisions as compacted, so that watchers are notified.",
+        "With --bump-revision NUMBER: mark all earlier revisions as compacted, so that watchers reload.",
         default=False,
     )
     snapshot_count: int = option(
@@ -407,10 +408,12 @@ class NodeConfiguration(Configuration):
         self._check_certificates()
 
     def _check_restore(self) -> None:
-        if bool(self.bump_revision) != self.mark_compacted:
+        if self.bump_revision != BUMP_REVISION_AUTO and bool(self.bump_revision) != self.mark_compacted:
             raise ConfigurationError("--bump-revision and --mark-compacted go together; give both or neither")
-        if self.bump_revision and self.restore is None:
-            raise ConfigurationError("--bump-revision is for --restore; give that too, or remove it")
+        if self.bump_revision and self.restore is None and not self.force_new_cluster:
+            raise ConfigurationError(
+                "--bump-revision is for --restore or --force-new-cluster; give one of them, or remove it"
+            )
 
     def _check_times(self) -> None:
         least = config.HEARTBEATS_PER_ELECTION_TIMEOUT * self.heartbeat_interval_ms

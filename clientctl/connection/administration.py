@@ -15,6 +15,7 @@ from google.protobuf.message import Message
 from clientctl.config import ROUND_PAUSE_S, TIMEOUT_S
 from clientctl.connection import link as links
 from clientctl.connection.endpoints import parse_endpoint
+from clientctl.connection.history import first_table
 from clientctl.connection.unary import call_on
 from clientctl.errors import KeyValueError, error_of_unary_write, never_sent, not_done
 from clientctl.internal.key_ranges import to_bytes
@@ -23,6 +24,7 @@ from clientctl.tls import Tls, check_transport
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.etcd.token_format import BACKUP_AGE_METADATA
+from raftd.shared.history import History
 from raftd.shared.pb import usage_pb2
 from raftd.shared.pb.rpc_pb2 import (
     AlarmRequest,
@@ -191,6 +193,21 @@ class Administration:
                 return None
             raise not_done(status.code, status.text) from None
         raise not_done(errors.DEADLINE_EXCEEDED, "Deadline Exceeded")
+
+    async def history(self, endpoint: str | None = None, *, timeout: float | None = None) -> History | None:
+        """Return the identity of the cluster's history: its id, which every reply has as `header.cluster_id`,
+        and the histories that it was restored or forced from. Needs no quorum. None for etcd and for earlier
+        releases, which may use one id for different histories."""
+        candidates = self.endpoints if endpoint is None else (endpoint,)
+        try:
+            with trio.move_on_after(self._timeout if timeout is None else timeout):
+                table = await self._try_endpoints(
+                    candidates, lambda link, _: first_table(link), timeout, _is_unavailable
+                )
+                return History.of_table(table) if table is not None and table.HasField("history") else None
+        except Status as status:
+            raise not_done(status.code, status.text) from None
+        raise not_done(*errors.TIMEOUT)
 
     async def hash_kv(
         self, endpoint: str, *, revision: int = 0, timeout: float | None = None

@@ -11,6 +11,7 @@ from google.protobuf.message import Message
 from clientctl.config import ClientLimits
 from clientctl.connection import link as links
 from clientctl.connection import unary
+from clientctl.connection.history import Seen
 from clientctl.connection.pipeline_driver import PipelineDriver
 from clientctl.connection.shared_link import SharedLink
 from clientctl.errors import KeyValueError, error_of_read, error_of_result
@@ -43,14 +44,15 @@ class Operations:
         driver: PipelineDriver,
         side_link: SharedLink,
         limits: ClientLimits,
+        seen: Seen,
     ) -> None:
         self._pipeline = pipeline
         self._session = session
         self._driver = driver
         self._side_link = side_link
         self._limits = limits
-        self._seen_revision = 0
-        """The highest revision seen in a reply. Serializable reads never return an older state."""
+        self._seen = seen
+        """Serializable reads never return a state older than its revision."""
 
     async def write(self, kind: Kind, request: Message, reply: _Reply, deadline: float) -> _Reply:
         """Execute one command, and return its reply. `reply` is an empty message of the expected type."""
@@ -64,7 +66,10 @@ class Operations:
                 # The command was logged after a password change, and the client has signed in again since.
                 result = await self._session.execute(kind, serialized, deadline)
             if result.code != errors.UNIMPLEMENTED:
-                return self._parse_reply(reply, result.body, error_of_result(result))
+                self._parse_reply(reply, result.body, error_of_result(result))
+                # Earlier releases do not name the history when they register a session.
+                self._session.cluster_id = self._session.cluster_id or self._seen.cluster_id
+                return reply
         return await self._call(request, reply, deadline, is_read=False)
 
     async def read(
@@ -75,13 +80,13 @@ class Operations:
             self._driver.wake()
             txn = isinstance(request, TxnRequest)
             if is_serializable(request):
-                min_revision = max(min_revision, self._seen_revision)
+                min_revision = max(min_revision, self._seen.revision)
             result = await self._pipeline.read(
                 request.SerializeToString(), deadline, txn=txn, min_revision=min_revision
             )
             if result.code != errors.UNIMPLEMENTED:
                 if result.code == errors.UNAVAILABLE:
-                    self._seen_revision = 0  # the cluster may have been restored from an older backup
+                    self._seen.revision = 0  # an earlier release may have been forced, and kept its id
                 return self._parse_reply(reply, result.body, error_of_read(result))
         return await self._call(request, reply, deadline, is_read=True)
 
@@ -94,7 +99,7 @@ class Operations:
         if error is not None:
             raise self._with_reason(error)
         reply.ParseFromString(body)
-        self._seen_revision = max(self._seen_revision, cast(Any, reply).header.revision)
+        self._seen.reply(cast(Any, reply).header)
         return reply
 
     # Callback-based operations
@@ -153,6 +158,7 @@ class Operations:
         except KeyValueError as error:
             raise _with_reason(error, shared_link.last_error) from None
         assert isinstance(answer, type(reply))
+        self._seen.history(cast(Any, answer).header.cluster_id)
         return answer
 
     def _with_reason(self, error: KeyValueError) -> KeyValueError:

@@ -1,12 +1,17 @@
 """Connects a client's pipeline to a server's session stream, and fails over to the next server."""
 
+from collections.abc import Mapping
+
 import trio
 
+from clientctl.connection.history import Seen, history_at
 from clientctl.connection.link import SESSION_STREAM, Link
 from clientctl.connection.shared_link import SharedLink
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.history import CLUSTER_METADATA, differ
 from raftd.shared.pipeline.pipeline import DriveResult, Pipeline
+from raftd.shared.pipeline.session import Session
 
 
 class PipelineDriver:
@@ -16,10 +21,12 @@ class PipelineDriver:
     operations have failed as not done with UNIMPLEMENTED, and callers use unary calls on `link` instead.
     """
 
-    def __init__(self, link: SharedLink, pipeline: Pipeline) -> None:
+    def __init__(self, link: SharedLink, pipeline: Pipeline, session: Session, seen: Seen) -> None:
         self.lacks_sessions = False
         self.link = link
         self._pipeline = pipeline
+        self._session = session
+        self._seen = seen
         self._wanted = trio.Event()
 
     def timeout_reason(self) -> str:
@@ -43,12 +50,26 @@ class PipelineDriver:
 
     async def _drive(self, link: Link) -> DriveResult:
         try:
-            async with link.stream(SESSION_STREAM) as stream:
+            metadata = await self._adopt_history(link)
+            async with link.stream(SESSION_STREAM, metadata=metadata) as stream:
                 return await self._pipeline.drive(
                     stream, leave_when_unavailable=self.link.has_several_addresses
                 )
         except Status as error:
             return DriveResult(error=error)
+
+    async def _adopt_history(self, link: Link) -> Mapping[str, str] | None:
+        """Drop what the client remembers of histories other than the server's. Return the metadata with
+        which a server of yet another history refuses the stream. Raises Status."""
+        session, seen = self._session, self._seen
+        if not (session.cluster_id or seen.cluster_id) or (history := await history_at(link)) is None:
+            return None
+        if differ(session.cluster_id, history.id):
+            session.abandon()
+        if differ(seen.cluster_id, history.id):
+            self._pipeline.drop_min_revisions()
+        seen.history(history.id)
+        return {CLUSTER_METADATA: str(history.id)}
 
     def _on_stream_ended(self, link: Link, end: DriveResult) -> None:
         """Report how the stream ended to the link, which chooses the next server accordingly."""

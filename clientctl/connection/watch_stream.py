@@ -6,14 +6,16 @@ from collections import deque
 import trio
 
 from clientctl.config import WatchLimits
+from clientctl.connection.history import Seen, history_at
 from clientctl.connection.lifetime import CLOSED
 from clientctl.connection.link import REFUSALS, REQUIRE_LEADER, WATCH, Link
 from clientctl.connection.shared_link import SharedLink
-from clientctl.connection.watch_position import ALL_WATCHES
-from clientctl.errors import Compacted, InvalidRequest, WatchCanceled, not_done
+from clientctl.connection.watch_position import ALL_WATCHES, WatchPosition
+from clientctl.errors import Compacted, HistoryForked, InvalidRequest, WatchCanceled, not_done
 from clientctl.watch import Stage, Watch
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.history import History, differ
 from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.pb.rpc_pb2 import (
     WatchCancelRequest,
@@ -29,9 +31,12 @@ class WatchStreams:
     """Serves all watches from one task, `run`. `make` returns a watch, which then calls `add`, `resume`,
     `drop` and `ask_progress`."""
 
-    def __init__(self, link: SharedLink, limits: WatchLimits) -> None:
+    def __init__(self, link: SharedLink, limits: WatchLimits, seen: Seen) -> None:
         self._link = link
         self._limits = limits
+        self._seen = seen
+        self._history = History(0)
+        """The last history that a server was asked for."""
         # All active watches; an ordered set.
         self._watches: dict[Watch, None] = {}
         # Send queues: the watches to create, and other requests.
@@ -51,7 +56,10 @@ class WatchStreams:
         if request.ByteSize() > REQUEST_BYTES_MAX:
             # The server would end the stream and all its watches, and so would the next server.
             raise InvalidRequest(*errors.REQUEST_TOO_LARGE)
-        return Watch(self, request, self._limits, timeout)
+        watch = Watch(self, request, self._limits, timeout)
+        if request.start_revision:  # it most likely comes from one of the client's replies
+            watch.position.cluster_id = self._seen.cluster_id
+        return watch
 
     async def run(self) -> None:
         """Serve the watches, until cancelled."""
@@ -117,7 +125,7 @@ class WatchStreams:
             async with link.stream(WATCH["Watch"], metadata=REQUIRE_LEADER) as stream:
                 async with trio.open_nursery() as tasks:
                     tasks.start_soon(self._send, stream)
-                    end = await self._receive(stream)
+                    end = await self._receive(link, stream)
                     tasks.cancel_scope.cancel()
                 if end.code == errors.UNAUTHENTICATED:
                     raise end  # the link may have to sign in again
@@ -154,7 +162,7 @@ class WatchStreams:
         self._creating[watch.id] = watch
         return WatchRequest(create_request=watch.position.create_request(watch.id))
 
-    async def _receive(self, stream: MessageStream) -> Status:
+    async def _receive(self, link: Link, stream: MessageStream) -> Status:
         try:
             while True:
                 for response in await stream.receive_all():
@@ -162,6 +170,8 @@ class WatchStreams:
                     # would be redialled in a tight loop.
                     if response.events:
                         self._link.served()
+                    elif response.created and self._needs_ancestors(response):
+                        self._history = await history_at(link) or History(response.header.cluster_id)
                     self._dispatch(response)
                 # Let readers run even if the stream never runs dry.
                 await trio.lowlevel.checkpoint()
@@ -191,23 +201,23 @@ class WatchStreams:
             watch.stage = Stage.RESTING
 
     def _created(self, response: WatchResponse) -> None:
-        # The response to a failed creation has no watch id, and old servers choose their own ids. Such a
-        # response belongs to the oldest pending creation.
-        requested_id = (
-            response.watch_id if response.watch_id in self._creating else next(iter(self._creating), 0)
-        )
-        watch = self._creating.pop(requested_id, None)
+        watch = self._creating.pop(self._requested_id(response), None)
         self._work.set()
         if watch is None:
             return
         if not response.canceled:
             watch.id = response.watch_id
             self._live[watch.id] = watch
-            if watch in self._watches:
+            cluster_id = response.header.cluster_id
+            self._seen.history(cluster_id)
+            if watch not in self._watches:  # it was closed before the server had created it
+                self._send_cancel(watch)
+            elif self._may_resume(watch.position, cluster_id):
+                watch.position.cluster_id = cluster_id or watch.position.cluster_id
                 watch.created(response.header.revision)
             else:
-                # The watch was closed before the server had created it.
                 self._send_cancel(watch)
+                self._end(watch, HistoryForked(response.header.revision))
         elif response.compact_revision:
             self._end(watch, Compacted(response.compact_revision))
         elif response.cancel_reason.endswith(errors.INVALID_AUTH_TOKEN.text):
@@ -216,6 +226,25 @@ class WatchStreams:
             reason = response.cancel_reason.partition(" desc = ")[2] or response.cancel_reason
             reason = reason or "the server refuses the watch"
             self._end(watch, WatchCanceled(errors.CANCELLED, reason))
+
+    def _requested_id(self, response: WatchResponse) -> int:
+        """Return the id of the creation that a response answers."""
+        # The response to a failed creation has no watch id, and old servers choose their own ids. Such a
+        # response belongs to the oldest pending creation.
+        return response.watch_id if response.watch_id in self._creating else next(iter(self._creating), 0)
+
+    def _needs_ancestors(self, created: WatchResponse) -> bool:
+        """True if a watch was created in another history than its own, whose ancestors are not known yet."""
+        watch, cluster_id = self._creating.get(self._requested_id(created)), created.header.cluster_id
+        is_moved = watch is not None and differ(watch.position.cluster_id, cluster_id)
+        return is_moved and cluster_id != self._history.id
+
+    def _may_resume(self, position: WatchPosition, cluster_id: int) -> bool:
+        """True if the history `cluster_id` has all revisions that a watch has passed."""
+        if not differ(position.cluster_id, cluster_id):
+            return True
+        is_known = self._history.id == cluster_id
+        return is_known and position.next_revision - 1 <= self._history.shared_with(position.cluster_id)
 
     def _canceled(self, watch: Watch, response: WatchResponse) -> None:
         """Recreate a watch that the server cancelled, or fail it if its history is compacted."""

@@ -12,10 +12,11 @@ from clientctl.config import (
     PAGE_KEYS_MAX,
     PAGE_SPAN_GROWTH_MAX,
 )
-from clientctl.errors import NotDone
+from clientctl.errors import HistoryForked, NotDone
 from clientctl.internal.key_ranges import Data
 from clientctl.requests import Consistency, range_request
 from raftd.shared import errors
+from raftd.shared.history import differ
 from raftd.shared.pb.rpc_pb2 import RangeRequest, RangeResponse
 
 
@@ -53,6 +54,7 @@ class Pages:
         # Set by the first page.
         self._count = 0
         self._revision = 0
+        self._cluster_id = 0
         self._returned = 0
 
     def __aiter__(self) -> Self:
@@ -65,6 +67,8 @@ class Pages:
             if self._is_single_page:
                 self._next = None
                 return reply
+            if differ(self._cluster_id, reply.header.cluster_id):
+                raise HistoryForked(reply.header.revision)
             is_first = not self._revision
             self._advance(request, reply)
             if reply.kvs or is_first:
@@ -88,7 +92,7 @@ class Pages:
         range."""
         if not self._revision:
             self._revision = request.revision = request.revision or reply.header.revision
-            self._count = reply.count
+            self._count, self._cluster_id = reply.count, reply.header.cluster_id
         found = len(reply.kvs)
         self._returned += found
         self._keys_left -= found

@@ -5,7 +5,8 @@ else queries it and waits for changes.
 
 Invariants:
 - The known leader's term never decreases: the highest term wins, and a stale leader cannot come back.
-- All views belong to one cluster, the first one seen.
+- All views belong to one history (`raftd.shared.history`), the first one seen. For another, the proxy starts
+  over with a new table.
 """
 
 from collections import Counter
@@ -20,6 +21,7 @@ from proxyd.cluster.dial import address_of_url
 from proxyd.cluster.nearest import AUTO, nearest
 from proxyd.cluster.node_view import NodeView as NodeView
 from proxyd.config import DEFAULT_ELECTION_TIMEOUT_MS, MAX_ENTRIES_BEHIND
+from raftd.shared.history import History
 from raftd.shared.pb.table_pb2 import TableAlarms, TableMember, TableUpdate
 
 HEALTHY: Final = "healthy"
@@ -40,8 +42,8 @@ class ForeignCluster(Exception):
 
 
 class Replaced(ForeignCluster):
-    """The cluster that this proxyd serves is gone, and another one, restored from a backup, has taken over
-    its addresses."""
+    """The cluster that this proxyd serves is gone, and a restored, forced or newly founded one has taken its
+    place."""
 
 
 @dataclass(slots=True, eq=False)
@@ -51,6 +53,8 @@ class LeaderTable:
     silence. `no_endpoint` is empty, or says why none of the addresses is a valid endpoint."""
 
     cluster_id: int = 0
+    history: History | None = None
+    """None until a node has reported it, which earlier releases do not."""
     members: tuple[TableMember, ...] = ()
     leader: Leader | None = None
     election_timeout_ms: int = DEFAULT_ELECTION_TIMEOUT_MS
@@ -79,16 +83,17 @@ class LeaderTable:
     # Updates, from the watch streams.
 
     def observe(self, address: str, update: TableUpdate, now: float) -> None:
-        """Apply one update. Raises ForeignCluster, without changing anything; or its subclass Replaced if the
-        address used to belong to a member and no member is live."""
+        """Apply one update. Raises ForeignCluster, without changing anything; or its subclass Replaced if
+        that cluster has succeeded this one."""
         if update.cluster_id:
             if self.cluster_id not in (0, update.cluster_id):
-                was_member = address in self._views and self._views[address].member_id
-                kind = Replaced if was_member and not self.live_nodes() else ForeignCluster
+                kind = Replaced if self._is_successor(address, update) else ForeignCluster
                 raise kind(
                     f"cluster {update.cluster_id:x}, but this proxyd serves cluster {self.cluster_id:x}"
                 )
             self.cluster_id = update.cluster_id
+            if update.HasField("history"):
+                self.history = History.of_table(update)
         view = self._views.setdefault(address, NodeView(address))
         notable = not view.live or view.member_id != update.member_id or view.leaving != update.leaving
         view.live, view.silent, view.heard_at = True, False, now
@@ -109,6 +114,16 @@ class LeaderTable:
         notable |= usable and not view.was_usable
         view.was_usable = usable
         self._recompute(notable)
+
+    def _is_successor(self, address: str, update: TableUpdate) -> bool:
+        """True if the foreign cluster at `address` has replaced this one. A copy that runs beside a working
+        cluster has not, and neither has a stranger at an address that never was a member's."""
+        if History.of_table(update).shared_with(self.cluster_id):
+            return self.leader is None  # a lost minority may still be running
+        was_seen = address in self._views and self._views[address].member_id != 0
+        listed = [address_of_url(url) for member in self.members for url in member.client_urls]
+        is_ancestor = self.history is not None and self.history.shared_with(update.cluster_id) > 0
+        return (was_seen or address in listed or is_ancestor) and not self.live_nodes()
 
     def measured(self, address: str, round_trip_s: float) -> None:
         """Record the round trip to this address. It takes effect with the next update."""

@@ -8,6 +8,7 @@ import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
+from typing import NamedTuple
 
 import structlog
 import trio
@@ -45,6 +46,13 @@ class _Watch:
     answer."""
 
 
+class Successor(NamedTuple):
+    """The node that has shown the cluster to be replaced, and its update."""
+
+    address: str
+    update: TableUpdate
+
+
 class LeaderWatch:
     """Watches all nodes. `links` holds the data link of every address whose watch is up."""
 
@@ -58,6 +66,8 @@ class LeaderWatch:
     ) -> None:
         self.is_replaced = trio.Event()
         """Set when another cluster has replaced this one, which invalidates all the proxy's state."""
+        self.successor: Successor | None = None
+        """Set with `is_replaced`."""
         self._configured = tuple(addresses)
         self._table = table
         self._dial = dial
@@ -146,8 +156,6 @@ class LeaderWatch:
             ):
                 await self._follow(address, watch, channel, updates, nursery)
         except ForeignCluster as foreign:
-            if isinstance(foreign, Replaced):
-                self.is_replaced.set()
             raise Refused(str(foreign)) from foreign
         except StreamEnded as ended:
             raise Lost("it ended its stream") from ended
@@ -204,7 +212,12 @@ class LeaderWatch:
         for update in updates:
             if not update.member_id:
                 raise Refused("it is not a cluster member")
-            self._table.observe(address, update, now)
+            try:
+                self._table.observe(address, update, now)
+            except Replaced:
+                self.successor = Successor(address, update)
+                self.is_replaced.set()
+                raise
 
     def _name(self, address: str) -> str:
         for view in self._table.live_nodes():

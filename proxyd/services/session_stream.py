@@ -22,6 +22,7 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.etcd.transactions import is_serializable
 from raftd.shared.frontend.session_stream import SessionFrontend
+from raftd.shared.history import check_history
 from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.pb import rpc_pb2, session_pb2
 from raftd.shared.pipeline.commands import Results
@@ -76,6 +77,7 @@ class Relay:
     async def stream(self, call: Call) -> None:
         if self._draining:
             raise Status(*errors.STOPPED, outcome=errors.NOT_DONE_OUTCOME)
+        check_history(call.metadata, self.table.cluster_id)
         self._opened += 1
         stream = RelayedStream(self, call, self._opened)
         self._streams.add(stream)

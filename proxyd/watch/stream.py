@@ -146,6 +146,16 @@ class WatchStream(WatchFrontend):
         )
         self._ask_if_synced()
 
+    def cancel_beyond(self, revision: float, compact_revision: int) -> None:
+        """Cancel, as compacted, the watches that have passed `revision`."""
+        for watch in list(self._watches.values()):
+            if max(watch.next_revision, watch.feed.next_revision if watch.feed else 0) - 1 > revision:
+                self._cancel(watch, compact_revision=max(compact_revision, 1))
+
+    async def flushed(self) -> None:
+        """Wait until all queued responses have been handed to the network."""
+        await self._until_sent(self._outbox)
+
     def _end(self, watch: ClientWatch) -> None:
         del self._watches[watch.id]
         self._shared.watches -= 1
@@ -301,9 +311,15 @@ class Watch:
     def __init__(self, shared_watches: SharedWatches, table: LeaderTable) -> None:
         self._shared = shared_watches
         self._table = table
+        self.streams: dict[WatchStream, None] = {}
 
     def service(self) -> Service:
         return Service(rpc_pb2.DESCRIPTOR.services_by_name["Watch"], {"Watch": self.watch}, raw={"Watch"})
 
     async def watch(self, call: Call) -> None:
-        await WatchStream(self._shared, self._table, call).serve()
+        stream = WatchStream(self._shared, self._table, call)
+        self.streams[stream] = None
+        try:
+            await stream.serve()
+        finally:
+            del self.streams[stream]

@@ -1,7 +1,8 @@
 """Converts a snapshot in etcd's format to the rows of a new store.
 
 The file may come from etcd (3.4 and 3.5 are tested) or from raftd. The conversion is deterministic, so all
-members of a new cluster get the same rows from the same file.
+members of a new cluster get the same rows from the same file, but for a proposed revision
+(`raftd.backup.revision_bump`).
 """
 
 import hashlib
@@ -12,7 +13,9 @@ from typing import Any, Final, cast
 from google.protobuf.message import DecodeError
 
 from raftd.backup.auth_buckets import policy_in
+from raftd.backup.revision_bump import PROPOSAL_KEY, bumped
 from raftd.kv.auth.policy import Policy
+from raftd.kv.fork import ANCESTORS_KEY, ancestors_row
 from raftd.kv.mvcc.store import ANCHOR_INTERVAL
 from raftd.kv.schema import key_encoding
 from raftd.kv.schema.key_encoding import HISTORY, KEYS, LINKS
@@ -31,6 +34,8 @@ from raftd.kv.schema.version_rows import (
 )
 from raftd.shared.bolt.layout import PAGE_BYTES
 from raftd.shared.bolt.reader import BoltFile, NotBolt
+from raftd.shared.history import SNAPSHOT_KEY, ancestors_in
+from raftd.shared.limits import BUMP_REVISION_AUTO
 from raftd.shared.pb import kv_pb2, rpc_pb2
 
 BATCH_ROWS: Final = 8192
@@ -91,21 +96,25 @@ def restored_rows(path: Path, digest: bytes, bump_revision: int = 0) -> Iterator
 class _Restoration:
     def __init__(self, file: BoltFile, bump_revision: int = 0) -> None:
         self._file = file
-        self._bump_revision = bump_revision
+        self._is_auto = bump_revision == BUMP_REVISION_AUTO
+        self._bump_revision = 0 if self._is_auto else bump_revision
+        self._meta: dict[bytes, bytes] = {}
+        self._saved_revision = 1
+        """The snapshot's own revision, without the bump."""
         self._state = State()
         self._live: dict[bytes, Live] = {}
         """The rows of `keys` so far."""
         self._links = _Links()
 
     def rows(self, digest: bytes) -> Iterator[Rows]:
+        self._meta = dict(self._file.rows(b"meta"))
         yield from self._versions()
         leases = self._leases()
         yield {LEASES: {lease_key(lease): row for lease, row in leases.items()}}
         state = self._state
         state.lease_count = len(leases)
-        state.compacted_revision = self._compacted_revision()
-        # If the last revision was a deletion, compaction has left no row of it.
-        state.revision = max(state.revision, state.compacted_revision)
+        state.revision = max(state.revision, self._saved_revision)
+        state.compacted_revision = state.revision if self._bump_revision else self._compacted_revision()
         yield dict.fromkeys((KEYS, HISTORY, LINKS), self._links.rows)
         physicals = sorted(self._live)
         for first in range(0, len(physicals), BATCH_ROWS):
@@ -120,6 +129,10 @@ class _Restoration:
         if policy != Policy():
             state.policy_changes = 1
             yield {STATE: {POLICY_KEY: policy.row()}}
+        if ancestors := ancestors_in(self._meta.get(SNAPSHOT_KEY, b""), self._saved_revision):
+            yield {STATE: {ANCESTORS_KEY: ancestors_row(ancestors)}}
+        if self._is_auto:
+            yield {STATE: {PROPOSAL_KEY: bumped(state.revision, BUMP_REVISION_AUTO)}}
         yield {STATE: {STATE_KEY: state.row(), RESTORED_KEY: digest}}
 
     def _versions(self) -> Iterator[Rows]:
@@ -157,8 +170,10 @@ class _Restoration:
         latest = b""
         for latest, key_value in self._file.rows(b"key"):
             yield latest, key_value
+        # If the last revisions were deletions, compaction has left no row of them.
+        self._saved_revision = max(1, int.from_bytes(latest[:8], "big"), self._compacted_revision())
         if self._bump_revision:
-            main = (int.from_bytes(latest[:8], "big") or 1) + self._bump_revision
+            main = self._saved_revision + self._bump_revision
             yield main.to_bytes(8, "big") + (latest[8:_REVISION_BYTES] or _NO_SUB), b""
 
     def _leases(self) -> dict[int, tuple[int, int]]:
@@ -171,9 +186,7 @@ class _Restoration:
         return found
 
     def _compacted_revision(self) -> int:
-        if self._bump_revision:
-            return self._state.revision
-        meta = dict(self._file.rows(b"meta"))
+        meta = self._meta
         found = [meta[name][:8] for name in (b"scheduledCompactRev", b"finishedCompactRev") if name in meta]
         return max((int.from_bytes(revision, "big") for revision in found), default=-1)
 

@@ -10,6 +10,7 @@ from typing import BinaryIO, Final
 
 from raftd.backup.auth_buckets import buckets_of
 from raftd.kv.auth.policy import Policies
+from raftd.kv.fork import read_history
 from raftd.kv.mvcc.hashes import replaced_up_to
 from raftd.kv.mvcc.masked_view import masked
 from raftd.kv.schema.lease_rows import all_leases
@@ -25,6 +26,7 @@ from raftd.kv.schema.version_rows import (
     varint,
 )
 from raftd.shared.bolt.writer import write_bolt
+from raftd.shared.history import SNAPSHOT_KEY
 
 READ_BYTES: Final = 1 << 20
 _EMPTY_BUCKETS: Final = (
@@ -36,15 +38,17 @@ _EMPTY_BUCKETS: Final = (
 _UNSIGNED: Final = (1 << 64) - 1
 
 
-def write_snapshot(reader: Reader, file: BinaryIO, checkpoint: Callable[[], None] = lambda: None) -> int:
+def write_snapshot(
+    reader: Reader, file: BinaryIO, checkpoint: Callable[[], None] = lambda: None, cluster_id: int = 0
+) -> int:
     """Write the snapshot to an empty file, and return its size. `checkpoint` is called regularly and may
-    raise to abort."""
+    raise to abort. With `cluster_id`, a cluster that is restored from it has that history as its parent."""
     state = State.load(reader)
+    meta = {SNAPSHOT_KEY: read_history(reader, cluster_id).encode(state.revision)} if cluster_id else {}
     reader = masked(reader, state)
-    meta = {}
     if state.compacted_revision > 0:
         compacted = _revision(revision_key_of(state.compacted_revision, 0))
-        meta = {b"finishedCompactRev": compacted, b"scheduledCompactRev": compacted}
+        meta |= {b"finishedCompactRev": compacted, b"scheduledCompactRev": compacted}
     filled = {
         b"key": _keys(reader, state, checkpoint),
         b"lease": _leases(reader),

@@ -7,6 +7,7 @@ from typing import TypeVar
 import trio
 
 from raftd import config
+from raftd.backup.revision_bump import adopt_revision
 from raftd.lifecycle.repair import other_members
 from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import ClusterExists, Dial, Introductions, address_of
@@ -106,6 +107,7 @@ async def _form(store: Store, introductions: Introductions) -> ClusterExists | N
             raise
         return next(it for it in exists.exceptions if isinstance(it, ClusterExists))
     with trio.CancelScope(shield=True):  # the others may already rely on this node
+        await trio.to_thread.run_sync(adopt_revision, store, introductions.first_revision)
         await trio.to_thread.run_sync(store.bootstrap, cluster)
     return None
 

@@ -1,61 +1,103 @@
 """Disaster recovery: continues with a single member after the majority is permanently lost (`raftd
---force-new-cluster`)."""
+--force-new-cluster`).
 
+This begins a new history (`raftd.shared.history`), in two atomic steps. `force_new_cluster` appends an entry
+with the new cluster id to the log, and `finish_fork` applies the log up to it. If a crash separates them, the
+next start takes the second step.
+"""
+
+import secrets
 import socket
+import time
+from collections.abc import Sequence
 from dataclasses import replace
+from pathlib import Path
 
 from raftd import config
+from raftd.backup.revision_bump import bumped
 from raftd.core.messages import Entry, EntryKind, HardState
 from raftd.core.quorum import majority
 from raftd.kv import StateMachine
+from raftd.kv.fork import begin_history, bump_to, read_history
 from raftd.node.membership import Membership
 from raftd.peers.bootstrap import address_of
 from raftd.shared.log import get_logger
-from raftd.store import ClusterIdentity, Member, MemberRole, Store, StoreRefused
+from raftd.store import ClusterIdentity, Member, MemberRole, Store, StoreRefused, WriteTransaction
+from raftd.store.bulk_load import update
 from raftd.store.files.directory import FORCED_NEW_CLUSTER_FILE, sync_directory
-from raftd.store.meta.membership import encode_membership
+from raftd.store.files.environment import LOG
+from raftd.store.files.fence import boot_id
+from raftd.store.meta.membership import decode_membership, encode_membership
 
 log = get_logger()
 
 
 def force_new_cluster(store: Store) -> None:
-    """Append a membership entry that makes this member the only one. Call this before the node runs.
+    """Make this member the only one of a new cluster. Call this before the node runs.
 
     The whole log then counts as committed, because some of it may have been acknowledged. The other members
-    are refused from now on. Does nothing if there are no other members, or if the flag is left over from an
-    earlier use. Raises StoreRefused if a majority is reachable.
+    are refused from now on. Does nothing if the flag is left over from an earlier start, even one at which it
+    had nothing to do. Raises StoreRefused if a majority is reachable.
     """
     mark = store.directory / FORCED_NEW_CLUSTER_FILE
-    if mark.exists():
+    if mark.exists() and not _is_retry(mark):
         log.warning(
             "--force-new-cluster has no effect any more: remove it; a start without it allows the next use"
         )
         return
-    recovered = store.recover()
-    state_machine, member_id = StateMachine(), store.identity.member_id
-    with store.read() as reader:
-        cluster = Membership(recovered.cluster, state_machine, reader).cluster
-        revision = state_machine.current_revision(reader)
-    me = cluster.member(member_id)
-    if me is None or len(cluster.members) == 1:
+    cluster = _stored_cluster(store) if store.has_log else None
+    me = None if cluster is None else cluster.member(store.identity.member_id)
+    if cluster is not None and me is not None and (live := _reachable_majority(cluster, me)):
+        if not mark.exists():
+            _write_mark(mark, f"{boot_id()} {int(time.monotonic())}")
+        raise StoreRefused(
+            f"--force-new-cluster would lose data: {', '.join(live)} can be reached, so the majority is not "
+            "lost; start this member without it"
+        )
+    _write_mark(mark, "")
+    if cluster is None or me is None:
         return
-    _check_that_majority_is_lost(cluster, me)
-    lost = [member for member in cluster.members if member.id != member_id]
+    lost = [member for member in cluster.members if member.id != me.id]
     for member in lost:
         cluster = cluster.without(member.id)
-    cluster = cluster.with_member(replace(me, role=MemberRole.VOTER))
-    term = recovered.hard_state.term + 1
-    entry = Entry(store.position.last_index + 1, term, EntryKind.MEMBERSHIP, encode_membership(cluster))
+    alone = cluster.with_member(replace(me, role=MemberRole.VOTER))
+    forked = replace(alone, cluster_id=secrets.randbits(64) or 1)
+    term = store.recover().hard_state.term + 1
+    entry = Entry(store.position.last_index + 1, term, EntryKind.MEMBERSHIP, encode_membership(forked))
     store.write_log([(HardState(term, None), [entry])])
     store.commit_log()
-    mark.touch(mode=0o600)
-    sync_directory(store.directory)
     log.warning(
         "this member continues alone: writes that only the others had are lost",
         others=[member.name or f"{member.id:x}" for member in lost],
-        revision_at_least=revision,
         last_entry=entry.index - 1,
     )
+
+
+def finish_fork(store: Store, entries: Sequence[Entry], bump_revision: int) -> bool:
+    """If the unapplied `entries` end with that of `force_new_cluster`, apply them all, begin the new history
+    and return True."""
+    if not entries or entries[-1].kind is not EntryKind.MEMBERSHIP:
+        return False
+    cluster_id = decode_membership(entries[-1].payload, LOG, entries[-1].index).cluster_id
+    if cluster_id == (parent_id := _stored_cluster(store).cluster_id):
+        return False
+    state_machine = StateMachine()
+    with store.read() as reader:
+        # Only the applied entries are known to be committed. The parent may have overwritten the others.
+        history = read_history(reader, parent_id).forked(cluster_id, state_machine.current_revision(reader))
+
+    def apply(transaction: WriteTransaction) -> None:
+        for entry in entries:
+            transaction.begin_entry()
+            state_machine.apply(transaction, entry)
+        begin_history(transaction, history)
+        bump_to(transaction, bumped(state_machine.current_revision(transaction), bump_revision))
+
+    update(store, apply, entries[-1].index)
+    with store.read() as reader:
+        revision = state_machine.current_revision(reader)
+    log.info("a new history begins", cluster=f"{cluster_id:x}", parent=f"{parent_id:x}", revision=revision)
+    return True
 
 
 def allow_next_use(store: Store) -> None:
@@ -63,14 +105,31 @@ def allow_next_use(store: Store) -> None:
     (store.directory / FORCED_NEW_CLUSTER_FILE).unlink(missing_ok=True)
 
 
-def _check_that_majority_is_lost(cluster: ClusterIdentity, me: Member) -> None:
+def _stored_cluster(store: Store) -> ClusterIdentity:
+    """Return the membership as of the last applied entry."""
+    with store.read() as reader:
+        return Membership(store.initial_cluster(), StateMachine(), reader).cluster
+
+
+def _is_retry(mark: Path) -> bool:
+    """True if the flag was refused a moment ago, so that an operator is trying again. A flag that is left in
+    the configuration of a stopped node must not act after the next power cut."""
+    boot, _, refused_at = mark.read_text("ascii", "replace").partition(" ")
+    is_this_boot = boot == boot_id() and refused_at.isdecimal()
+    return is_this_boot and 0 <= time.monotonic() - int(refused_at) < config.FORCE_RETRY_S
+
+
+def _write_mark(mark: Path, content: str) -> None:
+    mark.touch(mode=0o600)
+    mark.write_text(content)
+    sync_directory(mark.parent)
+
+
+def _reachable_majority(cluster: ClusterIdentity, me: Member) -> list[str]:
+    """Return the names of the other voters that can be reached, if they are a majority with this member."""
     others = [member for member in cluster.members if member.id in cluster.voters and member.id != me.id]
     live = [member.name for member in others if any(map(_is_listening, member.peer_urls))]
-    if len(live) + (me.role is MemberRole.VOTER) >= majority(len(cluster.voters)):
-        raise StoreRefused(
-            f"--force-new-cluster would lose data: {', '.join(live)} can be reached, so the majority is not "
-            "lost; start this member without it"
-        )
+    return live if len(live) + (me.role is MemberRole.VOTER) >= majority(len(cluster.voters)) else []
 
 
 def _is_listening(url: str) -> bool:

@@ -19,6 +19,7 @@ from raftd.duties.space_alarm import SpaceAlarm
 from raftd.duties.space_reclamation import SpaceReclamation
 from raftd.duties.timer_advice import TimerAdvice
 from raftd.kv import StateMachine
+from raftd.kv.fork import read_history
 from raftd.lifecycle.first_start import warn_if_members_unlisted
 from raftd.monitoring.liveness import why_not_alive
 from raftd.monitoring.metrics import NodeMetrics
@@ -134,6 +135,8 @@ class Server:
         self._state_machine = StateMachine()
         self.membership = _membership(store, recovered)
         cluster = self.membership.cluster
+        with store.read() as reader:
+            self._history = read_history(reader, cluster.cluster_id)
         address = address_of(configuration.peer_urls[0])
         self._links = self._peer_links(
             PeerIdentity(node_id, cluster.cluster_id, address, configuration.leader_priority)
@@ -361,7 +364,7 @@ class Server:
                 self._pacing,
                 headers,
                 self._config.election_timeout_ms,
-                is_restored=bool(restored_from(self._store)),
+                is_restored=bool(self._history.ancestors or restored_from(self._store)),
                 progress_s=self._config.watch_progress_s,
             ).service(),
             self._streams.service(),
@@ -393,6 +396,7 @@ class Server:
         table = LeaderTable(
             self.node,
             self.membership,
+            self._history,
             self._config.election_timeout_ms,
             self._counters,
             alarms.raised,

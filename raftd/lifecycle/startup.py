@@ -13,10 +13,11 @@ import trio
 
 from raftd import config
 from raftd.backup.restore import restore, restored_from
+from raftd.backup.revision_bump import bump_as_adopted, proposed_revision
 from raftd.kv import TABLES
 from raftd.kv.schema.migration import link_step, upgrade_step
 from raftd.lifecycle.first_start import check_first_start, enter_cluster, unless_stopped
-from raftd.lifecycle.force_new_cluster import allow_next_use, force_new_cluster
+from raftd.lifecycle.force_new_cluster import allow_next_use, finish_fork, force_new_cluster
 from raftd.lifecycle.member_replacement import has_others, replaced
 from raftd.lifecycle.repair import Damage, any_damage_in, without_others
 from raftd.lifecycle.server import REMOVED_TEXT, Server
@@ -34,7 +35,7 @@ from raftd.shared.process.daemon import EXIT_FAILURE, EXIT_OK, Daemon
 from raftd.shared.transport.server.descriptors import Priority
 from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.transport.server.listener import check_free
-from raftd.store import Damaged, Member, Store, StoreRefused, verify
+from raftd.store import Damaged, Member, Recovered, Store, StoreRefused, verify
 from raftd.store.bulk_load import rewrite
 from raftd.store.limits import LOG_DISK_DIVISOR
 from raftd.store.snapshot import is_ready
@@ -125,7 +126,7 @@ def _open_store(configuration: NodeConfiguration) -> Store:
             restore(store, configuration.restore, configuration.bump_revision)
         if not configuration.force_new_cluster:
             allow_next_use(store)
-        elif store.has_log:
+        elif store.identity.cluster_id is not None:
             force_new_cluster(store)
     except BaseException:
         store.abandon()
@@ -152,6 +153,13 @@ def _upgrade(store: Store) -> None:
     if versions:
         seconds = round(time.monotonic() - started_s, 1)
         log.info("migrated the data of an earlier release", versions=versions, seconds=seconds)
+
+
+def _recover(store: Store, bump_revision: int) -> Recovered:
+    """Complete a restore or --force-new-cluster, and return the state from which the node starts."""
+    recovered = store.recover()
+    bump_as_adopted(store)
+    return store.recover() if finish_fork(store, recovered.entries, bump_revision) else recovered
 
 
 async def _serve_peers(
@@ -197,6 +205,7 @@ async def _serve_as_member(
         security.dial,
         restored_from=await trio.to_thread.run_sync(restored_from, store),
         cluster_id=lambda: store.identity.cluster_id,
+        first_revision=await trio.to_thread.run_sync(proposed_revision, store),
     )
     peer_service = PeerService(introductions)
     monitoring = NodeMonitoring(store, configuration.host_whitelist)
@@ -219,7 +228,7 @@ async def _serve_as_member(
         if damage.reason or not store.has_log:
             await enter_cluster(configuration, store, me, introductions, security.dial, daemon)
         if store.has_log and not damage.reason:
-            recovered = await trio.to_thread.run_sync(store.recover)
+            recovered = await trio.to_thread.run_sync(_recover, store, configuration.bump_revision)
             server = Server(configuration, security, store, recovered, peer_service)
             servers.append(server)
             has_restarted, daemon.program = daemon.program is not None, server

@@ -75,11 +75,14 @@ class Introductions:
         dial: Dial = connect,
         restored_from: str = "",
         cluster_id: Callable[[], int | None] = lambda: None,
+        first_revision: int = 0,
     ) -> None:
         """`restored_from` identifies the snapshot that this member was restored from. Members restored from
         another snapshot, or from none, are refused. `cluster_id` returns the cluster that the data directory
         belongs to."""
         self.token = token
+        self.first_revision = first_revision
+        """The highest proposal that this node knows (`raftd.backup.revision_bump`)."""
         self.has_seen_cluster = False
         """True once a peer has told this empty node that the cluster exists."""
         self._cluster_id = cluster_id
@@ -117,6 +120,7 @@ class Introductions:
             peer_urls=self._me.peer_urls,
             client_urls=self._me.client_urls,
             cluster_id=self._cluster.cluster_id if self._cluster else 0,
+            first_revision=self.first_revision,
         )
 
     @property
@@ -218,4 +222,5 @@ class Introductions:
                 reply.member_id, reply.name, tuple(reply.peer_urls), tuple(reply.client_urls)
             )
             cluster_ids[name] = reply.cluster_id
+            self.first_revision = max(self.first_revision, reply.first_revision)
             return

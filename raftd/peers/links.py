@@ -416,6 +416,8 @@ class PeerLinks:
             raise self._refuse(
                 f"peer format {fields['format']} is not {config.PEER_FORMAT}: the versions do not fit"
             )
+        if fields["sender"] in self._removed:  # after --force-new-cluster, it has the former cluster id
+            raise self._refuse(removed_text(fields["sender"]))
         if fields["cluster"] != self._identity.cluster_id:
             raise self._refuse(errors.CLUSTER_ID_MISMATCH.text)
         if fields["receiver"] != self._identity.node_id:
@@ -433,8 +435,6 @@ class PeerLinks:
     def _peer_for(self, sender: int, members_index: str) -> _Peer:
         """Return the peer. A sender whose membership is newer than this node's is admitted too, or two
         members could refuse each other forever. Raises Status for a non-member."""
-        if sender in self._removed:
-            raise self._refuse(removed_text(sender))
         peer = self._peers.get(sender)
         if peer is None:
             if not members_index.isdecimal() or int(members_index) <= self._members_index:

@@ -16,7 +16,7 @@ class Headers:
 
     def __init__(self, node: Node, cluster_id: int, node_id: int) -> None:
         self._node = node
-        self._cluster_id = cluster_id
+        self.cluster_id = cluster_id
         self._node_id = node_id
         self._term = -1
         self._prefix = b""
@@ -26,7 +26,7 @@ class Headers:
         """The bytes to prepend to a serialized etcd response whose header has at most the revision."""
         if self._term != self._node.raft.term:
             self._term = self._node.raft.term
-            self._prefix = header_prefix(self._cluster_id, self._node_id, self._term)
+            self._prefix = header_prefix(self.cluster_id, self._node_id, self._term)
         return self._prefix
 
     def complete(self, body: bytes) -> bytes:
@@ -38,7 +38,7 @@ class Headers:
 
     def header(self, revision: int = 0) -> rpc_pb2.ResponseHeader:
         return rpc_pb2.ResponseHeader(
-            cluster_id=self._cluster_id,
+            cluster_id=self.cluster_id,
             member_id=self._node_id,
             revision=revision,
             raft_term=self._node.raft.term,

@@ -34,6 +34,7 @@ from raftd.shared import limits
 from raftd.shared.errors import OK, PERMISSION_DENIED_ERROR, Status
 from raftd.shared.frontend.parsing import off_trio_if_large, parse
 from raftd.shared.frontend.session_stream import SessionFrontend
+from raftd.shared.history import check_history
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.limits import SMALL_REPLIES
 from raftd.shared.pb import rpc_pb2, session_pb2
@@ -80,6 +81,7 @@ class SessionStreams:
         return Service(session_pb2.DESCRIPTOR.services_by_name["Session"], {"Stream": self.stream})
 
     async def stream(self, call: Call) -> None:
+        check_history(call.metadata, self.headers.cluster_id)
         await SessionStream(self, call).serve()
 
     async def member_stream(self, call: Call) -> None:
@@ -173,6 +175,12 @@ class SessionStream(SessionFrontend):
 
     def _header_prefix(self) -> bytes:
         return self._service.headers.prefix
+
+    def _registered_prefix(self, group: Group) -> bytes:
+        """Return what tells a client the history of the session that `group` registers, if it does."""
+        if set(group.kinds) != {Kind.REGISTER}:
+            return b""
+        return session_pb2.Registered(cluster_id=self._service.headers.cluster_id).SerializeToString()
 
     def _start_reads(self, reads: Sequence[ReadRequest]) -> bool:
         gets, others = plain_gets(reads)
@@ -274,7 +282,7 @@ class SessionStream(SessionFrontend):
         elif isinstance(answer, Written):
             self._replies.add_written(answer._replace(header=self._header_prefix()))
             self._schedule()
-        elif group.session and (prefix := self._header_prefix()):
+        elif prefix := self._header_prefix() if group.session else self._registered_prefix(group):
             results = [
                 (session, sequence, code, text, prefix + body if code == OK else body, outcome)
                 for session, sequence, code, text, body, outcome in answer

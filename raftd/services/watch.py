@@ -20,6 +20,7 @@ from raftd.shared.frontend.backend import check_leader_wanted
 from raftd.shared.frontend.send_pacing import SendPacing
 from raftd.shared.frontend.watch import WatchFrontend
 from raftd.shared.frontend.watch_rules import PERMISSION_DENIED_REASON, event_options
+from raftd.shared.history import check_history
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.transport.call import Call
@@ -55,8 +56,8 @@ class Watch:
         self.election_timeout_s = election_timeout_ms / 1000
         self._progress_s = progress_s
         self.is_restored = is_restored
-        """True if the cluster was restored from a backup. A client that watches from a future revision has
-        then seen history that the backup lacks, and would miss all writes up to that revision."""
+        """True if the cluster was restored or forced. A client that watches from a future revision has then
+        seen history that this cluster lacks, and would miss all writes up to that revision."""
 
     def next_progress_at(self) -> float:
         """Return the time of the next progress notification for idle watchers."""
@@ -66,6 +67,7 @@ class Watch:
         return Service(rpc_pb2.DESCRIPTOR.services_by_name["Watch"], {"Watch": self.watch}, raw={"Watch"})
 
     async def watch(self, call: Call) -> None:
+        check_history(call.metadata, self.headers.cluster_id)
         await WatchStream(self, call).serve()
 
     async def catch_up(self) -> bool:

@@ -19,6 +19,8 @@ LARGE_MESSAGE_BYTES_MAX: Final = RAISED_REQUEST_BYTES_MAX + 2 * MIB
 BUMP_REVISION_MAX: Final = 1 << 60
 """The limit for --bump-revision. Revisions have 63 bits, so this leaves ample headroom for writes and further
 bumps."""
+BUMP_REVISION_AUTO: Final = -1
+"""Stands for --bump-revision auto (`raftd.backup.revision_bump`)."""
 
 REPLY_BYTES_MAX: Final = 512 * MIB
 """The largest reply to a read."""

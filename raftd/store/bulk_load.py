@@ -1,11 +1,11 @@
-"""Writes to the tables before there is a `Writer`: restoring a backup, and migrating data of an earlier
-release. Both functions may raise `StoreRefused` or `Fenced`."""
+"""Writes to the tables before there is a `Writer`: restoring a backup, beginning a new history, and
+migrating data of an earlier release. All functions may raise `StoreRefused` or `Fenced`."""
 
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from raftd.store.store import Store
-from raftd.store.tables.immutable_memtable import ImmutableMemtable
+from raftd.store.tables.immutable_memtable import ImmutableMemtable, TableChanges
 from raftd.store.tables.transaction import WriteTransaction
 
 
@@ -36,6 +36,26 @@ def rewrite(store: Store, step: Callable[[WriteTransaction], int]) -> int:
     finally:
         transaction.close()
     return total
+
+
+def update(store: Store, change: Callable[[WriteTransaction], object], applied_index: int = 0) -> None:
+    """Call `change`, and flush its changes atomically. `applied_index` is the last entry that it applies, if
+    it applies any."""
+    transaction = store.begin_write()
+    parts: list[TableChanges] = []
+    transaction.hand_over = parts.append
+    try:
+        with store.storage_errors:
+            change(transaction)
+            for part in parts:
+                store.write(part)
+            store.write(transaction.freeze())
+            store.flush(applied_index or store.state.applied_index)
+    except BaseException:
+        store.abort()
+        raise
+    finally:
+        transaction.close()
 
 
 def _flush(store: Store, transaction: WriteTransaction) -> None:

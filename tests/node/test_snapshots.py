@@ -34,9 +34,9 @@ class Client:
 @pytest.fixture
 def snapshots(tmp_path):
     async def read(*_):
-        return b""
+        return None
 
-    headers = SimpleNamespace(header=lambda revision: rpc_pb2.ResponseHeader(revision=revision))
+    headers = SimpleNamespace(cluster_id=1, header=lambda revision: rpc_pb2.ResponseHeader(revision=revision))
     with Store.open(tmp_path, tables=TABLES) as store:
         yield Snapshots(SimpleNamespace(read_latest=read), headers, store, lambda: 1)
 

@@ -12,7 +12,7 @@ from clientctl.cli.output.formats import refuse_formats, write_rows
 from clientctl.cli.output.paths import OutputPath
 from clientctl.cli.output.streams import DONE, ETCDCTL_INTERRUPTED, say, say_error, write_line
 from clientctl.cli.settings import Settings
-from raftd.shared.limits import BUMP_REVISION_MAX
+from raftd.shared.limits import BUMP_REVISION_AUTO
 
 _DIGEST_BYTES = 32
 _PAGE_BYTES = 512
@@ -48,18 +48,27 @@ def add_commands(group: click.Group) -> None:
         ),
         click.option(
             "--bump-revision",
-            type=click.IntRange(0, BUMP_REVISION_MAX),
-            default=0,
+            type=_revision_bump,
+            default="0",
             metavar="REVISIONS",
-            help="Advance the revision by this much: more than were written since the backup.",
+            help="Skip revisions, so that none is used twice: auto, or more than the backup lacks.",
         ),
         click.option(
             "--mark-compacted",
             is_flag=True,
-            help="With --bump-revision: mark older revisions as compacted, so that watchers are notified.",
+            help="With a number to bump by: mark older revisions as compacted, so that watchers reload.",
         ),
     )
     subcommand(snapshot, "restore")(file(flags(_restore)))
+
+
+def _revision_bump(value: str) -> int:
+    from raftd.shared.settings.configuration import revision_bump
+
+    try:
+        return revision_bump(value)
+    except ValueError as error:
+        raise click.BadParameter(f"give {error}") from None
 
 
 def _save(settings: Settings, file: Path) -> int:
@@ -97,7 +106,7 @@ def _restore(
     """
     import subprocess
 
-    if bool(bump_revision) != mark_compacted:
+    if bump_revision != BUMP_REVISION_AUTO and bool(bump_revision) != mark_compacted:
         raise click.UsageError("--bump-revision and --mark-compacted go together: give both or neither")
     data_dir = data_dir or Path(f"{name}.raftd")
     # Run as a subprocess, because the client's packages do not depend on the node's storage code.
@@ -105,7 +114,7 @@ def _restore(
     if skip_hash_check:
         command.append("--skip-hash-check")
     if bump_revision:
-        command += ["--bump-revision", str(bump_revision)]
+        command.append(f"--bump-revision={bump_revision}")
     ended = subprocess.run(command, stderr=subprocess.PIPE, text=True, check=False)
     if ended.returncode:
         say_error(ended.stderr.strip())

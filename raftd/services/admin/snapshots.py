@@ -50,7 +50,9 @@ class Snapshots:
         with ExitStack() as stack:
             file = cast(BinaryIO, stack.enter_context(tempfile.TemporaryFile(dir=self._store.directory)))
             with self._store.read() as reader:
-                size_bytes = write_snapshot(reader, file, trio.from_thread.check_cancelled)
+                size_bytes = write_snapshot(
+                    reader, file, trio.from_thread.check_cancelled, self._headers.cluster_id
+                )
             file.seek(0)
             stack.pop_all()
         return file, size_bytes

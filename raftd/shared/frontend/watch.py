@@ -38,6 +38,8 @@ class WatchFrontend(ABC):
         self._counted = 0
         self._filled = trio.Event()
         self._capacity_freed = trio.Event()
+        self._is_serving = False
+        self._outbox_shrank = trio.lowlevel.ParkingLot()
         self._nursery: trio.Nursery
 
     async def _serve(self, outbox: Outbox, ids: Collection[int]) -> None:
@@ -45,11 +47,13 @@ class WatchFrontend(ABC):
         Status."""
         client, self._watch_ids = self._stream.client, ids
         client.watched_keys[self] = self._watched_keys
+        self._is_serving = True
         try:
             await self._serve_requests(outbox, ids)
         finally:
             del client.watched_keys[self]
-            self._watch_ids = ()
+            self._watch_ids, self._is_serving = (), False
+            self._outbox_shrank.unpark_all()
             self._count_watches()
 
     def _count_watches(self) -> None:
@@ -139,8 +143,15 @@ class WatchFrontend(ABC):
                     for _ in messages:  # only now, or `_send_at_once` could overtake them
                         outbox.take()
                     self._capacity_freed.set()
+                    self._outbox_shrank.unpark_all()
                     self._sent()
         self._nursery.cancel_scope.cancel()  # the client has disconnected
+
+    async def _until_sent(self, outbox: Outbox) -> None:
+        """Wait until the outbox is empty and its messages have left, or the stream has ended."""
+        while len(outbox) and self._is_serving:
+            await self._outbox_shrank.park()
+        await self._stream.idle()
 
     async def _is_sent_within(self, messages: Sequence[Serialized], timeout_s: float) -> bool:
         """Send all messages and return True. If the client reads nothing within `timeout_s`, send none and

@@ -108,6 +108,52 @@ class TableAlarms(_message.Message):
 Global___TableAlarms: _TypeAlias = TableAlarms  # noqa: Y015
 
 @_typing.final
+class TableFork(_message.Message):
+    """The history has the same revisions as the history `parent`, up to and including `revision`."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PARENT_FIELD_NUMBER: _builtins.int
+    REVISION_FIELD_NUMBER: _builtins.int
+    parent: _builtins.int
+    revision: _builtins.int
+    def __init__(
+        self,
+        *,
+        parent: _builtins.int = ...,
+        revision: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["parent", b"parent", "revision", b"revision"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TableFork: _TypeAlias = TableFork  # noqa: Y015
+
+@_typing.final
+class TableHistory(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ANCESTORS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def ancestors(self) -> _containers.RepeatedCompositeFieldContainer[Global___TableFork]:
+        """Nearest first."""
+
+    def __init__(
+        self,
+        *,
+        ancestors: _abc.Iterable[Global___TableFork] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ancestors", b"ancestors"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TableHistory: _TypeAlias = TableHistory  # noqa: Y015
+
+@_typing.final
 class TableUpdate(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -124,9 +170,11 @@ class TableUpdate(_message.Message):
     COMPACTED_REVISION_FIELD_NUMBER: _builtins.int
     MEMBERS_INDEX_FIELD_NUMBER: _builtins.int
     POLICY_FIELD_NUMBER: _builtins.int
+    HISTORY_FIELD_NUMBER: _builtins.int
     QUORUM_ROUND_TRIP_US_FIELD_NUMBER: _builtins.int
     ALARMS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.int
+    """The id of the cluster's history: founding, restoring and forcing each draw a new one."""
     member_id: _builtins.int
     """The node that sent this update."""
     term: _builtins.int
@@ -153,6 +201,10 @@ class TableUpdate(_message.Message):
         """In the first message and whenever it changed; empty otherwise."""
 
     @_builtins.property
+    def history(self) -> Global___TableHistory:
+        """Sent with `members`. Absent from earlier releases, in which a forced cluster keeps its id."""
+
+    @_builtins.property
     def alarms(self) -> Global___TableAlarms:
         """The alarms that this server knows of. Absent if they are unknown, and from earlier releases."""
 
@@ -172,12 +224,13 @@ class TableUpdate(_message.Message):
         compacted_revision: _builtins.int = ...,
         members_index: _builtins.int = ...,
         policy: _builtins.int = ...,
+        history: Global___TableHistory | None = ...,
         quorum_round_trip_us: _builtins.int = ...,
         alarms: Global___TableAlarms | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["alarms", b"alarms"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["alarms", b"alarms", "history", b"history"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["alarms", b"alarms", "applied_index", b"applied_index", "cluster_id", b"cluster_id", "commit_index", b"commit_index", "compacted_revision", b"compacted_revision", "election_timeout_ms", b"election_timeout_ms", "leader", b"leader", "leaving", b"leaving", "member_id", b"member_id", "members", b"members", "members_index", b"members_index", "policy", b"policy", "quorum_round_trip_us", b"quorum_round_trip_us", "revision", b"revision", "term", b"term"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["alarms", b"alarms", "applied_index", b"applied_index", "cluster_id", b"cluster_id", "commit_index", b"commit_index", "compacted_revision", b"compacted_revision", "election_timeout_ms", b"election_timeout_ms", "history", b"history", "leader", b"leader", "leaving", b"leaving", "member_id", b"member_id", "members", b"members", "members_index", b"members_index", "policy", b"policy", "quorum_round_trip_us", b"quorum_round_trip_us", "revision", b"revision", "term", b"term"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

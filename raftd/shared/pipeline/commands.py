@@ -322,11 +322,26 @@ class PendingCommands:
             for session in list(self._sessions.values())
         ]
 
-    def _end(self, session: _Session, numbers: Sequence[int], code: int, text: str) -> Ended:
+    def expire_sessions(self, code: int, text: str) -> list[Ended]:
+        """Fail the commands of all sessions, as if those had expired. Registrations remain."""
+        return [
+            self._end(session, [*session.sent, *session.unsent], code, text, Outcome.SESSION_EXPIRED)
+            for session in list(self._sessions.values())
+            if session.id
+        ]
+
+    def _end(
+        self,
+        session: _Session,
+        numbers: Sequence[int],
+        code: int,
+        text: str,
+        if_not_done: Outcome = Outcome.NOT_DONE,
+    ) -> Ended:
         results = []
         for number in numbers:
             is_uncertain = number in session.sent or number in session.uncertain_attempts
-            outcome = Outcome.UNKNOWN if is_uncertain else Outcome.NOT_DONE
+            outcome = Outcome.UNKNOWN if is_uncertain else if_not_done
             results.append(Result(session.id, number, code, text, outcome=outcome))
         self._remove(session, numbers)
         return session.finish, results

@@ -131,6 +131,10 @@ class PendingOperations:
         """Fail all operations with `code` and `text`; commands fail as not done or unknown."""
         _deliver(self.commands.end_all(code, text), self.reads.end_all(code, text))
 
+    def expire_sessions(self, code: int, text: str) -> None:
+        """Fail the commands of all sessions, as unknown or as SESSION_EXPIRED."""
+        _deliver(self.commands.expire_sessions(code, text), [])
+
 
 def _deliver(ended: list[Ended], ended_reads: list[EndedReads]) -> None:
     for finish, results in ended:

@@ -206,6 +206,15 @@ class Pipeline:
         self._pending.end_all(code, text)
         self._on_capacity_freed()
 
+    def expire_sessions(self, code: int, text: str) -> None:
+        """Fail the commands of all sessions: as unknown if they may have run, else as SESSION_EXPIRED."""
+        self._pending.expire_sessions(code, text)
+        self._on_capacity_freed()
+
+    def drop_min_revisions(self) -> None:
+        """Between streams: let the pending reads be served at any revision."""
+        self._pending.reads.drop_min_revisions()
+
     def shut(self, code: int, text: str) -> None:
         """Fail all pending and future operations with `code` and `text`."""
         self._pending.refusal = (code, text)

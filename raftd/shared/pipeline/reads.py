@@ -140,6 +140,11 @@ class PendingReads:
         """Requeue the unanswered reads for the next stream, in order."""
         self.unsent, self._sent = self._sent | self.unsent, {}
 
+    def drop_min_revisions(self) -> None:
+        """Let the unsent reads be served at any revision."""
+        for read, _ in self.unsent.values():
+            read.min_revision = 0
+
     def expire(self, now: float) -> list[EndedReads]:
         """Fail the reads whose deadlines have passed."""
         due = []

@@ -18,6 +18,7 @@ Invariants:
 - Within a session, a command keeps its sequence number across all retries, and no number is reused.
 - A command that may have run is never sent under another number or in another session. If its session
   expires, its outcome is reported as unknown.
+- A session belongs to one history (`raftd.shared.history`). In another, its id may be somebody else's.
 - `first_outstanding` never decreases, and passes a number only once its result has arrived or its caller has
   given up.
 - The window stays within `SessionLimits`. Callers wait, in order of arrival, while it is full.
@@ -36,6 +37,7 @@ from typing import Final, Generic, TypeVar
 import trio
 
 from raftd.shared import errors
+from raftd.shared.history import OTHER_HISTORY
 from raftd.shared.pb.session_pb2 import Registered
 from raftd.shared.pipeline.commands import Results, each_of
 from raftd.shared.pipeline.limits import COMMAND_BYTES_OVERHEAD, SessionLimits
@@ -124,6 +126,8 @@ class Session:
     """
 
     def __init__(self, pipeline: Pipeline, limits: SessionLimits | None = None, user: str = "") -> None:
+        self.cluster_id = 0
+        """The history of the last registration; 0 if it is not known."""
         self._user = user
         self._pipeline = pipeline
         self._limits = limits or SessionLimits()
@@ -147,6 +151,13 @@ class Session:
         """
         self._registration = registration = _Registration(session, self._finish)
         self._pipeline.resume(session, registration.numbering.first_outstanding, registration.finish)
+
+    def abandon(self) -> None:
+        """Give up the session, because the cluster has another history now. Call this between streams, and
+        only if no other session uses the pipeline. Commands that may have run fail as unknown, and the others
+        are retried in a new session."""
+        self._registration, self.cluster_id = None, 0
+        self._pipeline.expire_sessions(*OTHER_HISTORY)
 
     def has_capacity(self, size: int) -> bool:
         """True if a request of `size` bytes can be sent without waiting for other results."""
@@ -174,6 +185,8 @@ class Session:
                 refusal := await self._enter_window(registration, size, deadline)
             ):
                 return refusal
+            if registration is not self._registration:
+                continue  # it ended while this caller was waiting
             result: Result = await result_of(partial(self._begin, registration, kind, request, deadline))
             if result.outcome != Outcome.SESSION_EXPIRED:
                 return result
@@ -316,7 +329,9 @@ class Session:
         attempt, self._attempt = self._attempt, None
         assert attempt is not None, "no registration is in flight"
         if result.outcome == Outcome.DEFINITE and result.code == errors.OK:
-            self._registration = _Registration(Registered.FromString(result.body).session, self._finish)
+            registered = Registered.FromString(result.body)
+            self._registration = _Registration(registered.session, self._finish)
+            self.cluster_id = registered.cluster_id
         else:
             # Even if the registration's own outcome is unknown, the commands that need it were never sent.
             attempt.failure = _not_done(result.code or errors.UNAVAILABLE, result.text)

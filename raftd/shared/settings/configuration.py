@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, ClassVar, Final, TypeVar, cast
 
+from raftd.shared.limits import BUMP_REVISION_AUTO, BUMP_REVISION_MAX
 from raftd.shared.settings.configuration_files import YAML_ENDINGS, Unquoted, as_written, read_options
 from raftd.shared.settings.configuration_files import ConfigurationError as ConfigurationError
 from raftd.shared.settings.configuration_files import read_toml as read_toml
@@ -92,6 +93,14 @@ def integer(low: int, high: int) -> Callable[[str], int]:
         return int(value)
 
     return parse
+
+
+def revision_bump(value: str) -> int:
+    """Parse the value of --bump-revision."""
+    try:
+        return BUMP_REVISION_AUTO if value.lower() == "auto" else integer(0, BUMP_REVISION_MAX)(value)
+    except ValueError as error:
+        raise ValueError(f"auto, or {error}") from None
 
 
 def seconds_of(value: str) -> float:

@@ -3,7 +3,7 @@
 A founding member's id is the random id of its data directory. A member added later gets a random id, which
 the first directory to join adopts. A wiped directory therefore cannot return under its old identity. The
 cluster id is a hash of the token and the founding ids, so two clusters started from the same command line
-still differ.
+still differ. --force-new-cluster draws a new one.
 """
 
 import hashlib

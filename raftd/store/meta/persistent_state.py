@@ -26,7 +26,8 @@ SNAPSHOT_KEY = b"snapshot"
 @dataclass(frozen=True, slots=True)
 class DirectoryIdentity:
     """The identity of a directory. `member_id` is random, made with the directory, never 0 and never changed;
-    `name` and `token` are None until `Store.claim`, `cluster_id` until `Store.bootstrap`."""
+    `name` and `token` are None until `Store.claim`, `cluster_id` until `Store.bootstrap`. The latter is the
+    cluster that the directory first belonged to; after --force-new-cluster, the membership has another id."""
 
     member_id: int
     name: str | None = None

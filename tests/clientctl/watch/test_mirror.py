@@ -12,13 +12,20 @@ from clientctl.cli.command import race
 from clientctl.cli.keys import mirror as mirror_command
 from clientctl.client import Client
 from clientctl.config import MirrorLimits
+from clientctl.connection.watch_position import WatchPosition
 from clientctl.errors import Compacted, InvalidRequest, NotDone
 from clientctl.mirror import Mirror, combined
 from clientctl.requests import delete_request, put_request
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
-from raftd.shared.pb.rpc_pb2 import RangeResponse, ResponseHeader, TxnRequest, WatchResponse
+from raftd.shared.pb.rpc_pb2 import (
+    RangeResponse,
+    ResponseHeader,
+    TxnRequest,
+    WatchCreateRequest,
+    WatchResponse,
+)
 from tests.clientctl.at_etcd.real_etcd import NEEDS_ETCD, Etcd
 from tests.clientctl.command_line import CommandLine
 from tests.clientctl.servers import Network, Node, Store
@@ -32,6 +39,7 @@ class Source:
         self.pages = iter(pages)
         self.answers = iter(answers)
         self.watched_from: list[int] = []
+        self.position = WatchPosition(WatchCreateRequest())
         self.is_over = trio.Event()
 
     def get_pages(self, key: bytes, *, prefix: bool) -> "Source":

@@ -1,0 +1,47 @@
+"""How histories are related, and how that travels in snapshots and in the leader table."""
+
+import math
+
+import msgpack
+import pytest
+
+from raftd.shared.errors import Status
+from raftd.shared.history import ANCESTORS_MAX, CLUSTER_METADATA, Fork, History, ancestors_in, check_history
+from raftd.shared.pb.table_pb2 import TableUpdate
+
+GRANDCHILD = History(1).forked(2, 50).forked(3, 70)
+
+
+def test_a_history_shares_its_ancestors_revisions_up_to_each_fork():
+    assert [GRANDCHILD.shared_with(other) for other in (3, 2, 1, 4)] == [math.inf, 70, 50, 0]
+
+
+def test_a_fork_before_the_parents_own_shares_less_with_the_grandparent():
+    assert History(1).forked(2, 50).forked(3, 20).ancestors == (Fork(2, 20), Fork(1, 20))
+
+
+def test_old_ancestors_are_forgotten():
+    history = History(1)
+    for number in range(2, 100):
+        history = history.forked(number, number)
+    assert (len(history.ancestors), history.shared_with(98), history.shared_with(1)) == (ANCESTORS_MAX, 99, 0)
+
+
+def test_a_snapshot_that_etcd_has_continued_forks_where_it_was_saved():
+    assert ancestors_in(GRANDCHILD.encode(80), 200)[0] == Fork(3, 80)
+
+
+@pytest.mark.parametrize("record", [b"", b"\xc1", *map(msgpack.packb, (7, [7], [[1]], [["a", "b"]], None))])
+def test_an_unreadable_record_gives_no_ancestors(record):
+    assert ancestors_in(record, 10) == ()
+
+
+def test_the_leader_table_carries_a_history():
+    assert History.of_table(TableUpdate(cluster_id=3, history=GRANDCHILD.to_message())) == GRANDCHILD
+
+
+def test_a_stream_of_another_history_is_refused():
+    check_history({}, 3)
+    check_history({CLUSTER_METADATA: "3"}, 3)
+    with pytest.raises(Status, match="restored or replaced"):
+        check_history({CLUSTER_METADATA: "2"}, 3)
