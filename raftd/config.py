@@ -86,6 +86,8 @@ CAUGHT_UP_ENTRIES: Final = 1_000
 """A member that is fewer entries behind can be promoted without slowing down commits."""
 PROMOTION_CHECK_S: Final = 0.2
 PROMOTION_TIMEOUT_S: Final = 5.0
+DIRECTORY_CHECK_S: Final = 0.5
+"""How often a node checks that the path of its data directory still leads there."""
 FORCE_RETRY_S: Final = 3600.0
 """A refused --force-new-cluster may be tried again for this long, unless the machine reboots."""
 JOIN_TIMEOUT_S: Final = 5.0

@@ -23,7 +23,7 @@ class CorruptAlarm:
     def __init__(self, store: Store) -> None:
         self._store = store
         self._lock = threading.Lock()
-        self._mark = store.directory / CORRUPT_FILE
+        self._mark = store.files / CORRUPT_FILE
         self.verdict: Verdict.ValueType = AGREES
         self.has_diverged = False
         """True if the verdict came from a log entry that was inconsistent with the tables. A majority cannot

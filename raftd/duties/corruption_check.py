@@ -219,7 +219,7 @@ class CorruptionCheck:
 
 def _save_snapshot(store: Store) -> Path:
     check_disk_space(store)
-    path = store.directory / REPLACED_FILE
+    path = store.files / REPLACED_FILE
     try:
         with path.open("w+b") as file, store.read() as reader:
             write_snapshot(reader, file, trio.from_thread.check_cancelled)
@@ -228,7 +228,7 @@ def _save_snapshot(store: Store) -> Path:
     except BaseException:
         path.unlink(missing_ok=True)
         raise
-    return path
+    return store.directory / REPLACED_FILE
 
 
 def verdicts(voters: Collection[int], hashes: Mapping[int, MemberHash]) -> dict[int, Verdict.ValueType]:

@@ -39,7 +39,7 @@ def force_new_cluster(store: Store) -> None:
     are refused from now on. Does nothing if the flag is left over from an earlier start, even one at which it
     had nothing to do. Raises StoreRefused if a majority is reachable.
     """
-    mark = store.directory / FORCED_NEW_CLUSTER_FILE
+    mark = store.files / FORCED_NEW_CLUSTER_FILE
     if mark.exists() and not _is_retry(mark):
         log.warning(
             "--force-new-cluster has no effect any more: remove it; a start without it allows the next use"
@@ -102,7 +102,7 @@ def finish_fork(store: Store, entries: Sequence[Entry], bump_revision: int) -> b
 
 def allow_next_use(store: Store) -> None:
     """Record that the node was started without the flag, which re-enables it."""
-    (store.directory / FORCED_NEW_CLUSTER_FILE).unlink(missing_ok=True)
+    (store.files / FORCED_NEW_CLUSTER_FILE).unlink(missing_ok=True)
 
 
 def _stored_cluster(store: Store) -> ClusterIdentity:

@@ -6,6 +6,7 @@ address. This node becomes that learner with an empty directory, fetches all dat
 """
 
 from dataclasses import replace
+from pathlib import Path
 
 import trio
 
@@ -27,11 +28,12 @@ def has_others(configuration: NodeConfiguration) -> bool:
     return len(configuration.members) > 1 and not configuration.force_new_cluster
 
 
-async def replaced(configuration: NodeConfiguration, dial: Dial, reason: str) -> NodeConfiguration:
+async def replaced(
+    configuration: NodeConfiguration, directory: Path, dial: Dial, reason: str
+) -> NodeConfiguration:
     """Wait until the cluster has replaced this member, and schedule the directory to be wiped. Return the
     configuration for the next start. The store must be closed. Raises StoreRefused if this member was
     removed."""
-    directory = configuration.directory
     member_id = await trio.to_thread.run_sync(member_id_of, directory)
     log.error("data are damaged: asking the cluster for a new place", reason=reason)
     request = peer_pb2.MemberChange(

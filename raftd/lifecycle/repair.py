@@ -1,5 +1,6 @@
 """Decides how to recover from damaged data: fetch the tables from other members, or replace this member."""
 
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -17,26 +18,36 @@ class Damage:
     lost: str = ""
     """Why this member must be replaced under a new id; empty if it need not be."""
 
-    def take(self, error: Exception, store: Store, *, has_others: bool) -> bool:
-        """Record what the next start must do about an error. Return False if the member cannot repair itself.
-        Blocks."""
+    def take(self, error: Exception, store: Store) -> bool:
+        """Record what the next start must do about an error. Return False if it is no damage. Raises
+        StoreRefused if the only member's tables are damaged. Blocks."""
         loss = any_damage_in(error)
         if loss is None:
             return False
         if table_damage_in(error) is not None and not self.reason:
             with suppress(Damaged):  # the membership itself is unreadable
-                others = other_members(store)
-                self.reason = loss.text if others else ""
-                return bool(others)
-        self.lost = loss.text if has_others else ""
-        return has_others
+                if not other_members(store):
+                    raise without_others(loss.text, ())
+                self.reason = loss.text
+                return True
+        self.lost = loss.text
+        return True
 
 
-def without_others(damaged: Damaged) -> StoreRefused:
-    """Return the error for damaged data that no other member can replace."""
+def without_others(reason: str, members: Sequence[Member]) -> StoreRefused:
+    """Return the error for damaged data if the flags name no member that could replace them. `members` are
+    those that the data name."""
+    if len(members) > 1:
+        # It does not replace itself now: after a crash, it would found a cluster with its wiped directory.
+        listed = ",".join(f"{member.name}={member.peer_urls[0]}" for member in members if member.name)
+        return StoreRefused(
+            f"{reason}; the other members can replace the data: start again with --initial-cluster {listed} "
+            "and without --force-new-cluster"
+        )
     return StoreRefused(
-        f"{damaged.text}; no other member can replace the data: begin with an empty data directory and the "
-        "last snapshot, by --restore FILE"
+        f"{reason}; no other member can replace the data: if this member is alone, begin with an empty data "
+        "directory and the last snapshot, by --restore FILE; if its cluster has grown, list all members in "
+        "--initial-cluster instead"
     )
 
 

@@ -7,6 +7,7 @@ directory closed.
 """
 
 import time
+from contextlib import closing, suppress
 from functools import partial
 
 import trio
@@ -19,7 +20,7 @@ from raftd.kv.schema.migration import link_step, upgrade_step
 from raftd.lifecycle.first_start import check_first_start, enter_cluster, unless_stopped
 from raftd.lifecycle.force_new_cluster import allow_next_use, finish_fork, force_new_cluster
 from raftd.lifecycle.member_replacement import has_others, replaced
-from raftd.lifecycle.repair import Damage, any_damage_in, without_others
+from raftd.lifecycle.repair import Damage, without_others
 from raftd.lifecycle.server import REMOVED_TEXT, Server
 from raftd.monitoring.endpoints import NodeMonitoring
 from raftd.monitoring.liveness import why_not_alive
@@ -35,9 +36,11 @@ from raftd.shared.process.daemon import EXIT_FAILURE, EXIT_OK, Daemon
 from raftd.shared.transport.server.descriptors import Priority
 from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.transport.server.listener import check_free
-from raftd.store import Damaged, Member, Recovered, Store, StoreRefused, verify
+from raftd.store import Damaged, DirectoryReplaced, Member, Recovered, Store, StoreRefused, verify
 from raftd.store.bulk_load import rewrite
+from raftd.store.files.pinned_directory import PinnedDirectory
 from raftd.store.limits import LOG_DISK_DIVISOR
+from raftd.store.salvage import members_of
 from raftd.store.snapshot import is_ready
 
 log = get_logger()
@@ -46,22 +49,49 @@ log = get_logger()
 async def run(configuration: NodeConfiguration, daemon: Daemon) -> int:
     """Run the node, and return the exit status after a graceful shutdown.
 
-    Raises StoreRefused, Fenced, NewerFormat, FormationRefused, CertificateRefused or AddressInUse. The
-    directory is closed only if nothing can still be using it; otherwise that is left to the process's exit.
+    Raises StoreRefused, Fenced, DirectoryReplaced, NewerFormat, FormationRefused, CertificateRefused or
+    AddressInUse. The store is closed only if nothing can still be using it; otherwise that is left to the
+    process's exit.
     """
     security = await trio.to_thread.run_sync(Security, configuration)
     security.clients.warn_if_unrestricted()
     for flag, given, taken in configuration.lowered():
         log.warning("an option exceeds the supported maximum", option=flag, given=given, taken=taken)
     daemon.on_reload.append(security.reload)
+    with closing(await trio.to_thread.run_sync(PinnedDirectory, configuration.directory)) as directory:
+        trio.lowlevel.spawn_system_task(_stop_if_replaced, directory, daemon, watching := trio.CancelScope())
+        try:
+            return await _run_in(directory, configuration, security, daemon)
+        finally:
+            watching.cancel()
+
+
+async def _stop_if_replaced(directory: PinnedDirectory, daemon: Daemon, scope: trio.CancelScope) -> None:
+    """Shut down gracefully once the data directory's path leads elsewhere."""
+    with scope:
+        with suppress(DirectoryReplaced):  # `_run_in` reports it
+            while True:
+                await trio.sleep(config.DIRECTORY_CHECK_S)
+                await trio.to_thread.run_sync(directory.check, abandon_on_cancel=True)
+        daemon.shutdown_requested.set()
+
+
+async def _run_in(
+    directory: PinnedDirectory, configuration: NodeConfiguration, security: Security, daemon: Daemon
+) -> int:
+    """Run the node, and restart it within the process as often as its data are replaced."""
     status, damage = None, Damage()
     while status is None:
         status = await _run_once(configuration, security, daemon, damage)
+        await trio.to_thread.run_sync(directory.check)
         if status is None and damage.lost:
+            if not has_others(configuration):
+                raise without_others(damage.lost, await trio.to_thread.run_sync(members_of, directory.files))
             daemon.status("rejoining the cluster: the data is damaged")
             daemon.ready()
-            replacing = partial(replaced, configuration, security.dial, damage.lost)
+            replacing = partial(replaced, configuration, directory.files, security.dial, damage.lost)
             new_configuration = await unless_stopped(daemon, replacing)
+            await trio.to_thread.run_sync(directory.check)
             if new_configuration is None:
                 return EXIT_OK
             configuration, damage = new_configuration, Damage()
@@ -76,8 +106,6 @@ async def _run_once(
     try:
         store = await trio.to_thread.run_sync(_open_store, configuration)
     except Damaged as damaged:
-        if not has_others(configuration):
-            raise without_others(damaged) from damaged
         damage.lost = damaged.text
         return None
     daemon.why_not_alive = lambda: why_not_alive(store, None)
@@ -91,7 +119,7 @@ async def _run_once(
         await trio.to_thread.run_sync(store.close)
         raise
     node = await _serve_peers(configuration, security, store, daemon, damage)
-    has_snapshot = await trio.to_thread.run_sync(is_ready, store.directory)
+    has_snapshot = await trio.to_thread.run_sync(is_ready, store.files)
     if has_snapshot:
         damage.reason = ""
     restarts = has_snapshot or bool(damage.reason or damage.lost)
@@ -172,12 +200,8 @@ async def _serve_peers(
     try:
         await _serve_as_member(configuration, security, store, daemon, damage, servers)
     except Exception as error:
-        others = has_others(configuration)
-        if not await trio.to_thread.run_sync(partial(damage.take, error, store, has_others=others)):
-            loss = any_damage_in(error)
-            if loss is None:
-                raise
-            raise without_others(loss) from error
+        if not await trio.to_thread.run_sync(damage.take, error, store):
+            raise
         if damage.reason and not damage.lost:
             log.error("a table is damaged: getting all data from the other members", reason=damage.reason)
     return servers[0].node if servers else None
@@ -236,6 +260,6 @@ async def _serve_as_member(
                 # The previous server's caches are in reference cycles, and in the heaps of ended threads.
                 release_memory()
             introductions.joined(server.membership)
-            monitoring.show(server.node, server.metrics)
+            monitoring.show(server.node, server.metrics, server.membership)
             await server.run(daemon, monitoring.pages)
         nursery.cancel_scope.cancel()

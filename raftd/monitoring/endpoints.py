@@ -6,11 +6,12 @@ from prometheus_client import Metric
 
 from raftd.monitoring.liveness import why_not_alive
 from raftd.monitoring.metrics import NodeMetrics, disk_metrics
+from raftd.node.membership import Membership
 from raftd.node.node import Node
 from raftd.node.read import Read, read_nothing, run_read
 from raftd.shared import errors
 from raftd.shared.process.monitoring import SERIALIZABLE_READ, Check, Monitoring
-from raftd.store import Store
+from raftd.store import MemberRole, Store
 
 
 class NodeMonitoring:
@@ -21,6 +22,7 @@ class NodeMonitoring:
         self._store = store
         self._node: Node | None = None
         self._metrics: NodeMetrics | None = None
+        self._membership: Membership | None = None
         live: Mapping[str, Check] = {
             "progress": self._progress,
             SERIALIZABLE_READ: self._serializable_read,
@@ -31,6 +33,7 @@ class NodeMonitoring:
                 **live,
                 "linearizable_read": self._linearizable_read,
                 "data_corruption": self._data_corruption,
+                "joined": self._joined,
                 "not_stopping": self._not_stopping,
             },
             collect=self._collect,
@@ -39,8 +42,8 @@ class NodeMonitoring:
             hosts=hosts,
         )
 
-    def show(self, node: Node, metrics: NodeMetrics) -> None:
-        self._node, self._metrics = node, metrics
+    def show(self, node: Node, metrics: NodeMetrics, membership: Membership) -> None:
+        self._node, self._metrics, self._membership = node, metrics, membership
 
     async def _alarms(self) -> list[str]:
         if (node := self._node) is None:
@@ -68,6 +71,11 @@ class NodeMonitoring:
         assert self._node is not None
         await run_read(self._node.read, Read(read_nothing, linearizable=linearizable, internal=True))
         return ""
+
+    async def _joined(self) -> str:
+        """Fail until a new or replaced member votes, so that a rolling operation waits for that."""
+        me = self._membership and self._membership.cluster.member(self._store.identity.member_id)
+        return "the member does not vote yet" if me and me.role is MemberRole.JOINING else ""
 
     async def _not_stopping(self) -> str:
         return "the node is about to stop" if self._node and self._node.leaving else ""

@@ -47,7 +47,7 @@ def check_disk_space(store: Store) -> None:
 def make_copy(store: Store) -> Copy:
     """Copy the tables to an unnamed temporary file. Raises the same errors as `copy_into`."""
     with ExitStack() as stack:
-        file = cast(BinaryIO, stack.enter_context(tempfile.TemporaryFile(dir=store.directory, buffering=0)))
+        file = cast(BinaryIO, stack.enter_context(tempfile.TemporaryFile(dir=store.files, buffering=0)))
         copy = copy_into(store, file)
         stack.pop_all()
     return copy

@@ -63,7 +63,7 @@ class Defragmenter:
                     copy = await trio.to_thread.run_sync(self._write_copy)
                     # The copy may have taken minutes, in which a member failed or the leader changed.
                     if has_turn and not (await has_turn() and all(self._links.connected().values())):
-                        await trio.Path(self._store.directory / SNAPSHOT_PART_FILE).unlink()
+                        await trio.Path(self._store.files / SNAPSHOT_PART_FILE).unlink()
                         raise Status(*_AWAY, outcome=errors.NOT_DONE_OUTCOME)
                     await trio.to_thread.run_sync(self._stage, copy)
         log.info(
@@ -104,11 +104,11 @@ class Defragmenter:
         raise Status(*_AWAY, outcome=errors.NOT_DONE_OUTCOME)
 
     def _write_copy(self) -> Copy:
-        with (self._store.directory / SNAPSHOT_PART_FILE).open("wb", buffering=0) as file:
+        with (self._store.files / SNAPSHOT_PART_FILE).open("wb", buffering=0) as file:
             return copy_into(self._store, file)
 
     def _stage(self, copy: Copy) -> None:
         """Stage the copy for the next start."""
         store, term = self._store, self._node.tables.term_at(copy.last_index)
         assert term is not None, f"entry {copy.last_index} was applied long ago"
-        stage_snapshot(store.directory, TABLES, store.identity.member_id, copy.last_index, term, copy.crc)
+        stage_snapshot(store.files, TABLES, store.identity.member_id, copy.last_index, term, copy.crc)

@@ -33,7 +33,7 @@ class SnapshotFetcher:
         """Held while `snapshot.part` is written, here or by a defragmentation."""
         self._store = store
         self._links = links
-        self._part = store.directory / SNAPSHOT_PART_FILE
+        self._part = store.files / SNAPSHOT_PART_FILE
         self._head = peer_pb2.SnapshotPart()
         self._leader = 0
         self._min_index = 0
@@ -120,7 +120,7 @@ class SnapshotFetcher:
         self._head, self.received_bytes = peer_pb2.SnapshotPart(), 0
         check = partial(
             stage_snapshot,
-            store.directory,
+            store.files,
             TABLES,
             store.identity.member_id,
             head.last_included_index,
@@ -132,7 +132,7 @@ class SnapshotFetcher:
 
         def stage() -> None:
             check()
-            (store.directory / CORRUPT_FILE).unlink(missing_ok=True)
+            (store.files / CORRUPT_FILE).unlink(missing_ok=True)
 
         # From now on, retain the entries after the snapshot, however many more this node applies.
         with trimming.pinned_unless_failed(self, head.last_included_index):

@@ -19,7 +19,7 @@ There are two kinds of fatal error, each with a one-line message and its own exi
 (wrong owner, wrong member, newer format, `Damaged`) and `Fenced`.
 """
 
-from raftd.store.errors import CorruptRecord, Damaged, Fenced, StoreRefused
+from raftd.store.errors import CorruptRecord, Damaged, DirectoryReplaced, Fenced, StoreRefused
 from raftd.store.files.disk_usage import Space
 from raftd.store.files.storage_errors import FATAL_STORE_ERRORS, is_fatal_store_error
 from raftd.store.jobs import AppliedEntries, Flushed, Logged, WriteJob
@@ -39,6 +39,7 @@ __all__ = [
     "CorruptRecord",
     "Damaged",
     "DirectoryIdentity",
+    "DirectoryReplaced",
     "Fenced",
     "Flushed",
     "Logged",

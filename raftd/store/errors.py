@@ -39,3 +39,7 @@ class Fenced(Exception):
     def __init__(self, text: str) -> None:
         super().__init__(text)
         self.text = text
+
+
+class DirectoryReplaced(Exception):
+    """The data directory's path leads elsewhere now. A restart continues with what is there."""

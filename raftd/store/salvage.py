@@ -1,30 +1,55 @@
-"""Reads the member id from a damaged data directory, and schedules the directory to be wiped."""
+"""Reads what a closed, possibly damaged data directory still says about its member, and schedules the
+directory to be wiped."""
 
 from contextlib import closing, suppress
 from pathlib import Path
 
 import lmdb
 
+from raftd.kv.schema.metadata import MEMBERS_KEY, STATE
 from raftd.store.errors import StoreRefused
 from raftd.store.files.directory import DATA_FILE, FIRST_START_FILE, LOG_FILE, sync_directory
 from raftd.store.files.environment import META, Environment
 from raftd.store.limits import MAP_SIZE_BYTES
-from raftd.store.meta.persistent_state import IDENTITY_KEY, STATE_KEY
+from raftd.store.meta.membership import Member, decode_membership
+from raftd.store.meta.persistent_state import CLUSTER_KEY, IDENTITY_KEY, STATE_KEY, read_cluster
 from raftd.store.meta.records import unseal
+from raftd.store.tables.row_encoding import decode_row
 
 
 def member_id_of(directory: Path) -> int | None:
-    """Return the id of the directory's member, if either database still has it. The store must be closed."""
-    for file, key in ((LOG_FILE, IDENTITY_KEY), (DATA_FILE, STATE_KEY)):
-        if (directory / file).exists():
-            with (
-                suppress(StoreRefused, lmdb.Error),
-                closing(Environment(directory, file, (), MAP_SIZE_BYTES)) as environment,
-                environment.lmdb.begin() as transaction,
-            ):
-                meta = environment.lmdb.open_db(META.encode(), txn=transaction, create=False)
-                member_id: int = unseal(key, transaction.get(key, db=meta), 3)[0]
-                return member_id
+    """Return the id of the directory's member, if either database still has it."""
+    return member_id_in(directory, LOG_FILE, IDENTITY_KEY) or member_id_in(directory, DATA_FILE, STATE_KEY)
+
+
+def member_id_in(directory: Path, file: str, key: bytes) -> int | None:
+    """Return the member id with which a record of a database's table `meta` begins, if it is readable."""
+    with suppress(StoreRefused):
+        member_id: int = unseal(key, _record(directory, file, META, key), 3)[0]
+        return member_id
+    return None
+
+
+def members_of(directory: Path) -> tuple[Member, ...]:
+    """Return the latest flushed membership that is readable; empty if none is."""
+    with suppress(StoreRefused):
+        if (record := _record(directory, DATA_FILE, STATE, MEMBERS_KEY)) is not None:
+            index, _, payload = decode_row(STATE, MEMBERS_KEY, record)
+            return decode_membership(payload, STATE, index).members
+    with suppress(StoreRefused):
+        return read_cluster(_record(directory, LOG_FILE, META, CLUSTER_KEY)).members
+    return ()
+
+
+def _record(directory: Path, file: str, table: str, key: bytes) -> bytes | None:
+    if (directory / file).exists():
+        with (
+            suppress(StoreRefused, lmdb.Error),
+            closing(Environment(directory, file, (), MAP_SIZE_BYTES)) as environment,
+            environment.lmdb.begin() as transaction,
+        ):
+            handle = environment.lmdb.open_db(table.encode(), txn=transaction, create=False)
+            return transaction.get(key, db=handle)
     return None
 
 

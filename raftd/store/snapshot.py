@@ -13,6 +13,7 @@ from pathlib import Path
 import google_crc32c
 import lmdb
 
+from raftd.shared.log import get_logger
 from raftd.store.errors import CorruptRecord, StoreRefused
 from raftd.store.files.directory import (
     DATA_FILE,
@@ -32,8 +33,11 @@ from raftd.store.meta.persistent_state import (
     read_state,
     sealed_snapshot,
 )
+from raftd.store.salvage import member_id_in, member_id_of
 from raftd.store.tables.checksum import HASH_MODULUS, TableChecksum
 from raftd.store.tables.row_encoding import checked_crcs, columns
+
+log = get_logger()
 
 _SIDECAR_SUFFIXES = (READERS_SUFFIX, SIZE_SUFFIX)
 
@@ -132,11 +136,22 @@ def install_staged(directory: Path) -> None:
         ready, tables = directory / SNAPSHOT_FILE, directory / DATA_FILE
         if not ready.exists():
             return
+        if not _is_for_this_member(directory):
+            log.warning("a staged snapshot of another member is discarded", file=str(ready))
+            ready.unlink()
+            return
         # The old file's lock and size files would be wrong for the new one, so remove them first.
         _remove(tables, *_SIDECAR_SUFFIXES)
         sync_directory(directory)
         os.replace(ready, tables)
         sync_directory(directory)
+
+
+def _is_for_this_member(directory: Path) -> bool:
+    """False if the snapshot was staged by a node that had another directory open at this path."""
+    staged_for = member_id_in(directory, SNAPSHOT_FILE, STATE_KEY)
+    _remove(directory / SNAPSHOT_FILE, *_SIDECAR_SUFFIXES)
+    return staged_for is None or member_id_of(directory) in (None, staged_for)
 
 
 def _remove(file: Path, *suffixes: str) -> None:

@@ -27,14 +27,13 @@ from raftd.store.files.directory import (
     begin_first_start,
     empty,
     end_first_start,
-    prepare_directory,
     refused_on_error,
-    resolve_symlink,
     sync_directory,
 )
 from raftd.store.files.disk_usage import Space
 from raftd.store.files.environment import LOG, META, Environment
 from raftd.store.files.fence import FenceMark, runtime_directory
+from raftd.store.files.pinned_directory import PinnedDirectory
 from raftd.store.files.storage_errors import StorageErrors
 from raftd.store.limits import DATA_MAP_PARTS, LOG_MAP_PARTS, MAP_SIZE_BYTES, MAP_USED_SHARE
 from raftd.store.log.entries import (
@@ -104,14 +103,18 @@ class Store:
 
     def __init__(
         self,
-        directory: Path,
+        pinned: PinnedDirectory,
         lock: DirectoryLock,
         mark: FenceMark,
         log: Environment,
         journal: Journal,
         data: Environment,
     ) -> None:
-        self.directory = directory
+        self.directory = pinned.path
+        """The directory's name, for messages."""
+        self.files = pinned.files
+        """The path for all access to the directory's files (`PinnedDirectory`)."""
+        self._pinned = pinned
         self.log = log
         self._log_writes = JournaledEnvironment(log, journal)
         self.data = data
@@ -124,7 +127,7 @@ class Store:
         self._lock = lock
         self._is_new = False
         """True if the directory was empty before this start, so no other node knows this member."""
-        self.storage_errors = StorageErrors(directory, mark)
+        self.storage_errors = StorageErrors(pinned.path, mark)
         """Wraps every use of the disk; the first error fences the store."""
 
     @classmethod
@@ -139,11 +142,12 @@ class Store:
         """Open the directory, initializing it with a new identity if it is empty.
 
         `tables` are the state machine's tables. `runtime` is the fallback location for the fence mark. Raises
-        `StoreRefused` (including `CorruptRecord`) or `Fenced`.
+        `StoreRefused` (including `CorruptRecord`), `Fenced` or `DirectoryReplaced`.
         """
-        directory = resolve_symlink(Path(directory))
-        prepare_directory(directory)
         with ExitStack() as opened:
+            pinned = PinnedDirectory(Path(directory))
+            opened.callback(pinned.close)
+            directory = pinned.path
             lock = DirectoryLock(directory)
             opened.callback(lock.release)
             mark = FenceMark(directory, runtime or runtime_directory())
@@ -151,6 +155,7 @@ class Store:
                 mark.check()
             begin_first_start(directory)
             is_new = not (directory / LOG_FILE).exists()
+            pinned.check()
             install_staged(directory)
             log = Environment(directory, LOG_FILE, (LOG,), map_size, LOG_MAP_PARTS)
             opened.callback(log.close)
@@ -158,8 +163,9 @@ class Store:
             opened.callback(journal.close)
             data = Environment(directory, DATA_FILE, tables, map_size, DATA_MAP_PARTS)
             opened.callback(data.close)
-            store = cls(directory, lock, mark, log, journal, data)
+            store = cls(pinned, lock, mark, log, journal, data)
             store._is_new = is_new
+            pinned.check()  # or the databases might be of two directories
             store._load()
             end_first_start(directory)
             opened.pop_all()
@@ -170,6 +176,7 @@ class Store:
         self.data.close()
         self._log_writes.close()
         self._lock.release()
+        self._pinned.close()
 
     def abandon(self) -> None:
         """Close after a start that failed before any other node learned of this member. If the directory was
@@ -177,8 +184,9 @@ class Store:
         self.data.close()
         self._log_writes.close()
         if self._is_new:
-            empty(self.directory)
+            empty(self.files)
         self._lock.release()
+        self._pinned.close()
 
     def __enter__(self) -> Self:
         return self
@@ -332,7 +340,7 @@ class Store:
     def space(self) -> Space:
         """Return how much space the tables take, and how much is left."""
         with self.storage_errors:
-            found = os.statvfs(self.directory)
+            found = os.statvfs(self.files)
             disk_bytes = found.f_blocks * found.f_frsize
             return Space(self.data.used_bytes(), self.data.size_bytes(), self.free_bytes(), disk_bytes)
 
@@ -379,7 +387,7 @@ class Store:
 
     def free_bytes(self) -> int:
         """Return the free bytes on the data directory's file system."""
-        found = os.statvfs(self.directory)
+        found = os.statvfs(self.files)
         return found.f_bavail * found.f_frsize
 
     def begin_write(self) -> WriteTransaction:
@@ -426,7 +434,7 @@ class Store:
         identity."""
         with self.storage_errors:
             self.data.lmdb.sync(True)
-            sync_directory(self.directory)
+            sync_directory(self.files)
         with self.storage_errors, self.data.lmdb.begin(write=True) as transaction:
             self.data.open_tables(transaction)
             filled = self.data.nonempty_tables(transaction)

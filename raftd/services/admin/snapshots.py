@@ -48,7 +48,7 @@ class Snapshots:
         the disk is too full, or trio.Cancelled if the client has disconnected."""
         check_disk_space(self._store)
         with ExitStack() as stack:
-            file = cast(BinaryIO, stack.enter_context(tempfile.TemporaryFile(dir=self._store.directory)))
+            file = cast(BinaryIO, stack.enter_context(tempfile.TemporaryFile(dir=self._store.files)))
             with self._store.read() as reader:
                 size_bytes = write_snapshot(
                     reader, file, trio.from_thread.check_cancelled, self._headers.cluster_id

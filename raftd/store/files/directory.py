@@ -44,7 +44,11 @@ _OWN_FILES = (
     *(file + suffix for file in _DATABASE_FILES for suffix in ("", READERS_SUFFIX, SIZE_SUFFIX)),
     *(JOURNAL_FILE, JOURNAL_FILE + SIZE_SUFFIX, LOCK_FILE, FENCE_FILE, FIRST_START_FILE),
     *(SNAPSHOT_FILE, SNAPSHOT_PART_FILE, FORCED_NEW_CLUSTER_FILE, CORRUPT_FILE, REPLACED_FILE),
-    *(SNAPSHOT_PART_FILE + suffix for suffix in (READERS_SUFFIX, SIZE_SUFFIX)),
+    *(
+        file + suffix
+        for file in (SNAPSHOT_PART_FILE, SNAPSHOT_FILE)
+        for suffix in (READERS_SUFFIX, SIZE_SUFFIX)
+    ),
 )
 _IGNORED = ("lost+found",)
 """Entries that the root of an empty file system contains."""
