@@ -1,9 +1,11 @@
-"""Membership changes on the leader: executes them one at a time, and promotes joining members that have
-caught up."""
+"""Membership changes on the leader: executes them one at a time, promotes joining members that have
+caught up, and keeps the cluster's format level current."""
 
 import math
 import random
 from collections.abc import Callable, Collection
+from contextlib import suppress
+from dataclasses import replace
 
 import trio
 
@@ -11,6 +13,7 @@ from raftd import config
 from raftd.core.progress import ProgressState
 from raftd.core.proposal import ChangeInProgress, NotLeader, Overloaded, Proposed
 from raftd.duties.member_rules import Situation, changed
+from raftd.kv.schema.log_entry import COMMANDS_FORMAT
 from raftd.node.membership import Membership
 from raftd.node.node import Node
 from raftd.peers.links import PeerLinks
@@ -20,7 +23,7 @@ from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
 from raftd.shared.tasks.events import any_of
 from raftd.shared.tasks.future import Future
-from raftd.store import MemberRole
+from raftd.store import ClusterIdentity, MemberRole
 from raftd.store.meta.membership import encode_membership
 
 log = get_logger()
@@ -49,7 +52,38 @@ class MemberChanges:
         self._changing = trio.Lock()
 
     async def run(self) -> None:
-        """Promote joining members to voters, until cancelled."""
+        """Run until cancelled."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._promote)
+            nursery.start_soon(self._record_format)
+
+    async def _record_format(self) -> None:
+        """Replicate the format that the members have announced, for leaders that have not seen them all."""
+        while True:
+            with trio.move_on_after(config.FORMAT_CHECK_S if self._node.leads else math.inf):
+                await self._node.soft_state_changed.wait()
+            if self._with_format() == self._membership.cluster or self._links.too_old_for_changes():
+                continue
+            deadline = trio.current_time() + config.PROMOTION_TIMEOUT_S
+            with suppress(Status):  # the next check tries again
+                async with self._changing:
+                    await self._wait_for_last_change(deadline)
+                    await self._propose_format(deadline)
+
+    def _with_format(self) -> ClusterIdentity:
+        cluster, announced = self._membership.cluster, self._links.payload_format
+        return replace(cluster, payload_format=0 if announced == COMMANDS_FORMAT else announced)
+
+    async def _propose_format(self, deadline: float) -> None:
+        after = self._with_format()
+        if self._node.is_settled and after != self._membership.cluster:
+            proposed = await self._propose(encode_membership(after), deadline)
+            if isinstance(proposed, Proposed):
+                await self._wait_until_applied(proposed, deadline)
+                log.info("the cluster's format level has changed", level=self._links.payload_format)
+
+    async def _promote(self) -> None:
+        """Promote joining members to voters."""
         while True:
             changed = self._membership.changed
             joining = [member.id for member in self._membership.members if member.role is MemberRole.JOINING]

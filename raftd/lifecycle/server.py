@@ -333,6 +333,7 @@ class Server:
             {member.id: member.name for member in others},
             self.membership.changed_at.entry,
             cluster.removed,
+            cluster.payload_format,
         )
 
     def _services(self) -> list[Service]:

@@ -14,6 +14,7 @@ from typing import Protocol
 import trio
 
 from raftd import config
+from raftd.kv.schema.log_entry import PAYLOAD_FORMAT
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.log import get_logger
@@ -85,6 +86,8 @@ class Introductions:
         """The highest proposal that this node knows (`raftd.backup.revision_bump`)."""
         self.has_seen_cluster = False
         """True once a peer has told this empty node that the cluster exists."""
+        self._payload_format = PAYLOAD_FORMAT
+        """The newest format that all founders who have answered read."""
         self._cluster_id = cluster_id
         self._token = token + restored_from
         self._dial = dial
@@ -121,6 +124,7 @@ class Introductions:
             client_urls=self._me.client_urls,
             cluster_id=self._cluster.cluster_id if self._cluster else 0,
             first_revision=self.first_revision,
+            payload_format=PAYLOAD_FORMAT,
         )
 
     @property
@@ -177,7 +181,7 @@ class Introductions:
                 raise FormationRefused(
                     f"nodes {' and '.join(same)} have the same data directory identity: one is a copy"
                 )
-        cluster = form_cluster(self._token, identified.values())
+        cluster = form_cluster(self._token, identified.values(), self._payload_format)
         for name, cluster_id in cluster_ids.items():
             if cluster_id not in (0, cluster.cluster_id):
                 raise ClusterExists(
@@ -223,4 +227,5 @@ class Introductions:
             )
             cluster_ids[name] = reply.cluster_id
             self.first_revision = max(self.first_revision, reply.first_revision)
+            self._payload_format = min(self._payload_format, reply.payload_format)
             return

@@ -166,6 +166,7 @@ class PeerLinks:
         self._admit = admit
         self._configured = configured
         self._members_index = 0
+        self._format_level = COMMANDS_FORMAT
         self._removed: frozenset[int] = frozenset()
         self._nursery: trio.Nursery | None = None
         self.is_removed = trio.Event()
@@ -236,9 +237,11 @@ class PeerLinks:
         names: Mapping[int, str],
         members_index: int,
         removed: Iterable[int],
+        payload_format: int = 0,
     ) -> None:
         """Set the peers to maintain streams to, according to the entry at `members_index`. Nodes in `removed`
-        are refused with a notice of their removal."""
+        are refused with a notice of their removal. `payload_format` is the cluster's format level."""
+        self._format_level = payload_format or COMMANDS_FORMAT
         self._members_index = members_index
         self._removed = frozenset(removed)
         former: dict[int, str] = {}
@@ -260,9 +263,11 @@ class PeerLinks:
 
     @property
     def payload_format(self) -> int:
-        """The newest entry format that all members are known to read."""
-        formats = [peer.payload_format or COMMANDS_FORMAT for peer in self._peers.values()]
-        return min(formats, default=PAYLOAD_FORMAT)
+        """The newest entry format that all members are known to read. One that has not connected since this
+        node started is at the cluster's format level."""
+        return min(
+            [PAYLOAD_FORMAT, *[it.payload_format or self._format_level for it in self._peers.values()]]
+        )
 
     @property
     def all_take_commands(self) -> bool:

@@ -224,7 +224,7 @@ class Store:
 
     def bootstrap(self, cluster: ClusterIdentity) -> None:
         """Atomically make this directory a member of a new cluster, without a vote. The membership entry at
-        index 1, term 1 is byte-identical on all members and counts as applied. Idempotent for the same
+        index 1, term 1 names the same members everywhere, and counts as applied. Idempotent for the same
         cluster."""
         self.require_cluster(cluster.cluster_id)
         if self.identity.cluster_id is not None:

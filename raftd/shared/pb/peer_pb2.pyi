@@ -618,12 +618,15 @@ class IdentifyReply(_message.Message):
     CLIENT_URLS_FIELD_NUMBER: _builtins.int
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     FIRST_REVISION_FIELD_NUMBER: _builtins.int
+    PAYLOAD_FORMAT_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     member_id: _builtins.int
     cluster_id: _builtins.int
     """Nonzero if the responder's data directory already belongs to a cluster."""
     first_revision: _builtins.int
     """The revision that the responder proposes to start with, if it was restored with --bump-revision auto."""
+    payload_format: _builtins.int
+    """The newest format of log entries that the responder reads. 0 from earlier releases."""
     @_builtins.property
     def peer_urls(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -637,10 +640,11 @@ class IdentifyReply(_message.Message):
         client_urls: _abc.Iterable[_builtins.str] | None = ...,
         cluster_id: _builtins.int = ...,
         first_revision: _builtins.int = ...,
+        payload_format: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["client_urls", b"client_urls", "cluster_id", b"cluster_id", "first_revision", b"first_revision", "member_id", b"member_id", "name", b"name", "peer_urls", b"peer_urls"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["client_urls", b"client_urls", "cluster_id", b"cluster_id", "first_revision", b"first_revision", "member_id", b"member_id", "name", b"name", "payload_format", b"payload_format", "peer_urls", b"peer_urls"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

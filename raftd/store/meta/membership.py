@@ -55,6 +55,9 @@ class ClusterIdentity:
     members: tuple[Member, ...]
     removed: tuple[int, ...] = ()
     """The ids of the last `MAX_REMOVED` removed members, which must not return."""
+    payload_format: int = 0
+    """The cluster's format level: the newest format of log entries that all members read when they were last
+    seen. 0 if it is not known."""
 
     def __post_init__(self) -> None:
         ids = [member.id for member in self.members]
@@ -82,24 +85,25 @@ class ClusterIdentity:
         return replace(self, members=others, removed=(*self.removed, member_id)[-MAX_REMOVED:])
 
 
-def form_cluster(token: str, members: Iterable[Member]) -> ClusterIdentity:
+def form_cluster(token: str, members: Iterable[Member], payload_format: int = 0) -> ClusterIdentity:
     """Return the cluster that these members form with this --initial-cluster-token. All members compute the
     same result."""
     ordered = tuple(sorted(members, key=lambda member: member.id))
     digest = hashlib.sha256(msgpack.packb([token, [member.id for member in ordered]])).digest()
-    return ClusterIdentity(max(1, int.from_bytes(digest[:8], "big")), ordered)
+    return ClusterIdentity(max(1, int.from_bytes(digest[:8], "big")), ordered, (), payload_format)
 
 
 def encode_membership(cluster: ClusterIdentity) -> bytes:
     """Return the payload of a MEMBERSHIP entry: [format, cluster id, members, removed ids]. A member is [id,
-    name, peer urls, client urls, role, directory id]. Format 1, which a new cluster starts with, omits the
-    removed ids and a member's last two fields."""
+    name, peer urls, client urls, role, directory id]. The format level follows if it is known; earlier releases
+    ignore it. Format 1 omits the removed ids and a member's last two fields."""
     members = [[m.id, m.name, list(m.peer_urls), list(m.client_urls)] for m in cluster.members]
     document: list[Any] = [1, cluster.cluster_id, members]
-    if cluster.removed or any(member.role or member.directory_id for member in cluster.members):
+    if cluster.removed or cluster.payload_format or any(it.role or it.directory_id for it in cluster.members):
         for fields, member in zip(members, cluster.members, strict=True):
             fields += [int(member.role), member.directory_id]
         document = [MEMBERSHIP_FORMAT, cluster.cluster_id, members, list(cluster.removed)]
+        document += [cluster.payload_format] if cluster.payload_format else []
     encoded: bytes = msgpack.packb(document)
     return encoded
 
@@ -110,8 +114,8 @@ def decode_membership(payload: bytes, table: str, index: int | str) -> ClusterId
         version, cluster_id, members, *rest = msgpack.unpackb(payload)
         if version not in (1, MEMBERSHIP_FORMAT):
             raise CorruptRecord(table, index, f"membership format {version!r} is not known")
-        removed = tuple(rest[0]) if rest else ()
-        return ClusterIdentity(cluster_id, tuple(_member(*fields) for fields in members), removed)
+        removed, payload_format = tuple(rest[0]) if rest else (), int(rest[1]) if len(rest) > 1 else 0
+        return ClusterIdentity(cluster_id, tuple(_member(*it) for it in members), removed, payload_format)
     except (ValueError, TypeError, AssertionError) as error:
         raise CorruptRecord(table, index, f"the membership cannot be read ({error})") from error
 
