@@ -277,10 +277,14 @@ class Leader:
             case _:
                 return False
 
+    def send_delayed(self) -> None:
+        """End the current delay, so that all followers are sent their missing entries."""
+        self._send_delay.due_tick = 0
+
     def stream_broken(self) -> None:
         """A follower's stream broke. The quorum may have depended on it, so stop delaying entries for the
         others."""
-        self._send_delay.due_tick = 0
+        self.send_delayed()
         if self._read_quorum:
             self._heartbeat_tick = 0
 

@@ -31,6 +31,7 @@ from raftd.core.messages import (
     RequestVoteReply,
     TimeoutNow,
 )
+from raftd.core.progress import ProgressState
 from raftd.core.proposal import ChangeInProgress, NotLeader, Overloaded, Proposed
 from raftd.core.read_index import ForwardedReads
 from raftd.core.ready import Ready, Role, SoftState
@@ -206,6 +207,21 @@ class Raft:
         timeout."""
         self._is_flushed = False
         return isinstance(self._role, Leader) and self._role.transfer_leadership(to)
+
+    def send_delayed(self) -> None:
+        """Send the entries that are delayed for followers which the quorum does not need."""
+        self._is_flushed = False
+        if isinstance(self._role, Leader):
+            self._role.send_delayed()
+
+    def awaits_followers(self, index: int) -> bool:
+        """True if this node leads, and a follower that keeps up has yet to acknowledge entry `index`."""
+        return isinstance(self._role, Leader) and any(
+            it.state is ProgressState.REPLICATE
+            and it.ticks_since_contact < self._replica.config.election_timeout_ticks
+            and it.match_index < index
+            for it in self.status().followers
+        )
 
     def stream_broken(self, peer: int) -> None:
         """Report that the stream from `peer` broke, so the peer may be dead. Step all its messages first."""

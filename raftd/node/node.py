@@ -16,6 +16,7 @@ from typing import Any, NoReturn, Protocol
 
 import trio
 
+from raftd.config import FOLLOWERS_POLL_S
 from raftd.core.config import RaftConfig
 from raftd.core.messages import Entry, EntryKind, Envelope, Message
 from raftd.core.proposal import ChangeInProgress, NotLeader, Overloaded, Proposed
@@ -35,6 +36,7 @@ from raftd.kv.schema.log_entry import (
 )
 from raftd.node.apply_progress import ApplyProgress
 from raftd.node.clocks import ClusterClock, QuorumWatch, TurnClock
+from raftd.node.policy_replay import PolicyReplay
 from raftd.node.proposals import Proposals, Submission
 from raftd.node.read import Read
 from raftd.node.read_scheduler import ReadScheduler
@@ -97,6 +99,8 @@ class Node:
     the leases."""
     _flush_requested_index = 0
     """The index up to which an immediate flush was last requested."""
+    _policy_index = 0
+    """The last applied entry that has changed the policy."""
     _nursery: trio.Nursery | None = None
     """None while the node is not running."""
     _is_turning = False
@@ -135,6 +139,7 @@ class Node:
             self._cluster_clock = ClusterClock(state_machine.cluster_time_ms(reader))
             self.policy = state_machine.policy(reader)
             """Users, roles and permissions, as of the last applied entry."""
+        self.policy_replay = PolicyReplay(recovered.entries)
         self._evaluator = Evaluator(state_machine.limits, LeaderCache(self._flushed_view), self.policy)
         self._evaluator.cache.flushed(recovered.applied_index, self.tables.flushed_revision)
         self._clock = TurnClock(raft_config)
@@ -225,6 +230,17 @@ class Node:
         """Transfer leadership (thesis §3.10), by default to the most up-to-date follower."""
         self._arrived.append(lambda: void(self.raft.transfer_leadership(to)))
         self._clock.wake()
+
+    async def await_followers(self, index: int, deadline: float) -> None:
+        """On the leader: wait until all followers that keep up have the entries through `index` on disk, but
+        at most until `deadline`."""
+        self._arrived.append(self.raft.send_delayed)
+        self._turn_now()
+        with trio.move_on_at(deadline):
+            # Poll: an event would add a cost to every acknowledgement, for the sake of a rare call.
+            while self.raft.awaits_followers(index):
+                await trio.sleep(FOLLOWERS_POLL_S)
+                self._turn_now()  # acknowledgements that the quorum does not need wait for a turn
 
     def change_members(
         self, payload: bytes, done: Callable[[Proposed | NotLeader | Overloaded | ChangeInProgress], None]
@@ -394,14 +410,15 @@ class Node:
             self._clock.wake()
 
     def _flush_if_awaited(self, is_wanted_by_reads: bool) -> None:
-        """Request a flush if somebody waits for one, or if a compaction has finished: the flush frees its
-        space and lets the log be trimmed."""
+        """Request a flush if somebody waits for one, if the policy has changed (`PolicyReplay`), or if a
+        compaction has finished: the flush frees its space and lets the log be trimmed."""
         tables = self.tables
         is_awaited = (
             is_wanted_by_reads
             or tables.awaited_revision > tables.flushed_revision
             or self._evaluator.awaited_index > 0
-            or tables.compaction_ended_index > max(tables.flushed_index, self._flush_requested_index)
+            or max(tables.compaction_ended_index, self._policy_index)
+            > max(tables.flushed_index, self._flush_requested_index)
         )
         if is_awaited and self._flush_requested_index < tables.submitted_index:
             self._flush_requested_index = tables.submitted_index
@@ -486,7 +503,9 @@ class Node:
 
     def _applied(self, entry: Entry, applied: Applied) -> None:
         self.tables.applied(entry, applied)
-        self.policy = applied.policy or self.policy
+        self.policy_replay.applied(entry)
+        if applied.policy is not None and applied.policy is not self.policy:
+            self.policy, self._policy_index = applied.policy, entry.index
         if entry.kind is EntryKind.COMMANDS:
             self._cluster_clock.applied(entry)
         elif entry.kind is EntryKind.NOOP:

@@ -10,7 +10,7 @@ import trio
 
 from raftd import config
 from raftd.kv.limits import ADMITTED, Limits
-from raftd.kv.schema.log_entry import Group, Result, single
+from raftd.kv.schema.log_entry import Group, Kind, Result, single
 from raftd.node.node import Node
 from raftd.node.proposals import Refusal, execute, refusal_status
 from raftd.peers.links import PeerLinks
@@ -66,7 +66,12 @@ class Writes:
             kinds, requests = command.kinds, command.requests
             if await off_trio_if_large(requests, lambda: any(map(adds_data, kinds, requests))):
                 raise Status(*errors.NO_SPACE, outcome=NOT_DONE_OUTCOME)
-        return await execute(self._node, command, user, deadline)
+        answer = await execute(self._node, command, user, deadline)
+        if Kind.AUTH in command.kinds and not isinstance(answer, Refusal):
+            # A follower without the entry would enforce the old policy if it restarted alone.
+            latest = min(deadline, trio.current_time() + config.POLICY_REPLICATION_S)
+            await self._node.await_followers(self._node.answered_index, latest)
+        return answer
 
     async def _leader(self, deadline: float) -> int:
         with trio.move_on_at(deadline):

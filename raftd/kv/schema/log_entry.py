@@ -215,6 +215,12 @@ def compacts(payload: bytes) -> bool:
     return payload.startswith(_COMPACTING)
 
 
+def changes_policy(payload: bytes) -> bool:
+    """True if a payload has a command that may change users or roles. Raises NewerFormat."""
+    is_new_enough = payload[_FORMAT_AT] >= USERS_FORMAT
+    return is_new_enough and any(Kind.AUTH in group.kinds for group in decode_payload(payload).groups)
+
+
 def decode_payload(payload: bytes) -> Payload:
     """Decode a payload of any known format. Raises NewerFormat."""
     version = payload[_FORMAT_AT]

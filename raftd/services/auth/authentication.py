@@ -11,6 +11,8 @@ from enum import Enum
 from functools import partial
 from typing import Any, Final
 
+import trio
+
 from raftd import config
 from raftd.core.messages import Entry
 from raftd.kv import StateMachine
@@ -161,7 +163,11 @@ class Authenticator:
 
     def _start(self, start: Start, request: bytes, call: Call) -> bool:
         """Take the fast path if this node's policy admits the call. Otherwise its handler decides."""
-        return self._refusal(call, Need.USER, self._node.policy) is None and start(request, call)
+        node = self._node
+        is_admitted = (
+            not node.policy_replay.is_pending and self._refusal(call, Need.USER, node.policy) is None
+        )
+        return is_admitted and start(request, call)
 
     def _guarded(
         self, path: str, handler: Handler, need: Need, *, is_long: bool, linearizable: bool
@@ -200,6 +206,7 @@ class Authenticator:
             found.append((self._state_machine.policy(reader), renewed_until_s(reader, token) if token else 0))
             return b""
 
+        await self._until_replayed(deadline)
         await self._unary.read_latest(Read(load, needs_flush=False, internal=True), deadline)
         policy, renewed_s = found[-1]
         if not policy.enabled:
@@ -209,12 +216,22 @@ class Authenticator:
             known.expires_s = max(known.expires_s, renewed_s)
         return policy
 
+    async def _until_replayed(self, deadline: float) -> None:
+        """Wait until this node's policy is as new as before its restart. Raises Status without a quorum."""
+        replay = self._node.policy_replay
+        if replay.is_pending:
+            with trio.move_on_at(deadline), trio.CancelScope() as scope, self._node.quorum.cancelling(scope):
+                await replay.done.wait()
+        if replay.is_pending:
+            raise Status(*errors.NO_LEADER, errors.NOT_DONE_OUTCOME)
+
     async def _admit(self, call: Call, need: Need, *, linearizable: bool) -> Policy:
         """Set `call.user`, and return the policy that admits the call. Raises Status.
 
         This node's policy may lag behind a change that the caller has seen, so a refusal is always confirmed
         with the latest policy.
         """
+        await self._until_replayed(call.deadline)
         policy = self._node.policy
         if not (linearizable and self._node.has_leader) and self._refusal(call, need, policy) is None:
             return policy

@@ -1,0 +1,91 @@
+"""What a node that restarts alone after a crash of all nodes admits, and what it saves."""
+
+import pytest
+
+from clientctl.user import AUTH
+from raftd.core.messages import Entry, EntryKind
+from raftd.kv.schema.log_entry import Kind, encode_payload, single
+from raftd.node import clocks
+from raftd.node.policy_replay import PolicyReplay
+from raftd.shared.errors import Status
+from raftd.shared.pb import auth_pb2 as auth
+from raftd.store.applier import Applier
+from tests.node.lifecycle.recoveries import add_root, crash, sign_in, start
+from tests.node.lifecycle.test_histories import FAST
+from tests.node.serving import serving, until
+
+
+def never_flush(patch):
+    """Let the tables stay behind the log, as they do in a crash."""
+    patch.setattr(Applier, "_begin_flush", lambda self: setattr(self, "_flush_due", None))
+
+
+async def enable(member):
+    await member.call(AUTH["AuthEnable"], auth.AuthEnableRequest())
+
+
+async def before_enabling(member):
+    return lambda: enable(member), lambda at: at.get(b"secret", serializable=True)
+
+
+async def before_revoking(member):
+    await member.call(AUTH["UserAdd"], auth.AuthUserAddRequest(name="ann", password="secret"))
+    await member.call(AUTH["UserGrantRole"], auth.AuthUserGrantRoleRequest(user="ann", role="root"))
+    await enable(member)
+    root, ann = [{"token": await sign_in(member, name)} for name in ("root", "ann")]
+    revoke = auth.AuthUserRevokeRoleRequest(name="ann", role="root")
+    return (
+        lambda: member.call(AUTH["UserRevokeRole"], revoke, metadata=root),
+        lambda at: at.get(b"secret", serializable=True, metadata=ann),
+    )
+
+
+async def before_a_new_password(member):
+    await enable(member)
+    root = {"token": await sign_in(member)}
+    change = auth.AuthUserChangePasswordRequest(name="root", password="another")
+    return lambda: member.call(AUTH["UserChangePassword"], change, metadata=root), sign_in
+
+
+@pytest.mark.parametrize("prepare", [before_enabling, before_revoking, before_a_new_password])
+async def test_a_restart_undoes_no_change_of_users(tmp_path, monkeypatch, prepare):
+    monkeypatch.setattr(clocks, "QUORUM_LOST_TIMEOUTS", 1)
+    async with serving(tmp_path, 3, **FAST) as members:
+        leader = await members.leader()
+        await leader.put(b"secret", b"value")
+        await add_root(leader)
+        change, forbidden = await prepare(leader)
+        for member in members.all:
+            await member.flush_tables()
+            await forbidden(member)
+        with monkeypatch.context() as patch:
+            never_flush(patch)
+            await change()
+            changed_at = leader.node.raft.last_index
+            assert min(it.node.raft.status().durable_index for it in members.all) == changed_at
+            await crash(*members.all)
+        for member in members.all:
+            await start(members, member)
+            with pytest.raises(Status, match="no leader"):
+                await forbidden(member)
+            await crash(member)
+        await start(members, *members.all)
+        await members.leader()
+        with pytest.raises(Status, match=r"user name is empty|permission denied|authentication failed"):
+            await forbidden(leader)
+
+
+async def test_a_change_of_users_is_flushed_at_once(tmp_path, monkeypatch):
+    monkeypatch.setattr(Applier, "_is_flush_due", lambda self: self._is_flush_requested and self._flush_due)
+    async with serving(tmp_path, 3) as members:
+        leader = await members.leader()
+        await add_root(leader)
+        changed_at = leader.node.raft.last_index
+        await until(lambda: min(it.node.tables.flushed_index for it in members.all) >= changed_at)
+
+
+@pytest.mark.parametrize(("index", "term", "is_pending"), [(6, 2, True), (7, 2, False), (6, 3, False)])
+def test_a_replay_ends_when_the_change_is_applied_or_overwritten(index, term, is_pending):
+    replay = PolicyReplay([Entry(7, 2, EntryKind.COMMANDS, encode_payload(0, [single(Kind.AUTH, b"")]))])
+    replay.applied(Entry(index, term, EntryKind.NOOP, b""))
+    assert replay.is_pending == is_pending
