@@ -331,17 +331,20 @@ class Administration:
         except Status as status:
             raise error_of_unary_write(status) from None
 
-    async def save_snapshot(self, path: str | PathLike[str], *, endpoint: str | None = None) -> None:
+    async def save_snapshot(self, path: str | PathLike[str], *, endpoint: str | None = None) -> int | None:
         """Save a snapshot in etcd's format, from the server at `endpoint` or the first reachable one.
 
         A regular file appears only once it is complete. `-` means standard output. Raises OSError if writing
         fails.
+
+        Returns None unless the node says that it has no quorum. The snapshot may then lack acknowledged
+        writes, and the result is the number of entries in the node's log that it does not include.
         """
         file = OutputFile(path, 0o600)
 
-        async def receive(link: links.Link, remaining_s: float) -> None:
+        async def receive(link: links.Link, remaining_s: float) -> int | None:
             await _in_thread(file.start_over)
-            await _receive(link, file)
+            return await _receive(link, file)
 
         def is_retryable(status: Status) -> bool:
             return _is_unavailable(status) and file.may_start_over
@@ -349,8 +352,9 @@ class Administration:
         candidates = self.endpoints if endpoint is None else (endpoint,)
         await _in_thread(file.open)
         try:
-            await self._try_endpoints(candidates, receive, None, is_retryable)
+            unapplied = await self._try_endpoints(candidates, receive, None, is_retryable)
             await _in_thread(file.finish)
+            return unapplied
         except Status as status:
             raise not_done(status.code, status.text) from None
         finally:
@@ -416,16 +420,18 @@ async def _in_thread(function: Callable[..., None], *arguments: object) -> None:
     await trio.to_thread.run_sync(function, *arguments, abandon_on_cancel=True)
 
 
-async def _receive(link: links.Link, file: OutputFile) -> None:
-    """Write a snapshot to a file and verify its digest. Raises Status."""
-    digest, end = hashlib.sha256(), b""
+async def _receive(link: links.Link, file: OutputFile) -> int | None:
+    """Write a snapshot to a file, verify its digest, and return its `unapplied_entries`. Raises Status."""
+    digest, end, unapplied = hashlib.sha256(), b"", None
     async with link.stream(links.MAINTENANCE["Snapshot"], SnapshotRequest()) as stream:
         with suppress(StreamEnded):
             while True:
                 for part in await stream.receive_all():
                     await _in_thread(file.write, part.blob)
+                    unapplied = part.unapplied_entries if part.HasField("unapplied_entries") else None
                     end += part.blob
                     digest.update(end[:-_DIGEST_BYTES])
                     end = end[-_DIGEST_BYTES:]
     if digest.digest() != end:
         raise Status(errors.DATA_LOSS, "the snapshot is incomplete: save it again")
+    return unapplied

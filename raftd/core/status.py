@@ -33,6 +33,7 @@ class RaftStatus:
     applied_index: int
     durable_index: int
     last_index: int
+    last_term: int
     followers: tuple[FollowerStatus, ...]
     ignored_messages: Mapping[str, int]
     """Remote messages that were dropped, counted by reason."""
@@ -53,6 +54,7 @@ def status_of(
         applied_index=log.applied_index,
         durable_index=log.durable_index,
         last_index=log.last_index,
+        last_term=log.last_term,
         followers=tuple(
             FollowerStatus(
                 node_id=peer,

@@ -74,6 +74,8 @@ class Reporter:
             missing_for_copy_bytes=missing,
             growth_bytes_per_day=growth_per_day(list(self._usage)),
             compacts_when_short=self._configuration.auto_compaction_retention is None,
+            last_term=status.last_term,
+            last_index=status.last_index,
         )
 
     def _count_syncs(self) -> list[int]:

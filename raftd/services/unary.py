@@ -64,14 +64,15 @@ class Unary:
         """Like `read`, for a reply that may be in chunks."""
         return self._headers.complete_any(await self.answered(read, deadline))
 
-    async def read_latest(self, read: Read[bytes], deadline: float = math.inf) -> bytes:
-        """Execute a read linearizably or, if the quorum is lost, on everything that this node has applied."""
+    async def read_latest(self, read: Read[bytes], deadline: float = math.inf) -> int | None:
+        """Execute a read linearizably and return None. If the quorum is lost, execute it on everything that
+        this node has applied, and return the number of further entries in its log."""
         with trio.CancelScope() as scope, self._node.quorum.cancelling(scope):
-            return await self.answered(replace(read), deadline)
+            await self.answered(replace(read), deadline)
+            return None
         applied_index = self._node.tables.applied_index
-        return await self.answered(
-            replace(read, linearizable=False, min_applied_index=applied_index), deadline
-        )
+        await self.answered(replace(read, linearizable=False, min_applied_index=applied_index), deadline)
+        return self._node.raft.last_index - applied_index
 
     async def answered(self, read: Read[R], deadline: float) -> R:
         """Execute a read and return its result without adding the header."""

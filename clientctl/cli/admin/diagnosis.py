@@ -84,7 +84,7 @@ def diagnose(survey: Survey, *, expects_backup: bool = True) -> Diagnosis:
     healthy = [it for it in voters if _is_healthy(survey, it)]
     has_leader = survey.leader is not None or any(it.table.leader for it in survey.nodes.values())
     tolerated = max(-1, len(healthy) - (len(voters) // 2 + 1)) if has_leader else -1
-    problems += _quorum(len(voters), tolerated, has_leader=has_leader)
+    problems += _quorum(survey, len(voters), tolerated, has_leader=has_leader)
     for member in survey.members:
         problems += _member(survey, member, view)
     problems += _alarms(survey)
@@ -126,13 +126,24 @@ def _endpoints(survey: Survey) -> Iterator[Problem]:
             yield Problem(endpoint, f"does not answer ({reason})", "start it, or correct the endpoints")
 
 
-def _quorum(voters: int, tolerated: int, *, has_leader: bool) -> Iterator[Problem]:
+def _newest(survey: Survey) -> str:
+    """Name the node with the most up-to-date log, by Raft's rule (§5.4.1). The applied index says nothing: it
+    is that of the last flush at a node that has restarted."""
+    logs = {member: (it.node.last_term, it.node.last_index) for member, it in survey.nodes.items()}
+    if not logs or not all(index for _, index in logs.values()):
+        return "the member with the newest data"
+    return (
+        f"{survey.name_of(max(logs, key=logs.__getitem__))}, which has the newest log of those that answer,"
+    )
+
+
+def _quorum(survey: Survey, voters: int, tolerated: int, *, has_leader: bool) -> Iterator[Problem]:
     if not has_leader:
         yield Problem(
             "cluster",
             "has no leader, so it takes no writes",
-            "bring back a majority of the members; if their data is lost, start the member with the newest "
-            "data with --force-new-cluster",
+            f"bring back a majority of the members; if their data is lost, start {_newest(survey)} with "
+            "--force-new-cluster",
         )
     elif tolerated < (voters - 1) // 2:
         problem = f"can tolerate {max(0, tolerated)} more failures, not {(voters - 1) // 2}"

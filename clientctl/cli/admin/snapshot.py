@@ -82,10 +82,15 @@ def _save(settings: Settings, file: Path) -> int:
     if is_piped and sys.stdout is not None and sys.stdout.isatty():
         raise click.UsageError("standard output is a terminal: redirect it, or name a file")
     try:
-        with_client(settings, lambda client: client.save_snapshot(file))
+        unapplied = with_client(settings, lambda client: client.save_snapshot(file))
     except OSError as error:
         say_error(f"cannot write {file}: {error.strerror}")
         return ETCDCTL_INTERRUPTED if settings.as_etcdctl else settings.not_done
+    if unapplied is not None:
+        say(
+            f"Warning: the node has no quorum, so the snapshot may lack acknowledged writes; {unapplied} "
+            "entries of its own log are not in it. To keep those, stop the node and copy its data directory."
+        )
     (say if is_piped else write_line)(f"Snapshot saved at {file}")
     return DONE
 

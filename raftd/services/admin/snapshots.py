@@ -12,11 +12,14 @@ from raftd.backup.snapshot_writer import write_snapshot
 from raftd.node.read import Read, read_nothing
 from raftd.services.response_header import Headers
 from raftd.services.unary import Unary
+from raftd.shared.log import get_logger
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.transport.call import Call
 from raftd.snapshots.compact_copy import check_disk_space
 from raftd.snapshots.sender import send_part
 from raftd.store import Store
+
+log = get_logger()
 
 
 class Snapshots:
@@ -33,14 +36,20 @@ class Snapshots:
         """Send a snapshot that includes all acknowledged writes or, without a quorum, everything that this
         node has applied."""
         # This read returns once those writes are flushed on this node.
-        await self._unary.read_latest(Read(read_nothing, internal=True), call.deadline)
+        unapplied = await self._unary.read_latest(Read(read_nothing, internal=True), call.deadline)
+        if unapplied is not None:
+            log.warning(
+                "a snapshot is saved without a quorum: it may lack writes", unapplied_entries=unapplied
+            )
         async with self._making:
             file, left_bytes = await trio.to_thread.run_sync(self._make)
         with file:
             while data := await trio.to_thread.run_sync(file.read, config.SNAPSHOT_MESSAGE_BYTES):
                 left_bytes -= len(data)
                 header = self._headers.header(self._revision())
-                part = rpc_pb2.SnapshotResponse(header=header, remaining_bytes=left_bytes, blob=data)
+                part = rpc_pb2.SnapshotResponse(
+                    header=header, remaining_bytes=left_bytes, blob=data, unapplied_entries=unapplied
+                )
                 await send_part(call, part)
 
     def _make(self) -> tuple[BinaryIO, int]:

@@ -1562,9 +1562,14 @@ class SnapshotResponse(_message.Message):
     REMAINING_BYTES_FIELD_NUMBER: _builtins.int
     BLOB_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
+    UNAPPLIED_ENTRIES_FIELD_NUMBER: _builtins.int
     remaining_bytes: _builtins.int
     blob: _builtins.bytes
     version: _builtins.str
+    unapplied_entries: _builtins.int
+    """raftd's own. Present if the node had no quorum, so that the snapshot may lack acknowledged writes: the number of
+    entries in its log that the snapshot does not include.
+    """
     @_builtins.property
     def header(self) -> Global___ResponseHeader: ...
     def __init__(
@@ -1574,12 +1579,15 @@ class SnapshotResponse(_message.Message):
         remaining_bytes: _builtins.int = ...,
         blob: _builtins.bytes = ...,
         version: _builtins.str = ...,
+        unapplied_entries: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_unapplied_entries", b"_unapplied_entries", "header", b"header", "unapplied_entries", b"unapplied_entries"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["blob", b"blob", "header", b"header", "remaining_bytes", b"remaining_bytes", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_unapplied_entries", b"_unapplied_entries", "blob", b"blob", "header", b"header", "remaining_bytes", b"remaining_bytes", "unapplied_entries", b"unapplied_entries", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__unapplied_entries: _TypeAlias = _typing.Literal["unapplied_entries"]  # noqa: Y015
+    _WhichOneofArgType__unapplied_entries: _TypeAlias = _typing.Literal["_unapplied_entries", b"_unapplied_entries"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__unapplied_entries) -> _WhichOneofReturnType__unapplied_entries | None: ...
 
 Global___SnapshotResponse: _TypeAlias = SnapshotResponse  # noqa: Y015
 

@@ -408,6 +408,8 @@ class NodeReport(_message.Message):
     MISSING_FOR_COPY_BYTES_FIELD_NUMBER: _builtins.int
     GROWTH_BYTES_PER_DAY_FIELD_NUMBER: _builtins.int
     COMPACTS_WHEN_SHORT_FIELD_NUMBER: _builtins.int
+    LAST_TERM_FIELD_NUMBER: _builtins.int
+    LAST_INDEX_FIELD_NUMBER: _builtins.int
     round_trip_us: _builtins.int
     """To the farthest member."""
     sync_us: _builtins.int
@@ -424,6 +426,9 @@ class NodeReport(_message.Message):
     """Over the last hours; 0 in the first minutes after a start."""
     compacts_when_short: _builtins.bool
     """No retention is configured, so history is compacted when space runs short."""
+    last_term: _builtins.int
+    """The last entry of the log, applied or not. 0 from earlier releases."""
+    last_index: _builtins.int
     @_builtins.property
     def learners(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     @_builtins.property
@@ -459,10 +464,12 @@ class NodeReport(_message.Message):
         missing_for_copy_bytes: _builtins.int = ...,
         growth_bytes_per_day: _builtins.int = ...,
         compacts_when_short: _builtins.bool = ...,
+        last_term: _builtins.int = ...,
+        last_index: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["advised_election_timeout_ms", b"advised_election_timeout_ms", "advised_heartbeat_ms", b"advised_heartbeat_ms", "compacts_when_short", b"compacts_when_short", "disconnected", b"disconnected", "entries_behind", b"entries_behind", "growth_bytes_per_day", b"growth_bytes_per_day", "headroom_bytes", b"headroom_bytes", "joining", b"joining", "learners", b"learners", "missing_for_copy_bytes", b"missing_for_copy_bytes", "round_trip_us", b"round_trip_us", "sync_us", b"sync_us", "unlisted", b"unlisted", "used_bytes", b"used_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advised_election_timeout_ms", b"advised_election_timeout_ms", "advised_heartbeat_ms", b"advised_heartbeat_ms", "compacts_when_short", b"compacts_when_short", "disconnected", b"disconnected", "entries_behind", b"entries_behind", "growth_bytes_per_day", b"growth_bytes_per_day", "headroom_bytes", b"headroom_bytes", "joining", b"joining", "last_index", b"last_index", "last_term", b"last_term", "learners", b"learners", "missing_for_copy_bytes", b"missing_for_copy_bytes", "round_trip_us", b"round_trip_us", "sync_us", b"sync_us", "unlisted", b"unlisted", "used_bytes", b"used_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -2,6 +2,9 @@
 
 import pytest
 
+from clientctl.cli.admin.diagnosis import diagnose
+from clientctl.cli.admin.doctor import survey
+from clientctl.client import Client
 from clientctl.user import AUTH
 from raftd.core.messages import Entry, EntryKind
 from raftd.kv.schema.log_entry import Kind, encode_payload, single
@@ -12,7 +15,7 @@ from raftd.shared.pb import auth_pb2 as auth
 from raftd.store.applier import Applier
 from tests.node.lifecycle.recoveries import add_root, crash, sign_in, start
 from tests.node.lifecycle.test_histories import FAST
-from tests.node.serving import serving, until
+from tests.node.serving import proxy_of, serving, until
 
 
 def never_flush(patch):
@@ -89,3 +92,36 @@ def test_a_replay_ends_when_the_change_is_applied_or_overwritten(index, term, is
     replay = PolicyReplay([Entry(7, 2, EntryKind.COMMANDS, encode_payload(0, [single(Kind.AUTH, b"")]))])
     replay.applied(Entry(index, term, EntryKind.NOOP, b""))
     assert replay.is_pending == is_pending
+
+
+@pytest.mark.parametrize("way", ["node", "proxy"])
+async def test_a_snapshot_without_a_quorum_says_what_it_lacks(tmp_path, monkeypatch, way):
+    monkeypatch.setattr(clocks, "QUORUM_LOST_TIMEOUTS", 1)
+    async with serving(tmp_path, 2, **FAST) as members, proxy_of(members) as proxy:
+        first = members.all[0]
+        async with Client([proxy if way == "proxy" else first.address]) as client:
+            assert await client.save_snapshot(tmp_path / "whole.db") is None
+            with monkeypatch.context() as patch:
+                never_flush(patch)
+                for _ in range(5):
+                    await first.put(b"key", b"value")
+                await crash(*members.all)
+            await start(members, first)
+            assert await client.save_snapshot(tmp_path / "stale.db") >= 5
+
+
+async def test_the_survivor_is_chosen_by_its_log_and_not_by_its_tables(tmp_path, monkeypatch):
+    async with serving(tmp_path, 5, **FAST) as members:
+        behind, newest, *others = members.all
+        await behind.put(b"key", b"flushed")
+        await behind.flush_tables()
+        await crash(behind)
+        with monkeypatch.context() as patch:
+            never_flush(patch)
+            await newest.put(b"key", b"logged")
+            await newest.get(b"key")
+            await crash(newest, *others)
+        await start(members, behind, newest)
+        async with Client([behind.address, newest.address]) as client:
+            problems = diagnose(await survey(client)).problems
+        assert "start n2, which has the newest log" in problems[0].remedy
