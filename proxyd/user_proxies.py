@@ -17,6 +17,7 @@ import trio
 
 from proxyd import config
 from proxyd.proxy import Proxy, UserOf
+from proxyd.watch.stream import WatchStream
 from raftd.shared import errors
 from raftd.shared.clients.shares import has_share
 from raftd.shared.errors import Status
@@ -111,8 +112,12 @@ class UserProxies:
                     self._anonymous.end_streams()
 
     async def drain(self) -> None:
-        """Stop accepting requests on session streams, and return once all accepted ones are answered."""
+        """Stop accepting requests on session streams, tell watchers where to resume, and return once
+        everything is answered."""
         async with trio.open_nursery() as nursery:
+            for stream in self._watch_streams():
+                stream.notify_resume_points()
+                nursery.start_soon(stream.flushed)
             for proxy in self._proxies():
                 nursery.start_soon(proxy.relay.drain)
 
@@ -120,7 +125,7 @@ class UserProxies:
         """Cancel the watches that have passed a revision which the succeeding cluster may lack, and return
         once their clients are told. Stock clients would otherwise resume them, and miss events."""
         shared_revision = History.of_table(successor).shared_with(self._table.cluster_id)
-        streams = [stream for proxy in self._proxies() for stream in proxy.watch.streams]
+        streams = self._watch_streams()
         for stream in streams:
             stream.cancel_beyond(shared_revision, successor.revision)
         for stream in streams:
@@ -134,6 +139,9 @@ class UserProxies:
 
     def _proxies(self) -> list[Proxy]:
         return [self._anonymous.proxy, *self._anonymous.proxy.users]
+
+    def _watch_streams(self) -> list[WatchStream]:
+        return [stream for proxy in self._proxies() for stream in proxy.watch.streams]
 
     def _per_user(self, service: Service) -> Service:
         if service.name in _PUBLIC_SERVICES:

@@ -268,6 +268,8 @@ READERS_POLLS: Final = 600
 """Before restarting from a snapshot, a node polls at this interval, this many times, until no thread reads
 the old tables."""
 SHUTDOWN_TRANSFER_S: Final = 1.0
+SHUTDOWN_WATCHES_S: Final = 0.25
+"""How long a stopping node waits for watchers to take their last progress notification."""
 SHUTDOWN_SETTLE_S: Final = 0.1
 """A former leader keeps serving for this long, so that its clients can switch to the successor without
 errors."""

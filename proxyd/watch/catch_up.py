@@ -56,6 +56,8 @@ class _CatchUp:
             self._join_if_reached()  # the feed may have changed while this was queued
         failed = ""
         while not self._done:
+            if self._feed.is_blamed and not await sources.has_survivor():
+                self._feed.lost_nodes.clear()
             if self._feed.is_blamed:
                 self._watch.sink.failed(self._watch, self._shared.give_up(self._feed))
                 return

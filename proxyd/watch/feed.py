@@ -63,7 +63,7 @@ class ClientWatch:
         self.id = watch_id
         self.encoded_id = WatchResponse(watch_id=watch_id).SerializeToString()
         self.key_range = key_range
-        self.next_revision = next_revision
+        self.start_revision = self.next_revision = next_revision
         self.options = options
         self.progress_notify = progress_notify
         self.is_plain = options == PLAIN
@@ -71,6 +71,11 @@ class ClientWatch:
         """True if there has been no event since the last periodic progress notification."""
         self.feed: Feed | None = None
         self.scope: trio.CancelScope | None = None
+
+    @property
+    def position(self) -> int:
+        """The first revision whose events it has not been sent, counting its feed's progress."""
+        return max(self.next_revision, 0 if self.feed is None else self.feed.next_revision)
 
     @property
     def is_confirmed(self) -> bool:

@@ -149,12 +149,17 @@ class WatchStream(WatchFrontend):
     def cancel_beyond(self, revision: float, compact_revision: int) -> None:
         """Cancel, as compacted, the watches that have passed `revision`."""
         for watch in list(self._watches.values()):
-            if max(watch.next_revision, watch.feed.next_revision if watch.feed else 0) - 1 > revision:
+            if watch.position - 1 > revision:
                 self._cancel(watch, compact_revision=max(compact_revision, 1))
 
-    async def flushed(self) -> None:
-        """Wait until all queued responses have been handed to the network."""
-        await self._until_sent(self._outbox)
+    def notify_resume_points(self) -> None:
+        """Send a progress notification to each watch that a compaction may have overtaken, whether it asked
+        for any or not. Its client can then resume it, although the stream is about to end."""
+        for watch in self._watches.values():
+            if watch.start_revision < self._table.compacted_revision and watch.feed is not None:
+                header = self._header(0)
+                header.revision = watch.position - 1  # it may be lower than another watch's on this stream
+                self._outbox.put(control_response(header, watch.id))
 
     def _end(self, watch: ClientWatch) -> None:
         del self._watches[watch.id]

@@ -59,6 +59,16 @@ class Sources:
     async def wait_change(self) -> None:
         await self._table.wait_change()
 
+    async def has_survivor(self) -> bool:
+        """Wait for an election timeout, and return True if a node has kept running all that time. Otherwise
+        the whole cluster has failed, for which no watch is to blame."""
+        began_at, survivors = trio.current_time(), self._table.live_nodes()
+        with trio.move_on_after(self._table.election_timeout_s):
+            while survivors := [view for view in survivors if view.live]:
+                await self._table.wait_change()
+        # A node that has lost power only falls silent.
+        return any(view.live and view.heard_at > (began_at + trio.current_time()) / 2 for view in survivors)
+
     async def use(
         self, view: NodeView, drive: Callable[[MessageStream], Awaitable[None]], patience_s: float = 0.0
     ) -> bool:
@@ -174,6 +184,9 @@ class Upstream:
             while not self._feeds:
                 self._work = trio.Event()
                 await self._work.wait()
+            if any(feed.is_blamed for feed in self._feeds):
+                await self._judge_suspects()
+                continue
             view = self._sources.choose(besides=failed)
             if view is None:
                 with trio.move_on_after(redial_pause_s()):
@@ -187,7 +200,6 @@ class Upstream:
                 if any(feed.expected and feed.lost_nodes for feed in self._feeds):
                     # A catch-up of the same range may have taken down another node at the same moment.
                     await trio.sleep(redial_pause_s())
-                    self._end_blamed()
             if self._served > served or trio.current_time() - began_at > config.WATCH_PATIENCE_S:
                 self._patience_s = 0.0
             else:
@@ -225,12 +237,15 @@ class Upstream:
         for feed, _ in list(self._by_id.values()):
             if not feed.is_served:
                 feed.lost_nodes.add(address)
-        self._end_blamed()
 
-    def _end_blamed(self) -> None:
-        """Fail the feeds that are suspected of crashing nodes, before they reach another."""
+    async def _judge_suspects(self) -> None:
+        """Fail the feeds that are suspected of crashing nodes, before they reach another; unless all nodes
+        have failed."""
+        has_survivor = await self._sources.has_survivor()
         for feed in list(self._feeds):
-            if feed.is_blamed:
+            if not has_survivor:
+                feed.lost_nodes.clear()
+            elif feed.is_blamed:
                 self._failed(feed, Status(errors.UNAVAILABLE, LOST_TEXT))
 
     # Requests.
@@ -354,6 +369,7 @@ class Upstream:
                 self.renew(feed)
         elif response.created:
             feed.confirmed = True
+            self.ask_progress()  # without a response, a quiet feed would be a suspect whenever its node dies
         elif response.events:
             self._served += 1
             try:
@@ -362,3 +378,5 @@ class Upstream:
                     feed.served()
             except Exception as error:
                 self._failed(feed, error)
+        else:  # the node is about to stop
+            feed.reached(response.header.revision)

@@ -219,6 +219,15 @@ class Server:
         self._streams = SessionStreams(node, writes, self._state_machine, headers, self.membership)
         self._session_writes = SessionWrites(node, self._links, writes, self._streams, headers)
         self._gets = UnaryGets(node, writes, headers, self._quorum_round_trip_s)
+        self._watch = Watch(
+            node,
+            self._publisher,
+            self._pacing,
+            headers,
+            self._config.election_timeout_ms,
+            is_restored=bool(self._history.ancestors or restored_from(self._store)),
+            progress_s=self._config.watch_progress_s,
+        )
 
     def _peer_links(self, identity: PeerIdentity) -> PeerLinks:
         return PeerLinks(
@@ -359,15 +368,7 @@ class Server:
             Lease(backend, backend.lease_starts).service(),
             Lock(queues).service(),
             Election(queues).service(),
-            Watch(
-                node,
-                self._publisher,
-                self._pacing,
-                headers,
-                self._config.election_timeout_ms,
-                is_restored=bool(self._history.ancestors or restored_from(self._store)),
-                progress_s=self._config.watch_progress_s,
-            ).service(),
+            self._watch.service(),
             self._streams.service(),
             table.service(),
             self._members.service(),
@@ -427,7 +428,7 @@ class Server:
 
     async def _hand_over(self, event: str) -> None:
         """Announce the shutdown and, on a leader, transfer leadership (thesis §3.10), so that clients need
-        not wait for an election."""
+        not wait for an election. Then let watchers know where to resume."""
         self.node.leave()
         log.info(event, name=self._config.name, role=self.node.soft_state.role.value)
         if self.node.leads and len(self.node.raft.voters) > 1:
@@ -436,6 +437,8 @@ class Server:
                 while self.node.soft_state.leader in (None, self.node.raft.node_id):
                     await self.node.soft_state_changed.wait()
             await trio.sleep(config.SHUTDOWN_SETTLE_S)
+        with trio.move_on_after(config.SHUTDOWN_WATCHES_S):
+            await self._watch.hand_over()
 
     async def _report_status(self, daemon: Daemon) -> None:
         while True:

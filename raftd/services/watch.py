@@ -55,6 +55,7 @@ class Watch:
         self.headers = headers
         self.election_timeout_s = election_timeout_ms / 1000
         self._progress_s = progress_s
+        self._streams: dict[WatchStream, None] = {}
         self.is_restored = is_restored
         """True if the cluster was restored or forced. A client that watches from a future revision has then
         seen history that this cluster lacks, and would miss all writes up to that revision."""
@@ -68,7 +69,20 @@ class Watch:
 
     async def watch(self, call: Call) -> None:
         check_history(call.metadata, self.headers.cluster_id)
-        await WatchStream(self, call).serve()
+        stream = WatchStream(self, call)
+        self._streams[stream] = None
+        try:
+            await stream.serve()
+        finally:
+            del self._streams[stream]
+
+    async def hand_over(self) -> None:
+        """Before the streams are ended: tell their clients where to resume, and wait until that is sent."""
+        streams = list(self._streams)
+        for stream in streams:
+            stream.notify_resume_points()
+        for stream in streams:
+            await stream.flushed()
 
     async def catch_up(self) -> bool:
         """Wait until this node has applied every write acknowledged before this call. Return False on
@@ -206,6 +220,10 @@ class WatchStream(WatchFrontend):
         if self._service.node.has_wrong_data:
             raise Status(*errors.WRONG_DATA)
         return self._service.headers.complete_any(message)
+
+    def notify_resume_points(self) -> None:
+        """See `Hub.notify_resume_points`."""
+        self._hub.notify_resume_points(self._outbox)
 
     async def _notify_progress(self) -> None:
         while True:

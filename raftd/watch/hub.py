@@ -79,6 +79,8 @@ class Watcher:
     """True if there has been no event since the last periodic progress notification."""
     group: "Group[Watcher] | None" = None
     was_synced: bool = False
+    start_revision: int = 0
+    """Its first `next_revision`. A client that has seen no event resumes from there."""
 
     def has_all_through(self, revision: int) -> bool:
         """True if a progress notification for `revision`, which all synced watchers have reached, may be sent
@@ -135,6 +137,7 @@ class Hub:
         """Add a watcher. Its `created` reply goes into the outbox before any of its events can."""
         self._start_watching()
         self.prev_kv_count += watcher.options.prev_kv
+        watcher.start_revision = watcher.next_revision
         outbox = watcher.outbox
         outbox.watchers[watcher.id] = watcher
         outbox.show(self._answered_revision())
@@ -390,6 +393,14 @@ class Hub:
                     outbox.shown_revision = self.complete_revision
                     outbox.put(control_response(ResponseHeader(revision=self.complete_revision), watcher.id))
                 watcher.is_quiet = True
+
+    def notify_resume_points(self, outbox: WatchersOutbox) -> None:
+        """Send a progress notification to each watcher that a compaction may have overtaken, whether it asked
+        for any or not. Its client can then resume it, although the stream is about to end."""
+        revision, compacted_revision = self.complete_revision, self._compacted_revision()
+        for watcher in outbox.watchers.values():
+            if watcher.start_revision < compacted_revision and watcher.has_all_through(revision):
+                outbox.put(control_response(ResponseHeader(revision=revision), watcher.id))
 
     def _answer_progress_requests(self) -> None:
         for outbox in list(self._progress_requests):

@@ -1,7 +1,5 @@
 """Watches through the proxy while nodes are killed: every event once and in order (hazards 40, 41)."""
 
-import os
-import signal
 from pathlib import Path
 
 import pytest
@@ -77,18 +75,6 @@ async def victims_of(cluster: LocalCluster, number: int) -> list[str]:
     return [[leader], [first], [second], cluster.names][number % 4]
 
 
-async def kill_at_once(cluster: LocalCluster, victims: list[str]) -> None:
-    """Hide the order of several deaths from the proxy, which cancels a watch that seems to crash one node
-    after another."""
-    proxy = cluster.process("p1").pid
-    if len(victims) > 1:
-        os.kill(proxy, signal.SIGSTOP)
-    try:
-        await cluster.kill(*victims)
-    finally:
-        os.kill(proxy, signal.SIGCONT)
-
-
 async def test_watches_over_kills_of_leader_and_followers(tmp_path: Path, kills: int | None) -> None:
     async with running_cluster(tmp_path) as cluster, trio.open_nursery() as nursery:
         watchers = [Watcher(cluster.address("p1")) for _ in range(3)]
@@ -101,7 +87,7 @@ async def test_watches_over_kills_of_leader_and_followers(tmp_path: Path, kills:
             victims = await victims_of(cluster, number)
             async with load.running():
                 await load.until(5 + 7 * number % 30)
-                await kill_at_once(cluster, victims)
+                await cluster.kill(*victims)
                 if len(victims) > 1:
                     await cluster.restart(*victims)
                 # Begins in the past, in the midst of it all.

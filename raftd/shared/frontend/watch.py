@@ -38,7 +38,8 @@ class WatchFrontend(ABC):
         self._counted = 0
         self._filled = trio.Event()
         self._capacity_freed = trio.Event()
-        self._is_serving = False
+        self._served: Outbox | None = None
+        """The outbox, while the stream is served."""
         self._outbox_shrank = trio.lowlevel.ParkingLot()
         self._nursery: trio.Nursery
 
@@ -47,12 +48,12 @@ class WatchFrontend(ABC):
         Status."""
         client, self._watch_ids = self._stream.client, ids
         client.watched_keys[self] = self._watched_keys
-        self._is_serving = True
+        self._served = outbox
         try:
             await self._serve_requests(outbox, ids)
         finally:
             del client.watched_keys[self]
-            self._watch_ids, self._is_serving = (), False
+            self._watch_ids, self._served = (), None
             self._outbox_shrank.unpark_all()
             self._count_watches()
 
@@ -147,9 +148,9 @@ class WatchFrontend(ABC):
                     self._sent()
         self._nursery.cancel_scope.cancel()  # the client has disconnected
 
-    async def _until_sent(self, outbox: Outbox) -> None:
-        """Wait until the outbox is empty and its messages have left, or the stream has ended."""
-        while len(outbox) and self._is_serving:
+    async def flushed(self) -> None:
+        """Wait until all queued responses have been handed to the network, or the stream has ended."""
+        while self._served is not None and len(self._served):
             await self._outbox_shrank.park()
         await self._stream.idle()
 
