@@ -192,6 +192,10 @@ COMPACT_AT_SHARE: Final = 0.8
 that is left for a copy of it."""
 COMPACT_GROWTH_SHARE: Final = 0.1
 """It is compacted again only after the data has grown by this share, or by less when close to NOSPACE."""
+WRITE_STALL_S: Final = 4.0
+"""How long writes wait for a compaction to make room, before NOSPACE is raised. Less than their timeout."""
+UNFLUSHED_QUOTA_DIVISOR: Final = 16
+"""Space is measured only in flushed tables, so at most the quota divided by this stays unflushed."""
 RECLAIM_CALL_S: Final = 2.0
 FRAGMENTATION_CHECK_S: Final = 10.0
 DEFRAGMENT_TURN_S: Final = 5.0

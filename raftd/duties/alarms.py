@@ -39,9 +39,13 @@ call as refused."""
 
 
 class Alarms:
-    """`own` is this member's NOSPACE alarm, and `own_data` its CORRUPT alarm."""
+    """`own` is this member's NOSPACE alarm, and `own_data` its CORRUPT alarm. `compacts` means that history
+    is compacted when space runs short."""
 
-    def __init__(self, node: Node, links: PeerLinks, store: Store, own: SpaceAlarm) -> None:
+    def __init__(
+        self, node: Node, links: PeerLinks, store: Store, own: SpaceAlarm, *, compacts: bool = False
+    ) -> None:
+        self._compacts = compacts
         self.own = own
         self.own_data = CorruptAlarm(store)
         self._node = node
@@ -52,6 +56,8 @@ class Alarms:
         self._was_raised = False
         self._others: dict[int, float] = {}
         """Other members' NOSPACE alarms, with their expiry times."""
+        self._others_reclaiming: dict[int, float] = {}
+        """The other members for which writes are stalled, with expiry times. Known only to the leader."""
         self._holds_cluster_wide = False
         """True if this member holds the cluster-wide alarm."""
         self._others_cluster_wide: dict[int, float] = {}
@@ -146,6 +152,7 @@ class Alarms:
             action=_TELL,
             sender=self._node.raft.node_id,
             is_raised=self.own.is_raised,
+            is_reclaiming=self.own.is_reclaiming,
             verdict=self.own_data.verdict,
             keeps_common=self._holds_cluster_wide,
         )
@@ -169,6 +176,7 @@ class Alarms:
             until = trio.current_time() + config.ALARM_TTL_S
             for alarms, is_raised in (
                 (self._others, request.is_raised),
+                (self._others_reclaiming, request.is_reclaiming),
                 (self._others_cluster_wide, request.keeps_common),
                 (self._others_corrupt, request.verdict != peer_pb2.AGREES),
                 (self._undecided, request.verdict == peer_pb2.UNDECIDED),
@@ -233,7 +241,11 @@ class Alarms:
         self._others.pop(CLUSTER_WIDE, None)
 
     def _check_space(self, space: Space) -> None:
-        self.own.update(space)
+        tables = self._node.tables
+        has_history = (
+            max(tables.compacted_revision, 1) < self._node.revision or not tables.is_compaction_flushed
+        )
+        self.own.update(space, trio.current_time(), can_compact=self._compacts and has_history)
         self._publish()
         if self.own.is_raised is not self._was_raised:
             self._was_raised = self.own.is_raised
@@ -248,6 +260,8 @@ class Alarms:
         node, verdict = self._node, self.own_data.verdict
         # Learners do not count: they can still be replaced by a node with more space.
         node.lacks_space = not {CLUSTER_WIDE, *node.raft.voters}.isdisjoint(self.raised())
+        reclaiming = self._with_own(self.own.is_reclaiming, self._others_reclaiming)
+        node.stall_writes(not set(node.raft.voters).isdisjoint(reclaiming))
         node.is_corrupt = bool(self._with_own(verdict == peer_pb2.UNDECIDED, self._undecided))
         self._publish_own_verdict()
 

@@ -6,24 +6,38 @@ from raftd.store import Space
 
 class SpaceAlarm:
     """One member's NOSPACE alarm. It is raised when the quota is exceeded or the disk is nearly full, and
-    cleared with hysteresis. An alarm raised by an operator can only be cleared by an operator."""
+    cleared with hysteresis. An alarm raised by an operator can only be cleared by an operator.
+
+    If compaction may make room, the member first *reclaims* for a few seconds: writes are stalled, and the
+    alarm is raised only if space is still lacking then.
+    """
 
     def __init__(self, quota_bytes: int) -> None:
         self.quota_bytes = quota_bytes
+        self.is_reclaiming = False
+        self._lacking_since = 0.0
         self._is_raised_manually = False
         self._lacks_space = False
 
     @property
     def is_raised(self) -> bool:
-        return self._is_raised_manually or self._lacks_space
+        return self._is_raised_manually or (self._lacks_space and not self.is_reclaiming)
 
-    def update(self, space: Space) -> None:
-        """Update the alarm from the current disk usage."""
+    def update(self, space: Space, now: float = 0.0, *, can_compact: bool = False) -> None:
+        """Update the alarm from the disk usage at the time `now`. `can_compact` means that there is history
+        which is compacted automatically."""
+        was_raised = self._lacks_space and not self.is_reclaiming
+        if not self._lacks_space:
+            self._lacking_since = now
         share = config.SPACE_REGAINED_SHARE if self._lacks_space else 1.0
         self._lacks_space = (
             space.used_bytes > share * self.quota_bytes
             or share * space.available_bytes < _reserved_bytes(space)
             or share * space.free_bytes < _spare_disk_bytes(space)
+        )
+        may_help = can_compact and not was_raised and space.free_bytes >= _spare_disk_bytes(space)
+        self.is_reclaiming = (
+            self._lacks_space and may_help and now < self._lacking_since + config.WRITE_STALL_S
         )
 
     def headroom_bytes(self, space: Space) -> int:
@@ -58,7 +72,7 @@ class SpaceAlarm:
         only if a limit is still exceeded."""
         self._is_raised_manually = raised
         if not raised:
-            self._lacks_space = False
+            self._lacks_space = self.is_reclaiming = False
 
 
 def _reserved_bytes(space: Space) -> int:

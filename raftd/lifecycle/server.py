@@ -190,7 +190,8 @@ class Server:
     def _make_data_checks(self) -> None:
         node, links, store = self.node, self._links, self._store
         space_alarm = SpaceAlarm(min(self._config.quota_bytes, store.capacity_bytes))
-        self._alarms = Alarms(node, links, store, space_alarm)
+        compacts = self._config.auto_compaction_retention is None
+        self._alarms = Alarms(node, links, store, space_alarm, compacts=compacts)
         self._changes.lack_space, self._changes.corrupt = self._alarms.raised, self._alarms.corrupt
         interval_s = self._config.corrupt_check_s
         self._comparison = CorruptionCheck(node, links, self._alarms, self._fetcher, store, interval_s)
@@ -202,7 +203,7 @@ class Server:
             space_alarm,
             self._compactor,
             self._defragmenter,
-            compacts=self._config.auto_compaction_retention is None,
+            compacts=compacts,
             defragment_after_s=self._config.auto_defrag_after_s,
         )
 

@@ -144,6 +144,8 @@ async def _run_once(
 def _open_store(configuration: NodeConfiguration) -> Store:
     store = Store.open(configuration.directory, tables=TABLES)
     store.trimming.kept_entries = configuration.snapshot_count
+    quota_share = configuration.quota_bytes // config.UNFLUSHED_QUOTA_DIVISOR
+    store.max_unflushed_bytes = min(store.max_unflushed_bytes, quota_share)
     try:
         store.trimming.max_bytes = min(store.trimming.max_bytes, store.space().disk_bytes // LOG_DISK_DIVISOR)
         store.claim(_member_name(configuration, store), configuration.initial_cluster_token)

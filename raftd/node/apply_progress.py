@@ -50,6 +50,11 @@ class ApplyProgress:
         if applied.first_revision <= applied.revision:
             self._unflushed.append((entry.index, applied.revision))
 
+    @property
+    def is_compaction_flushed(self) -> bool:
+        """True if the pages that compactions have freed show in the store's space."""
+        return not self.compaction_pending and self.compaction_ended_index <= self.flushed_index
+
     def term_at(self, index: int) -> int | None:
         """Return the term of an applied entry; None if it is too old."""
         return next((term for first, term in reversed(self._terms) if first <= index), None)

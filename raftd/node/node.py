@@ -162,6 +162,9 @@ class Node:
         """Called repeatedly with the leader's id while its log no longer has the entries that this node
         lacks."""
 
+        self.write_stall: trio.Event | None = None
+        """While a member is reclaiming space: the event that a leader's session streams wait for."""
+
         self._arrived: list[Callable[[], None]] = []
         """Inputs for Raft, queued for the next turn."""
         self._after_results: list[Callable[[], None]] = []
@@ -220,6 +223,14 @@ class Node:
             self._turn_now()  # a lone read need not wait for a batch
         else:
             self._clock.wake()
+
+    def stall_writes(self, is_stalled: bool) -> None:
+        """Begin or end a write stall."""
+        if is_stalled:
+            self.write_stall = self.write_stall or trio.Event()
+        elif self.write_stall is not None:
+            self.write_stall.set()
+            self.write_stall = None
 
     def await_flush(self, revision: int) -> None:
         """Request a flush as soon as this revision is applied; `tables.revision_flushed` signals it."""

@@ -137,12 +137,14 @@ class SessionStream(SessionFrontend):
             return True
         # Only for transactions does the validation time grow with the size.
         is_large = Kind.TXN in batch.kinds and max(map(len, batch.requests)) > limits.CHECKED_AT_ONCE_BYTES
-        if is_large or self._has_alarm():
+        if is_large or self._has_alarm() or self._node.write_stall is not None:
             return False
         self._submit(self._checked(*check_batch(batch, self._service.writes.limits)))
         return True
 
     async def _take_commands(self, batch: Batch) -> None:
+        if self._node.write_stall is not None:
+            await self._node.write_stall.wait()
         if not self._start_commands(batch):
             bounds = self._service.writes.limits
             group = self._checked(*await off_trio_if_large(batch.requests, check_batch, batch, bounds))

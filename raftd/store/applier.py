@@ -42,7 +42,6 @@ from raftd.store.limits import (
     FLUSH_MIN_DELAY_FRACTION,
     MAX_JOBS_PER_BATCH,
     MAX_QUEUED_JOBS,
-    MAX_UNFLUSHED_BYTES,
     MAX_UNFLUSHED_ROWS,
     MIN_UNFLUSHED_BYTES,
     UNFLUSHED_DISK_DIVISOR,
@@ -122,7 +121,7 @@ class Applier(Generic[T]):
         self._handed_over: list[TableChanges] = []
         self._unflushed_bytes = self._unflushed_rows = 0
         disk_share = max(store.space().disk_bytes // UNFLUSHED_DISK_DIVISOR, MIN_UNFLUSHED_BYTES)
-        self._max_unflushed_bytes = min(disk_share, MAX_UNFLUSHED_BYTES)
+        self._max_unflushed_bytes = min(disk_share, store.max_unflushed_bytes)
         self._flush_due: float | None = None
         """When the next flush is due (monotonic clock); None if there is nothing to flush."""
         self._is_flush_requested = False

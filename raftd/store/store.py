@@ -35,7 +35,13 @@ from raftd.store.files.environment import LOG, META, Environment
 from raftd.store.files.fence import FenceMark, runtime_directory
 from raftd.store.files.pinned_directory import PinnedDirectory
 from raftd.store.files.storage_errors import StorageErrors
-from raftd.store.limits import DATA_MAP_PARTS, LOG_MAP_PARTS, MAP_SIZE_BYTES, MAP_USED_SHARE
+from raftd.store.limits import (
+    DATA_MAP_PARTS,
+    LOG_MAP_PARTS,
+    MAP_SIZE_BYTES,
+    MAP_USED_SHARE,
+    MAX_UNFLUSHED_BYTES,
+)
 from raftd.store.log.entries import (
     POSITION_KEY,
     LogPosition,
@@ -122,6 +128,8 @@ class Store:
         self.position = LogPosition()
         self.state = empty_state(0, data.tables)
         self.trimming = Trimming()
+        self.max_unflushed_bytes = MAX_UNFLUSHED_BYTES
+        """May be lowered until there is a `Writer`."""
         self._blocks: dict[str, Blocks] = {}
         """The row counts of the counted tables; owned by the flush thread."""
         self._lock = lock

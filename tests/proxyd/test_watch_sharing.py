@@ -429,6 +429,30 @@ async def test_a_watch_is_not_carried_from_node_to_node_if_each_is_lost(
     assert not other.canceled
 
 
+@pytest.mark.parametrize("last_dies_after_s", [0.0, 0.01])
+@pytest.mark.parametrize("from_the_past", [False, True])
+async def test_no_watch_is_blamed_when_all_nodes_die(
+    autojump_clock, setting, from_the_past, last_dies_after_s
+):
+    """Each of two nodes dies just as it gets the watch, and then the third."""
+    client, nodes = WatchClient(setting), setting.cluster.nodes.values()
+    for node in nodes:
+        node.watching.killed_by = b"key"
+    for _ in range(config.WATCH_RECENT_REVISIONS + 5 if from_the_past else 1):
+        setting.cluster.write(b"b")
+    await setting.until(lambda: setting.proxy.shared_watches.known_revision == setting.cluster.revision)
+    await client.create(b"key", start_revision=1 if from_the_past else 0)
+    await setting.until(lambda: sum(node.up for node in nodes) == 1)
+    await trio.sleep(last_dies_after_s)
+    for node in nodes:
+        node.kill()
+    await trio.sleep(1)
+    for node in nodes:
+        node.watching.killed_by, node.up = b"", True
+    await client.until_revision(setting.cluster.write(b"key"))
+    assert not client.canceled
+
+
 async def test_a_watch_that_no_node_can_serve(autojump_clock: MockClock, setting: Setting) -> None:
     """The node reports the reason, and the other nodes would fail in the same way."""
     other, broken = WatchClient(setting), WatchClient(setting)

@@ -414,6 +414,7 @@ class AlarmRequest(_message.Message):
     VERDICT_FIELD_NUMBER: _builtins.int
     KEEPS_COMMON_FIELD_NUMBER: _builtins.int
     ENDS_COMMON_FIELD_NUMBER: _builtins.int
+    IS_RECLAIMING_FIELD_NUMBER: _builtins.int
     action: Global___AlarmRequest.Action.ValueType
     sender: _builtins.int
     is_raised: _builtins.bool
@@ -425,6 +426,8 @@ class AlarmRequest(_message.Message):
     """
     ends_common: _builtins.bool
     """With TELL, to any member: clear the cluster-wide alarm if it holds it."""
+    is_reclaiming: _builtins.bool
+    """With TELL: the sender is out of space, and raises its alarm unless compaction helps soon. Writes wait meanwhile."""
     def __init__(
         self,
         *,
@@ -434,10 +437,11 @@ class AlarmRequest(_message.Message):
         verdict: Global___Verdict.ValueType = ...,
         keeps_common: _builtins.bool = ...,
         ends_common: _builtins.bool = ...,
+        is_reclaiming: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "ends_common", b"ends_common", "is_raised", b"is_raised", "keeps_common", b"keeps_common", "sender", b"sender", "verdict", b"verdict"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "ends_common", b"ends_common", "is_raised", b"is_raised", "is_reclaiming", b"is_reclaiming", "keeps_common", b"keeps_common", "sender", b"sender", "verdict", b"verdict"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

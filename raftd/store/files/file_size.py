@@ -12,6 +12,7 @@ zeros spares the log's journal that cost: up to a third of the sync time.
 import errno
 import os
 from contextlib import suppress
+from io import FileIO
 from pathlib import Path
 
 from raftd.store.errors import Damaged
@@ -40,6 +41,9 @@ class FileSize:
                 f"{self._database} is {found_bytes} bytes long, but was {self._known_bytes}: it was cut "
                 "short or replaced; put the whole directory back as it was, or continue without this member"
             )
+        with refused_on_error(directory):
+            # The directory's path may lead to another member's files later.
+            self._directory = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
 
     @property
     def is_recorded(self) -> bool:
@@ -51,13 +55,13 @@ class FileSize:
         corruption and not as SIGBUS. A short file alone proves nothing, because LMDB does not write trailing
         free pages."""
         with suppress(OSError):  # Then the first commit fails too, and reports it.
-            if os.stat(self._database).st_size < used_bytes:
-                with open(self._database, "r+b") as file:  # the power-loss model only sees `ftruncate`
+            if self._length() < used_bytes:
+                with self._open() as file:  # the power-loss model only sees `ftruncate`
                     file.truncate(used_bytes)
 
     def record_length(self) -> None:
         """Record the current length. Call this after a sync has made it durable."""
-        found_bytes = os.stat(self._database).st_size
+        found_bytes = self._length()
         if found_bytes > self._known_bytes:
             os.pwrite(self._descriptor, f"{found_bytes:<{_WIDTH}}\n".encode(), 0)
             self._known_bytes = found_bytes
@@ -72,7 +76,7 @@ class FileSize:
         report."""
         if not self.needs_preallocation(used_bytes):
             return
-        with open(self._database, "r+b", buffering=0) as database:
+        with self._open() as database:
             database.seek(0, os.SEEK_END)
             try:
                 database.write(bytes(PREALLOCATE_BYTES))
@@ -83,5 +87,12 @@ class FileSize:
             sync_data(database.fileno())
         self.record_length()
 
+    def _length(self) -> int:
+        return os.stat(self._database.name, dir_fd=self._directory).st_size
+
+    def _open(self) -> FileIO:
+        return FileIO(os.open(self._database.name, os.O_RDWR | os.O_CLOEXEC, dir_fd=self._directory), "r+")
+
     def close(self) -> None:
         os.close(self._descriptor)
+        os.close(self._directory)

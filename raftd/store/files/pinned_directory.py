@@ -28,7 +28,7 @@ class PinnedDirectory:
         if not self._is_at(self._given):
             raise DirectoryReplaced(
                 f"data directory {self.path} is no longer the one that this node opened: a volume was "
-                "mounted or unmounted there, or it was moved; start the node again once its volume is in place"
+                "mounted or unmounted there, or it was moved; start the node once its volume is in place"
             )
 
     def close(self) -> None:

@@ -95,8 +95,8 @@ def form_cluster(token: str, members: Iterable[Member], payload_format: int = 0)
 
 def encode_membership(cluster: ClusterIdentity) -> bytes:
     """Return the payload of a MEMBERSHIP entry: [format, cluster id, members, removed ids]. A member is [id,
-    name, peer urls, client urls, role, directory id]. The format level follows if it is known; earlier releases
-    ignore it. Format 1 omits the removed ids and a member's last two fields."""
+    name, peer urls, client urls, role, directory id]. The format level follows if it is known; earlier
+    releases ignore it. Format 1 omits the removed ids and a member's last two fields."""
     members = [[m.id, m.name, list(m.peer_urls), list(m.client_urls)] for m in cluster.members]
     document: list[Any] = [1, cluster.cluster_id, members]
     if cluster.removed or cluster.payload_format or any(it.role or it.directory_id for it in cluster.members):

@@ -13,6 +13,7 @@ from raftd.core.ready import Role, SoftState
 from raftd.duties.alarms import Alarms
 from raftd.duties.space_alarm import SpaceAlarm
 from raftd.kv.schema.log_entry import Command, Group
+from raftd.node.node import void
 from raftd.services.request_decoding import adds_data, without_new_data
 from raftd.shared import errors
 from raftd.shared.errors import NOT_DONE_OUTCOME, Status
@@ -196,7 +197,9 @@ async def test_a_new_leader_knows_who_is_full(tmp_path: Path, disks: dict[str, S
 
 def a_follower():
     raft = SimpleNamespace(node_id=1, voters=(1, 2))
-    return SimpleNamespace(leads=False, is_corrupt=False, after_apply=[], reads=SimpleNamespace(), raft=raft)
+    return SimpleNamespace(
+        leads=False, is_corrupt=False, after_apply=[], reads=SimpleNamespace(), raft=raft, stall_writes=void
+    )
 
 
 async def test_a_leader_of_an_older_release_is_asked_once(tmp_path: Path) -> None:
@@ -208,7 +211,7 @@ async def test_a_leader_of_an_older_release_is_asked_once(tmp_path: Path) -> Non
         raise Status(errors.UNIMPLEMENTED, "unknown method Alarm")
 
     node = a_follower()
-    store = SimpleNamespace(directory=tmp_path)
+    store = SimpleNamespace(files=tmp_path)
     alarms = Alarms(node, SimpleNamespace(alarm=alarm), store, SpaceAlarm(QUOTA_BYTES))
     for term in (5, 5, 6, 6):
         node.soft_state = SoftState(Role.FOLLOWER, term, 2)
@@ -290,7 +293,7 @@ async def test_a_leader_of_any_release_learns_of_an_alarm_without_a_member(
 
     node = a_follower()
     node.soft_state = SoftState(Role.FOLLOWER, 5, 2)
-    store = SimpleNamespace(directory=tmp_path)
+    store = SimpleNamespace(files=tmp_path)
     alarms = Alarms(node, SimpleNamespace(alarm=alarm), store, SpaceAlarm(QUOTA_BYTES))
     await alarms.raise_cluster_wide()
     assert alarms.raised() == [0 if knows_it else 1]
@@ -307,7 +310,7 @@ async def test_clearing_an_alarm_without_a_member_reaches_the_leader(tmp_path: P
 
     node = a_follower()
     node.soft_state = SoftState(Role.FOLLOWER, 5, 2)
-    store = SimpleNamespace(directory=tmp_path)
+    store = SimpleNamespace(files=tmp_path)
     alarms = Alarms(node, SimpleNamespace(alarm=alarm), store, SpaceAlarm(QUOTA_BYTES))
     await alarms.raise_cluster_wide()
     await alarms.take(AlarmRequest(action=AlarmRequest.TELL, sender=2, ends_common=True))

@@ -64,6 +64,33 @@ async def test_the_leader_compacts_for_a_follower_with_less_space(tmp_path: Path
         assert leader.node.tables.compacted_revision == 16
 
 
+@pytest.mark.parametrize("size", [1, 3])
+async def test_no_put_is_refused_while_compaction_makes_room(tmp_path, size):
+    """One key is rewritten as fast as the cluster takes it, until six times the quota has been written."""
+    async with serving(tmp_path, size, quota_backend_bytes=8 * MIB) as members:
+        for _ in range(192):
+            await members.all[-1].put(b"key", bytes(MIB // 4))
+        assert members.all[0].node.tables.compacted_revision > 100
+
+
+def test_writes_are_stalled_only_briefly_and_only_if_compaction_may_help():
+    full = mib(1001, 50_000)
+    alarm = SpaceAlarm(1000 * MIB)
+    states = []
+    for now, space in (
+        (10, full),
+        (11, full),
+        (10 + config.WRITE_STALL_S, full),
+        (20, mib(1, 50_000)),
+        (21, full),
+    ):
+        alarm.update(space, now, can_compact=True)
+        states.append("raised" if alarm.is_raised else "stalled" if alarm.is_reclaiming else "free")
+    assert states == ["stalled", "stalled", "raised", "free", "stalled"]
+    alarm.update(full, 22, can_compact=False)
+    assert alarm.is_raised
+
+
 @pytest.mark.parametrize("retention", [None, "0"])
 async def test_only_an_explicit_retention_lets_history_stop_writes(tmp_path: Path, retention: str) -> None:
     async with serving(tmp_path, 1, auto_compaction_retention=retention, **QUOTA) as members:

@@ -1,17 +1,25 @@
 """What a node that restarts alone after a crash of all nodes admits, and what it saves."""
 
 import pytest
+import trio
 
 from clientctl.cli.admin.diagnosis import diagnose
 from clientctl.cli.admin.doctor import survey
 from clientctl.client import Client
+from clientctl.connection.link import KV, WATCH
 from clientctl.user import AUTH
+from proxyd import server as proxyd
+from proxyd.options import ProxyConfiguration
+from raftd import config
 from raftd.core.messages import Entry, EntryKind
 from raftd.kv.schema.log_entry import Kind, encode_payload, single
 from raftd.node import clocks
 from raftd.node.policy_replay import PolicyReplay
 from raftd.shared.errors import Status
 from raftd.shared.pb import auth_pb2 as auth
+from raftd.shared.pb import rpc_pb2 as rpc
+from raftd.shared.process.daemon import Daemon
+from raftd.shared.transport.client.channel import connect
 from raftd.store.applier import Applier
 from tests.node.lifecycle.recoveries import add_root, crash, sign_in, start
 from tests.node.lifecycle.test_histories import FAST
@@ -125,3 +133,54 @@ async def test_the_survivor_is_chosen_by_its_log_and_not_by_its_tables(tmp_path,
         async with Client([behind.address, newest.address]) as client:
             problems = diagnose(await survey(client)).problems
         assert "start n2, which has the newest log" in problems[0].remedy
+
+
+async def watch_quietly(only, address, stop):
+    """Watch a key as a stock client does while others are written and compacted, and call `stop`. Return
+    the revision from which the client would resume, and the compacted one."""
+    async with connect(address) as channel, channel.stream(WATCH["Watch"]) as stream:
+        await stream.send(rpc.WatchRequest(create_request={"key": b"quiet"}))
+        (told,) = await stream.receive_all()
+        for _ in range(3):
+            revision = (await only.put(b"other", b"x")).header.revision
+        await channel.unary(KV["Compact"], rpc.CompactionRequest(revision=revision))
+        await stop(revision)
+        with pytest.raises(Status, match="stopping"):  # noqa: PT012 (all responses precede the error)
+            while True:
+                *_, told = await stream.receive_all()
+    return told.header.revision + 1, revision
+
+
+@pytest.mark.parametrize("reason", ["defragmentation", "snapshot", "signal"])
+async def test_a_quiet_watch_can_resume_after_its_node_has_restarted(tmp_path, monkeypatch, reason):
+    monkeypatch.setattr(config, "DEFRAGMENT_GAIN_BYTES", 0)
+    async with serving(tmp_path, 1) as members:
+        (only,) = members.all
+
+        async def stop(revision):
+            await until(lambda: only.server._publisher.hub.complete_revision >= revision)
+            if reason == "defragmentation":
+                await only.server._defragmenter.defragment()
+            else:
+                (
+                    only.server._fetcher.is_ready if reason == "snapshot" else only.process.shutdown_requested
+                ).set()
+
+        resumes_at, compacted = await watch_quietly(only, only.address, stop)
+        assert resumes_at > compacted
+
+
+async def test_a_quiet_watch_can_resume_after_its_proxy_has_stopped(tmp_path):
+    async with serving(tmp_path, 1) as members, trio.open_nursery() as nursery:
+        (only,), daemon = members.all, Daemon({})
+        options = ProxyConfiguration(endpoints=(only.address,), listen_addr="127.0.0.1:0")
+        address = f"127.0.0.1:{await nursery.start(proxyd.run, options, daemon)}"
+
+        async def stop(revision):
+            async with Client([address]) as client, client.watch("quiet") as watch:
+                watch.request_progress()  # the feed does so itself within a second
+                assert (await watch.receive()).header.revision >= revision
+            daemon.shutdown_requested.set()
+
+        resumes_at, compacted = await watch_quietly(only, address, stop)
+        assert resumes_at > compacted
