@@ -3,10 +3,14 @@
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from pathlib import Path
 
 from raftd.kv import TABLES, StateMachine
+from raftd.kv.schema.metadata import MEMBERS_KEY, STATE
 from raftd.node.membership import Membership
 from raftd.store import CorruptRecord, Damaged, Member, Store, StoreRefused
+from raftd.store.meta.membership import decode_membership
+from raftd.store.salvage import first_members_of, row_of
 
 
 @dataclass(slots=True)
@@ -49,6 +53,14 @@ def without_others(reason: str, members: Sequence[Member]) -> StoreRefused:
         "directory and the last snapshot, by --restore FILE; if its cluster has grown, list all members in "
         "--initial-cluster instead"
     )
+
+
+def members_of(directory: Path) -> tuple[Member, ...]:
+    """Return the latest membership that a closed, damaged directory still has. Blocks."""
+    if (row := row_of(directory, STATE, MEMBERS_KEY)) is None:
+        return first_members_of(directory)
+    index, _, payload = row
+    return decode_membership(payload, STATE, index).members
 
 
 def table_damage_in(error: BaseException) -> CorruptRecord | None:

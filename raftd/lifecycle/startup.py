@@ -20,7 +20,7 @@ from raftd.kv.schema.migration import link_step, upgrade_step
 from raftd.lifecycle.first_start import check_first_start, enter_cluster, unless_stopped
 from raftd.lifecycle.force_new_cluster import allow_next_use, finish_fork, force_new_cluster
 from raftd.lifecycle.member_replacement import has_others, replaced
-from raftd.lifecycle.repair import Damage, without_others
+from raftd.lifecycle.repair import Damage, members_of, without_others
 from raftd.lifecycle.server import REMOVED_TEXT, Server
 from raftd.monitoring.endpoints import NodeMonitoring
 from raftd.monitoring.liveness import why_not_alive
@@ -40,7 +40,6 @@ from raftd.store import Damaged, DirectoryReplaced, Member, Recovered, Store, St
 from raftd.store.bulk_load import rewrite
 from raftd.store.files.pinned_directory import PinnedDirectory
 from raftd.store.limits import LOG_DISK_DIVISOR
-from raftd.store.salvage import members_of
 from raftd.store.snapshot import is_ready
 
 log = get_logger()

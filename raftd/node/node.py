@@ -94,6 +94,8 @@ class Node:
     writes."""
     is_watched = False
     """True if there are watchers; entries are then applied as soon as they are committed."""
+    write_stall: trio.Event | None = None
+    """While a member is reclaiming space: the event that a leader's session streams wait for."""
     _settled_term = 0
     """The term of the last applied no-op. Until its own is applied, a leader knows neither the revision nor
     the leases."""
@@ -161,9 +163,6 @@ class Node:
         self.needs_snapshot: Callable[[int], None] = void
         """Called repeatedly with the leader's id while its log no longer has the entries that this node
         lacks."""
-
-        self.write_stall: trio.Event | None = None
-        """While a member is reclaiming space: the event that a leader's session streams wait for."""
 
         self._arrived: list[Callable[[], None]] = []
         """Inputs for Raft, queued for the next turn."""

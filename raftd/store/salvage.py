@@ -3,15 +3,15 @@ directory to be wiped."""
 
 from contextlib import closing, suppress
 from pathlib import Path
+from typing import Any
 
 import lmdb
 
-from raftd.kv.schema.metadata import MEMBERS_KEY, STATE
 from raftd.store.errors import StoreRefused
 from raftd.store.files.directory import DATA_FILE, FIRST_START_FILE, LOG_FILE, sync_directory
 from raftd.store.files.environment import META, Environment
 from raftd.store.limits import MAP_SIZE_BYTES
-from raftd.store.meta.membership import Member, decode_membership
+from raftd.store.meta.membership import Member
 from raftd.store.meta.persistent_state import CLUSTER_KEY, IDENTITY_KEY, STATE_KEY, read_cluster
 from raftd.store.meta.records import unseal
 from raftd.store.tables.row_encoding import decode_row
@@ -30,12 +30,15 @@ def member_id_in(directory: Path, file: str, key: bytes) -> int | None:
     return None
 
 
-def members_of(directory: Path) -> tuple[Member, ...]:
-    """Return the latest flushed membership that is readable; empty if none is."""
+def row_of(directory: Path, table: str, key: bytes) -> Any:
+    """Return a row of the state machine's tables; None if it is absent or unreadable."""
     with suppress(StoreRefused):
-        if (record := _record(directory, DATA_FILE, STATE, MEMBERS_KEY)) is not None:
-            index, _, payload = decode_row(STATE, MEMBERS_KEY, record)
-            return decode_membership(payload, STATE, index).members
+        return decode_row(table, key, _record(directory, DATA_FILE, table, key) or b"")
+    return None
+
+
+def first_members_of(directory: Path) -> tuple[Member, ...]:
+    """Return the members with which the directory was initialized; empty if they are unreadable."""
     with suppress(StoreRefused):
         return read_cluster(_record(directory, LOG_FILE, META, CLUSTER_KEY)).members
     return ()

@@ -139,6 +139,7 @@ async def watch_quietly(only, address, stop):
     """Watch a key as a stock client does while others are written and compacted, and call `stop`. Return
     the revision from which the client would resume, and the compacted one."""
     async with connect(address) as channel, channel.stream(WATCH["Watch"]) as stream:
+        await channel.unary(KV["Range"], rpc.RangeRequest(key=b"quiet"))  # a proxy has found its cluster
         await stream.send(rpc.WatchRequest(create_request={"key": b"quiet"}))
         (told,) = await stream.receive_all()
         for _ in range(3):
