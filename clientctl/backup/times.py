@@ -2,7 +2,8 @@
 
 import re
 import time
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, date, datetime, timedelta
+from datetime import time as time_of_day
 from typing import Final
 
 _UNITS_S: Final = {
@@ -13,6 +14,21 @@ _UNITS_S: Final = {
     **dict.fromkeys(("w", "week", "weeks"), 7 * 24 * 3600),
 }
 _AMOUNT: Final = rf"(\d{{1,9}}(?:\.\d+)?) *({'|'.join(sorted(_UNITS_S, key=len, reverse=True))}) *"
+_WEEKDAYS: Final = ("MON", "TUE", "WED", "THU", "FRI", "SAT", "SUN")
+_MONTHS: Final = ("JAN", "FEB", "MAR", "APR", "MAY", "JUN", "JUL", "AUG", "SEP", "OCT", "NOV", "DEC")
+_MOMENT: Final = re.compile(
+    rf"""(?:(?P<weekday>{"|".join(_WEEKDAYS)}),?\ )?
+    (?:(?P<date>\d{{4}}[\dW-]{{3,6}})[T\ ]
+      |(?P<month>{"|".join(_MONTHS)})\ (?P<day>\d\d?)[ ]
+      |(?P<relative>TODAY|YESTERDAY)\ )?
+    (?P<clock>\d\d?:\d\d(?::\d\d(?:[.,]\d+)?)?
+      |(?(date)\d\d(?:\d\d(?:\d\d(?:[.,]\d+)?)?|(?!-))|\d\d?(?=\ ?[AP]M)))
+    (?:\ ?(?P<half>[AP]M))?
+    (?:\ ?(?P<offset>[+-]\d\d(?::?[0-5]\d)?)|\ ?(?P<zone>[A-Z]{{1,5}}))?
+    (?(month)(?:\ (?P<year>\d{{4}}))?)""",
+    re.VERBOSE,
+)
+"""ISO 8601, and what journalctl, systemctl and date print. T14-05 is refused: 05 may be minutes or a zone."""
 _EXAMPLES: Final = "2026-03-01T14:32:00Z, '2026-03-01 14:32', 14:32 or '15m ago'"
 
 
@@ -34,8 +50,10 @@ def parse_span(text: str) -> float:
 
 def parse_time(text: str, present_ms: int) -> int:
     """Parse a past time. Without a zone it is local, and without a date it is today. Raises ValueError."""
-    text = text.strip()
-    if text.endswith("ago"):
+    text = re.sub(r";[^;]* ago$", "", text.strip())  # `systemctl status` adds a rounded age
+    if seconds := re.fullmatch(r"(?:@|(?=\d{10}\.))(\d{1,11}(?:\.\d+)?)", text):
+        time_ms = round(float(seconds[1]) * 1000)
+    elif text.endswith("ago"):
         time_ms = present_ms - round(parse_span(text.removesuffix("ago").strip()) * 1000)
     else:
         time_ms = round(_parse_moment(text, present_ms).timestamp() * 1000)
@@ -47,25 +65,51 @@ def parse_time(text: str, present_ms: int) -> int:
 
 
 def _parse_moment(text: str, present_ms: int) -> datetime:
-    iso = re.sub(r" *(UTC|GMT)$", "Z", text.upper())
-    iso = re.sub(r"(^|[T ])(\d:)", r"\g<1>0\2", iso, count=1)
-    if re.fullmatch(r"\d{4}-\d\d-\d\d", iso):
+    words = " ".join(text.upper().split())
+    if re.fullmatch(r"\d{4}-\d\d-\d\d", words):
         raise ValueError(f"{text!r} is a whole day: add a time, as in {text}T14:32")
-    if re.match(r"\d\d?[/.]\d\d?[/.]", iso):
+    if re.match(r"\d\d?[/.]\d\d?[/.]", words):
         raise ValueError(f"{text!r} may begin with the day or with the month: write YYYY-MM-DD")
     try:
-        if clock := re.fullmatch(r"(?:TODAY +|(YESTERDAY) +)?(\d\d:.*)", iso):
-            zone = datetime.fromisoformat(f"2000-01-01T{clock[2]}").tzinfo
-            today = datetime.fromtimestamp(present_ms / 1000, zone).date()
-            iso = f"{today - timedelta(days=bool(clock[1]))}T{clock[2]}"
-        # Python would read a fraction of an hour or a minute as one of a second.
-        if not re.search(r"\d[T ]\d", iso) or re.search(r"[T ]\d\d(:?\d\d)?[.,]", iso):
+        if not (found := _MOMENT.fullmatch(words)):
             raise ValueError
-        moment = datetime.fromisoformat(iso)
+        name = found["zone"]
+        offset = "Z" if name in ("Z", "UTC", "GMT") else found["offset"] or ""
+        clock = time_of_day.fromisoformat(_clock_of(found) + offset)
+        moment = datetime.combine(
+            _date_of(found, datetime.fromtimestamp(present_ms / 1000, clock.tzinfo)), clock
+        )
     except ValueError:
         raise ValueError(f"{text!r} is not a time such as {_EXAMPLES}") from None
+    if found["weekday"] not in (None, _WEEKDAYS[moment.weekday()]):
+        raise ValueError(f"{text!r} has the wrong weekday for {moment.date()}: write YYYY-MM-DD")
     first, second = (moment.replace(fold=fold).timestamp() for fold in (0, 1))
+    if name and not offset:
+        # An abbreviation means different zones around the world, so only this machine's own is known.
+        if fitting := [it for it in (first, second) if time.localtime(it).tm_zone.upper() == name]:
+            return datetime.fromtimestamp(fitting[0], UTC)
+        raise ValueError(f"{name} is not this machine's zone at {text!r}: give an offset, such as +01:00")
     if first != second:
         what = "occurred twice" if first < second else "did not occur"
         raise ValueError(f"{text!r} {what} here, because the clocks were changed: add a zone, such as +01:00")
     return moment
+
+
+def _clock_of(found: re.Match[str]) -> str:
+    """Return the time of day in ISO 8601. Raises ValueError."""
+    hour, colon, rest = found["clock"].partition(":")
+    if found["half"]:
+        if not 1 <= int(hour) <= 12:
+            raise ValueError
+        hour = str(int(hour) % 12 + 12 * (found["half"] == "PM"))
+    return hour.zfill(2) + colon + rest
+
+
+def _date_of(found: re.Match[str], present: datetime) -> date:
+    """Without a year, a date is the last such day. Raises ValueError."""
+    if found["date"]:
+        return date.fromisoformat(found["date"])
+    if found["month"]:
+        day = 1 + _MONTHS.index(found["month"]), int(found["day"])
+        return date(int(found["year"] or present.year - (day > (present.month, present.day))), *day)
+    return present.date() - timedelta(days=found["relative"] == "YESTERDAY")
