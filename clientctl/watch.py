@@ -73,6 +73,8 @@ class Watch:
         self.cancellations = 0
         # The revision at which a server first created the watch; 0 until then.
         self.created_revision = 0
+        # How many times a server has created it.
+        self.creations = 0
         self._stream = stream
         self._limits = limits
         self._responses: deque[WatchResponse] = deque()
@@ -173,6 +175,7 @@ class Watch:
         """Record that a server created the watch at `revision`."""
         self.position.created(revision)
         self.stage = Stage.LIVE
+        self.creations += 1
         self.created_revision = self.created_revision or max(revision, 1)
         self._arrival.set()
 

@@ -1,13 +1,12 @@
 """What can be restored from a backup, judged by the names of its objects. This module does no I/O."""
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from operator import attrgetter
 
 from clientctl.backup.errors import BackupError
-from clientctl.backup.objects import SEGMENT, SNAPSHOT, Entry, TimelineId
-from clientctl.backup.times import format_time
+from clientctl.backup.objects import FAILED, SEGMENT, SNAPSHOT, VERIFIED, Entry, Mark, TimelineId
 
 by_position = attrgetter("position")
 
@@ -25,17 +24,57 @@ class Span:
 class Timeline:
     """The objects of one history, ordered by position. Segments overlap if several uploaders wrote them."""
 
-    def __init__(self, identity: TimelineId, entries: Iterable[Entry]) -> None:
+    def __init__(self, identity: TimelineId, entries: Iterable[Entry], marks: Collection[Mark] = ()) -> None:
         self.id = identity
         self.entries = sorted(entries, key=by_position)
         self.snapshots = self.of_kind(SNAPSHOT)
         self.segments = self.of_kind(SEGMENT)
+        self.marks = marks
+        self.origin = max((it.origin for it in marks), default=0)
+        """As in `Mark`. Unless it is 0, the cluster id is that of no other history."""
+
+    @property
+    def is_live(self) -> bool:
+        return any(it.is_live for it in self.marks)
+
+    @property
+    def recency(self) -> tuple[int, int]:
+        """Is highest for the timeline that was written last. Earlier releases left no marks."""
+        return max((it.turn for it in self.marks), default=0), self.last_ms
+
+    @property
+    def first_ms(self) -> int:
+        return self.entries[0].end_ms if self.entries else 0
+
+    @property
+    def last_ms(self) -> int:
+        return self.entries[-1].end_ms if self.entries else 0
+
+    @property
+    def reached(self) -> int:
+        """The newest revision that was ever stored, whether or not its object is still there."""
+        return max([0, *(it.revision for it in self.marks), *(it.revision for it in self.entries[-1:])])
 
     def of_kind(self, *kinds: str) -> list[Entry]:
         return [entry for entry in self.entries if entry.kind in kinds]
 
     def without(self, names: Collection[str]) -> "Timeline":
-        return Timeline(self.id, (it for it in self.entries if it.name not in names)) if names else self
+        if not names:
+            return self
+        return Timeline(self.id, (it for it in self.entries if it.name not in names), self.marks)
+
+    def verified_revision(self, snapshot: Entry) -> int:
+        """Return the newest revision to which a replay from the snapshot was verified; 0 if none."""
+        return max((it.revision for it in self._checks(snapshot, VERIFIED)), default=0)
+
+    def failure(self, snapshot: Entry) -> Entry | None:
+        """Return the snapshot's last failed check, unless one of a later revision has passed."""
+        failed = self._checks(snapshot, FAILED)
+        return failed[-1] if failed and failed[-1].revision >= self.verified_revision(snapshot) else None
+
+    def _checks(self, snapshot: Entry, kind: str) -> list[Entry]:
+        # A check's `after` and `begin_ms` are the position of the snapshot that it was replayed from.
+        return [it for it in self.of_kind(kind) if (it.after, it.begin_ms) == snapshot.position]
 
     def spans(self) -> list[Span]:
         """Return what can be restored, oldest first."""
@@ -86,31 +125,13 @@ def is_by(entry: Entry, time_ms: int | None) -> bool:
     return time_ms is None or entry.end_ms <= time_ms
 
 
-def timelines_of(entries: Iterable[Entry]) -> list[Timeline]:
+def timelines_of(entries: Iterable[Entry], marks: Collection[Mark] = ()) -> list[Timeline]:
+    """Return the timelines by number. One whose folder is gone counts only if it is live or was the last."""
+    last_turn = max((it.turn for it in marks), default=0)
     grouped = defaultdict[TimelineId, list[Entry]](list)
+    grouped.update({it.timeline: [] for it in marks if it.is_live or it.turn == last_turn})
     for entry in entries:
         grouped[entry.timeline].append(entry)
-    return [Timeline(identity, grouped[identity]) for identity in sorted(grouped)]
-
-
-def choose_timeline(
-    timelines: Sequence[Timeline], number: int | None, revision: int | None, time_ms: int | None
-) -> Timeline:
-    """Return the timeline with this number, or else the one that has the revision, or the one that was the
-    newest at this time. Raises BackupError."""
-    if not timelines:
-        raise BackupError("there is no backup at this URL; check it, or start `clientctl backup run`")
-    if number is not None:
-        timelines = [it for it in timelines if it.id.number == number]
-        if not timelines:
-            raise BackupError(f"there is no timeline {number}; see backup list")
-    if revision is not None:
-        timelines = [it for it in timelines if it.has(revision)] or timelines[-1:]
-        if len(timelines) > 1:
-            numbers = " and ".join(str(it.id.number) for it in timelines)
-            raise BackupError(f"revision {revision} is in timelines {numbers}: choose one with --timeline")
-    if time_ms is not None:
-        timelines = [it for it in timelines if any(is_by(snapshot, time_ms) for snapshot in it.snapshots)]
-        if not timelines:
-            raise BackupError(f"the backup begins after {format_time(time_ms)}; see backup list")
-    return timelines[-1]
+    return [
+        Timeline(it, grouped[it], [mark for mark in marks if mark.timeline == it]) for it in sorted(grouped)
+    ]

@@ -12,19 +12,37 @@ SEGMENT_BYTES_MAX: Final = 16 << 20
 """The watch is not read while this many bytes of changes wait. A revision is never split."""
 SEGMENT_SHARE: Final = 0.5
 """A segment is cut after this share of the interval. The rest is left for storing it."""
+RESUME_SHARE: Final = 0.2
+"""The share of the interval that the uploader waits before it looks for its timeline again."""
 OBSERVATION_WAIT_S: Final = 1.0
 """How long a segment waits for a cluster that is slow to list its leases."""
 STOP_WAIT_S: Final = 5.0
 """How long a stopping uploader tries to store its last changes."""
 HEARTBEAT_S: Final = 60.0
 """An idle cluster gets an empty segment this often, as evidence that nothing has changed."""
-MARKS_MAX: Final = 1024
+POLLS_MAX: Final = 1024
 """How many observed revisions are remembered until the backup has reached them."""
-LEASE_LOOKUPS_MAX: Final = 1024
-"""How many new leases are asked for their TTL per segment."""
+LEASE_LOOKUPS_S: Final = 1.0
+"""How long one poll asks for the TTLs of new leases."""
 LEASE_LOOKUPS_IN_FLIGHT: Final = 16
-UNKNOWN_TTL_S: Final = 60
-"""The TTL of a restored lease that ended before the uploader could ask for it."""
+LEASE_SEARCH_SEGMENTS: Final = 4
+"""A restore gives up its search for a TTL after this many later segments in a row that lack the lease."""
+UNKNOWN_TTL_S: Final = DAY_S
+"""The least TTL of a restored lease whose own is not in the backup."""
+
+AUDIT_INTERVALS: Final = 6
+AUDIT_S_MAX: Final = 30.0
+"""The uploader lists what a restore needs, and renews its mark, every so many intervals or seconds."""
+LIVE_S: Final = 120.0
+"""An uploader that has not renewed its mark for this long is dead."""
+AGE_REPORT_S_MAX: Final = 5.0
+
+CLOCK_STEP_S: Final = 2.0
+"""A larger change of the time of day, against the monotonic clock, is a step."""
+CLOCK_SETTLE_S: Final = 60.0
+"""A step is ignored until it has lasted this long."""
+CLOCK_SKEW_S: Final = 60.0
+"""How much the times of a backup's objects may contradict their order before a restore distrusts them."""
 
 SNAPSHOT_AFTER_BYTES: Final = 256 << 20
 """This many bytes of changes, or the size of the last snapshot if that is more, cause a new snapshot."""
@@ -41,6 +59,8 @@ MAINTENANCE_PAUSE_MAX_S: Final = 600.0
 S3_ATTEMPTS: Final = 4
 S3_CONNECT_TIMEOUT_S: Final = 5
 S3_READ_TIMEOUT_S: Final = 30
+S3_LIST_TIMEOUT_S: Final = 300
+"""In a versioned bucket, S3 may scan a million delete markers for one page."""
 S3_PAGE_OBJECTS: Final = 1000
 
 BUMP_MARGIN: Final = 1_000_000_000
@@ -57,3 +77,7 @@ class Policy:
     keep_s: float = 3 * DAY_S
     keep_daily: int = 14
     keep_weekly: int = 8
+
+    @property
+    def audit_interval_s(self) -> float:
+        return min(AUDIT_S_MAX, AUDIT_INTERVALS * self.interval_s)

@@ -18,8 +18,24 @@ class Damaged(BackupError):
 
 
 class Diverged(BackupError):
-    """The cluster's history does not continue the timeline."""
+    """The cluster's history does not continue the timeline, or may not."""
+
+
+class Replaced(Diverged):
+    """The servers have another cluster id."""
 
 
 class Overtaken(BackupError):
     """The cluster no longer has the changes that the timeline needs next."""
+
+
+class Lost(BackupError):
+    """The storage no longer has what the uploader has stored."""
+
+
+class Mismatch(BackupError):
+    """A replay does not have the cluster's HashKV."""
+
+
+class OtherCluster(BackupError):
+    """The URL holds the backup of an unrelated cluster."""

@@ -6,6 +6,7 @@ import trio
 from prometheus_client import Metric
 
 from clientctl.backup.config import PAUSE_MAX_S, PAUSE_MIN_S
+from clientctl.backup.errors import StorageError
 from raftd.shared.process.metrics import counter, gauge
 
 
@@ -17,7 +18,10 @@ class Health:
         self.complete_ms = 0
         """Every write before this time is stored."""
         self.verified_ms = 0
+        self.is_lost = False
+        """True from the discovery that the backup cannot be restored until it can be again."""
         self.failures = 0
+        self.storage_failures = 0
         self.changed = trio.Event()
         """Set and replaced by `notify`."""
         self._pauses_s: dict[str, float] = {}
@@ -26,9 +30,20 @@ class Health:
         self.changed.set()
         self.changed = trio.Event()
 
+    def stored(self, revision: int, complete_ms: int) -> None:
+        """Record that a restore now gives this revision or a later one."""
+        self.revision, self.complete_ms, self.is_lost = revision, complete_ms or self.complete_ms, False
+
+    def lost(self) -> None:
+        """Retract all that has been reported."""
+        self.revision = self.complete_ms = self.verified_ms = 0
+        self.is_lost = True
+        self.notify()
+
     def failed(self, activity: str, error: Exception, pause_max_s: float = PAUSE_MAX_S) -> float:
         """Count a failure, report it if it is the first in a row, and return the pause before the retry."""
         self.failures += 1
+        self.storage_failures += isinstance(error, StorageError)
         if activity not in self._pauses_s:
             self.say(f"{activity} fails, trying again: {error}")
         self._pauses_s[activity] = min(2 * self._pauses_s.get(activity, PAUSE_MIN_S / 2), pause_max_s)

@@ -1,20 +1,28 @@
 """Tells whether a cluster continues a timeline, was restored from one, or is a stranger."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import takewhile
 from pathlib import Path
 
+from trio.to_thread import run_sync
+
 from clientctl.backup.catalog import Timeline
-from clientctl.backup.errors import BackupError, Diverged, Overtaken, StorageError
-from clientctl.backup.objects import Entry, Row
-from clientctl.backup.replay import Moment, Replay, replayed
+from clientctl.backup.config import HASH_TIMEOUT_S
+from clientctl.backup.errors import BackupError, Diverged, Mismatch, Overtaken, StorageError
+from clientctl.backup.moments import Moment
+from clientctl.backup.objects import Check, Row
+from clientctl.backup.replay import Replay, replayed
 from clientctl.backup.repository import Repository
 from clientctl.backup.snapshot_file import VERSIONS, SnapshotFile, is_tombstone, revision_of
+from clientctl.backup.verification import compare
 from clientctl.client import Client
-from clientctl.errors import InvalidRequest
+from clientctl.errors import InvalidRequest, KeyValueError
 from raftd.shared import errors
+from raftd.shared.history import History
 from raftd.shared.pb.kv_pb2 import KeyValue
-from raftd.shared.pb.rpc_pb2 import ResponseHeader
+from raftd.shared.pb.rpc_pb2 import HashKVResponse, ResponseHeader
 
 
 async def current_header(client: Client) -> ResponseHeader:
@@ -22,29 +30,98 @@ async def current_header(client: Client) -> ResponseHeader:
     return (await client.get(b"\0", count_only=True)).header
 
 
-async def check_continues(client: Client, tip: Entry, last_row: Row | None) -> int:
-    """Return the cluster's revision if its history leads through `tip`, whose newest version is `last_row`.
+async def read_cluster(client: Client) -> tuple[ResponseHeader, History | None]:
+    """Return `current_header`, and the history that it is of; None if the servers know no identity."""
+    header, history = await current_header(client), await client.history()
+    if history and history.id != header.cluster_id:
+        raise Diverged("the endpoints belong to different clusters: give those of one")
+    return header, history
 
-    A restored etcd may have its old cluster id, so the id does not suffice. Raises Diverged, or Overtaken if
-    the cluster has compacted the tip's revision.
+
+def origin_of(history: History | None) -> int:
+    """Return the value for `Mark.origin`."""
+    return _ids_of(history)[-1] if history else 0
+
+
+def is_related(history: History, timeline: Timeline) -> bool:
+    """True if the timeline is of this history, or of one with a common ancestor."""
+    return not {timeline.id.cluster_id, timeline.origin}.isdisjoint(_ids_of(history))
+
+
+def _ids_of(history: History) -> list[int]:
+    return [history.id, *(it.parent for it in history.ancestors)]
+
+
+async def check_last_change(client: Client, revision: int, last_row: Row | None) -> None:
+    """Raise Diverged unless the cluster has this revision, and at it the version that the backup ends with.
+    Raises Overtaken if the revision is compacted.
+
+    That is cheap, but may hold by chance: `check_history` is the proof.
     """
-    header = await current_header(client)
-    if header.cluster_id != tip.timeline.cluster_id or header.revision < tip.revision:
-        raise Diverged(f"the cluster does not continue timeline {tip.timeline.number}")
     pair = KeyValue.FromString(last_row[1] if last_row else b"")
+    with _translated_refusals(revision):
+        found = list((await client.get(pair.key or b"\0", revision=revision)).kvs)
+    if not last_row or not pair.key:
+        return
+    has_it = found == [pair]
+    if is_tombstone(last_row[0]):
+        has_it = not found
+        with suppress(Overtaken), _translated_refusals(revision):
+            before = await client.get(pair.key, revision=revision_of(last_row[0]) - 1, count_only=True)
+            has_it = has_it and before.count == 1
+    if not has_it:
+        raise Diverged(f"the cluster has another revision {revision} than the backup")
+
+
+async def check_history(client: Client, repository: Repository, timeline: Timeline, revision: int) -> None:
+    """Raise Diverged unless a replay to this revision has the cluster's HashKV. Raises Overtaken if the
+    revision is compacted, and another BackupError if it cannot be restored."""
+    reply = await read_hash(client, revision)
+    check = Check(1, reply.hash, reply.compact_revision, timeline.chain(revision)[0].name)
     try:
-        found = list((await client.get(pair.key or b"\0", revision=tip.revision)).kvs)
+        await run_sync(compare, repository, timeline, revision, check)
+    except Mismatch:
+        raise Diverged(f"the cluster has another history up to revision {revision} than the backup") from None
+
+
+async def read_hash(client: Client, revision: int = 0) -> HashKVResponse:
+    """Return the HashKV of a revision, by default the current one, from the first healthy endpoint. Raises
+    KeyValueError, or Overtaken if the revision is compacted."""
+
+    async def ask(endpoint: str) -> HashKVResponse:
+        await client.health(endpoint)  # a linearizable read, after which a node has the revision
+        try:
+            return await client.hash_kv(endpoint, revision=revision, timeout=HASH_TIMEOUT_S)
+        except KeyValueError as refused:
+            if (refused.code, refused.text) != errors.COMPACTED:
+                raise
+        # etcd does not hash the compacted revision itself, unless it is asked for the current one.
+        reply = await client.hash_kv(endpoint, timeout=HASH_TIMEOUT_S)
+        if (reply.hash_revision or reply.header.revision) != revision:
+            raise Overtaken(f"the cluster has compacted revision {revision}")
+        return reply
+
+    *others, last = client.endpoints
+    for endpoint in others:
+        with suppress(KeyValueError):
+            return await ask(endpoint)
+    return await ask(last)
+
+
+@contextmanager
+def _translated_refusals(revision: int) -> Iterator[None]:
+    try:
+        yield
     except InvalidRequest as refused:
-        if (refused.code, refused.text) != errors.COMPACTED:
-            raise
-        raise Overtaken(f"the cluster has compacted the changes after revision {tip.revision}") from None
-    if last_row and pair.key and found != ([] if is_tombstone(last_row[0]) else [pair]):
-        raise Diverged(f"the cluster has another revision {tip.revision} than timeline {tip.timeline.number}")
-    return header.revision
+        if (refused.code, refused.text) == errors.COMPACTED:
+            raise Overtaken(f"the cluster has compacted the changes after revision {revision}") from None
+        if (refused.code, refused.text) == errors.FUTURE_REVISION:
+            raise Diverged(f"the cluster has gone back to before revision {revision}") from None
+        raise
 
 
 def descends_from(repository: Repository, timeline: Timeline, snapshot: Path, revision: int) -> bool:
-    """True if a cluster, given by its snapshot at `revision`, was restored from the timeline. Blocks.
+    """True if a cluster, given by its snapshot at `revision`, seems to be restored from the timeline. Blocks.
 
     Such a cluster has only versions of the timeline, up to the first restorable revision that includes its
     oldest version.

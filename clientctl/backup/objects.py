@@ -16,6 +16,11 @@ _NAME: Final = re.compile(
     r"(\d{4,})-([0-9a-f]{16})/(\d{13})-(\d{13})-(\d+)-(\d+)-(\d+)-([0-9a-f]{32})"
     rf"\.({SNAPSHOT}|{SEGMENT}|{VERIFIED}|{FAILED})"
 )
+MARKS: Final = "uploaders"
+"""The folder of the marks."""
+_MARK: Final = re.compile(
+    rf"{MARKS}/(\d{{4,}})-([0-9a-f]{{16}})-([0-9a-f]{{16}})-(\d+)-(\d+)-([0-9a-f]+)\.(live|stopped)"
+)
 
 Row = tuple[bytes, bytes]
 """A row of etcd's database file."""
@@ -25,6 +30,10 @@ Row = tuple[bytes, bytes]
 class TimelineId:
     number: int
     cluster_id: int
+
+    @property
+    def folder(self) -> str:
+        return f"{self.number:04}-{self.cluster_id:016x}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +55,7 @@ class Entry:
     @property
     def name(self) -> str:
         return (
-            f"{self.timeline.number:04}-{self.timeline.cluster_id:016x}/{self.begin_ms:013}-{self.end_ms:013}"
+            f"{self.timeline.folder}/{self.begin_ms:013}-{self.end_ms:013}"
             f"-{self.after}-{self.revision}-{self.auth}-{self.digest}.{self.kind}"
         )
 
@@ -65,6 +74,38 @@ class Entry:
         timeline = TimelineId(int(number), int(cluster_id, 16))
         entry = cls(timeline, kind, begin_ms, end_ms, after, revision, auth, digest, size_bytes)
         return entry if entry.name == name else None
+
+
+@dataclass(frozen=True, slots=True)
+class Mark:
+    """An empty object whose name says that an uploader writes a timeline, or has stopped doing so."""
+
+    timeline: TimelineId
+    origin: int
+    """The id of the oldest ancestor of the cluster's history, or its own; 0 if it has no identity."""
+    turn: int
+    """Exceeds the turns of all earlier marks under the URL, so that no clock decides who wrote last."""
+    revision: int
+    """The timeline has reached at least this revision."""
+    nonce: str
+    is_live: bool = True
+
+    @property
+    def name(self) -> str:
+        return (
+            f"{MARKS}/{self.timeline.folder}-{self.origin:016x}-{self.turn}-{self.revision}"
+            f"-{self.nonce}.{'live' if self.is_live else 'stopped'}"
+        )
+
+    @classmethod
+    def parse(cls, name: str) -> Self | None:
+        """Return None if this is not the name of a mark."""
+        if not (match := _MARK.fullmatch(name)):
+            return None
+        number, cluster_id, origin, turn, revision, nonce, state = match.groups()
+        timeline = TimelineId(int(number), int(cluster_id, 16))
+        mark = cls(timeline, int(origin, 16), int(turn), int(revision), nonce, state == "live")
+        return mark if mark.name == name else None
 
 
 class Batch(Struct, array_like=True):

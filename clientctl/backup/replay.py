@@ -15,26 +15,20 @@ from google.protobuf.message import DecodeError
 
 from clientctl.backup import snapshot_file
 from clientctl.backup.catalog import Timeline, by_position, is_by
-from clientctl.backup.config import UNKNOWN_TTL_S
+from clientctl.backup.config import LEASE_SEARCH_SEGMENTS, UNKNOWN_TTL_S
 from clientctl.backup.errors import BackupError, Damaged
+from clientctl.backup.moments import Moment
 from clientctl.backup.objects import SEGMENT, SNAPSHOT, Entry, Row, Segment
 from clientctl.backup.repository import Repository
 from clientctl.backup.snapshot_file import SnapshotFile, is_tombstone, revision_of, rows_of
-from clientctl.backup.storage import sync
+from clientctl.backup.storage.directory import sync
 from raftd.shared.bolt.reader import NotBolt
+from raftd.shared.history import SNAPSHOT_KEY, History
 from raftd.shared.pb.kv_pb2 import KeyValue
 from raftd.shared.pb.rpc_pb2 import WatchResponse
 
 _Value = TypeVar("_Value")
 _ROWS_PER_PROGRESS: Final = 4096
-
-
-@dataclass(frozen=True, slots=True)
-class Moment:
-    """A point in a timeline. The time tells apart the leases and users of one revision; None is the last."""
-
-    revision: int
-    time_ms: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,50 +38,9 @@ class Restored:
     """When the uploader last saw the cluster at this revision."""
     stale_auth_ms: int | None
     """If the backup lacks the users and roles of the moment: the earlier time that they are from."""
+    guessed_ttls: dict[int, int]
+    """The leases whose TTL is not in the backup, and the one that they have got instead."""
     bypassed: list[Damaged]
-
-
-def find_moment(
-    repository: Repository, timeline: Timeline, revision: int | None, time_ms: int | None
-) -> Moment:
-    """Return the moment with this revision, or else at this time, or else the newest."""
-    moment = _moment_at(repository, timeline, time_ms) if revision is None else Moment(revision)
-    reached = max(
-        (it.last.revision for it in timeline.spans() if it.first.revision <= moment.revision), default=0
-    )
-    lost = _lost_after(repository, timeline, reached) if 0 < reached <= moment.revision else None
-    if lost and (reached < moment.revision or (time_ms is not None and lost.begin_ms <= time_ms)):
-        raise BackupError(f"{lost.name} is missing; --rev {reached} restores everything before it")
-    return moment
-
-
-def _lost_after(repository: Repository, timeline: Timeline, revision: int) -> Entry | None:
-    """Return the absent object that cuts off the next segment from a span that ends at `revision`."""
-    following = next((it for it in timeline.segments if it.after > revision), None)
-    if following and not timeline.has(following.revision):
-        with suppress(Damaged):
-            lost = Entry.parse(repository.get_record(following, Segment).previous)
-            if lost and all(it.name != lost.name for it in timeline.entries):
-                return lost
-    return None
-
-
-def _moment_at(repository: Repository, timeline: Timeline, time_ms: int | None) -> Moment:
-    entries = timeline.of_kind(SNAPSHOT, SEGMENT)
-    revision = max((it.revision for it in entries if is_by(it, time_ms)), default=0)
-    if time_ms is None:
-        return Moment(revision)
-    across = [it for it in timeline.segments if it.begin_ms <= time_ms < it.end_ms and it.revision > revision]
-    failures = []
-    for entry in across:
-        try:
-            batches = repository.get_record(entry, Segment).batches
-            revision = max([revision, *(it.revision for it in batches if it.seen_ms <= time_ms)])
-        except Damaged as damaged:
-            failures.append(damaged)
-    if across and len(failures) == len(across):
-        raise BackupError(f"{failures[0]}; --rev {revision} restores everything before it")
-    return Moment(revision, time_ms)
 
 
 class Replay:
@@ -101,6 +54,7 @@ class Replay:
         self._moment = moment
         self._scratch = scratch
         self._stack = stack
+        self._opened: dict[str, SnapshotFile] = {}
         self.base, self._segments = timeline.chain(moment.revision, moment.time_ms)
         self._file = self._open(self.base)
         earlier = (it for it in timeline.segments if it.revision <= moment.revision)
@@ -155,8 +109,9 @@ class Replay:
         if revision != entry.revision:
             raise Damaged(entry.name, f"is misnamed: it ends at revision {revision}")
 
-    def write(self, path: Path) -> tuple[int, int | None]:
-        """Write the moment as a snapshot. Return `Restored.seen_ms` and `Restored.stale_auth_ms`."""
+    def write(self, path: Path) -> tuple[int, int | None, dict[int, int]]:
+        """Write the moment as a snapshot. Return `Restored.seen_ms`, `stale_auth_ms` and `guessed_ttls`."""
+        guessed: dict[int, int] = {}
         attached: dict[bytes, tuple[int, int]] = {}
 
         def versions() -> Iterator[Row]:
@@ -176,15 +131,53 @@ class Replay:
                 found = self._repository.get_record(self._observation, Segment).leases
             for lease, ttl_s in attached.values():
                 found[lease] = found.get(lease) or ttl_s
-            yield from snapshot_file.lease_rows({it: ttl_s or UNKNOWN_TTL_S for it, ttl_s in found.items()})
+            found |= self._search_ttls({lease for lease, ttl_s in found.items() if not ttl_s})
+            # A guess that is too short would delete keys.
+            longest_s = max([UNKNOWN_TTL_S, *found.values()])
+            guessed.update({lease: longest_s for lease, ttl_s in found.items() if not ttl_s})
+            yield from snapshot_file.lease_rows(found | guessed)
 
         auth = self._auth_snapshot()
         auth_file = self._file if auth in (None, self.base) else self._open(auth or self.base)
         buckets: dict[bytes, Iterable[Row]] = {name: self._file.rows(name) for name in self._file.buckets()}
         buckets |= {name: auth_file.rows(name) for name in snapshot_file.AUTH_BUCKETS}
         buckets |= {snapshot_file.VERSIONS: versions(), snapshot_file.LEASES: leases()}
+        buckets[snapshot_file.META] = self._meta()
         snapshot_file.write_snapshot(path, buckets)
-        return self._seen_ms, None if auth else self.base.end_ms
+        return self._seen_ms, None if auth else self.base.end_ms, guessed
+
+    def _meta(self) -> list[Row]:
+        """Return the base's bucket `meta`, from which a restored cluster learns where it has forked."""
+        rows, history = dict(self._file.rows(snapshot_file.META)), self._file.history(self.base.revision)
+        if history is None and self._timeline.origin:  # the servers were upgraded after the base was taken
+            history = History(self._timeline.id.cluster_id)
+        if history:
+            rows[SNAPSHOT_KEY] = history.encode(self._moment.revision)
+        return sorted(rows.items())
+
+    def _search_ttls(self, leases: set[int]) -> dict[int, int]:
+        """Return those TTLs of the leases that are in the base, in later segments or in the next snapshot."""
+        found: dict[int, int] = {}
+
+        def take(ttls: dict[int, int]) -> None:
+            found.update({lease: ttls[lease] for lease in leases if ttls.get(lease)})
+            leases.difference_update(found)
+
+        later = [it for it in self._timeline.entries if it.position > self._observation.position]
+        misses = 0
+        for entry in (it for it in later if it.kind == SEGMENT):
+            if not leases or misses == LEASE_SEARCH_SEGMENTS:
+                break
+            with suppress(Damaged):
+                ttls = self._repository.get_record(entry, Segment).leases
+                misses = misses + 1 if leases.isdisjoint(ttls) else 0
+                take(ttls)
+        if leases:
+            take(self._file.leases())
+        if leases and (snapshot := next((it for it in later if it.kind == SNAPSHOT), None)):
+            with suppress(Damaged, NotBolt):
+                take(self._open(snapshot).leases())
+        return found
 
     def _auth_snapshot(self) -> Entry | None:
         """Return a snapshot with the users and roles of the moment. Only snapshots have passwords."""
@@ -195,11 +188,13 @@ class Replay:
         return next((it for it in later if it.auth == wanted), None)
 
     def _open(self, entry: Entry) -> SnapshotFile:
+        if entry.digest in self._opened:
+            return self._opened[entry.digest]
         path = self._scratch / entry.digest
         self._stack.callback(path.unlink, missing_ok=True)
         self._repository.get_file(entry, path)
         try:
-            return self._stack.enter_context(SnapshotFile(path))
+            return self._opened.setdefault(entry.digest, self._stack.enter_context(SnapshotFile(path)))
         except NotBolt as error:
             raise Damaged(entry.name, f"is damaged: {error}") from None
 
@@ -230,8 +225,8 @@ def restore(repository: Repository, timeline: Timeline, moment: Moment, path: Pa
     """Write the moment to a new file, which appears only once it is complete."""
     with TemporaryDirectory(prefix="raftd-backup-", dir=path.parent) as directory:
         partial = Path(directory) / "restored"
-        times, bypassed = replayed(repository, timeline, moment, lambda it: it.write(partial), partial.parent)
+        facts, bypassed = replayed(repository, timeline, moment, lambda it: it.write(partial), partial.parent)
         partial.chmod(0o600)
         sync(partial)
         partial.rename(path)
-    return Restored(moment.revision, *times, bypassed)
+    return Restored(moment.revision, *facts, bypassed)

@@ -17,7 +17,7 @@ import msgspec
 from clientctl.backup.catalog import Timeline, timelines_of
 from clientctl.backup.config import CHUNK_BYTES, COMPRESSION_LEVEL
 from clientctl.backup.errors import Damaged, StorageError
-from clientctl.backup.objects import DIGEST_DIGITS, Check, Entry, Segment
+from clientctl.backup.objects import DIGEST_DIGITS, MARKS, Check, Entry, Mark, Segment
 from clientctl.backup.storage import Storage
 
 _Record = TypeVar("_Record", Segment, Check)
@@ -35,7 +35,18 @@ class Repository:
 
     def timelines(self) -> list[Timeline]:
         """Return all timelines, oldest first."""
-        return timelines_of(filter(None, (Entry.parse(*found) for found in self.storage.list())))
+        marks = self.marks()  # first, so that none tells of an object that the listing has missed
+        return timelines_of(self.entries(), marks)
+
+    def entries(self, folder: str = "", start: str = "") -> list[Entry]:
+        """Return the objects that `Storage.list` finds with these arguments."""
+        return list(filter(None, (Entry.parse(*found) for found in self.storage.list(folder, start))))
+
+    def marks(self) -> list[Mark]:
+        return list(filter(None, (Mark.parse(name) for name, _ in self.storage.list(MARKS))))
+
+    def put_mark(self, mark: Mark) -> None:
+        self.storage.write(mark.name, io.BytesIO())
 
     def put_record(self, entry: Entry, record: Segment | Check) -> Entry:
         """Store a record, and return its entry with digest and size."""

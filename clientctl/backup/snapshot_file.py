@@ -12,11 +12,13 @@ from clientctl.backup.objects import Row
 from raftd.shared.bolt.layout import PAGE_BYTES
 from raftd.shared.bolt.reader import BoltFile
 from raftd.shared.bolt.writer import write_bolt
+from raftd.shared.history import SNAPSHOT_KEY, History, ancestors_in
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
 from raftd.shared.pb.rpc_pb2 import LeaseGrantRequest
 
 VERSIONS: Final = b"key"
 LEASES: Final = b"lease"
+META: Final = b"meta"
 AUTH_BUCKETS: Final = (b"auth", b"authRoles", b"authUsers")
 _REVISION_KEY: Final = Struct(">QcQ")
 _TOMBSTONE: Final = b"t"
@@ -72,8 +74,13 @@ class SnapshotFile(BoltFile):
         swapped = (LeaseGrantRequest.FromString(row) for _, row in self.rows(LEASES))
         return {lease.TTL: lease.ID for lease in swapped}
 
+    def history(self, revision: int) -> History | None:
+        """Return the history that this snapshot of `revision` is of; None if its server knew no identity."""
+        forks = ancestors_in(dict(self.rows(META)).get(SNAPSHOT_KEY, b""), revision)
+        return History(forks[0].parent, forks[1:]) if forks else None
+
     def compacted_revision(self) -> int:
-        meta = dict(self.rows(b"meta"))
+        meta = dict(self.rows(META))
         return max(revision_of(meta.get(it, b"")) for it in (b"scheduledCompactRev", b"finishedCompactRev"))
 
     def revision(self, last_row: Row | None) -> int:

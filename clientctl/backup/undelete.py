@@ -1,13 +1,19 @@
-"""Compares a range of keys in a backup with a running cluster, for `clientctl.history.take_back`."""
+"""Finds a running cluster's past in a backup, and compares a range of its keys with the present, for
+`clientctl.history.take_back`."""
+
+import math
 
 from trio.to_thread import run_sync
 
-from clientctl.backup.catalog import Timeline
-from clientctl.backup.errors import BackupError, Damaged
+from clientctl.backup.catalog import Timeline, is_by
+from clientctl.backup.errors import BackupError, Damaged, Diverged, StorageError
+from clientctl.backup.lineage import check_history, read_cluster
+from clientctl.backup.moments import Moment, find_moment
 from clientctl.backup.objects import Segment
-from clientctl.backup.replay import Moment, Replay, replayed
+from clientctl.backup.replay import Replay, replayed
 from clientctl.backup.repository import Repository
 from clientctl.backup.snapshot_file import is_tombstone
+from clientctl.backup.verification import trusted
 from clientctl.client import Client
 from clientctl.config import REVERT_BYTES_MAX, REVERT_KEYS_MAX
 from clientctl.history import Difference, Differences
@@ -18,10 +24,77 @@ Range = tuple[bytes, bytes]
 _TOO_LARGE = "take a smaller range, or use `clientctl backup restore`"
 
 
+async def history_of(
+    client: Client, repository: Repository, timelines: list[Timeline]
+) -> list[tuple[Timeline, float]]:
+    """Return the timelines of the cluster's own history, newest first, each with the last revision that it
+    shares with the cluster. Raises BackupError or `NotDone`."""
+    header, history = await read_cluster(client)
+    if len(timelines) == 1 and not (history and timelines[0].origin):
+        return [(timelines[0], math.inf)]  # nothing tells whose it is, and there is no other
+    own = [it for it in timelines if it.id.cluster_id == header.cluster_id and it.snapshots]
+    if len(own) > 1 or not (history and all(it.origin for it in own)):
+        own = await _sift(client, repository, own, header.revision)
+    found = [(it, math.inf) for it in own]
+    if history:
+        for fork in history.ancestors:
+            # If several timelines have one cluster id, they may be of different histories.
+            if len(parents := [it for it in timelines if it.id.cluster_id == fork.parent]) == 1:
+                found.append((parents[0], history.shared_with(fork.parent)))
+    return found
+
+
+async def _sift(
+    client: Client, repository: Repository, timelines: list[Timeline], revision: int
+) -> list[Timeline]:
+    """Return those that have the cluster's HashKV, or else the only one for which that cannot be told."""
+    proven, possible = [], []
+    for timeline in sorted(timelines, key=lambda it: it.spans()[-1].last.position, reverse=True):
+        if (last := timeline.spans()[-1].last.revision) <= revision:
+            try:
+                await check_history(client, repository, timeline, last)
+                proven.append(timeline)
+            except StorageError:
+                raise
+            except Diverged:
+                continue
+            except BackupError:
+                possible.append(timeline)
+    return proven or (possible if len(possible) == 1 else [])
+
+
+def choose_own(
+    history: list[tuple[Timeline, float]], revision: int | None, time_ms: int | None
+) -> tuple[Timeline, float]:
+    """Return the first result of `history_of` that has the revision, or had begun at this time. Raises
+    BackupError."""
+    for timeline, shared in history:
+        if any(it.revision <= (revision or shared) and is_by(it, time_ms) for it in timeline.snapshots):
+            return timeline, shared
+    what = "this cluster" if revision is None and time_ms is None else "that moment of this cluster"
+    raise BackupError(f"no timeline is known to hold {what}: see backup list, and choose one with --timeline")
+
+
+def find_shared_moment(
+    repository: Repository, timeline: Timeline, shared: float, revision: int | None, time_ms: int | None
+) -> Moment:
+    """Like `find_moment`, but not after the revision `shared`."""
+    if revision is None and time_ms is None and shared < timeline.reached:
+        revision = int(shared)
+    moment = find_moment(repository, timeline, revision, time_ms)
+    if moment.revision > shared:
+        raise BackupError(
+            f"this cluster left timeline {timeline.id.number} at revision {shared}: to take what it has "
+            f"dropped, give --timeline {timeline.id.number}"
+        )
+    return moment
+
+
 async def differences(
     client: Client, repository: Repository, timeline: Timeline, keys: Range, moment: Moment
 ) -> Differences:
     """Compare the keys at this moment with their present. Raises BackupError or `NotDone`."""
+    timeline = await run_sync(trusted, repository, timeline, moment)
     past, _ = await run_sync(replayed, repository, timeline, moment, lambda replay: _values(replay, keys))
     found, revision = [], 0
     async for page in client.get_pages(*keys):
@@ -37,19 +110,21 @@ async def differences(
     return Differences(*keys, moment.revision, revision, sorted(found, key=lambda it: it.key))
 
 
-def before_deletions(repository: Repository, timeline: Timeline, keys: Range) -> list[Moment]:
+def before_deletions(
+    repository: Repository, timeline: Timeline, keys: Range, shared: float = math.inf
+) -> list[Moment]:
     """Return the moments that may precede the last deletion in the range, newest first: the one before the
-    last recorded deletion, and those before each later gap. Blocks."""
-    deleted_at = _last_deletion(repository, timeline, keys)
+    last recorded deletion, and those before each later gap. Revisions after `shared` do not count. Blocks."""
+    deleted_at = _last_deletion(repository, timeline, keys, shared)
     ends = [it.last.revision for it in reversed(timeline.spans()[:-1]) if it.last.revision >= deleted_at]
-    return [Moment(it) for it in [*ends, deleted_at - 1] if it > 0]
+    return [Moment(it) for it in [*ends, deleted_at - 1] if 0 < it <= shared]
 
 
-def _last_deletion(repository: Repository, timeline: Timeline, keys: Range) -> int:
+def _last_deletion(repository: Repository, timeline: Timeline, keys: Range, shared: float) -> int:
     """Return the revision of the newest deletion in the range; 0 if there is none. Blocks."""
     for count, entry in enumerate(reversed(timeline.segments)):
         repository.progress("Searching for the deletion", count, len(timeline.segments))
-        if entry.after == entry.revision:
+        if entry.after >= min(entry.revision, shared):
             continue
         try:
             batches = repository.get_record(entry, Segment).batches
@@ -60,7 +135,11 @@ def _last_deletion(repository: Repository, timeline: Timeline, keys: Range) -> i
             raise
         for batch in reversed(batches):
             for event in reversed(WatchResponse.FromString(batch.response).events):
-                if event.type == Event.DELETE and _contains(keys, event.kv.key):
+                if (
+                    event.type == Event.DELETE
+                    and event.kv.mod_revision <= shared
+                    and _contains(keys, event.kv.key)
+                ):
                     return event.kv.mod_revision
     return 0
 

@@ -7,17 +7,20 @@ from collections.abc import Iterator
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from msgspec.structs import replace
+
 from clientctl.backup.catalog import Timeline
-from clientctl.backup.errors import BackupError, Damaged, StorageError
+from clientctl.backup.errors import BackupError, Damaged, Mismatch, StorageError
+from clientctl.backup.moments import Moment, lost_end
 from clientctl.backup.objects import FAILED, SEGMENT, SNAPSHOT, VERIFIED, Check, Entry, Segment
-from clientctl.backup.replay import Moment, restore
+from clientctl.backup.replay import restore
 from clientctl.backup.repository import Repository
 from clientctl.backup.snapshot_file import SnapshotFile
 
 
 def compare(repository: Repository, timeline: Timeline, revision: int, check: Check) -> None:
     """Restore a revision from the check's snapshot, and compare the result with the cluster's HashKV. Raises
-    BackupError."""
+    Mismatch, or another BackupError if the revision cannot be restored."""
     others = {it.name for it in timeline.snapshots} - {check.snapshot}
     with TemporaryDirectory(prefix="raftd-backup-") as directory:
         path = Path(directory) / "restored"
@@ -27,10 +30,49 @@ def compare(repository: Repository, timeline: Timeline, revision: int, check: Ch
     if restored.bypassed:
         raise restored.bypassed[0]
     if found != check.hash:
-        raise BackupError(
+        raise Mismatch(
             f"revision {revision}, replayed from {check.snapshot}, has HashKV {found}, but the cluster had "
             f"{check.hash}: restore from another snapshot"
         )
+
+
+def trusted(repository: Repository, timeline: Timeline, moment: Moment) -> Timeline:
+    """Return a timeline that restores the moment from a snapshot that no verification speaks against.
+
+    A failed check is repeated, because its cause may be gone, and then tried with the preceding snapshot.
+    Raises Mismatch if neither has the cluster's HashKV, or another BackupError.
+    """
+    base, _ = timeline.chain(moment.revision, moment.time_ms)
+    verified = timeline.verified_revision(base)
+    if not (failed := timeline.failure(base)) or moment.revision <= min(verified, failed.revision - 1):
+        return timeline
+    check = repository.get_record(failed, Check)
+    try:
+        compare(repository, timeline, failed.revision, check)
+    except Mismatch:
+        for earlier in [it for it in timeline.snapshots if it.position < base.position][-1:]:
+            if _has_hash(repository, timeline, failed.revision, replace(check, snapshot=earlier.name)):
+                return timeline.without({base.name})
+        passed = [it.revision for it in timeline.of_kind(VERIFIED) if it.revision < failed.revision]
+        advice = f"--rev {passed[-1]} is the last that passed one" if passed else "no earlier one has passed"
+        raise Mismatch(
+            f"revision {failed.revision} has failed its verification: it differs from the cluster's; {advice}"
+        ) from None
+    except StorageError:
+        raise
+    except BackupError:
+        pass  # a restore notices by itself if it needs an object that is damaged or missing
+    return timeline
+
+
+def _has_hash(repository: Repository, timeline: Timeline, revision: int, check: Check) -> bool:
+    try:
+        compare(repository, timeline, revision, check)
+    except StorageError:
+        raise
+    except BackupError:
+        return False
+    return True
 
 
 def verify(repository: Repository, timeline: Timeline) -> Iterator[BackupError | int]:
@@ -51,6 +93,8 @@ def verify(repository: Repository, timeline: Timeline) -> Iterator[BackupError |
         except Damaged as damaged:
             yield damaged
     yield from _missing(timeline, links)
+    if lost := lost_end(timeline):
+        yield lost
     snapshots = {it.name for it in timeline.snapshots}
     for name, (revision, check) in checks.items():
         try:

@@ -11,11 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from clientctl.backup.objects import SNAPSHOT, Segment
-from clientctl.backup.replay import Moment
+from clientctl.backup.moments import Moment
+from clientctl.backup.objects import FAILED, SNAPSHOT, Check, Entry, Mark, Segment
 from clientctl.backup.repository import Repository
-from clientctl.backup.snapshot_file import SnapshotFile
-from clientctl.backup.storage import Directory
+from clientctl.backup.snapshot_file import VERSIONS, SnapshotFile, write_snapshot
+from clientctl.backup.storage.directory import Directory
 from clientctl.backup.times import format_time
 from clientctl.backup.undelete import before_deletions
 from clientctl.main import run
@@ -69,6 +69,76 @@ def test_a_bad_object_is_named_and_what_precedes_it_is_restored(clientctl, harm)
         assert (status, name in said, "--rev 4 restores everything before" in said) == (3, True, True)
     assert [it.name for it in Path().iterdir()] == ["b"]
     assert clientctl("backup restore b out.db --rev 4")[0] == 0
+
+
+@pytest.mark.parametrize("revision", [5, 6])
+def test_missing_newest_objects_are_noticed_by_the_mark(clientctl, revision):
+    repository = Repository(Directory(Path("b")))
+    (timeline,) = repository.timelines()
+    repository.put_mark(Mark(timeline.id, 0, 1, 6, "0", is_live=False))
+    for entry in timeline.entries:
+        if entry.revision >= revision:
+            repository.storage.delete(entry.name)
+    for line, status in (("backup restore b out.db", 3), ("backup verify b", 1)):
+        found, said = clientctl(line)
+        assert (found, f"are missing; --rev {revision - 1} restores" in said) == (status, True)
+    assert "gap" in clientctl("backup list b")[1]
+
+
+def fail_verification(snapshot, revision, hash_kv):
+    entry = Entry(
+        snapshot.timeline, FAILED, snapshot.end_ms, snapshot.end_ms + 10**6, snapshot.revision, revision
+    )
+    Repository(Directory(Path("b"))).put_record(entry, Check(1, hash_kv, 0, snapshot.name))
+
+
+def test_a_state_that_failed_its_verification_must_be_asked_for(clientctl):
+    (timeline,) = Repository(Directory(Path("b"))).timelines()
+    fail_verification(timeline.snapshots[0], 6, HASH_KV + 1)
+    status, said = clientctl("backup restore b out.db")
+    assert (status, "revision 6 has failed its verification" in said, "--rev 6 takes" in said) == (
+        3,
+        True,
+        True,
+    )
+    status, said = clientctl("backup restore b out.db --rev 6")
+    assert (status, "has failed its verification" in said) == (0, True)
+    assert "failed" not in clientctl("backup restore b earlier.db --rev 4")[1]
+
+
+def test_a_snapshot_that_failed_its_verification_is_bypassed(clientctl):
+    repository, last = Repository(Directory(Path("b"))), segment_of(6)
+    clientctl("backup restore b 6.db")
+    with SnapshotFile(Path("6.db")) as file:
+        buckets = {name: list(file.rows(name)) for name in file.buckets()}
+    write_snapshot(Path("wrong.db"), buckets | {VERSIONS: buckets[VERSIONS][1:]})
+    entry = replace(last, kind=SNAPSHOT, after=6, begin_ms=last.end_ms)
+    fail_verification(repository.put_file(entry, Path("wrong.db")), 6, HASH_KV)
+    assert clientctl("backup restore b out.db")[0] == 0
+    with SnapshotFile(Path("out.db")) as file:
+        assert file.hash_kv(0) == HASH_KV
+
+
+def test_a_time_excludes_writes_that_a_clock_which_went_back_dated_before_it(clientctl):
+    repository, last = Repository(Directory(Path("b"))), segment_of(6)
+    to = format_time(repository.get_record(segment_of(5), Segment).batches[0].seen_ms - 1)
+    earlier = replace(last, begin_ms=last.begin_ms - 3600_000, end_ms=last.end_ms - 3600_000)
+    Path("b", last.name).rename(Path("b", earlier.name))
+    for entry in repository.timelines()[0].segments:
+        if entry.after == 6:
+            repository.storage.delete(entry.name)
+    said = clientctl(f"backup restore b out.db --to {to}")[1]
+    assert ("has revision 4 " in said, "clock went back before revision 6" in said) == (True, True)
+
+
+def test_a_guessed_ttl_is_warned_of(clientctl):
+    repository = Repository(Directory(Path("b")))
+    for entry in repository.timelines()[0].segments:
+        segment = repository.get_record(entry, Segment)
+        segment.leases = {}
+        repository.storage.delete(entry.name)
+        repository.put_record(entry, segment)
+    assert "lacks the TTL of lease 0000000000000007" in clientctl("backup restore b out.db")[1]
 
 
 def test_the_list_shows_a_gap(clientctl):
@@ -130,6 +200,11 @@ def test_the_search_for_a_deletion_passes_a_damaged_segment_that_has_a_twin(clie
         ("backup restore b out.db --to 2020-01-01T00:00Z", 3, "the backup begins after"),
         ("backup restore b out.db --timeline 2", 3, "there is no timeline 2"),
         ("backup run ftp://b --snapshot-interval 1d", 3, "give a directory or s3://"),
+        *(
+            (f"backup run {url}", 3, "give a directory or s3://")
+            for url in ("s3:/b/c", "s3:b", "S3://b", "s3//b", "ann@vault:/srv", "vault:b", r"\\vault\share")
+        ),
+        ("backup run ~/b", 3, "give the directory's full path"),
         ("backup run b --interval 0s", 2, "not a positive duration"),
         ("backup run b --keep forever", 2, "not a duration"),
         ("backup run b --listen-metrics-url 6381", 2, "not a URL"),

@@ -9,11 +9,11 @@ import trio
 
 from clientctl.backup import config
 from clientctl.backup.errors import BackupError, StorageError
-from clientctl.backup.objects import FAILED
-from clientctl.backup.recorder import Recorder
+from clientctl.backup.objects import FAILED, SEGMENT, SNAPSHOT
 from clientctl.backup.snapshot_file import VERSIONS, SnapshotFile
-from clientctl.backup.storage import Directory
-from clientctl.backup.uploader import OtherCluster
+from clientctl.backup.storage.directory import Directory
+from clientctl.backup.uploader import OtherCluster, observer
+from clientctl.backup.uploader.recorder import Recorder
 from clientctl.backup.verification import verify
 from clientctl.client import Client
 from clientctl.requests import delete_request, put_request
@@ -28,33 +28,6 @@ from tests.clientctl.at_etcd.real_etcd import NEEDS_ETCD, free_ports, start_etcd
 from tests.shared.http import get
 
 AUTH = auth_pb2.DESCRIPTOR.services_by_name["Auth"].methods_by_name
-
-
-@pytest.fixture
-def backup(tmp_path):
-    return Backup(tmp_path)
-
-
-@pytest.fixture
-async def client():
-    with Cluster() as cluster:
-        async with Client(cluster.endpoints) as client:
-            yield client
-
-
-@pytest.fixture(params=["raftd", pytest.param("etcd", marks=NEEDS_ETCD)])
-def either(request, tmp_path):
-    if request.param == "raftd":
-        with Cluster() as cluster:
-            yield cluster.endpoint
-        return
-    process, endpoint = start_etcd(tmp_path)
-    try:
-        trio.run(until_it_serves, endpoint)
-        yield endpoint
-    finally:
-        process.kill()
-        process.wait()
 
 
 @contextmanager
@@ -140,9 +113,31 @@ async def test_a_lease_that_was_never_observed_keeps_its_key(client, backup):
     await client.lease_revoke(9)
     async with backup.running(client):
         pass
-    with SnapshotFile(backup.restore(revision)[0]) as file:
-        assert file.leases() == {9: config.UNKNOWN_TTL_S}
+    path, restored = backup.restore(revision)
+    with SnapshotFile(path) as file:
+        assert file.leases() == restored.guessed_ttls == {9: config.DAY_S}
         assert KeyValue.FromString(file.last_row()[1]).lease == 9
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", [SEGMENT, SNAPSHOT])
+async def test_a_ttl_that_was_recorded_only_later_is_restored(client, backup, monkeypatch, kind):
+    async with backup.running(client) as health:
+        with monkeypatch.context() as patch:
+            patch.setattr(observer, "LEASE_LOOKUPS_S", 0)
+            await client.lease_grant(4000, lease_id=9)
+            revision = (await client.put("held", "1", lease=9)).header.revision
+            for _ in range(2 * config.LEASE_SEARCH_SEGMENTS):
+                await client.put("other", "1")
+                await backup.caught_up()
+            if kind == SNAPSHOT:
+                backup.time_ms += config.DAY_S * 1000
+                await until(health, lambda: len(backup.timeline().snapshots) > 1)
+                await client.lease_revoke(9)
+                await backup.caught_up()
+    path, restored = backup.restore(revision)
+    with SnapshotFile(path) as file:
+        assert (file.leases(), restored.guessed_ttls) == ({9: 4000}, {})
 
 
 async def test_two_uploaders_overlap_and_stand_in_for_each_other(client, backup):
@@ -278,7 +273,7 @@ async def test_a_restored_cluster_begins_a_new_timeline(client, backup, bump_rev
     assert backup.restore()[1].revision == revision + bump_revision + 1
     assert backup.restore(timeline=1)[1].revision == last
     if not bump_revision:
-        with pytest.raises(BackupError, match="is in timelines 1 and 2"):
+        with pytest.raises(BackupError, match=r"is in timelines 1 .* and 2 "):
             backup.restore(revision + 1)
 
 
@@ -359,19 +354,16 @@ async def test_a_compacted_deletion_keeps_its_revision(client, backup):
 
 @pytest.mark.slow
 async def test_old_changes_expire_but_foreign_files_stay(client, backup):
-    async with backup.running(client, keep_daily=0, keep_weekly=0) as health:
-        old = await write(client, 1)
-        await backup.caught_up()
-        (first,) = backup.timeline().snapshots
+    policy = {"keep_s": 0.1, "keep_daily": 0, "keep_weekly": 0, "snapshot_interval_s": 0.2}
+    async with backup.running(client, **policy) as health:
+        first = backup.timeline().snapshots[0]
         foreign = [backup.path / "notes", backup.path / f"{first.name}.copy"]
         for path in foreign:
             path.write_text("not ours")
-        for _ in range(2):
-            await write(client, 1)
-            backup.time_ms += 4 * config.DAY_S * 1000
-            await backup.verified()
-        await until(health, lambda: not backup.timeline().has(old) and first not in backup.timeline().entries)
-        await backup.verified()
+        old = await write(client, 1)
+        await backup.caught_up()
+        await write(client, 1)
+        await until(health, lambda: backup.timeline().entries[0].revision > old)
     assert all(path.exists() for path in foreign)
     assert problems(backup) == []
     await backup.assert_restores(client)

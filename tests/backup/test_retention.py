@@ -2,6 +2,8 @@
 
 from dataclasses import replace
 
+import pytest
+
 from clientctl.backup.catalog import Timeline
 from clientctl.backup.config import DAY_S, Policy
 from clientctl.backup.objects import FAILED, SEGMENT, SNAPSHOT, VERIFIED, Entry, TimelineId
@@ -11,6 +13,7 @@ ID = TimelineId(1, 1)
 HOUR_MS = 3600_000
 DAYS = 100
 NOW_MS = DAYS * DAY_S * 1000 - 1
+HOURLY = Policy(interval_s=3600)
 
 
 def history(verified_hours=24 * DAYS):
@@ -26,8 +29,8 @@ def history(verified_hours=24 * DAYS):
     return Timeline(ID, entries)
 
 
-def left_of(timeline, policy=Policy(), now_ms=NOW_MS):  # noqa: B008
-    return Timeline(ID, set(timeline.entries) - set(expired(timeline, policy, now_ms)))
+def left_of(timeline, policy=HOURLY, now_ms=NOW_MS, idle_s=3599):
+    return Timeline(ID, set(timeline.entries) - set(expired(timeline, policy, now_ms, idle_s)))
 
 
 def test_the_default_keeps_three_days_and_then_daily_and_weekly_snapshots():
@@ -36,18 +39,28 @@ def test_the_default_keeps_three_days_and_then_daily_and_weekly_snapshots():
     assert (recent.first.end_ms // HOUR_MS, recent.last) == (24 * 97 - 6, history().segments[-1])
     assert [span.first.end_ms / HOUR_MS / 24 for span in thinned] == [49, 56, 63, 70, 77, 84, *range(86, 97)]
     assert all(span.first == span.last for span in thinned)
-    assert expired(left, Policy(), NOW_MS) == []
+    assert expired(left, HOURLY, NOW_MS) == []
 
 
 def test_everything_since_the_last_verified_snapshot_stays():
-    (span,) = left_of(history(verified_hours=13), replace(Policy(), keep_daily=0, keep_weekly=0)).spans()
+    (span,) = left_of(history(verified_hours=13), replace(HOURLY, keep_daily=0, keep_weekly=0)).spans()
     assert (span.first.end_ms, span.last) == (12 * HOUR_MS, history().segments[-1])
-    assert expired(history(verified_hours=0), Policy(), NOW_MS) == []
+    assert expired(history(verified_hours=0), HOURLY, NOW_MS) == []
 
 
-def test_the_end_of_an_abandoned_timeline_stays():
-    (span,) = left_of(history(), now_ms=10 * NOW_MS).spans()
+def test_the_end_stays_however_long_nothing_can_be_stored():
+    (span,) = left_of(history(), now_ms=10 * NOW_MS, idle_s=9 * NOW_MS / 1000).spans()
     assert (span.first, span.last) == (history().snapshots[-1], history().segments[-1])
+
+
+@pytest.mark.parametrize("days", [-400, -2, 2, 90])
+def test_a_wrong_clock_deletes_nothing_that_the_right_one_keeps(days):
+    """The uploader also stores and verifies a snapshot under that clock."""
+    wrong_ms, revision = NOW_MS + days * DAY_S * 1000, history().segments[-1].revision
+    dated = [Entry(ID, kind, wrong_ms, wrong_ms, revision + 1, revision + 1) for kind in (SNAPSHOT, VERIFIED)]
+    for now_ms in (wrong_ms, NOW_MS):
+        left = left_of(Timeline(ID, [*history().entries, *dated]), now_ms=now_ms)
+        assert set(left.entries) >= {*left_of(history()).entries, *dated}
 
 
 def test_a_snapshot_that_failed_its_verification_replaces_nothing():
@@ -58,4 +71,4 @@ def test_a_snapshot_that_failed_its_verification_replaces_nothing():
     assert [it.end_ms // HOUR_MS for it in left.snapshots if it.end_ms // HOUR_MS // 24 == 90] == [
         24 * 90 + 6
     ]
-    assert expired(left, Policy(), NOW_MS) == []
+    assert expired(left, HOURLY, NOW_MS) == []

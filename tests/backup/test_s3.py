@@ -1,6 +1,7 @@
 """Backups in a real S3 server on loopback, behind a relay that throttles and breaks uploads."""
 
 import http.client
+import json
 import os
 import subprocess
 import threading
@@ -30,7 +31,8 @@ class Relay(BaseHTTPRequestHandler):
     def relay(self):
         body = self.rfile.read(int(self.headers.get("content-length", 0)))
         self.server.requests.append(f"{self.command} {self.path}")
-        fault = self.server.faults.pop() if self.command == "PUT" and self.server.faults else ""
+        self.server.headers.update(name.lower() for name in self.headers)
+        fault = self.server.faults.pop() if self.command == "PUT" and body and self.server.faults else ""
         if fault == "cut":
             self.close_connection = True
             return
@@ -52,7 +54,7 @@ class Relay(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(content)
 
-    do_GET = do_PUT = do_POST = do_DELETE = relay
+    do_GET = do_HEAD = do_PUT = do_POST = do_DELETE = relay
     protocol_version = "HTTP/1.1"
 
     def log_message(self, *arguments):
@@ -85,7 +87,7 @@ def relay(tmp_path_factory):
         patch.setenv("AWS_EC2_METADATA_DISABLED", "true")
         patch.setenv("AWS_CONFIG_FILE", os.devnull)
         patch.setenv("AWS_SHARED_CREDENTIALS_FILE", os.devnull)
-        relay.port, relay.faults, relay.requests = port, [], []
+        relay.port, relay.faults, relay.requests, relay.headers = port, [], [], set()
         relay.url = f"http://127.0.0.1:{relay.server_port}"
         threading.Thread(target=relay.serve_forever).start()
         try:
@@ -113,11 +115,14 @@ async def test_a_backup_survives_throttling_and_broken_uploads(relay, tmp_path, 
             await backup.assert_restores(client)
     assert health.failures >= 2, "boto3 retries only the first two"
     assert problems(backup) == []
-    for word in ("continuation-token", "partNumber=2"):
+    for word in ("continuation-token", "partNumber=2", "start-after"):
         assert any(word in request for request in relay.requests)
+    assert [it for it in relay.headers if "checksum" in it or "trailer" in it] == []
     assert list(open_storage("s3://bucket/some/pre", relay.url).list()) == []
     name = backup.timeline().snapshots[0].name
+    assert backup.storage.exists(name)
     backup.storage.delete(name)
+    assert not backup.storage.exists(name)
     with pytest.raises(Damaged, match="is missing"):
         list(backup.storage.read(name))
 
@@ -127,4 +132,19 @@ def test_a_wrong_bucket_or_password_is_reported(relay, monkeypatch):
         list(open_storage("s3://other", relay.url).list())
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "wrong")
     with pytest.raises(StorageError, match="SignatureDoesNotMatch"):
+        list(open_storage("s3://bucket", relay.url).list())
+
+
+def test_credentials_that_stay_expired_are_reported(relay, monkeypatch, tmp_path):
+    expired = {
+        "Version": 1,
+        "AccessKeyId": USER,
+        "SecretAccessKey": PASSWORD,
+        "Expiration": "2020-01-01T00:00Z",
+    }
+    (tmp_path / "credentials.json").write_text(json.dumps(expired))
+    (tmp_path / "config").write_text(f"[default]\ncredential_process = cat {tmp_path}/credentials.json\n")
+    monkeypatch.setenv("AWS_CONFIG_FILE", str(tmp_path / "config"))
+    monkeypatch.delenv("AWS_ACCESS_KEY_ID")
+    with pytest.raises(StorageError, match="still expired"):
         list(open_storage("s3://bucket", relay.url).list())

@@ -1,5 +1,6 @@
 """Runs uploaders in a test, with a clock that the test moves, and restores what they stored."""
 
+import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -7,16 +8,20 @@ from pathlib import Path
 
 import trio
 
-from clientctl.backup.catalog import choose_timeline
+from clientctl.backup.choice import choose_timeline
 from clientctl.backup.config import Policy
 from clientctl.backup.health import Health
 from clientctl.backup.lineage import current_header
-from clientctl.backup.replay import Restored, find_moment, restore
+from clientctl.backup.moments import find_moment
+from clientctl.backup.replay import Restored, restore
 from clientctl.backup.repository import Repository
-from clientctl.backup.snapshot_file import SnapshotFile
-from clientctl.backup.storage import Directory, Storage
+from clientctl.backup.snapshot_file import VERSIONS, SnapshotFile, is_tombstone
+from clientctl.backup.storage import Storage
+from clientctl.backup.storage.directory import Directory
 from clientctl.backup.uploader import Uploader
+from clientctl.backup.verification import trusted
 from clientctl.client import Client
+from raftd.shared.pb.kv_pb2 import KeyValue
 
 BOUND_S = 60
 QUICK = Policy(interval_s=0.02)
@@ -24,7 +29,7 @@ START_MS = 1_700_000_000_000
 
 
 class Backup:
-    """A backup in `directory`, or in `storage`. Its clock advances by a millisecond at each reading."""
+    """A backup in `directory`, or in `storage`. Its clock also advances by a millisecond at each reading."""
 
     def __init__(self, directory: Path, storage: Storage | None = None) -> None:
         self.directory = directory
@@ -35,10 +40,11 @@ class Backup:
         self.said: list[str] = []
         self.health = Health(self.said.append)
         self._files = 0
+        self._began_s = time.monotonic()
 
     def clock(self) -> int:
         self.time_ms += 1
-        return self.time_ms
+        return self.time_ms + int(1000 * (time.monotonic() - self._began_s))
 
     def uploader(self, client: Client, new_timeline: bool = False, **policy) -> Uploader:
         self.health = Health(self.said.append)
@@ -53,7 +59,7 @@ class Backup:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.uploader(client, **options).run)
             health, began_ms = self.health, self.clock()
-            await until(health, lambda: health.verified_ms > began_ms)
+            await until(health, lambda: health.verified_ms > began_ms and health.revision)
             yield health
             await self.caught_up(health)
             nursery.cancel_scope.cancel()
@@ -69,7 +75,7 @@ class Backup:
     async def verified(self) -> None:
         """Let the next verification become due, and wait for it."""
         self.time_ms += round(QUICK.verify_interval_s * 1000)
-        due_ms = self.time_ms
+        due_ms = self.clock()
         await until(self.health, lambda: self.health.verified_ms > due_ms)
 
     def timeline(self):
@@ -80,7 +86,12 @@ class Backup:
         path = self.directory / f"restored-{self._files}.db"
         chosen = choose_timeline(self.repository.timelines(), timeline, revision, time_ms)
         moment = find_moment(self.repository, chosen, revision, time_ms)
-        return path, restore(self.repository, chosen, moment, path)
+        return path, restore(self.repository, trusted(self.repository, chosen, moment), moment, path)
+
+    async def assert_is_current(self, client: Client) -> None:
+        """Assert that a default restore gives exactly the cluster's keys."""
+        path, _ = await trio.to_thread.run_sync(self.restore)
+        assert keys_in(path) == list((await client.get(b"\0", from_key=True)).kvs)
 
     async def assert_restores(self, client: Client, revision: int = 0) -> None:
         """Assert that a revision, by default the current one, restores to the cluster's HashKV."""
@@ -90,6 +101,15 @@ class Backup:
         with SnapshotFile(path) as file:
             assert file.revision(file.last_row()) == revision
             assert file.hash_kv(wanted.compact_revision) == wanted.hash
+
+
+def keys_in(path: Path) -> list[KeyValue]:
+    keys = {}
+    with SnapshotFile(path) as file:
+        for revision_key, row in file.rows(VERSIONS):
+            pair = KeyValue.FromString(row)
+            keys[pair.key] = None if is_tombstone(revision_key) else pair
+    return [keys[key] for key in sorted(keys) if keys[key]]
 
 
 async def until(health: Health, condition: Callable[[], object]) -> None:

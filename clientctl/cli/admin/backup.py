@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from clientctl.backup import config
-from clientctl.backup.errors import BackupError
+from clientctl.backup.errors import BackupError, Mismatch
 from clientctl.backup.times import format_time, now_ms, parse_span, parse_time
 from clientctl.cli.admin.snapshot import human_size
 from clientctl.cli.command import race, subcommand, subgroup, until_signal, with_client
@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from clientctl.client import Client
 
 _BAR_STEPS = 1000
+_LEASES_NAMED = 10
 _ONLY_SIMPLE = ("json", "fields", "protobuf", "table")
 
 
@@ -195,13 +196,13 @@ async def _serve_metrics(address: str | None, health: "Health") -> None:
 
 def _list(settings: Settings, url: str, s3_endpoint: str | None) -> int:
     """Show which times and revisions can be restored from URL, with the gaps between them."""
-    from clientctl.backup.catalog import choose_timeline
+    from clientctl.backup.choice import require_backup
     from clientctl.cli.output import replies
 
     refuse_formats(settings, "fields", "protobuf")
     with opened(url, s3_endpoint) as repository:
         timelines = repository.timelines()
-        choose_timeline(timelines, None, None, None)
+        require_backup(timelines)
     spans = [span for timeline in timelines for span in _spans(timeline)]
     if settings.write_out == "json":
         write(replies.json_line(spans))
@@ -212,17 +213,18 @@ def _list(settings: Settings, url: str, s3_endpoint: str | None) -> int:
             f"{it['first_revision']}-{it['last_revision']}",
             *((str(it["snapshots"]), human_size(it["size"])) if it["snapshots"] else ("gap", "")),
             it["verified"] or "",
+            "yes" if it["live"] else "",
         )
         for it in spans
     ]
-    headings = ("TIMELINE", "CLUSTER", "FROM", "TO", "REVISIONS", "SNAPSHOTS", "SIZE", "VERIFIED")
+    headings = ("TIMELINE", "CLUSTER", "FROM", "TO", "REVISIONS", "SNAPSHOTS", "SIZE", "VERIFIED", "LIVE")
     write(replies.table(headings, rows))
     return DONE
 
 
 def _spans(timeline: "Timeline") -> Iterator[dict[str, Any]]:
     """Yield what can be restored. A gap has no snapshots."""
-    from clientctl.backup.objects import SEGMENT, SNAPSHOT, VERIFIED, Entry
+    from clientctl.backup.objects import VERIFIED, Entry
 
     def row(first: int, last: int, begin: Entry, end: Entry, snapshots: int = 0, size: int = 0) -> Any:
         checks = [it.end_ms for it in timeline.of_kind(VERIFIED) if first <= it.revision <= last]
@@ -236,6 +238,7 @@ def _spans(timeline: "Timeline") -> Iterator[dict[str, Any]]:
             "snapshots": snapshots,
             "size": size,
             "verified": format_time(max(checks)) if checks and snapshots else None,
+            "live": timeline.is_live and last >= timeline.reached and snapshots > 0,
         }
 
     previous = None
@@ -244,8 +247,8 @@ def _spans(timeline: "Timeline") -> Iterator[dict[str, Any]]:
             yield row(previous.revision + 1, it.first.revision - 1, previous, it.first)
         yield row(it.first.revision, it.last.revision, it.first, it.last, it.snapshots, it.size_bytes)
         previous = it.last
-    if previous and (newest := timeline.of_kind(SNAPSHOT, SEGMENT)[-1]).revision > previous.revision:
-        yield row(previous.revision + 1, newest.revision, previous, newest)
+    if previous and timeline.reached > previous.revision:
+        yield row(previous.revision + 1, timeline.reached, previous, timeline.entries[-1])
 
 
 def _restore(
@@ -259,10 +262,10 @@ def _restore(
 ) -> int:
     """Write the newest state in URL, or that of --to or --rev, as a snapshot to the new FILE.
 
-    This needs no cluster. FILE is in etcd's format, for `raftd --restore` and `etcdutl snapshot restore`.
+    This needs no cluster. FILE is in etcd's format, for `raftd --restore` and `etcdutl snapshot restore`. The
+    default timeline is the one that was written last; if several are live, you must choose.
     """
-    from clientctl.backup.catalog import choose_timeline
-    from clientctl.backup.replay import find_moment, restore
+    from clientctl.backup.choice import choose_timeline, outlived
 
     refuse_formats(settings, *_ONLY_SIMPLE)
     if to is not None and rev is not None:
@@ -274,9 +277,14 @@ def _restore(
     with opened(url, s3_endpoint) as repository:
         timelines = repository.timelines()
         chosen = choose_timeline(timelines, timeline, rev, to)
-        restored = restore(repository, chosen, find_moment(repository, chosen, rev, to), file)
+        restored = _write_moment(repository, chosen, rev, to, file)
+    for other in outlived(timelines, chosen) if timeline is None else ():
+        say(
+            f"timeline {other.id.number} went on after timeline {chosen.id.number} began, until "
+            f"{format_time(other.last_ms)}; if that is your cluster's, give --timeline {other.id.number}"
+        )
     _warn(chosen, restored, to)
-    bump = max(it.entries[-1].revision for it in timelines) - restored.revision + config.BUMP_MARGIN
+    bump = max(it.reached for it in timelines) - restored.revision + config.BUMP_MARGIN
     name = shlex.quote(str(file))
     write_line(
         f"{file} has revision {restored.revision} of timeline {chosen.id.number}, "
@@ -288,10 +296,34 @@ def _restore(
     return DONE
 
 
+def _write_moment(
+    repository: "Repository", timeline: "Timeline", rev: int | None, to: int | None, file: Path
+) -> "Restored":
+    """A state that has failed its verification is restored only if it is asked for by its revision."""
+    from clientctl.backup.moments import find_moment
+    from clientctl.backup.replay import restore
+    from clientctl.backup.verification import trusted
+
+    moment = find_moment(repository, timeline, rev, to)
+    try:
+        timeline = trusted(repository, timeline, moment)
+    except Mismatch as error:
+        if rev is None:
+            raise Mismatch(f"{error}, and --rev {moment.revision} takes this state nevertheless") from None
+        say(str(error))
+    return restore(repository, timeline, moment, file)
+
+
 def warn_of_gap(timeline: "Timeline", revision: int, to: int) -> None:
     """Warn if `revision`, the last one recorded before `to`, may not have been the cluster's by then."""
+    from clientctl.backup.moments import backdated
     from clientctl.backup.objects import SEGMENT, SNAPSHOT
 
+    if doubtful := backdated(timeline, to):
+        say(
+            f"the uploader's clock went back before revision {doubtful[0].revision}, so {format_time(to)} "
+            "may also mean a later state; --rev is exact"
+        )
     entries = timeline.of_kind(SNAPSHOT, SEGMENT)
     seen_ms = max(min(it.end_ms, to) for it in entries if it.begin_ms <= to)
     is_cut_off = revision < entries[-1].revision and not timeline.covers(revision, revision + 1)
@@ -306,6 +338,13 @@ def _warn(timeline: "Timeline", restored: "Restored", to: int | None) -> None:
         warn_of_gap(timeline, restored.revision, to)
     if restored.stale_auth_ms is not None:
         say(f"users and roles are those of {format_time(restored.stale_auth_ms)}; they changed after that")
+    if guessed := restored.guessed_ttls:
+        some = ", ".join(f"{it % 2**64:016x}" for it in sorted(guessed)[:_LEASES_NAMED])
+        more = f" and {len(guessed) - _LEASES_NAMED} more" if len(guessed) > _LEASES_NAMED else ""
+        say(
+            f"the backup lacks the TTL of lease {some}{more}; to keep their keys, they get "
+            f"{max(guessed.values())} s: revoke those that nobody needs"
+        )
 
 
 def _verify(settings: Settings, url: str, s3_endpoint: str | None, timeline: int | None) -> int:
@@ -313,16 +352,16 @@ def _verify(settings: Settings, url: str, s3_endpoint: str | None, timeline: int
 
     This needs no cluster. Exits with 1 if something is missing, damaged or different.
     """
-    from clientctl.backup.catalog import choose_timeline
+    from clientctl.backup.choice import choose_timeline, require_backup
     from clientctl.backup.verification import verify
 
     refuse_formats(settings, *_ONLY_SIMPLE)
     with opened(url, s3_endpoint) as repository:
         timelines = repository.timelines()
-        chosen = choose_timeline(timelines, timeline, None, None)
+        require_backup(timelines)
         results = [
             (it.id.number, result)
-            for it in (timelines if timeline is None else [chosen])
+            for it in (timelines if timeline is None else [choose_timeline(timelines, timeline, None, None)])
             for result in verify(repository, it)
         ]
     problems = dict.fromkeys(str(result) for _, result in results if isinstance(result, BackupError))

@@ -16,6 +16,8 @@ SLOW_SYNC_US: Final = 128_000
 FULL_WITHIN_DAYS: Final = 14
 NEARLY_FULL_SHARE: Final = 0.9
 BACKUP_AGE_MAX_MS: Final = 300_000
+BACKUP_LOST_MS: Final = 10**12
+"""An uploader whose backup cannot be restored reports it as complete up to 1970."""
 
 
 class Problem(NamedTuple):
@@ -271,6 +273,10 @@ def _backup(survey: Survey) -> Iterator[Problem]:
     ages_ms = [it.backup_age_ms for _, it in survey.servers() if it.HasField("backup_age_ms")]
     if not ages_ms:
         yield Problem("backup", "no uploader has reported", "start raftd-backup, or give --no-backup")
+    elif min(ages_ms) > BACKUP_LOST_MS:
+        yield Problem(
+            "backup", "is lost or damaged, and not replaced yet", "see `journalctl -u raftd-backup`"
+        )
     elif min(ages_ms) > BACKUP_AGE_MAX_MS:
         yield Problem(
             "backup", f"is {min(ages_ms) // 60_000} minutes old", "see `journalctl -u raftd-backup`"

@@ -1,5 +1,6 @@
 """The `history` and `undelete` commands."""
 
+import math
 import sys
 from typing import TYPE_CHECKING, Any
 
@@ -179,24 +180,32 @@ def _find_in_backup(
     timeline: int | None,
     s3_endpoint: str | None,
 ) -> "Differences | None":
-    from clientctl.backup.catalog import choose_timeline
-    from clientctl.backup.replay import Moment, find_moment
-    from clientctl.backup.undelete import before_deletions, differences
+    from clientctl.backup import undelete
+    from clientctl.backup.choice import choose_timeline, require_backup
+    from clientctl.backup.moments import Moment
 
     if rev and to is not None:
         raise click.UsageError("--to and --rev exclude each other")
     with backup.opened(url, s3_endpoint) as repository:
-        chosen = choose_timeline(repository.timelines(), timeline, rev or None, to)
+        timelines = repository.timelines()
+        require_backup(timelines)
+        if timeline is None:
+            own = with_client(settings, lambda it: undelete.history_of(it, repository, timelines))
+            chosen, shared = undelete.choose_own(own, rev or None, to)
+        else:
+            chosen, shared = choose_timeline(timelines, timeline, rev or None, to), math.inf
 
         def compare(moment: Moment) -> "Differences":
-            return with_client(settings, lambda it: differences(it, repository, chosen, keys, moment))
+            return with_client(
+                settings, lambda it: undelete.differences(it, repository, chosen, keys, moment)
+            )
 
         # The newest state comes first, because the deletion may not have reached the backup yet.
-        found = compare(find_moment(repository, chosen, rev or None, to))
+        found = compare(undelete.find_shared_moment(repository, chosen, shared, rev or None, to))
         if to is not None:
             backup.warn_of_gap(chosen, found.past_revision, to)
         elif not rev and not found.deleted().keys:
-            if not (moments := before_deletions(repository, chosen, keys)):
+            if not (moments := undelete.before_deletions(repository, chosen, keys, shared)):
                 return None
             for moment in moments:
                 if (found := compare(moment)).deleted().keys:

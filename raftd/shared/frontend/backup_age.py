@@ -7,19 +7,25 @@ import trio
 from raftd.shared.etcd.token_format import BACKUP_AGE_METADATA
 
 _DIGITS_MAX = 15
+_REPORT_LASTS_S = 15.0
+"""For this long a report outranks worse ones, which may be those of a second uploader."""
 
 
 class BackupAge:
     def __init__(self) -> None:
         self._complete_at: float | None = None
+        self._reported_at = 0.0
 
     def take(self, metadata: Mapping[str, str]) -> None:
-        """Record the report in an administrator's call, if it has one. The most current uploader counts."""
+        """Record the report in an administrator's call, if it has one. The most current uploader counts,
+        but one that finds its backup lost can retract what it has said."""
         age_ms = metadata.get(BACKUP_AGE_METADATA, "")
         if age_ms.isdecimal() and len(age_ms) <= _DIGITS_MAX:
-            complete_at = trio.current_time() - int(age_ms) / 1000
-            if self._complete_at is None or complete_at > self._complete_at:
-                self._complete_at = complete_at
+            now = trio.current_time()
+            complete_at = now - int(age_ms) / 1000
+            is_outdated = now - self._reported_at > _REPORT_LASTS_S
+            if self._complete_at is None or complete_at > self._complete_at or is_outdated:
+                self._complete_at, self._reported_at = complete_at, now
 
     def seconds(self) -> float | None:
         """Return None if no uploader has reported."""

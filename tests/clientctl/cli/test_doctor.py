@@ -1,6 +1,7 @@
 """`clientctl doctor`: each problem has one line, and real servers report what it needs."""
 
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -50,9 +51,9 @@ def cut_off(found: Survey) -> None:
     found.nodes[3].node.disconnected.append(2)
 
 
-def old_backup(found: Survey) -> None:
+def old_backup(found: Survey, age_ms: int = 3_600_000) -> None:
     for _, server in found.servers():
-        server.backup_age_ms = 3_600_000
+        server.backup_age_ms = age_ms
 
 
 CASES = {
@@ -77,6 +78,7 @@ CASES = {
     "cluster: runs different releases": (lambda it: setattr(it.nodes[2], "release", ""), 1),
     "proxy p:1: knows no leader": (lambda it: setattr(it.proxies["p:1"].table, "leader", 0), 1),
     "p:2: does not answer": (lambda it: it.failures.update({"p:2": "refused"}), 1),
+    "backup: is lost or damaged": (partial(old_backup, age_ms=1_800_000_000_000), 1),
     "backup: is 60 minutes old": (old_backup, 1),
 }
 

@@ -6,7 +6,7 @@ from typing import Any, Final
 import trio
 from google.protobuf.message import Message
 
-from clientctl.backup.config import LEASE_LOOKUPS_IN_FLIGHT, LEASE_LOOKUPS_MAX
+from clientctl.backup.config import LEASE_LOOKUPS_IN_FLIGHT, LEASE_LOOKUPS_S
 from clientctl.client import Client
 from clientctl.errors import InvalidRequest, KeyValueError
 from raftd.shared import errors
@@ -19,10 +19,11 @@ async def read_leases(client: Client, known: dict[int, int]) -> dict[int, int]:
     """Return the TTL of each lease by id, asking only for those that are not `known`. A TTL of 0 is left for
     the next call."""
     leases = {lease.ID: known.get(lease.ID, 0) for lease in (await client.leases()).leases}
-    unknown = [lease for lease, ttl_s in leases.items() if not ttl_s][:LEASE_LOOKUPS_MAX]
+    unknown = [lease for lease, ttl_s in leases.items() if not ttl_s]
+    deadline = trio.current_time() + LEASE_LOOKUPS_S
 
     async def look_up() -> None:
-        while unknown:
+        while unknown and trio.current_time() < deadline:
             lease = unknown.pop()
             try:
                 leases[lease] = (await client.lease_time_to_live(lease)).grantedTTL

@@ -1,0 +1,37 @@
+import pytest
+import trio
+
+from clientctl.backup import config
+from clientctl.client import Client
+from raftd.testing import Cluster
+from tests.backup.uploading import Backup
+from tests.clientctl.at_etcd.real_etcd import NEEDS_ETCD, start_etcd, until_it_serves
+
+
+@pytest.fixture
+def backup(tmp_path, monkeypatch):
+    """Its uploaders follow at once when the test moves the clock."""
+    monkeypatch.setattr(config, "CLOCK_SETTLE_S", 0)
+    return Backup(tmp_path)
+
+
+@pytest.fixture
+async def client():
+    with Cluster() as cluster:
+        async with Client(cluster.endpoints) as client:
+            yield client
+
+
+@pytest.fixture(params=["raftd", pytest.param("etcd", marks=NEEDS_ETCD)])
+def either(request, tmp_path):
+    if request.param == "raftd":
+        with Cluster() as cluster:
+            yield cluster.endpoint
+        return
+    process, endpoint = start_etcd(tmp_path)
+    try:
+        trio.run(until_it_serves, endpoint)
+        yield endpoint
+    finally:
+        process.kill()
+        process.wait()

@@ -1,0 +1,253 @@
+"""Whatever happens to the storage or the cluster, what the uploader reports is what a restore gives."""
+
+import os
+import shutil
+from contextlib import asynccontextmanager
+from functools import partial
+
+import pytest
+import trio
+
+from clientctl.backup import config
+from clientctl.backup.choice import Ambiguous
+from clientctl.backup.errors import StorageError
+from clientctl.backup.objects import MARKS, Mark
+from clientctl.backup.storage.directory import Directory
+from clientctl.client import Client
+from clientctl.main import run
+from tests.backup.test_continuous import cluster_from, write
+from tests.backup.uploading import Backup, keys_in, until
+from tests.clientctl.at_etcd.real_etcd import NEEDS_ETCD, free_ports, start_etcd, until_it_serves
+
+pytestmark = pytest.mark.slow
+
+
+def changes(backup):
+    return [backup.path / it.name for it in backup.timeline().segments if it.after < it.revision]
+
+
+def empty(backup):
+    shutil.rmtree(backup.path.rename(backup.directory / "removed"))
+
+
+def roll_back(backup):
+    empty(backup)
+    shutil.copytree(backup.directory / "earlier", backup.path, dirs_exist_ok=True)
+
+
+HARMS = {
+    "emptied": empty,
+    "rolled back": roll_back,
+    "snapshot gone": lambda backup: (backup.path / backup.timeline().snapshots[-1].name).unlink(),
+    "newest segment gone": lambda backup: changes(backup)[-1].unlink(),
+    "older segment gone": lambda backup: changes(backup)[0].unlink(),
+    "older segment truncated": lambda backup: os.truncate(changes(backup)[0], 9),
+}
+
+
+@pytest.mark.parametrize("harm", HARMS)
+async def test_a_loss_in_the_storage_is_noticed_and_repaired(either, backup, harm):
+    async with Client([either]) as client:
+        async with backup.running(client):
+            pass
+        shutil.copytree(backup.path, backup.directory / "earlier")
+        async with backup.running(client) as health:
+            for _ in range(3):
+                await write(client, 1)
+                await backup.caught_up()
+            HARMS[harm](backup)
+            await until(health, lambda: health.is_lost)
+            assert (health.revision, health.complete_ms, health.verified_ms) == (0, 0, 0)
+            await until(health, lambda: not health.is_lost)
+            await backup.caught_up()
+            await backup.assert_is_current(client)
+    assert (health.failures > 0, backup.timeline().id.number) == (True, 1)
+
+
+class Small(Directory):
+    """Deletes nothing before it has been full."""
+
+    bytes_max, was_full = 1 << 40, False
+
+    def delete(self, name):
+        if self.was_full or name.startswith(MARKS):
+            super().delete(name)
+
+    def write(self, name, content):
+        if self.used() + len(content.read()) > self.bytes_max:
+            self.was_full = True
+            raise StorageError("No space left on device")
+        content.seek(0)
+        super().write(name, content)
+
+    def used(self):
+        return sum(size for _, size in self.list())
+
+
+async def test_a_full_storage_is_freed_by_retention(client, backup):
+    backup = Backup(backup.directory, Small(backup.path))
+    async with backup.running(client) as health:
+        for count in range(1, 4):
+            await client.put("large", os.urandom(20_000))
+            backup.time_ms += config.DAY_S * 1000
+            await until(health, lambda: len(backup.timeline().snapshots) > count)  # noqa: B023
+            await backup.verified()
+    backup.storage.bytes_max = backup.storage.used()
+    await client.put("small", "1")
+    async with backup.running(client, keep_s=0.1, keep_daily=0, keep_weekly=0) as health:
+        assert health.storage_failures
+    await backup.assert_is_current(client)
+
+
+async def test_a_wrong_clock_at_the_start_deletes_nothing_and_stops_no_snapshots(client, backup):
+    async with backup.running(client):
+        first = await write(client, 1)
+    for count, days in enumerate((90, -90), 2):
+        backup.time_ms += days * config.DAY_S * 1000
+        async with backup.running(client) as health:
+            await until(health, lambda: len(backup.timeline().snapshots) >= count)  # noqa: B023
+            await write(client, 1)
+            await backup.verified()
+    await backup.assert_restores(client, first)
+
+
+async def undelete(client, backup, *words):
+    line = [f"--endpoints={client.endpoints[0]}", "undelete", "app", "--yes", f"--from={backup.path}", *words]
+    status = await trio.to_thread.run_sync(run, line)
+    return status or (await client.get("app")).kvs[0].value
+
+
+async def test_a_copy_of_the_cluster_under_the_same_url_takes_nothing_over(client, backup):
+    async with backup.running(client) as health:
+        await client.put("app", "production")
+        backup.time_ms += config.DAY_S * 1000
+        await until(health, lambda: len(backup.timeline().snapshots) > 1)
+        await backup.verified()
+        before, theirs = set(backup.timeline().entries), Backup(backup.directory)
+        theirs.time_ms = backup.clock()
+        with cluster_from(backup.restore()[0]) as cluster:
+            async with Client(cluster.endpoints) as copy:
+                await copy.delete("app")
+                assert await undelete(copy, backup) == b"production"
+                async with theirs.running(copy, keep_s=0.01, keep_daily=0, keep_weekly=0):
+                    await copy.put("app", "staging")
+                    await theirs.verified()
+                    with pytest.raises(Ambiguous):
+                        backup.restore()
+                    for it, value in ((client, b"production"), (copy, b"staging")):
+                        await it.delete("app")
+                        assert await undelete(it, backup) == value
+        await until(health, lambda: max(backup.repository.marks(), key=lambda it: it.turn).is_live)
+        await backup.caught_up()
+        await backup.assert_is_current(client)
+    assert before <= set(backup.repository.timelines()[0].entries)
+
+
+async def test_undelete_takes_nothing_that_the_cluster_never_had(client, backup):
+    async with backup.running(client):
+        revision = (await client.put("app", "shared")).header.revision
+        await client.put("app", "dropped")
+    with cluster_from(backup.restore(revision)[0]) as cluster:
+        async with Client(cluster.endpoints) as restored:
+            await restored.delete("app")
+            assert await undelete(restored, backup, f"--rev={revision + 1}") == 3
+            assert await undelete(restored, backup) == b"shared"
+            assert (
+                await undelete(restored, backup, "--timeline=1", f"--rev={revision + 1}", "--exactly")
+                == b"dropped"
+            )
+
+
+async def test_an_undone_restore_makes_the_old_timeline_the_default(client, backup):
+    async with backup.running(client):
+        await write(client, 1)
+    with cluster_from(backup.restore()[0], 1000) as cluster:
+        async with Client(cluster.endpoints) as restored, backup.running(restored):
+            await restored.put("a", "mistake")
+    async with backup.running(client):  # without a write
+        await backup.assert_is_current(client)
+    assert len(backup.repository.timelines()) == 2
+
+
+async def test_the_mark_of_a_killed_uploader_is_retired(client, backup, monkeypatch):
+    async with backup.running(client):
+        await write(client, 1)
+    backup.repository.put_mark(Mark(backup.timeline().id, 0, 1, 1, "0"))
+    with cluster_from(backup.restore()[0]) as cluster:
+        async with Client(cluster.endpoints) as restored, backup.running(restored) as health:
+            with pytest.raises(Ambiguous):
+                backup.restore()
+            monkeypatch.setattr(config, "LIVE_S", 0)
+            await until(health, lambda: not backup.repository.timelines()[0].is_live)
+            await backup.assert_is_current(restored)
+
+
+@asynccontextmanager
+async def etcd(directory, ports):
+    """With the same ports, etcd has the same cluster id."""
+    directory.mkdir(exist_ok=True)
+    process, endpoint = start_etcd(directory, ports)
+    try:
+        await until_it_serves(endpoint)
+        async with Client([endpoint]) as client:
+            yield client
+    finally:
+        process.kill()
+        process.wait()
+
+
+async def end_with_a_deletion(client):
+    await client.put("lock", "x")
+    await client.delete("lock")
+
+
+@NEEDS_ETCD
+@pytest.mark.parametrize("ending", [end_with_a_deletion, partial(Client.put, key="last", value="x")])
+@pytest.mark.parametrize("is_compacted", [False, True])
+async def test_an_etcd_with_the_same_id_and_last_change_is_not_spliced_on(
+    backup, tmp_path, ending, is_compacted
+):
+    ports = free_ports(2)
+    async with etcd(tmp_path / "new", [free_ports(1)[0], ports[1]]) as new:
+        for key in ("first", "kept"):
+            await new.put(key, "x")
+        await ending(new)
+        revision = await write(new, 1)
+        if is_compacted:
+            await new.compact(revision, physical=True)
+    async with Client([f"127.0.0.1:{ports[0]}"]) as client, trio.open_nursery() as nursery:
+        async with etcd(tmp_path / "old", ports) as old:
+            nursery.start_soon(backup.uploader(client).run)
+            await backup.caught_up()
+            for key in ("first", "dropped"):
+                await old.put(key, "x")
+            await ending(old)
+            await backup.caught_up()
+        async with etcd(tmp_path / "new", ports) as new:
+            await until(backup.health, lambda: backup.health.revision == revision)
+            await backup.assert_is_current(new)
+        nursery.cancel_scope.cancel()
+    first, second = backup.repository.timelines()
+    assert first.id.cluster_id == second.id.cluster_id
+    assert b"dropped" in [it.key for it in keys_in(backup.restore(timeline=1)[0])]
+
+
+@NEEDS_ETCD
+@pytest.mark.parametrize("back", [0, 2])
+async def test_a_restarted_etcd_continues_its_timeline(backup, tmp_path, back):
+    ports = free_ports(2)
+    async with Client([f"127.0.0.1:{ports[0]}"]) as client, trio.open_nursery() as nursery:
+        async with etcd(tmp_path / "etcd", ports) as direct:
+            nursery.start_soon(backup.uploader(client).run)
+            await backup.caught_up()
+            revision = await write(direct)
+            await backup.caught_up()
+            await direct.compact(revision - back, physical=True)
+        async with etcd(tmp_path / "etcd", ports) as direct:
+            await until(backup.health, lambda: sum("backing up" in it for it in backup.said) == 2)
+            await write(direct, 1)
+            await backup.caught_up()
+            await backup.assert_is_current(direct)
+        nursery.cancel_scope.cancel()
+    (timeline,) = backup.repository.timelines()
+    assert len(timeline.snapshots) == 1

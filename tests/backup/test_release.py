@@ -1,0 +1,53 @@
+"""The backup that release 7c876be1 wrote of a cluster with users, a lease and a compaction."""
+
+import hashlib
+import tarfile
+from pathlib import Path
+
+import pytest
+
+from clientctl.backup.lineage import current_header
+from clientctl.backup.objects import TimelineId
+from clientctl.backup.snapshot_file import SnapshotFile
+from clientctl.client import Client
+from tests.backup.test_continuous import cluster_from, problems, write
+from tests.backup.uploading import keys_in
+
+RELEASES = Path(__file__).parents[1] / "releases"
+DIGESTS = {193: (61, "5b2fe47bf7897443"), None: (63, "b76e75ca0e857580")}
+"""By revision, the number of keys and their digest, as the cluster gave them."""
+
+
+@pytest.fixture(autouse=True)
+def unpacked(tmp_path):
+    with tarfile.open(RELEASES / "7c876be1-backup.tar.xz") as archive:
+        archive.extractall(tmp_path, filter="data")
+
+
+@pytest.mark.parametrize("revision", DIGESTS)
+def test_it_is_restored(backup, revision):
+    path, restored = backup.restore(revision)
+    keys = keys_in(path)
+    text = "".join(
+        repr((it.key, it.value, it.create_revision, it.mod_revision, it.version, it.lease)) for it in keys
+    )
+    assert (len(keys), hashlib.sha256(text.encode()).hexdigest()[:16]) == DIGESTS[revision]
+    with SnapshotFile(path) as file:
+        assert list(file.leases()) == [777]
+        assert revision or list(dict(file.rows(b"authUsers"))) == [b"ann", b"root"]
+    assert (problems(backup), restored.guessed_ttls) == ([], {})
+
+
+async def test_an_uploader_continues_it(backup):
+    """The original cluster has fixed ports, so a copy stands in for it, and gives the folder its id."""
+    (old,) = backup.repository.timelines()
+    backup.time_ms = old.last_ms
+    with cluster_from(backup.restore()[0]) as cluster:
+        async with Client(cluster.endpoints) as client:
+            identity = TimelineId(1, (await current_header(client)).cluster_id)
+            (backup.path / old.id.folder).rename(backup.path / identity.folder)
+            async with backup.running(client):
+                await write(client, 1)
+            await backup.assert_is_current(client)
+    (timeline,) = backup.repository.timelines()
+    assert (len(timeline.spans()), len(timeline.snapshots)) == (1, len(old.snapshots))
