@@ -32,6 +32,8 @@ _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
 _HOST_NAME: Final = re.compile(r"(?![\d.]+$)[A-Za-z0-9][A-Za-z0-9.-]{0,252}")
 _RESERVED: Final = re.compile(rf"{OPERATOR}|clientctl|proxyd(-.*)?")
 """Names that would collide with the operator's folder, or with another file in /etc/raftd."""
+_HIDDEN: Final = re.compile(r"/*(/home|/root|/run/user|/tmp|/var/tmp|/dev)(/|$)")
+"""Directories that raftd-backup.service cannot reach, or of which it has a private copy."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +72,7 @@ def write_machine_folders(certificates: CertificateDirectory, plan: Plan, days: 
         if plan.backup and machine is (proxies or nodes)[0]:
             files["backup.env"] = f"BACKUP_URL={plan.backup}\n"
         for name, text in files.items():
-            write_output(folder / name, text.encode(), 0o644)
+            write_output(folder / name, text.encode(), 0o600 if name == "backup.env" else 0o644)
     write_output(operator / "clientctl.toml", as_toml(_calling(every, str(operator))).encode(), 0o644)
     copy_operator(certificates.directory)
 
@@ -100,6 +102,11 @@ def _check(plan: Plan) -> None:
         )
     if plan.backup and not re.match(r"/|s3://[^/]", plan.backup):
         raise CertificatesRefused(f"--backup {plan.backup!r}: give an absolute path, or s3://BUCKET/PREFIX")
+    if hidden := _HIDDEN.match(plan.backup):
+        raise CertificatesRefused(
+            f"--backup {plan.backup!r}: the service's sandbox hides {hidden[1]}; give /var/lib/raftd-backup, "
+            "or a directory in /mnt or /srv"
+        )
     seen: dict[str, str] = {}
     for machine in plan.machines:
         if not _NAME.fullmatch(machine.name) or _RESERVED.fullmatch(machine.name):

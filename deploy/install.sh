@@ -232,6 +232,27 @@ sys.exit(first.not_valid_after_utc <= second.not_valid_after_utc)
 END
 }
 
+# Checks backup.env, hides its keys from other users, and lets the sandboxed service write to the directory that it names.
+prepare_backup() {
+    local url drop_in=$units/raftd-backup.service.d/directory.conf
+    chmod go-rwx "$configuration/backup.env"
+    url=$("$base/releases/$release/bin/python" -I -m clientctl.backup.service_check "$configuration/backup.env") ||
+        fail 'the backup cannot start; correct that, and run install.sh again'
+    rm -f "$drop_in"
+    if [[ $url == /* && $url/ != /var/lib/raftd-backup/* ]]; then
+        [[ -d $root$(dirname "$url") ]] || fail "the backup needs the directory $(dirname "$url"); mount or create it, and run install.sh again"
+        [[ -d $root$url ]] || mkdir -m 700 "$root$url"
+        if [[ ! $root ]]; then
+            # A directory with other files keeps its owner.
+            [[ $(find "$url/" -mindepth 1 -maxdepth 1 -not -name lost+found -print -quit) ]] || chown raftd: "$url" || true
+            runuser -u raftd -- test -w "$url" || fail "the user raftd cannot write to $url; allow that, and run install.sh again"
+        fi
+        mkdir -p "${drop_in%/*}"
+        printf '[Unit]\nRequiresMountsFor="%s"\n\n[Service]\nReadWritePaths="%s"\n' "${url//%/%%}" "${url//%/%%}" >"$drop_in"
+    fi
+    systemd daemon-reload
+}
+
 # Configures this machine from the folder $1 of `clientctl setup`, and starts its services. Existing configuration files stay.
 set_up_from() {
     local file name services=()
@@ -241,7 +262,7 @@ set_up_from() {
         [[ -e $file ]] || continue
         name=$(basename "$file")
         if [[ ! -e $configuration/$name ]]; then
-            install -m 644 "$file" "$configuration"
+            install -m "$([[ $name == backup.env ]] && echo 600 || echo 644)" "$file" "$configuration"
         elif ! cmp --silent "$file" "$configuration/$name"; then
             echo "install.sh: kept $configuration/$name, which differs from $file; delete it to take the folder's"
         fi
@@ -254,6 +275,7 @@ set_up_from() {
     done
     mkdir -p "${profile%/*}"
     echo 'export CLIENTCTL_CONFIG_FILE=/etc/raftd/clientctl.toml' >"$profile"
+    [[ ! -e $configuration/backup.env ]] || prepare_backup
     ((${#services[@]} == 0)) || systemd enable --quiet --now "${services[@]}"
     echo "install.sh: release $release is installed, and configured from $1; services: ${services[*]:-none}"
 }
@@ -311,5 +333,6 @@ remove_old_releases
 if [[ $folder ]]; then
     set_up_from "$folder"
 else
+    [[ ! -e $configuration/backup.env ]] || prepare_backup
     echo "install.sh: release $release is installed; configure it as in $configuration/*.example"
 fi

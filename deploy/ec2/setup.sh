@@ -180,7 +180,7 @@ export CLIENTCTL_CONFIG_FILE=$configuration/clientctl.toml
 END
     [[ $backup ]] || return 0
     [[ -e $configuration/backup.env ]] ||
-        printf 'BACKUP_URL=%s\nAWS_DEFAULT_REGION=%s\n' "$backup" "$AWS_DEFAULT_REGION" >"$configuration/backup.env"
+        (umask 077 && printf 'BACKUP_URL=%s\nAWS_DEFAULT_REGION=%s\n' "$backup" "$AWS_DEFAULT_REGION" >"$configuration/backup.env")
     # It is restarted until the cluster serves.
     systemctl enable raftd-backup.service
     systemctl start raftd-backup.service

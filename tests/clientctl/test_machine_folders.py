@@ -58,6 +58,7 @@ def test_each_server_accepts_its_configuration(made: Path) -> None:
     proxy = load(ProxyConfiguration, "proxyd", "0", "", ["--config-file", str(made / "p1/proxyd.toml")], {})
     assert proxy.addresses == ("10.0.0.1:2379", "n2.example.org:2379", "[fd00::3]:2379")
     assert [it.parent.name for it in made.glob("*/backup.env")] == ["p1"]
+    assert (made / "p1" / "backup.env").stat().st_mode & 0o077 == 0
     assert tomllib.loads((made / "app/clientctl.toml").read_text())["endpoints"] == "https://10.0.0.4:5379"
     assert sorted(it.parent.name for it in made.glob("*/operator")) == ["n1", "n2", "n3", "p1"]
 
@@ -76,6 +77,8 @@ def test_each_server_accepts_its_configuration(made: Path) -> None:
         ("--node", "n1=10.0.0.1", "--backup", "a\nb"),
         ("--node", "n1=10.0.0.1", "--backup", "ftp://host/path"),
         ("--node", "n1=10.0.0.1", "--backup", "relative"),
+        ("--node", "n1=10.0.0.1", "--backup", "/home/ann/backup"),
+        ("--node", "n1=10.0.0.1", "--backup", "/var/tmp"),
         ("--node", "n1=10.0.0.311"),
     ],
 )

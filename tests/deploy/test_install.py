@@ -111,7 +111,12 @@ def test_installing_twice_and_removing_beneath_a_directory(tmp_path: Path) -> No
     )
     (root / "etc/raftd/n1.toml").write_text("# mine")
     made_at = program.stat().st_mtime_ns
+    (root / "mnt").mkdir()
+    (root / "etc/raftd/backup.env").write_text("BACKUP_URL=/mnt/backup\n")
     run("--root", str(root), "--pure")
+    assert (root / "etc/raftd/backup.env").stat().st_mode & 0o077 == 0
+    drop_in = (root / "etc/systemd/system/raftd-backup.service.d/directory.conf").read_text().splitlines()
+    assert {'ReadWritePaths="/mnt/backup"', 'RequiresMountsFor="/mnt/backup"'} < set(drop_in)
     assert os.listdir(root / "opt/raftd/releases") == [release]
     assert program.stat().st_mtime_ns == made_at
     assert (root / "etc/systemd/system/raftd@.service").exists()

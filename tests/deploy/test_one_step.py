@@ -28,7 +28,7 @@ def test_from_one_command_to_a_cluster_that_renews(
         machine.install(releases.present)
     node.write("/usr/local/bin/ssh", SSH.encode(), "755")
     flags = (f"--node=n1={ADDRESSES[node.name]}", f"--proxy=p1={ADDRESSES[proxy.name]}")
-    node.run("clientctl", "setup", "--dir=/etc/raftd/certs", "--backup=/var/lib/raftd-backup", *flags)
+    node.run("clientctl", "setup", "--dir=/etc/raftd/certs", "--backup=/mnt/backup", *flags)
     with node.booted(), proxy.booted():
         for machine, name in ((node, "n1"), (proxy, "p1")):
             packed = subprocess.check_output(node.argv("tar", "-c", "-C", f"/etc/raftd/certs/{name}", "."))
