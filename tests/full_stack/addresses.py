@@ -11,7 +11,7 @@ ROOT_CLIENT = "root-at-p1"
 CLIENTS = (*GRPC_CLIENTS, *JSON_CLIENTS, ROOT_CLIENT)
 """A client begins at the server in its name, and moves on to the others of that kind."""
 ADMINISTRATOR, USER_ADMIN, OPERATOR = "administrator", "user-admin", "operator"
-UPLOADER = "uploader"
+UPLOADER, STAGING = "uploader", "staging"
 MACHINES = (
     *NODE_NAMES,
     *PROXIES,
@@ -22,6 +22,7 @@ MACHINES = (
     USER_ADMIN,
     OPERATOR,
     UPLOADER,
+    STAGING,
 )
 """Append new ones: a machine's random numbers depend on its address, and saved stories depend on those."""
 _NETWORK = "127.0.1."

@@ -44,6 +44,9 @@ def _within(code: CodeType) -> Iterator[CodeType]:
 
 
 BUGS = {
+    "uploader-trusts-its-storage": Bug(
+        "clientctl.backup", "not repository.storage.exists(entry.name)", "False"
+    ),
     "leader-decides-before-it-has-applied-its-log": Bug(
         "raftd.node",
         "self._cluster_clock.on_elected()",

@@ -50,7 +50,10 @@ def end(stage: Stage) -> None:
         stage.wait_until(partial(_have_watches_ended, stage))
     _judge(stage)
     if stage.uploader and not stage.story.report.problem:
-        stage.uploader.begin(partial(stage.uploader.check, Revisions(stage.replicas.events())))
+        revisions = Revisions(stage.replicas.events())
+        stage.expect("a healed cluster has no leader", lambda: stage.cluster.leader)
+        cluster_id = stage.cluster.servers[stage.cluster.leader].membership.cluster_id
+        stage.uploader.begin(partial(stage.uploader.check, cluster_id, lambda _: revisions))
         stage.finish_steps("a continuous backup does not catch up")
     if stage.operator.backup and not stage.story.report.problem:
         stage.faults.lost_disks = LostDisks(stage.cluster)  # a restore founds another cluster

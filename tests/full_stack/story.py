@@ -8,7 +8,7 @@ from typing import Any, NamedTuple, NoReturn
 
 import structlog
 
-from tests.full_stack.addresses import name_of
+from tests.full_stack.addresses import STAGING, name_of
 from tests.full_stack.system.world import World
 
 PADDING = "%"
@@ -74,7 +74,7 @@ class Story:
         name, event = name_of(self._world.running.host), fields.pop("event")
         if level in ("error", "critical") and not event.startswith(self.expected_errors):
             self.fail(event, fields.get("exc_info") or fields.get("exception") or f"{name}: {fields}")
-        elif event == "role changed" and fields["role"] == "leader":
+        elif event == "role changed" and fields["role"] == "leader" and name != STAGING:
             self.count("elections")
             self.leaders.append(name)
             self.tell(f"{name} leads in term {fields['term']}")

@@ -75,6 +75,16 @@ def test_a_continuous_backup_survives_a_failover():
 
 
 @pytest.mark.slow
+def test_a_continuous_backup_is_honest_about_its_accidents():
+    replay = ("--replay", STORIES / "backup_accidents.txt")
+    story = simulate(*replay)
+    signs = ("has vanished", "No space left", "following the clock", "of staging: backing up timeline 2")
+    assert [sign for sign in signs if sign not in story] == []
+    story = simulate(*replay, "--bug", "uploader-trusts-its-storage", status=1)
+    assert "FAILED: a reported revision cannot be restored" in story
+
+
+@pytest.mark.slow
 def test_all_features_together_are_deterministic() -> None:
     first, second = (simulate("--replay", STORIES / "features.txt", hash_seed=it) for it in ("1", "2"))
     assert first == second

@@ -1,28 +1,46 @@
-"""Runs the uploader of a continuous backup, and checks that what it has stored restores the history."""
+"""Runs the uploaders of a continuous backup through accidents, and checks the backup's main property:
+whenever an uploader reports a revision as stored, a default restore gives the cluster's keys at that revision
+or a later one."""
 
+import math
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 
 import trio
 
-from clientctl.backup.config import Policy
-from clientctl.backup.errors import BackupError
+from clientctl.backup import config
+from clientctl.backup.choice import Ambiguous, choose_timeline
+from clientctl.backup.errors import BackupError, OtherCluster
 from clientctl.backup.health import Health
+from clientctl.backup.moments import Moment, find_moment
 from clientctl.backup.objects import FAILED
-from clientctl.backup.replay import Moment, replayed
+from clientctl.backup.replay import replayed, restore
 from clientctl.backup.repository import Repository
 from clientctl.backup.snapshot_file import is_tombstone
-from clientctl.backup.storage import Directory
-from clientctl.backup.uploader import OtherCluster, Uploader
+from clientctl.backup.uploader import Uploader
+from clientctl.backup.verification import trusted
 from clientctl.errors import KeyValueError
 from raftd.shared.pb.kv_pb2 import KeyValue
 from tests.full_stack.accounts import Account
 from tests.full_stack.actor import RETRY_S, Actor
-from tests.full_stack.addresses import UPLOADER, endpoint_of
+from tests.full_stack.addresses import STAGING, UPLOADER, endpoint_of
+from tests.full_stack.backup_storage import Mount, Volume
 from tests.full_stack.connections import Library
+from tests.full_stack.staging import staging_node
 from tests.full_stack.vocabulary import means
 from tests.histories.access import ROOT
+from tests.histories.revisions import Revisions
 
-POLICY = Policy(interval_s=0.4, snapshot_interval_s=3.0, verify_interval_s=2.0)
+FEATURE = "continuous backup"
+POLICY = config.Policy(interval_s=0.4, snapshot_interval_s=3.0, verify_interval_s=2.0)
+SHORT_RETENTION = replace(POLICY, snapshot_interval_s=0.5, keep_s=0.3, keep_daily=0, keep_weekly=0)
+BOUNDS = {"CLOCK_SETTLE_S": 0.8, "LIVE_S": 1.5, "AUDIT_S_MAX": 0.5}
+REPORT_S = 0.15
+"""No more passes between an uploader's last look at the storage and its report."""
+FIRST_REPORT_S = 2.0
+"""How long an accident waits for there to be a backup."""
 REVISIONS_CHECKED = 5
 
 
@@ -33,57 +51,200 @@ class BackupService(Actor):
         super().__init__(
             UPLOADER, cluster, partial(Library, list(map(endpoint_of, servers)), Account(cluster, ROOT))
         )
-        self._storage = Directory(cluster.folder / "continuous-backup")
-        self._health = Health(lambda line: self.story.tell(f"{UPLOADER}: {line}"))
+        vars(config).update(BOUNDS)
+        self.may_meet_stranger = False
+        """To be set once the cluster is founded anew. The operator then answers with --new-timeline."""
+        self._volume = Volume(cluster.folder / "continuous-backup", self.story)
+        self._repository = Repository(Mount(self._volume))
         self._running = []
+        self._processes = self._copies = self._highest = 0
+        self._has_copy = self._expires = False
+        self._clock_error_s = 0.0
+        self._restored = {}
+        """The keys that default restores have given, by cluster id and revision."""
+        self._replays = set()
+        self._current = None
+        """The cluster id and revision of the last report, if a default restore was possible."""
 
-    @means("restarts", 2, "continuous backup")
+    @means("restarts", 2, FEATURE)
     async def restart(self):
         self._stop()
-        await self.start_another()
+        self._start(POLICY)
 
-    @means("starts another process", 1, "continuous backup")
+    @means("starts another process", 1, FEATURE)
     async def start_another(self):
+        self._start(POLICY)
+
+    @means("restarts with a short retention", 0.5, FEATURE)
+    async def restart_with_short_retention(self):
+        self._stop()
+        self._expires = True
+        self._start(SHORT_RETENTION)
+
+    @means("has its storage emptied", 0.7, FEATURE)
+    async def empty(self):
+        await self._until_backed_up("storage emptied")
+        self._volume.replace({})
+
+    @means("has its storage rolled back by {seconds} s", 0.7, FEATURE)
+    async def roll_back(self, seconds):
+        await self._until_backed_up("storage rolled back")
+        contents = self._volume.contents()
+        await trio.sleep(seconds)
+        self._volume.replace(contents)
+
+    @means("has a full storage for {seconds} s", 0.5, FEATURE)
+    async def fill(self, seconds):
+        await self._until_backed_up("storage full")
+        self._volume.full_until = self.story.now + seconds
+
+    @means("has its clock {hours} h ahead for {seconds} s", 0.4, FEATURE)
+    async def set_clock_ahead(self, hours, seconds):
+        self._clock_error_s += hours * 3600
+        await self._until_backed_up("clock jumps")
+        await trio.sleep(seconds)
+        self._clock_error_s -= hours * 3600
+
+    @means("has its clock {hours} h behind for {seconds} s", 0.4, FEATURE)
+    async def set_clock_back(self, hours, seconds):
+        await self.set_clock_ahead(-hours, seconds)
+
+    @means("shares its URL with a staging cluster for {seconds} s", 0.5, FEATURE)
+    async def share(self, seconds):
+        """Its uploader has a short retention."""
+        await self._until_backed_up("second clusters")
+        self._copies += 1
+        path = self.cluster.folder / f"{STAGING}-{self._copies}.db"
+        if self._has_copy or not self._restore_to(path):
+            return
+        self._has_copy = True
+        with staging_node(self.cluster, path, self._copies) as endpoint:
+            async with Library([endpoint], Account(self.cluster, "")) as client:
+                own = (await client.put(STAGING, "1")).header.cluster_id
+                storage = Mount(self._volume, lambda entry: entry.timeline.cluster_id == own)
+                health = Health(lambda line: self._hear(f"of {STAGING}: {line}"))
+                with trio.move_on_after(seconds), suppress(BackupError):
+                    await Uploader(client, storage, SHORT_RETENTION, health, clock=self._now_ms).run()
+        self._has_copy = False
+
+    async def _until_backed_up(self, accident):
+        self.story.count(f"backup: {accident}")
+        if not self._running:
+            self._start(POLICY)
+        with trio.move_on_after(FIRST_REPORT_S):
+            while not self._highest:
+                await trio.sleep(RETRY_S)
+
+    def _restore_to(self, path):
+        with suppress(BackupError):
+            return restore(self._repository, *self._default(self._repository.timelines()), path)
+
+    def _start(self, policy):
+        self._processes += 1
         self._running.append(trio.CancelScope())
-        self.tasks.start_soon(self._run, self._running[-1])
+        self.tasks.start_soon(self._run, self._running[-1], policy)
 
     def _stop(self):
         while self._running:
             self._running.pop().cancel()
 
-    async def _run(self, scope):
-        with scope:
-            await self._retry()
-
-    async def _retry(self):
+    async def _run(self, scope, policy):
         """Run an uploader. If it cannot start, retry, as systemd does."""
-        while True:
-            try:
-                await Uploader(self.connection, self._storage, POLICY, self._health, clock=self._now_ms).run()
-            except OtherCluster as error:
-                self.story.fail("a backup refuses its own cluster", str(error))
-            except (KeyValueError, BackupError) as error:
-                self.story.tell(f"{UPLOADER} cannot start: {error}")
-            await trio.sleep(RETRY_S)
+        new_timeline = False
+        with scope:
+            while True:
+                try:
+                    await self._uploader(policy, new_timeline).run()
+                except OtherCluster as error:
+                    # Without its marks, a timeline may not show how it is related.
+                    is_marked = all(it.marks for it in self._repository.timelines())
+                    if is_marked and not self.may_meet_stranger and self._volume.harmed_at == -math.inf:
+                        self.story.fail("a backup refuses its own cluster", str(error))
+                    new_timeline = True
+                except (KeyValueError, BackupError) as error:
+                    self._hear(f"cannot start: {error}")
+                await trio.sleep(RETRY_S)
+
+    def _uploader(self, policy, new_timeline):
+        def stored(revision, complete_ms):
+            Health.stored(health, revision, complete_ms)
+            self._check_report(uploader._attachment.timeline, revision)
+
+        health = Health(self._hear)
+        health.stored = stored
+        storage = Mount(self._volume, lambda entry: policy is SHORT_RETENTION)
+        uploader = Uploader(
+            self.connection, storage, policy, health, new_timeline=new_timeline, clock=self._now_ms
+        )
+        return uploader
+
+    def _hear(self, line):
+        self.story.tell(f"{UPLOADER}: {line.replace(str(self.cluster.folder), '')}")
+        if "but the cluster had" in line:
+            self.story.fail("a backup fails its verification", line)
 
     def _now_ms(self):
-        return round((1e9 + self.story.now) * 1000)
+        return round((1e9 + self.story.now + self._clock_error_s) * 1000)
 
-    async def check(self, revisions):
-        """Wait until the last revision is stored, stop, and compare some revisions with the history."""
-        while self._health.revision < revisions.last:
+    def _default(self, timelines):
+        """Return what `backup restore` takes without options."""
+        timeline = choose_timeline(timelines, None, None, None)
+        moment = find_moment(self._repository, timeline, None, None)
+        return trusted(self._repository, timeline, moment), moment
+
+    def _check_report(self, reported, revision):
+        """Restore now. The keys are compared at the end, when the histories are known."""
+        self._highest, self._current = max(self._highest, revision), None
+        if self.story.now < self._volume.harmed_at + REPORT_S:
+            return None
+        self.story.count("backup: reports checked")
+        was_harmed, said = self._volume.harmed_at > -math.inf, f"revision {revision} of {reported.folder}"
+        try:
+            timeline, moment = self._default(self._repository.timelines())
+            if timeline.id.cluster_id != reported.cluster_id or moment.revision < revision:
+                return self.story.fail(
+                    "a default restore gives another state", f"{said}: {timeline.id}, {moment}"
+                )
+            base, segments = timeline.chain(moment.revision)
+            if (base, *segments) not in self._replays:
+                self._replay(timeline, moment)
+                self._replays.add((base, *segments))
+            self._current = reported.cluster_id, revision
+        except Ambiguous as error:
+            # Another cluster's uploader is running, or has left a mark or a snapshot that says so.
+            if not (self._copies or self._processes > 1 or was_harmed):
+                self.story.fail("a default restore asks without a reason", f"{said}: {error}")
+            elif all(it.id == reported or not it.marks for it in error.timelines):
+                self._current = reported.cluster_id, revision  # only time can settle that
+        except BackupError as error:
+            # Another uploader may know of later revisions that the storage has lost.
+            if not (was_harmed and self._processes > 1 and revision < self._highest):
+                self.story.fail("a reported revision cannot be restored", f"{said}: {error}")
+
+    def _replay(self, timeline, moment):
+        keys, _ = replayed(self._repository, timeline, moment, _keys_of)
+        self.story.count("revisions restored")
+        if keys != self._restored.setdefault((timeline.id.cluster_id, moment.revision), keys):
+            self.story.fail("a continuous backup has wrong keys", f"two restores of {moment} differ")
+
+    async def check(self, cluster_id: int, revisions_of: Callable[[int], Revisions]):
+        """Wait until a default restore gives the last revision of the cluster with this id, and stop. Then
+        compare all restores, and some of earlier revisions, with the history of their cluster id."""
+        revisions = revisions_of(cluster_id)
+        while not self._current or self._current[0] != cluster_id or self._current[1] < revisions.last:
             await trio.sleep(RETRY_S)
         self._stop()
-        repository = Repository(self._storage)
-        timeline, *others = repository.timelines()
-        if others or timeline.of_kind(FAILED):
-            self.story.fail("a backup has a second timeline or a failed verification", str(others))
-        stored = [it for it in revisions.keys if timeline.has(it)]
-        chosen = self.cluster.world.random(UPLOADER).choices(stored, k=REVISIONS_CHECKED)
-        for revision in sorted({*chosen, revisions.last}):
-            keys, _ = replayed(repository, timeline, Moment(revision), _keys_of)
-            self.story.count("revisions restored")
-            if keys != revisions.keys[revision]:
+        own = [it for it in self._repository.timelines() if it.id.cluster_id == cluster_id]
+        is_undisturbed = self._volume.harmed_at == -math.inf and not self._expires
+        if is_undisturbed and own[-1].of_kind(FAILED):
+            self.story.fail("a backup fails its verification", own[-1].of_kind(FAILED)[0].name)
+        if is_undisturbed and self._processes == 1 and len(own) > 1:
+            self.story.fail("a history has two timelines", str([it.id for it in own]))
+        stored = [it for it in revisions.keys if own[-1].has(it)]
+        for revision in sorted({*self.cluster.world.random(UPLOADER).choices(stored, k=REVISIONS_CHECKED)}):
+            self._replay(own[-1], Moment(revision))
+        for (its_id, revision), keys in self._restored.items():
+            if keys != revisions_of(its_id).keys.get(revision):
                 self.story.fail("a continuous backup has wrong keys", f"revision {revision}: {keys}")
 
 
