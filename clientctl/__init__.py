@@ -5,7 +5,7 @@ programs.
 """
 
 import _thread
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from clientctl.client import Client as Client
@@ -16,10 +16,14 @@ if not isinstance(_thread.start_new_thread, type(len)):
     from raftd.shared.tasks import greenlets as greenlets
 
 
-def __getattr__(name: str) -> Any:
-    """Import the client lazily: many commands do not need it, and start faster without it."""
+def _import_lazily(name: str) -> object:
+    """Import the client on first use: many commands do not need it, and start faster without it."""
     if name == "Client":
         from clientctl.client import Client
 
         return Client
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+
+
+if not TYPE_CHECKING:  # a type checker would accept every misspelled name
+    __getattr__ = _import_lazily

@@ -16,10 +16,10 @@ election is lost, the block is cancelled, and leaving it raises `LeaseLost`.
 
 import asyncio
 import math
-from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncContextDecorator, asynccontextmanager, suppress
 from functools import partial
+from os import PathLike
 from types import TracebackType
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
@@ -32,7 +32,9 @@ from clientctl.connection.lifetime import NOT_ENTERED
 from clientctl.errors import ClientClosed, KeyValueError, WaitTimeout
 from clientctl.internal.background_client import Background, documented_as, with_arguments
 from clientctl.internal.durations import Duration
+from clientctl.internal.machine_settings import arguments_of
 from clientctl.internal.thread_safe_handles import Lease, Lock, OpenCache, OpenElection, OpenMutex, usable
+from clientctl.internal.thread_safe_iterators import OpenIterator, OpenWatch
 from clientctl.requests import Data
 from clientctl.tls import Tls
 from clientctl.watch import Watch as WatchOnTrio
@@ -70,7 +72,7 @@ def _wrap_iterator(
 
     @documented_as(method, returns="AsyncIterator")
     def iterate(client: "Client", /, *args: _P.args, **kwargs: _P.kwargs) -> AsyncIterator[_R]:
-        return _ThreadIterator(client.thread, partial(method, client.on_trio, *args, **kwargs))
+        return _Iterator(client.thread, method(client.on_trio, *args, **kwargs), client)
 
     return iterate
 
@@ -85,29 +87,19 @@ def _wrap_watch(
     return watch
 
 
-class _ThreadIterator(AsyncGenerator[_R, None]):
-    """Proxies an iterator that runs on the client's thread. Unlike a generator, it survives a cancelled step,
-    for example by `asyncio.wait_for`."""
-
-    def __init__(self, thread: TrioThread, make: Callable[[], AsyncIterator[_R]]) -> None:
-        self._thread = thread
-        self._make = make
-        self._iterator: AsyncIterator[_R] | None = None
-        self._is_closed = False
+class _Iterator(OpenIterator[_R], AsyncGenerator[_R, None]):
+    """An async iterator. Unlike a generator, it survives a cancelled step, as by `asyncio.wait_for`."""
 
     async def asend(self, value: None) -> _R:
-        if self._is_closed:
-            raise StopAsyncIteration
-        return await _wait(self._thread, self._step)
+        while not self._is_closed:
+            if self._items:
+                return self._items.popleft()
+            await _wait(self._thread, self._fill)
+        raise StopAsyncIteration
 
     async def athrow(self, error: Any, *_: Any) -> _R:
-        self._is_closed = True
+        self._close()
         raise error
-
-    async def _step(self) -> _R:
-        if self._iterator is None:
-            self._iterator = self._make()
-        return await anext(self._iterator)
 
 
 def _when_set(promise: Promise[_T], callback: Callable[[], object]) -> None:
@@ -190,8 +182,8 @@ class Client:
         self,
         endpoints: Sequence[str] = ("127.0.0.1:2379",),
         *,
-        timeout: float = TIMEOUT_S,
-        dial_timeout: float = math.inf,
+        timeout: Duration = TIMEOUT_S,
+        dial_timeout: Duration = math.inf,
         tls: Tls | None = None,
         user: str = "",
         password: str = "",
@@ -212,6 +204,23 @@ class Client:
         if self._background is None:
             raise RuntimeError(NOT_ENTERED)
         return self._background
+
+    @classmethod
+    def from_config(
+        cls,
+        path: str | PathLike[str] | None = None,
+        *,
+        timeout: Duration | None = None,
+        user: str = "",
+        password: str = "",
+    ) -> Self:
+        """Create a client with the settings of the `clientctl` command, such as endpoints and certificates.
+
+        In order of precedence, they come from these arguments, from `CLIENTCTL_…` and `ETCDCTL_…` variables,
+        and from a TOML file: `path`, or else the one in `CLIENTCTL_CONFIG_FILE`, or else
+        `/etc/raftd/clientctl.toml` if it exists. Raises ValueError, which names the file or the variable.
+        """
+        return cls(**arguments_of(path, timeout, user, password))
 
     @property
     def thread(self) -> TrioThread:
@@ -237,6 +246,8 @@ class Client:
 
     put = _wrap_call(trio_client.Client.put)
     get = _wrap_call(trio_client.Client.get)
+    get_value = _wrap_call(trio_client.Client.get_value)
+    get_dict = _wrap_call(trio_client.Client.get_dict)
     delete = _wrap_call(trio_client.Client.delete)
     get_pages = _wrap_iterator(trio_client.Client.get_pages)
     every = _wrap_iterator(trio_client.Client.every)
@@ -270,10 +281,10 @@ class Client:
         return Mutex(self, name, ttl, lease, timeout)
 
     @asynccontextmanager
-    async def cache(self, prefix: Data, *, stale_after: float = STALE_AFTER_S) -> AsyncIterator["Cache"]:
+    async def cache(self, prefix: Data, *, stale_after: Duration = STALE_AFTER_S) -> AsyncIterator["Cache"]:
         """Cache the keys under `prefix` in a read-only mapping while the block runs.
 
-        The cache survives failovers and compactions. `wait(revision)` waits until it reflects a write.
+        It survives failovers, compactions and restores. `wait(revision)` waits until it reflects a write.
         `is_stale` is true if no server has confirmed its contents in the last `stale_after` seconds.
         """
         thread = self.thread
@@ -288,12 +299,18 @@ class Client:
 
     execute_put = _wrap_call(trio_client.Client.execute_put)
     execute_range = _wrap_call(trio_client.Client.execute_range)
+    execute_range_pages = _wrap_iterator(trio_client.Client.execute_range_pages)
     execute_delete = _wrap_call(trio_client.Client.execute_delete)
     execute_txn = _wrap_call(trio_client.Client.execute_txn)
     call_once = _wrap_call(trio_client.Client.call_once)
 
     status = _wrap_call(trio_client.Client.status)
     counters = _wrap_call(trio_client.Client.counters)
+    top = _wrap_call(trio_client.Client.top)
+    sizes = _wrap_call(trio_client.Client.sizes)
+    leader_table = _wrap_call(trio_client.Client.leader_table)
+    member_names = _wrap_call(trio_client.Client.member_names)
+    history = _wrap_call(trio_client.Client.history)
     health = _wrap_call(trio_client.Client.health)
     hash_kv = _wrap_call(trio_client.Client.hash_kv)
     defragment = _wrap_call(trio_client.Client.defragment)
@@ -344,64 +361,47 @@ class Mutex(OpenMutex, AsyncContextDecorator):
         await _result(self._to_release().leave())
 
 
-class Watch:
+class Watch(OpenWatch):
     """An iterator over events. As a context manager, it waits until a server has created the watch.
 
     Reading raises `Compacted`, `WatchCanceled` or `NotDone` once all earlier events are delivered. Iteration
     stops when another task closes the watch.
     """
 
-    def __init__(self, thread: TrioThread, make: Callable[[], WatchOnTrio]) -> None:
-        self._thread = thread
-        self._make = make
-        self._watch: WatchOnTrio | None = None
-        self._responses: deque[WatchResponse] = deque()
-        """Filled on the client's thread, so that nothing is lost when a waiting task is cancelled."""
-        self._events: deque[Event] = deque()
-
     async def __aenter__(self) -> Self:
-        await _wait(self._thread, lambda: self._on_trio().__aenter__())
+        try:
+            await _wait(self._thread, self._open)
+        except BaseException:
+            self.close()
+            raise
         return self
 
     async def __aexit__(self, *_: object) -> None:
         self.close()
 
-    def _on_trio(self) -> WatchOnTrio:
-        """Return the Trio watch, creating it on first use. Must run on the client's thread."""
-        if self._watch is None:
-            self._watch = self._make()
-        return self._watch
-
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> Event:
-        while not self._events:
+        while not self._has_event():
             try:
-                self._events.extend((await self.receive()).events)
+                await _wait(self._thread, self._fill)
             except (trio.ClosedResourceError, ClientClosed):
                 raise StopAsyncIteration from None
         return self._events.popleft()
 
-    async def receive(self, *, timeout: float | None = None) -> WatchResponse:
+    async def receive(self, *, timeout: Duration | None = None) -> WatchResponse:
         """Return the next response, which holds the events of one or more complete revisions.
 
         Raises `WaitTimeout` if none arrives within `timeout` seconds; the watch stays open.
         """
-        while not self._responses:
+        while not self._has_response():
             await _wait(self._thread, partial(self._fill, timeout))
         return self._responses.popleft()
 
-    async def _fill(self, timeout: float | None) -> None:
-        self._responses.extend(await self._on_trio().receive_all(timeout=timeout))
-
     def request_progress(self) -> None:
         """Request a progress notification: a response without events that carries the server's revision."""
-        self._thread.call_soon(lambda: self._on_trio().request_progress())
-
-    def close(self) -> None:
-        """Cancel the watch and discard unread events."""
-        self._thread.call_soon(lambda: self._on_trio().close())
+        self._tell(WatchOnTrio.request_progress)
 
 
 class Cache(OpenCache):
@@ -417,7 +417,7 @@ class Cache(OpenCache):
             raise RuntimeError(FORKED_TEXT)
         return self._opened
 
-    async def wait(self, revision: int, *, timeout: float | None = None) -> cache.Snapshot:
+    async def wait(self, revision: int, *, timeout: Duration | None = None) -> cache.Snapshot:
         """Wait until the cache reaches `revision`, and return a snapshot. The revision may come from a write
         to any key.
 
@@ -450,7 +450,7 @@ class Election(OpenElection):
 
     def observe(self) -> AsyncIterator[KeyValue]:
         """Iterate over the key and value of each leader, starting with the current one."""
-        return _ThreadIterator(self._thread, self._election.observe)
+        return _Iterator(self._thread, self._election.observe(), self)
 
 
 class Leadership:

@@ -14,6 +14,7 @@ import trio
 from clientctl.config import CACHE_RETRY_S
 from clientctl.connection.history import Seen
 from clientctl.errors import ClientClosed, Compacted, InvalidRequest, KeyValueError, NotDone, WaitTimeout
+from clientctl.internal.durations import Duration, seconds_of, timeout_of
 from clientctl.requests import Data, to_bytes
 from raftd.shared.history import differ
 from raftd.shared.pb.rpc_pb2 import WatchResponse
@@ -99,10 +100,10 @@ class Cache(CacheView):
         client: "Client",
         nursery: trio.Nursery,
         prefix: bytes,
-        stale_after: float,
+        stale_after: Duration,
         seen: Seen | None = None,
     ) -> None:
-        if not stale_after > 0:
+        if not (stale_after := seconds_of(stale_after, "stale_after")) > 0:
             raise ValueError(f"stale_after must be above 0, not {stale_after}")
         self.error: KeyValueError | None = None
         """Why the last attempt to reach a server failed; None after a success."""
@@ -155,14 +156,14 @@ class Cache(CacheView):
         """True if the client has seen that the cluster no longer has the snapshot's history."""
         return self._snapshot is not None and differ(self._snapshot.cluster_id, self._seen.cluster_id)
 
-    async def wait(self, revision: int, *, timeout: float | None = None) -> Snapshot:
+    async def wait(self, revision: int, *, timeout: Duration | None = None) -> Snapshot:
         """Wait until the cache reaches `revision`, and return a snapshot. The revision may come from a write
         to any key.
 
         Raises `WaitTimeout` after `timeout` seconds, and `InvalidRequest` if the user may no longer read the
         prefix.
         """
-        with trio.move_on_after(math.inf if timeout is None else timeout):
+        with trio.move_on_after(timeout_of(timeout)):
             while self.revision < revision or self._is_forked:
                 if self._is_closed:
                     raise ClientClosed("this cache is closed")
@@ -173,7 +174,7 @@ class Cache(CacheView):
                 if isinstance(self.error, InvalidRequest) and not isinstance(self.error, Compacted):
                     raise self.error
         if self.revision < revision or self._is_forked:
-            raise WaitTimeout.of(f"revision {revision}", timeout)
+            raise WaitTimeout.of(f"revision {revision}", timeout_of(timeout))
         return self.snapshot()
 
     async def _run(self) -> None:

@@ -8,6 +8,8 @@ import math
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from datetime import UTC, tzinfo
+from functools import partial
+from os import PathLike
 from types import TracebackType
 from typing import Self, TypeVar
 
@@ -28,7 +30,6 @@ from clientctl.config import (
     WatchLimits,
 )
 from clientctl.connection import link as links
-from clientctl.connection import unary
 from clientctl.connection.administration import Administration
 from clientctl.connection.endpoints import parse_endpoints
 from clientctl.connection.history import Seen
@@ -39,8 +40,9 @@ from clientctl.connection.shared_link import SharedLink
 from clientctl.connection.watch_stream import WatchStreams
 from clientctl.election import Election
 from clientctl.errors import KeyValueError
-from clientctl.internal.durations import Duration, ttl_of, whole_seconds_of
+from clientctl.internal.durations import Duration, timeout_of, ttl_of, whole_seconds_of
 from clientctl.internal.kv_interface import Keys
+from clientctl.internal.machine_settings import arguments_of
 from clientctl.internal.wait_queue import QueueEntries
 from clientctl.leases import Lease, LeaseKeeper, renew_once
 from clientctl.requests import (
@@ -103,7 +105,7 @@ class Client(Administration, Keys):
     works, and fails over to the next. Among raftd nodes it follows the leader automatically.
     `tls` is required except for loopback addresses. Its files are read here, and reloaded when they change.
     `user` and `password` are used to sign in if authentication is enabled; tokens are renewed as needed.
-    `timeout` is the default timeout of each operation, in seconds.
+    `timeout` is the default timeout of each operation. Like every duration, it is seconds or a `timedelta`.
     `dial_timeout` fails pending operations after that many seconds without any connection. By default they
     wait for their own timeouts.
 
@@ -123,8 +125,8 @@ class Client(Administration, Keys):
         self,
         endpoints: Sequence[str] = ("127.0.0.1:2379",),
         *,
-        timeout: float = TIMEOUT_S,
-        dial_timeout: float = math.inf,
+        timeout: Duration = TIMEOUT_S,
+        dial_timeout: Duration = math.inf,
         tls: Tls | None = None,
         user: str = "",
         password: str = "",
@@ -148,11 +150,11 @@ class Client(Administration, Keys):
         self._pipeline = Pipeline(pipeline_limits)
         self._session = Session(self._pipeline, session_limits)
         self._seen = Seen()
-        self._session_link = SharedLink(addresses, self._dial, self._limits, dial_timeout)
+        self._session_link = SharedLink(addresses, self._dial, self._limits, self._dial_timeout)
         self._driver = PipelineDriver(self._session_link, self._pipeline, self._session, self._seen)
         # Watches have their own connection, so that a failed call does not interrupt them.
-        self._watch_link = SharedLink(addresses, self._dial, self._limits, dial_timeout)
-        self._side_link = SharedLink(addresses, self._dial, self._limits, dial_timeout)
+        self._watch_link = SharedLink(addresses, self._dial, self._limits, self._dial_timeout)
+        self._side_link = SharedLink(addresses, self._dial, self._limits, self._dial_timeout)
         self._watches = WatchStreams(self._watch_link, watch_limits or WatchLimits(), self._seen)
         self._keeper = LeaseKeeper(self._side_link, self._lease_limits)
         self._operations = Operations(
@@ -161,6 +163,23 @@ class Client(Administration, Keys):
         self._stack = AsyncExitStack()
         self._lifetime = Lifetime()
         self.queue_entries = QueueEntries(self._open_nursery)
+
+    @classmethod
+    def from_config(
+        cls,
+        path: str | PathLike[str] | None = None,
+        *,
+        timeout: Duration | None = None,
+        user: str = "",
+        password: str = "",
+    ) -> Self:
+        """Create a client with the settings of the `clientctl` command, such as endpoints and certificates.
+
+        In order of precedence, they come from these arguments, from `CLIENTCTL_…` and `ETCDCTL_…` variables,
+        and from a TOML file: `path`, or else the one in `CLIENTCTL_CONFIG_FILE`, or else
+        `/etc/raftd/clientctl.toml` if it exists. Raises ValueError, which names the file or the variable.
+        """
+        return cls(**arguments_of(path, timeout, user, password))
 
     async def __aenter__(self) -> Self:
         self._lifetime.begin()
@@ -171,6 +190,7 @@ class Client(Administration, Keys):
                 nursery.start_soon(link.run)
             for part in (self._pipeline, self._driver, self._watches, self._keeper):
                 nursery.start_soon(part.run)
+            nursery.start_soon(self._driver.leader_check.run)
             stack.callback(self._close)
             stack.push_async_exit(self._close_session)
             self._stack = stack.pop_all()
@@ -219,7 +239,7 @@ class Client(Administration, Keys):
         ignore_lease: bool = False,
         lease: LeaseId = 0,
         ttl: Duration = 0,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> PutResponse:
         """Set `key` to `value`. With `prev_kv`, the reply includes the previous key and value.
 
@@ -255,7 +275,7 @@ class Client(Administration, Keys):
         min_create_revision: int = 0,
         max_create_revision: int = 0,
         min_revision: int = 0,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> RangeResponse:
         """Read one key or a range: from `key` up to but excluding `range_end`, all keys that start with `key`
         (`prefix`), or all keys from `key` onwards (`from_key`).
@@ -286,6 +306,21 @@ class Client(Administration, Keys):
         )
         return await self.execute_range(request, min_revision=min_revision, timeout=timeout)
 
+    async def get_value(
+        self, key: Data, *, consistency: Consistency = "linearizable", timeout: Duration | None = None
+    ) -> bytes | None:
+        """Return the value of `key`, or None if there is no such key. `consistency` is as in `get`."""
+        found = (await self.get(key, consistency=consistency, timeout=timeout)).kvs
+        return found[0].value if found else None
+
+    async def get_dict(
+        self, prefix: Data, *, consistency: Consistency = "linearizable", timeout: Duration | None = None
+    ) -> dict[bytes, bytes]:
+        """Return all keys that start with `prefix`, whole and in order, with their values at one revision.
+        They are read as by `get_pages`."""
+        pages = self.get_pages(prefix, prefix=True, consistency=consistency, timeout=timeout)
+        return {found.key: found.value async for page in pages for found in page.kvs}
+
     async def delete(
         self,
         key: Data,
@@ -294,7 +329,7 @@ class Client(Administration, Keys):
         prefix: bool = False,
         from_key: bool = False,
         prev_kv: bool = False,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> DeleteRangeResponse:
         """Delete one key or a range, specified as in `get`.
 
@@ -309,7 +344,7 @@ class Client(Administration, Keys):
         success: Iterable[Operation] = (),
         failure: Iterable[Operation] = (),
         *,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> TxnResponse:
         """Atomically run the `success` operations if every comparison holds, otherwise the `failure`
         operations.
@@ -333,7 +368,7 @@ class Client(Administration, Keys):
         filters: Iterable[WatchFilter] = (),
         progress_notify: bool = False,
         fragment: bool = False,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> Watch:
         """Watch one key or a range, specified as in `get`. The result is both an iterator of events
         (`raftd.shared.pb.kv_pb2`) and a context manager.
@@ -359,14 +394,14 @@ class Client(Administration, Keys):
             fragment=fragment,
         )
         self._lifetime.check()
-        return self._watches.make(request, self._timeout if timeout is None else timeout)
+        return self._watches.make(request, timeout_of(timeout, self._timeout))
 
     def watch_request(self, request: WatchCreateRequest) -> Watch:
         """Like `watch`, but takes a request message and waits for a server without a timeout."""
         self._lifetime.check()
         return self._watches.make(request)
 
-    def cache(self, prefix: Data, *, stale_after: float = STALE_AFTER_S) -> Cache:
+    def cache(self, prefix: Data, *, stale_after: Duration = STALE_AFTER_S) -> Cache:
         """Cache the keys under `prefix` in a read-only mapping while the block runs.
 
         It survives failovers, compactions and restores. `wait(revision)` waits until it reflects a write.
@@ -375,7 +410,7 @@ class Client(Administration, Keys):
         return Cache(self, self._open_nursery(), to_bytes(prefix), stale_after, self._seen)
 
     async def compact(
-        self, revision: int, *, physical: bool = False, timeout: float | None = None
+        self, revision: int, *, physical: bool = False, timeout: Duration | None = None
     ) -> CompactionResponse:
         """Compact the history before `revision`. `physical` waits until it is deleted from the disk."""
         request = CompactionRequest(revision=revision, physical=physical)
@@ -384,35 +419,32 @@ class Client(Administration, Keys):
     # Leases
 
     async def lease_grant(
-        self, ttl: Duration, *, lease_id: int = 0, timeout: float | None = None
+        self, ttl: Duration, *, lease_id: int = 0, timeout: Duration | None = None
     ) -> LeaseGrantResponse:
         """Grant a lease of `ttl` seconds, to which keys can be attached.
 
-        The server may grant a longer TTL. It chooses the id if `lease_id` is 0.
+        A fraction is rounded up, and the server may grant a longer TTL. It chooses the id if `lease_id` is 0.
         """
         request = LeaseGrantRequest(TTL=whole_seconds_of(ttl), ID=lease_id)
         return await self._write(Kind.LEASE_GRANT, request, LeaseGrantResponse(), timeout)
 
-    async def lease_revoke(self, lease_id: LeaseId, *, timeout: float | None = None) -> LeaseRevokeResponse:
+    async def lease_revoke(
+        self, lease_id: LeaseId, *, timeout: Duration | None = None
+    ) -> LeaseRevokeResponse:
         """Revoke a lease and delete the keys attached to it."""
         request = LeaseRevokeRequest(ID=id_of(lease_id))
         self._keeper.revoking(request.ID)
         return await self._write(Kind.LEASE_REVOKE, request, LeaseRevokeResponse(), timeout)
 
     async def lease_keep_alive(
-        self, lease_id: LeaseId, *, timeout: float | None = None
+        self, lease_id: LeaseId, *, timeout: Duration | None = None
     ) -> LeaseKeepAliveResponse:
         """Renew a lease once. A TTL of 0 in the reply means that there is no such lease."""
-        return await unary.attempt(
-            self._side_link,
-            self._limits,
-            lambda link, _: renew_once(link, id_of(lease_id)),
-            self._deadline(timeout),
-            is_read=True,
-        )
+        renew = partial(renew_once, lease_id=id_of(lease_id))
+        return await self._operations.ask_on(renew, self._deadline(timeout))
 
     async def lease_time_to_live(
-        self, lease_id: LeaseId, *, keys: bool = False, timeout: float | None = None
+        self, lease_id: LeaseId, *, keys: bool = False, timeout: Duration | None = None
     ) -> LeaseTimeToLiveResponse:
         """Return a lease's remaining TTL and, with `keys`, the keys attached to it.
 
@@ -421,7 +453,7 @@ class Client(Administration, Keys):
         request = LeaseTimeToLiveRequest(ID=id_of(lease_id), keys=keys)
         return await self._operations.ask(request, LeaseTimeToLiveResponse(), self._deadline(timeout))
 
-    async def leases(self, *, timeout: float | None = None) -> LeaseLeasesResponse:
+    async def leases(self, *, timeout: Duration | None = None) -> LeaseLeasesResponse:
         """Return the ids of all leases."""
         return await self._operations.ask(
             LeaseLeasesRequest(), LeaseLeasesResponse(), self._deadline(timeout)
@@ -437,6 +469,7 @@ class Client(Administration, Keys):
         grant = await self.lease_grant(ttl_of(ttl), lease_id=lease_id)
         try:
             async with self.keep_lease(grant.ID, grant.TTL, granted_at=requested_at) as lease:
+                lease.confirm(grant.header)
                 yield lease
         finally:
             timeout_s = self._lease_limits.release_timeout_s
@@ -490,7 +523,7 @@ class Client(Administration, Keys):
         self,
         name: Data,
         *,
-        seconds: float | None = None,
+        seconds: Duration | None = None,
         cron: str | None = None,
         timezone: tzinfo = UTC,
         skip_missed: bool = False,
@@ -501,30 +534,32 @@ class Client(Administration, Keys):
         Ticks are due at multiples of `seconds` since 1970, or according to a `cron` expression in `timezone`.
         Missed ticks are delivered immediately, oldest first; with `skip_missed`, only the latest is. A tick
         is not redelivered if its worker dies. Each is a `clientctl.schedule.Tick` with a fencing token. The
-        first iteration raises `NotDone` if no server answers; later ones wait out an outage.
+        first iteration raises `NotDone` if no server answers; later ones wait out an outage. A wait may be
+        cancelled or interrupted: a tick that it has claimed comes at the next one. After a change of the
+        times, the schedule starts from the present.
         """
         times = Times(seconds, cron, timezone)
         return Schedule(self, to_bytes(name), times, self._lease_limits, skip_missed=skip_missed)
 
     # The same operations, taking request messages
 
-    async def execute_put(self, request: PutRequest, *, timeout: float | None = None) -> PutResponse:
+    async def execute_put(self, request: PutRequest, *, timeout: Duration | None = None) -> PutResponse:
         """Execute a put request."""
         return await self._write(Kind.PUT, request, PutResponse(), timeout)
 
     async def execute_range(
-        self, request: RangeRequest, *, min_revision: int = 0, timeout: float | None = None
+        self, request: RangeRequest, *, min_revision: int = 0, timeout: Duration | None = None
     ) -> RangeResponse:
         """Execute a range request. `min_revision` is as in `get`."""
         return await self._read(request, RangeResponse(), timeout, min_revision)
 
     async def execute_delete(
-        self, request: DeleteRangeRequest, *, timeout: float | None = None
+        self, request: DeleteRangeRequest, *, timeout: Duration | None = None
     ) -> DeleteRangeResponse:
         """Execute a delete request."""
         return await self._write(Kind.DELETE_RANGE, request, DeleteRangeResponse(), timeout)
 
-    async def execute_txn(self, request: TxnRequest, *, timeout: float | None = None) -> TxnResponse:
+    async def execute_txn(self, request: TxnRequest, *, timeout: Duration | None = None) -> TxnResponse:
         """Execute a transaction request."""
         check_nesting(request)
         if is_read_only(request):
@@ -534,7 +569,7 @@ class Client(Administration, Keys):
     # Callback-based operations
 
     def begin_writes(
-        self, kind: Kind, writes: Sequence[CallbackRequest], *, timeout: float | None = None
+        self, kind: Kind, writes: Sequence[CallbackRequest], *, timeout: Duration | None = None
     ) -> int:
         """Start writes from serialized requests without waiting, for callers that keep thousands in flight.
 
@@ -545,18 +580,22 @@ class Client(Administration, Keys):
         """
         return self._operations.begin_writes(kind, writes, self._deadline(timeout))
 
-    def begin_reads(self, reads: Sequence[CallbackRequest], *, timeout: float | None = None) -> int:
+    def begin_reads(self, reads: Sequence[CallbackRequest], *, timeout: Duration | None = None) -> int:
         """Like `begin_writes`, for serialized RangeRequests."""
         return self._operations.begin_reads(reads, self._deadline(timeout))
 
-    def _deadline(self, timeout: float | None) -> float:
+    def _deadline(self, timeout: Duration | None) -> float:
         self._lifetime.check()
-        return trio.current_time() + (self._timeout if timeout is None else timeout)
+        return trio.current_time() + timeout_of(timeout, self._timeout)
 
-    async def _write(self, kind: Kind, request: Message, reply: _Reply, timeout: float | None) -> _Reply:
+    async def _write(self, kind: Kind, request: Message, reply: _Reply, timeout: Duration | None) -> _Reply:
         return await self._operations.write(kind, request, reply, self._deadline(timeout))
 
     async def _read(
-        self, request: RangeRequest | TxnRequest, reply: _Reply, timeout: float | None, min_revision: int = 0
+        self,
+        request: RangeRequest | TxnRequest,
+        reply: _Reply,
+        timeout: Duration | None,
+        min_revision: int = 0,
     ) -> _Reply:
         return await self._operations.read(request, reply, self._deadline(timeout), min_revision)

@@ -210,6 +210,9 @@ ROUND_PAUSE_S: Final = 0.1
 HISTORY_TIMEOUT_S: Final = 3.0
 """How long a client that reconnects waits for a proxy to find its cluster, before it fails over."""
 
+LEADER_CHECK_S: Final = 0.25
+"""While a server serves none of a client's operations, the client asks it for its leader this often."""
+
 STALE_AFTER_S: Final = 10.0
 """A cache is stale if no server has confirmed it for this long. It checks three times per period."""
 

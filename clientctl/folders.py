@@ -19,6 +19,7 @@ from clientctl.config import (
     FOLDER_S,
     FOLDERS_COUNTED,
 )
+from clientctl.internal.durations import Duration
 from clientctl.internal.key_ranges import Data, key_range, prefix_end, to_bytes
 from clientctl.internal.kv_interface import Keys
 from clientctl.internal.pagination import key_beyond
@@ -57,7 +58,7 @@ async def folders(
     separator: Data = "/",
     start: Data = "",
     revision: int = 0,
-    timeout: float | None = None,
+    timeout: Duration | None = None,
 ) -> Page:
     """Return the folders and keys directly under a prefix: at most `FOLDER_ENTRIES`, fewer if reads are slow.
 
@@ -145,7 +146,7 @@ class _Search:
             self.cursor = None if beyond == _END else beyond
 
 
-async def _count(client: Keys, found: list[Entry], revision: int, timeout: float | None) -> None:
+async def _count(client: Keys, found: list[Entry], revision: int, timeout: Duration | None) -> None:
     """Fill in the key count of each folder, until the time budget is spent."""
     indexes = [at for at, entry in enumerate(found) if not entry.mod_revision]
     until = trio.current_time() + FOLDER_S

@@ -24,6 +24,7 @@ from clientctl.config import (
     TXN_OPERATIONS,
 )
 from clientctl.errors import Compacted, InvalidRequest, NotDone
+from clientctl.internal.durations import Duration, seconds_of
 from clientctl.internal.key_ranges import Data, key_range
 from clientctl.internal.kv_interface import Keys
 from clientctl.internal.pagination import Pages
@@ -89,11 +90,12 @@ async def history(
     from_key: bool = False,
     limit: int = HISTORY_CHANGES,
     deletions_only: bool = False,
-    timeout: float = TIMEOUT_S,
+    timeout: Duration = TIMEOUT_S,
 ) -> History:
     """Return the last `limit` changes of one key or a range, specified as in `Client.get`. With
     `deletions_only`, return only deletions. `timeout` applies to each response. Raises `NotDone`."""
     start, end = key_range(key, range_end, prefix=prefix, from_key=from_key)
+    timeout = seconds_of(timeout)
     present = await client.get(start, end, count_only=True, timeout=timeout)
     revision, oldest = present.header.revision, 1
     quiet_s = QUIET_S if await _reports_progress_early(client, timeout) else 0
@@ -209,12 +211,13 @@ async def differences(
     present_revision: int = 0,
     prefix: bool = False,
     from_key: bool = False,
-    timeout: float = TIMEOUT_S,
+    timeout: Duration = TIMEOUT_S,
 ) -> Differences:
     """Compare one key or a range, specified as in `Client.get`, between `revision` and `present_revision` (0
     for the latest). Leases are ignored. Raises `NotDone`, or ValueError if the differences exceed
     `REVERT_KEYS_MAX` keys or `REVERT_BYTES_MAX` bytes."""
     start, end = key_range(key, range_end, prefix=prefix, from_key=from_key)
+    timeout = seconds_of(timeout)
     present_revision = present_revision or await _revision(client, start, end, timeout)
     revisions = (revision, present_revision)
     changed = await _changed_keys(client, (start, end), revisions, timeout)
@@ -242,7 +245,7 @@ async def deletion(
     present_revision: int = 0,
     prefix: bool = False,
     from_key: bool = False,
-    timeout: float = TIMEOUT_S,
+    timeout: Duration = TIMEOUT_S,
 ) -> Differences:
     """Return the keys that were deleted at `revision` and have not been recreated, to pass to `take_back`.
     Arguments and errors are as for `differences`."""
@@ -256,7 +259,9 @@ async def deletion(
         from_key=from_key,
         timeout=timeout,
     )
-    present_revision = present_revision or await _revision(client, lost.key, lost.range_end, timeout)
+    present_revision = present_revision or await _revision(
+        client, lost.key, lost.range_end, seconds_of(timeout)
+    )
     gone = {each.key: each for each in lost.deleted().keys}
     if gone:
         first, end = min(gone), max(gone) + b"\0"
@@ -315,7 +320,7 @@ class _PairReader:
         return self._read.popleft()
 
 
-async def take_back(client: Keys, changes: Differences, *, timeout: float | None = None) -> bool:
+async def take_back(client: Keys, changes: Differences, *, timeout: Duration | None = None) -> bool:
     """Revert these keys to their past values in one transaction, without leases. If any of them was written
     after `changes.revision`, change nothing and return False. Raises the same errors as `Client.txn`."""
     operations: list[Operation] = [

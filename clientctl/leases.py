@@ -18,7 +18,7 @@ from clientctl.connection.shared_link import SharedLink
 from clientctl.errors import LeaseLost, not_done
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse
+from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse, ResponseHeader
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 
 
@@ -36,6 +36,7 @@ class Lease:
         self._clock = trio.lowlevel.current_clock()
         self._deadline = scope.deadline
         self._is_lost = self._is_revoked = False
+        self._cluster_id = 0
         # The blocks that a loss cancels. A lock of another blocking or asyncio client is in another Trio run.
         self._blocks = {scope: trio.lowlevel.current_trio_token()}
         # Used by `LeaseKeeper`: the send times of the renewals in flight, and when the next renewal is due.
@@ -74,11 +75,19 @@ class Lease:
         if scope.cancelled_caught or not self.remaining_s:
             raise lease_lost(self.id)
 
+    def confirm(self, header: ResponseHeader) -> None:
+        """Lose the lease if this reply about it is from another cluster than the first one. A restored
+        cluster may have the lease, but not the keys of its locks."""
+        self._cluster_id = self._cluster_id or header.cluster_id
+        if header.cluster_id not in (0, self._cluster_id):
+            self.refused()
+
     # Called by `LeaseKeeper`
 
     def renewed(self, response: LeaseKeepAliveResponse, pause_min_s: float) -> None:
         """Handle the server's response to a renewal."""
         sent_at = self.sent.popleft()
+        self.confirm(response.header)
         if response.TTL <= 0 or not self.remaining_s:
             self.refused()
         else:

@@ -1,37 +1,35 @@
 """A distributed scheduler: all workers wait for the next tick, and one claims it with a transaction.
 
-The schedule's key holds the last claimed tick as "TIME CLAIM": its due time in ISO 8601, and a random token
-by which a worker recognizes its own claim. A claim succeeds only if the key is unchanged since the worker
-read it.
+The schedule's key holds the last claimed tick as "TIME CLAIM TIMES": its due time in ISO 8601, a random token
+by which a worker recognizes its own claim, and a description of the schedule. A claim succeeds only if the
+key is unchanged since the worker read it.
 """
 
+import logging
 import secrets
+import weakref
+from collections import deque
+from collections.abc import Iterable
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta, tzinfo
-from typing import TYPE_CHECKING, Final, Self
+from datetime import UTC, datetime
+from functools import partial
+from typing import TYPE_CHECKING, Self
 
 import trio
 
 from clientctl.config import SCHEDULE_CHECK_S, LeaseLimits
 from clientctl.errors import Compacted, OutcomeUnknown
+from clientctl.internal.due_times import Times as Times
 from clientctl.internal.wait_queue import retry
 from clientctl.requests import compare, put_request
+from raftd.shared.etcd.lock_recipe import quoted
 from raftd.shared.pb.kv_pb2 import KeyValue
 from raftd.shared.pb.rpc_pb2 import Compare
 
 if TYPE_CHECKING:
     from clientctl.client import Client
 
-_MACROS: Final = {
-    "@hourly": "0 * * * *",
-    "@daily": "0 0 * * *",
-    "@midnight": "0 0 * * *",
-    "@weekly": "0 0 * * 0",
-    "@monthly": "0 0 1 * *",
-    "@yearly": "0 0 1 1 *",
-    "@annually": "0 0 1 1 *",
-}
-_EPOCH: Final = datetime.fromtimestamp(0, UTC)
+log = logging.getLogger("clientctl")
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,49 +49,19 @@ def now() -> datetime:
     return datetime.now(UTC)
 
 
-class Times:
-    """The due times of a schedule: multiples of `seconds` since 1970, or a cron expression in `timezone`.
-    Raises ValueError."""
+@dataclass(slots=True)
+class _Claim:
+    """An attempt to replace `last` by `value`. It `is_uncertain` once it may have succeeded unnoticed."""
 
-    def __init__(self, seconds: float | None, cron: str | None, timezone: tzinfo) -> None:
-        if (seconds is None) == (cron is None):
-            raise ValueError("give either seconds or cron")
-        if seconds is not None and not 0.001 <= seconds <= 1e9:
-            raise ValueError(f"seconds must be between 0.001 and 1e9, not {seconds}")
-        if not isinstance(cron, str | None):
-            raise TypeError('cron must be text, such as "0 3 * * *"')
-        if not isinstance(timezone, tzinfo):
-            raise TypeError('timezone must be a tzinfo, such as zoneinfo.ZoneInfo("Europe/Berlin")')
-        self._period = timedelta(seconds=seconds or 0)
-        self._cron, self._timezone = cron and _MACROS.get(cron.strip().lower(), cron), timezone
-        self.after(now())
-
-    def after(self, moment: datetime) -> datetime:
-        """Return the first due time after `moment`."""
-        if self._cron is None:
-            return self.latest(moment) + self._period
-        return self._by_cron(self._cron, moment, reverse=False)
-
-    def latest(self, moment: datetime) -> datetime:
-        """Return the last due time at or before `moment`."""
-        if self._cron is None:
-            return moment - (moment - _EPOCH) % self._period
-        return self._by_cron(self._cron, moment.replace(microsecond=0) + timedelta(seconds=1), reverse=True)
-
-    def _by_cron(self, cron: str, moment: datetime, *, reverse: bool) -> datetime:
-        from cronsim import CronSim, CronSimError  # most programs have no cron expression
-
-        try:
-            times = (it.astimezone(UTC) for it in CronSim(cron, moment.astimezone(self._timezone), reverse))
-            # In the repeated hour at the end of daylight saving time, a local time may fall on the wrong side
-            # of `moment`.
-            return next(it for it in times if (it < moment if reverse else it > moment))
-        except (CronSimError, StopIteration) as error:
-            raise ValueError(f"cron expression {cron!r}: {str(error) or 'it is never due'}") from None
+    last: KeyValue
+    due: datetime
+    value: bytes
+    is_uncertain: bool = False
 
 
 class Schedule:
-    """Returned by `Client.every`: an async iterator over the ticks that this worker claims."""
+    """Returned by `Client.every`: an async iterator over the ticks that this worker claims. If a step is
+    cancelled during its claim, the next step completes that."""
 
     def __init__(
         self, client: "Client", key: bytes, times: Times, limits: LeaseLimits, *, skip_missed: bool
@@ -103,7 +71,9 @@ class Schedule:
         self._times = times
         self._limits = limits
         self._skip_missed = skip_missed
-        self._has_connected = False
+        self._has_connected = self._has_adopted = False
+        self._interrupted: deque[_Claim] = deque()
+        weakref.finalize(self, _warn_of, key, self._interrupted)
 
     def __aiter__(self) -> Self:
         return self
@@ -113,6 +83,23 @@ class Schedule:
             await self._client.get(self._key)
             self._has_connected = True
         while True:
+            claim = self._interrupted.popleft() if self._interrupted else await self._next_claim()
+            try:
+                revision = await retry(partial(self._attempt, claim), self._limits)
+            except (trio.Cancelled, KeyboardInterrupt):
+                claim.is_uncertain = True
+                self._interrupted.append(claim)
+                raise
+            if revision:
+                return Tick(claim.due, revision, compare(self._key, "mod", "=", revision))
+
+    def warn_of(self, ticks: Iterable[Tick]) -> None:
+        """Report ticks that were claimed, but that their worker never came for."""
+        _warn_of(self._key, ticks)
+
+    async def _next_claim(self) -> _Claim:
+        """Wait until a tick is due."""
+        while True:
             last = await retry(self._last_claim, self._limits)
             due = self._times.after(self._time_of(last))
             if (wait_s := (due - now()).total_seconds()) > 0:
@@ -121,17 +108,28 @@ class Schedule:
                 continue
             if self._skip_missed:
                 due = max(due, self._times.latest(now()))
-            if revision := await self._claim(last, due):
-                return Tick(due, revision, compare(self._key, "mod", "=", revision))
+            return _Claim(last, due, self._value_of(due))
 
     async def _last_claim(self) -> KeyValue:
-        """Read the schedule's key. The first worker creates it with the current time, so past ticks never
-        run."""
-        while not (found := (await self._client.get(self._key)).kvs):
-            await self._client.txn(
-                [compare(self._key, "version", "=", 0)], [put_request(self._key, _claim_of(now()))]
-            )
-        return found[0]
+        """Read the schedule's key. The first worker of a new or changed schedule sets it to the current time,
+        so past ticks never run."""
+        while True:
+            found, since = (await self._client.get(self._key)).kvs, now()
+            # Only at a worker's start, or the workers of two schedules would keep resetting each other.
+            if found and (self._has_adopted or not self._is_of_other_times(found[0])):
+                self._has_adopted = True
+                return found[0]
+            if found:
+                since = max(since, self._time_of(found[0]))
+            unchanged = compare(self._key, "mod", "=", found[0].mod_revision if found else 0)
+            await self._client.txn([unchanged], [put_request(self._key, self._value_of(since))])
+
+    def _value_of(self, due: datetime) -> bytes:
+        return f"{due.isoformat()} {secrets.token_hex(8)} {self._times}".encode()
+
+    def _is_of_other_times(self, claim: KeyValue) -> bool:
+        """False also for the claims of earlier releases, which do not describe their schedule."""
+        return claim.value.split(b" ", 2)[2:] not in ([], [str(self._times).encode()])
 
     def _time_of(self, claim: KeyValue) -> datetime:
         try:
@@ -144,24 +142,17 @@ class Schedule:
             ) from None
         return moment if moment.tzinfo else moment.replace(tzinfo=UTC)
 
-    async def _claim(self, last: KeyValue, due: datetime) -> int:
+    async def _attempt(self, claim: _Claim) -> int:
         """Return the revision of this worker's claim, or 0 if another worker was first."""
-        claim = _claim_of(due)
-        unchanged = compare(self._key, "mod", "=", last.mod_revision)
-        is_uncertain = False
-
-        async def attempt() -> int:
-            nonlocal is_uncertain
-            try:
-                reply = await self._client.txn([unchanged], [put_request(self._key, claim)])
-            except OutcomeUnknown:
-                is_uncertain = True
-                raise
-            if reply.succeeded:
-                return reply.header.revision
-            return await self._own_claim_after(last, claim) if is_uncertain else 0
-
-        return await retry(attempt, self._limits)
+        unchanged = compare(self._key, "mod", "=", claim.last.mod_revision)
+        try:
+            reply = await self._client.txn([unchanged], [put_request(self._key, claim.value)])
+        except OutcomeUnknown:
+            claim.is_uncertain = True
+            raise
+        if reply.succeeded:
+            return reply.header.revision
+        return await self._own_claim_after(claim.last, claim.value) if claim.is_uncertain else 0
 
     async def _own_claim_after(self, last: KeyValue, claim: bytes) -> int:
         """Return the revision of the write that followed `last` if it was `claim`, else 0. Later claims may
@@ -174,5 +165,8 @@ class Schedule:
         return found[0].mod_revision if found and found[0].value == claim else 0
 
 
-def _claim_of(due: datetime) -> bytes:
-    return f"{due.isoformat()} {secrets.token_hex(8)}".encode()
+def _warn_of(key: bytes, ticks: Iterable[Tick | _Claim]) -> None:
+    for tick in ticks:
+        log.warning(
+            "schedule %s: a cancelled wait may have claimed the tick %s in vain", quoted(key), tick.due
+        )

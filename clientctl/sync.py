@@ -12,15 +12,15 @@
                 ...
 
 Threads may share a client. Ctrl-C cancels the current operation. A lost lease cannot interrupt blocking code:
-leaving the block raises `LeaseLost`, and `Lease.lost` can be polled before that.
+leaving the block raises `LeaseLost`, and `lost` can be polled before that.
 """
 
 import math
-from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, ContextDecorator, contextmanager, suppress
 from functools import partial
-from typing import Concatenate, ParamSpec, Self, TypeVar
+from os import PathLike
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
 import trio
 
@@ -30,7 +30,9 @@ from clientctl.config import ELECTION_TTL_S, LOCK_TTL_S, STALE_AFTER_S, TIMEOUT_
 from clientctl.errors import ClientClosed, KeyValueError, WaitTimeout
 from clientctl.internal.background_client import Background, PerProcess, documented_as, with_arguments
 from clientctl.internal.durations import Duration
+from clientctl.internal.machine_settings import arguments_of
 from clientctl.internal.thread_safe_handles import Lease, Lock, OpenCache, OpenElection, OpenMutex, usable
+from clientctl.internal.thread_safe_iterators import OpenIterator, OpenWatch
 from clientctl.requests import Data
 from clientctl.tls import Tls
 from clientctl.watch import Watch as WatchOnTrio
@@ -62,7 +64,7 @@ def _wrap_iterator(
 
     @documented_as(method, returns="Iterator")
     def iterate(client: "Client", /, *args: _P.args, **kwargs: _P.kwargs) -> Iterator[_R]:
-        return _blocking_iterator(client.thread, client, partial(method, client.on_trio, *args, **kwargs))
+        return _Iterator(client.thread, method(client.on_trio, *args, **kwargs), client)
 
     return iterate
 
@@ -77,21 +79,22 @@ def _wrap_watch(
     return watch
 
 
-def _blocking_iterator(
-    thread: TrioThread, owner: object, make: Callable[[], AsyncIterator[_R]]
-) -> Iterator[_R]:
-    """Return a blocking iterator. It is created eagerly, so that bad arguments raise here, and it references
-    `owner` to keep the client from being garbage collected."""
-    iterator = thread.wait(_as_async(make))
+class _Iterator(OpenIterator[_R], Generator[_R, None, None]):
+    """A blocking iterator. Unlike a generator, it survives an interrupted or failed step."""
 
-    def each(_: object) -> Iterator[_R]:
-        while True:
+    def send(self, value: None) -> _R:
+        while not self._is_closed:
+            if self._items:
+                return self._items.popleft()
             try:
-                yield thread.wait(iterator.__anext__)
+                self._thread.wait(self._fill)
             except StopAsyncIteration:
-                return
+                break
+        raise StopIteration
 
-    return each(owner)
+    def throw(self, error: Any, *_: Any) -> _R:
+        self._close()
+        raise error
 
 
 def _as_async(make: Callable[[], _T]) -> Callable[[], Awaitable[_T]]:
@@ -143,8 +146,8 @@ class Client:
         self,
         endpoints: Sequence[str] = ("127.0.0.1:2379",),
         *,
-        timeout: float = TIMEOUT_S,
-        dial_timeout: float = math.inf,
+        timeout: Duration = TIMEOUT_S,
+        dial_timeout: Duration = math.inf,
         tls: Tls | None = None,
         user: str = "",
         password: str = "",
@@ -164,6 +167,23 @@ class Client:
         except BaseException:
             self.close()
             raise
+
+    @classmethod
+    def from_config(
+        cls,
+        path: str | PathLike[str] | None = None,
+        *,
+        timeout: Duration | None = None,
+        user: str = "",
+        password: str = "",
+    ) -> Self:
+        """Create a client with the settings of the `clientctl` command, such as endpoints and certificates.
+
+        In order of precedence, they come from these arguments, from `CLIENTCTL_…` and `ETCDCTL_…` variables,
+        and from a TOML file: `path`, or else the one in `CLIENTCTL_CONFIG_FILE`, or else
+        `/etc/raftd/clientctl.toml` if it exists. Raises ValueError, which names the file or the variable.
+        """
+        return cls(**arguments_of(path, timeout, user, password))
 
     @property
     def thread(self) -> TrioThread:
@@ -187,6 +207,8 @@ class Client:
 
     put = _wrap_call(trio_client.Client.put)
     get = _wrap_call(trio_client.Client.get)
+    get_value = _wrap_call(trio_client.Client.get_value)
+    get_dict = _wrap_call(trio_client.Client.get_dict)
     delete = _wrap_call(trio_client.Client.delete)
     get_pages = _wrap_iterator(trio_client.Client.get_pages)
     every = _wrap_iterator(trio_client.Client.every)
@@ -218,11 +240,11 @@ class Client:
     ) -> "Mutex":
         return Mutex(self, name, ttl, lease, timeout)
 
-    def cache(self, prefix: Data, *, stale_after: float = STALE_AFTER_S) -> "Cache":
+    def cache(self, prefix: Data, *, stale_after: Duration = STALE_AFTER_S) -> "Cache":
         """Return a read-only mapping of the keys under `prefix`, kept current until it is closed or its
         `with` block ends.
 
-        The cache survives failovers and compactions. `wait(revision)` waits until it reflects a write.
+        It survives failovers, compactions and restores. `wait(revision)` waits until it reflects a write.
         `is_stale` is true if no server has confirmed its contents in the last `stale_after` seconds.
         """
         return Cache(self, prefix, stale_after)
@@ -233,12 +255,18 @@ class Client:
 
     execute_put = _wrap_call(trio_client.Client.execute_put)
     execute_range = _wrap_call(trio_client.Client.execute_range)
+    execute_range_pages = _wrap_iterator(trio_client.Client.execute_range_pages)
     execute_delete = _wrap_call(trio_client.Client.execute_delete)
     execute_txn = _wrap_call(trio_client.Client.execute_txn)
     call_once = _wrap_call(trio_client.Client.call_once)
 
     status = _wrap_call(trio_client.Client.status)
     counters = _wrap_call(trio_client.Client.counters)
+    top = _wrap_call(trio_client.Client.top)
+    sizes = _wrap_call(trio_client.Client.sizes)
+    leader_table = _wrap_call(trio_client.Client.leader_table)
+    member_names = _wrap_call(trio_client.Client.member_names)
+    history = _wrap_call(trio_client.Client.history)
     health = _wrap_call(trio_client.Client.health)
     hash_kv = _wrap_call(trio_client.Client.hash_kv)
     defragment = _wrap_call(trio_client.Client.defragment)
@@ -291,7 +319,7 @@ class Mutex(OpenMutex, ContextDecorator):
         _leave(self._to_release())
 
 
-class Watch:
+class Watch(OpenWatch):
     """An iterator over events. As a context manager, it waits until a server has created the watch.
 
     Reading raises `Compacted`, `WatchCanceled` or `NotDone` once all earlier events are delivered. Iteration
@@ -301,14 +329,16 @@ class Watch:
     def __init__(
         self, thread: TrioThread, make: Callable[[], WatchOnTrio], client: Client | None = None
     ) -> None:
-        self._client = client  # keeps the client alive as long as the watch
-        self._thread = thread
-        self._watch = thread.wait(_as_async(make))
-        self._events: deque[Event] = deque()
+        super().__init__(thread, make, client)
+        thread.wait(_as_async(self._on_trio))  # bad arguments raise here
 
     def __enter__(self) -> Self:
-        self._thread.wait(self._watch.__aenter__)
-        return self
+        try:
+            self._thread.wait(self._open)
+            return self
+        except BaseException:
+            self.close()
+            raise
 
     def __exit__(self, *_: object) -> None:
         self.close()
@@ -317,35 +347,32 @@ class Watch:
         return self
 
     def __next__(self) -> Event:
-        while not self._events:
+        while not self._has_event():
             try:
-                responses = self._thread.wait(self._watch.receive_all)
+                self._thread.wait(self._fill)
             except (trio.ClosedResourceError, ClientClosed):
                 raise StopIteration from None
-            self._events.extend(event for response in responses for event in response.events)
         return self._events.popleft()
 
-    def receive(self, *, timeout: float | None = None) -> WatchResponse:
+    def receive(self, *, timeout: Duration | None = None) -> WatchResponse:
         """Return the next response, which holds the events of one or more complete revisions.
 
         Raises `WaitTimeout` if none arrives within `timeout` seconds; the watch stays open.
         """
-        return self._thread.wait(partial(self._watch.receive, timeout=timeout))
+        while not self._has_response():
+            self._thread.wait(partial(self._fill, timeout))
+        return self._responses.popleft()
 
     def request_progress(self) -> None:
         """Request a progress notification: a response without events that carries the server's revision."""
-        self._thread.wait(_as_async(self._watch.request_progress))
-
-    def close(self) -> None:
-        """Cancel the watch and discard unread events."""
-        self._thread.call_soon(self._watch.close)
+        self._thread.wait(_as_async(lambda: self._on_trio().request_progress()))
 
 
 class Cache(OpenCache):
     """A read-only mapping of the keys under a prefix, kept current by a watch. A forked child reloads the
     prefix on first use; if no server answers, it starts from its parent's values."""
 
-    def __init__(self, client: Client, prefix: Data, stale_after: float) -> None:
+    def __init__(self, client: Client, prefix: Data, stale_after: Duration) -> None:
         self._client = client
         self._latest: cache.Cache | None = None
         """In a forked child, this is the parent's cache until the child has created its own."""
@@ -382,7 +409,7 @@ class Cache(OpenCache):
         assert self._latest is not None
         return self._latest
 
-    def wait(self, revision: int, *, timeout: float | None = None) -> cache.Snapshot:
+    def wait(self, revision: int, *, timeout: Duration | None = None) -> cache.Snapshot:
         """Wait until the cache reaches `revision`, and return a snapshot. The revision may come from a write
         to any key.
 
@@ -419,7 +446,7 @@ class Election(OpenElection):
 
     def observe(self) -> Iterator[KeyValue]:
         """Iterate over the key and value of each leader, starting with the current one."""
-        return _blocking_iterator(self._thread, self, self._election.observe)
+        return _Iterator(self._thread, self._election.observe(), self)
 
 
 class Leadership:

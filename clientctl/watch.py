@@ -14,6 +14,7 @@ import trio
 from clientctl.config import WatchLimits
 from clientctl.connection.watch_position import WatchPosition
 from clientctl.errors import WaitTimeout
+from clientctl.internal.durations import Duration, timeout_of
 from raftd.shared.pb.kv_pb2 import Event
 from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchResponse
 
@@ -112,7 +113,7 @@ class Watch:
             self._events.extend((await self.receive()).events)
         return self._events.popleft()
 
-    async def receive(self, *, timeout: float | None = None) -> WatchResponse:
+    async def receive(self, *, timeout: Duration | None = None) -> WatchResponse:
         """Return the next response, which holds the events of one or more complete revisions. An empty
         response is a progress notification: there were no events up to the revision in its header.
 
@@ -120,18 +121,18 @@ class Watch:
         """
         self._start()
         await trio.lowlevel.checkpoint()
-        deadline = math.inf if timeout is None else trio.current_time() + timeout
+        deadline = trio.current_time() + timeout_of(timeout)
         while not self._responses:
             if self.stage is Stage.RESTING:
                 self._stream.resume(self)
             if self._error is not None:
                 raise self._error
             if trio.current_time() >= deadline:
-                raise WaitTimeout.of("an event", timeout)
+                raise WaitTimeout.of("an event", timeout_of(timeout))
             await self._wait(deadline)
         return self._next()
 
-    async def receive_all(self, *, timeout: float | None = None) -> list[WatchResponse]:
+    async def receive_all(self, *, timeout: Duration | None = None) -> list[WatchResponse]:
         """Like `receive`, but also return all other buffered responses."""
         responses = [await self.receive(timeout=timeout)]
         while self._responses:

@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 import click
 from click.core import ParameterSource
 
-from clientctl.cli.settings import ETCDCTL, FLAGS, Settings, merged, settings_from
+from clientctl.cli.settings import ETCDCTL, FLAGS, Settings, merged, settings_from, variables_of
 
 _Decorated = TypeVar("_Decorated", bound=Callable[..., Any] | click.Command)
 
@@ -34,7 +34,7 @@ def global_options(*, root: bool = False) -> Callable[[_Decorated], _Decorated]:
                 metavar=flag.metavar,
                 help=flag.help,
                 expose_value=False,
-                envvar=_variables(name) if root else None,
+                envvar=variables_of(name) if root else None,
                 allow_from_autoenv=False,
                 hidden=not root or not flag.help,
                 callback=partial(_store_value, name),
@@ -42,16 +42,6 @@ def global_options(*, root: bool = False) -> Callable[[_Decorated], _Decorated]:
         return command
 
     return decorate
-
-
-def _variables(name: str) -> list[str]:
-    """Return a flag's environment variables, in order of precedence."""
-    own = [f"CLIENTCTL_{name.upper()}"]
-    if name == "config_file":
-        return own
-    if name == "timeout":
-        return [*own, "CLIENTCTL_COMMAND_TIMEOUT", "ETCDCTL_COMMAND_TIMEOUT"]
-    return [*own, f"ETCDCTL_{name.upper()}"]
 
 
 def _store_value(name: str, context: click.Context, parameter: click.Parameter, value: str | None) -> None:

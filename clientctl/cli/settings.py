@@ -80,6 +80,16 @@ def merged(lower: Mapping[str, Any], higher: Mapping[str, Any]) -> dict[str, Any
     return {**lower, **higher}
 
 
+def variables_of(name: str) -> list[str]:
+    """Return a flag's environment variables, in order of precedence."""
+    own = [f"CLIENTCTL_{name.upper()}"]
+    if name == "config_file":
+        return own
+    if name == "timeout":
+        return [*own, "CLIENTCTL_COMMAND_TIMEOUT", "ETCDCTL_COMMAND_TIMEOUT"]
+    return [*own, f"ETCDCTL_{name.upper()}"]
+
+
 def parse_duration(text: str) -> float:
     """Return the seconds in a duration such as `5s`, `300ms` or `1m30s`. A number without a unit is seconds.
 

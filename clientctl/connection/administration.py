@@ -18,6 +18,7 @@ from clientctl.connection.endpoints import parse_endpoint
 from clientctl.connection.history import first_table
 from clientctl.connection.unary import call_on
 from clientctl.errors import KeyValueError, error_of_unary_write, never_sent, not_done
+from clientctl.internal.durations import Duration, seconds_of, timeout_of
 from clientctl.internal.key_ranges import to_bytes
 from clientctl.requests import Consistency
 from clientctl.tls import Tls, check_transport
@@ -76,28 +77,28 @@ class Administration:
     def __init__(
         self,
         endpoints: Sequence[str],
-        timeout: float = TIMEOUT_S,
+        timeout: Duration = TIMEOUT_S,
         dial: links.Dial | None = None,
         tls: Tls | None = None,
-        dial_timeout: float = math.inf,
+        dial_timeout: Duration = math.inf,
         user: "User | None" = None,
     ) -> None:
         if dial is None:
             check_transport(endpoints, tls)
         self.endpoints = tuple(endpoints)
-        self._timeout = timeout
-        self._dial_timeout = dial_timeout
+        self._timeout = seconds_of(timeout)
+        self._dial_timeout = seconds_of(dial_timeout, "dial_timeout")
         self._dial = dial or links.dialling(tls)
         if user is not None:
             self._dial = user.dialling(self._dial)
 
-    async def status(self, endpoint: str, *, timeout: float | None = None) -> StatusResponse:
+    async def status(self, endpoint: str, *, timeout: Duration | None = None) -> StatusResponse:
         """Return the status of the server at `endpoint`: version, size, leader, term, indexes."""
         reply = await self._call(endpoint, links.MAINTENANCE["Status"], StatusRequest(), timeout)
         assert isinstance(reply, StatusResponse)
         return reply
 
-    async def counters(self, endpoint: str, *, timeout: float | None = None) -> dict[str, int]:
+    async def counters(self, endpoint: str, *, timeout: Duration | None = None) -> dict[str, int]:
         """Return the counters of the server at `endpoint` since it started, by name.
 
         The result is empty for servers without counters, such as etcd.
@@ -112,7 +113,7 @@ class Administration:
         return dict(reply.counters)
 
     async def top(
-        self, endpoint: str, *, rows: int = 0, timeout: float | None = None
+        self, endpoint: str, *, rows: int = 0, timeout: Duration | None = None
     ) -> usage_pb2.TopResponse:
         """Return the busiest clients and key prefixes of the server at `endpoint`: for each measure the
         `rows` highest, by default 20."""
@@ -127,7 +128,7 @@ class Administration:
         separator: str | bytes = b"/",
         depth: int = 1,
         progress: Callable[[float], None] | None = None,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> list[FolderSize]:
         """Return the sizes of the folders under `prefix`, `depth` levels deep, largest first.
 
@@ -165,7 +166,7 @@ class Administration:
                 return {} if table is None else {it.id: it.name for it in table.members}
         return {}
 
-    async def health(self, endpoint: str, *, timeout: float | None = None) -> None:
+    async def health(self, endpoint: str, *, timeout: Duration | None = None) -> None:
         """Check the server at `endpoint` with a linearizable read. Raises `NotDone` if it cannot serve
         one."""
         try:
@@ -178,10 +179,10 @@ class Administration:
             if table is not None and not table.leader:
                 raise not_done(*errors.NO_LEADER) from None
 
-    async def leader_table(self, endpoint: str, *, timeout: float | None = None) -> TableUpdate | None:
+    async def leader_table(self, endpoint: str, *, timeout: Duration | None = None) -> TableUpdate | None:
         """Return a server's view of the cluster, or None for etcd. Needs no authentication."""
         try:
-            with trio.move_on_after(self._timeout if timeout is None else timeout):
+            with trio.move_on_after(timeout_of(timeout, self._timeout)):
                 async with (
                     self._dial(parse_endpoint(endpoint)) as link,
                     link.stream(links.LEADER_TABLE["Watch"], WatchTableRequest()) as stream,
@@ -194,13 +195,15 @@ class Administration:
             raise not_done(status.code, status.text) from None
         raise not_done(errors.DEADLINE_EXCEEDED, "Deadline Exceeded")
 
-    async def history(self, endpoint: str | None = None, *, timeout: float | None = None) -> History | None:
+    async def history(
+        self, endpoint: str | None = None, *, timeout: Duration | None = None
+    ) -> History | None:
         """Return the identity of the cluster's history: its id, which every reply has as `header.cluster_id`,
         and the histories that it was restored or forced from. Needs no quorum. None for etcd and for earlier
         releases, which may use one id for different histories."""
         candidates = self.endpoints if endpoint is None else (endpoint,)
         try:
-            with trio.move_on_after(self._timeout if timeout is None else timeout):
+            with trio.move_on_after(timeout_of(timeout, self._timeout)):
                 table = await self._try_endpoints(
                     candidates, lambda link, _: first_table(link), timeout, _is_unavailable
                 )
@@ -210,7 +213,7 @@ class Administration:
         raise not_done(*errors.TIMEOUT)
 
     async def hash_kv(
-        self, endpoint: str, *, revision: int = 0, timeout: float | None = None
+        self, endpoint: str, *, revision: int = 0, timeout: Duration | None = None
     ) -> HashKVResponse:
         """Return the hash of the history up to `revision` (0 for the latest) on the server at `endpoint`.
 
@@ -235,7 +238,7 @@ class Administration:
         except Status as status:
             raise not_done(status.code, status.text) from None
 
-    async def defragment(self, endpoint: str, *, timeout: float | None = None) -> None:
+    async def defragment(self, endpoint: str, *, timeout: Duration | None = None) -> None:
         """Make the server at `endpoint` release the disk space left by deleted data.
 
         etcd serves no requests meanwhile. This can take a long time, so pass a `timeout`.
@@ -246,7 +249,7 @@ class Administration:
         self,
         *,
         endpoint: str | None = None,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
         consistency: Consistency = "linearizable",
     ) -> MemberListResponse:
         """Return the cluster's members. Without `endpoint`, the endpoints are tried until one answers. A
@@ -257,11 +260,11 @@ class Administration:
         assert isinstance(reply, MemberListResponse)
         return reply
 
-    async def alarm_list(self, *, timeout: float | None = None) -> AlarmResponse:
+    async def alarm_list(self, *, timeout: Duration | None = None) -> AlarmResponse:
         """Return the cluster's alarms. While a NOSPACE alarm is active, the cluster accepts no new data."""
         return await self._alarm(AlarmRequest(action=AlarmRequest.GET), timeout)
 
-    async def alarm_disarm(self, *, timeout: float | None = None) -> AlarmResponse:
+    async def alarm_disarm(self, *, timeout: Duration | None = None) -> AlarmResponse:
         """Clear all alarms, and return those that were cleared. `timeout` applies to each call."""
         cleared = AlarmResponse()
         for alarm in (await self.alarm_list(timeout=timeout)).alarms:
@@ -269,13 +272,13 @@ class Administration:
             cleared.alarms.extend((await self._alarm(request, timeout)).alarms)
         return cleared
 
-    async def _alarm(self, request: AlarmRequest, timeout: float | None) -> AlarmResponse:
+    async def _alarm(self, request: AlarmRequest, timeout: Duration | None) -> AlarmResponse:
         reply = await self._call_any(self.endpoints, links.MAINTENANCE["Alarm"], request, timeout)
         assert isinstance(reply, AlarmResponse)
         return reply
 
     async def member_add(
-        self, peer_urls: Sequence[str], *, learner: bool = False, timeout: float | None = None
+        self, peer_urls: Sequence[str], *, learner: bool = False, timeout: Duration | None = None
     ) -> MemberAddResponse:
         """Add a member that its peers will reach at `peer_urls`. Start its node afterwards.
 
@@ -285,26 +288,28 @@ class Administration:
         request = MemberAddRequest(peerURLs=peer_urls, isLearner=learner)
         return await self._change_membership("MemberAdd", request, MemberAddResponse, timeout)
 
-    async def member_remove(self, member_id: int, *, timeout: float | None = None) -> MemberRemoveResponse:
+    async def member_remove(self, member_id: int, *, timeout: Duration | None = None) -> MemberRemoveResponse:
         """Remove a member; its node stops."""
         return await self._change_membership(
             "MemberRemove", MemberRemoveRequest(ID=member_id), MemberRemoveResponse, timeout
         )
 
     async def member_update(
-        self, member_id: int, peer_urls: Sequence[str], *, timeout: float | None = None
+        self, member_id: int, peer_urls: Sequence[str], *, timeout: Duration | None = None
     ) -> MemberUpdateResponse:
         """Change a member's peer URLs."""
         request = MemberUpdateRequest(ID=member_id, peerURLs=peer_urls)
         return await self._change_membership("MemberUpdate", request, MemberUpdateResponse, timeout)
 
-    async def member_promote(self, member_id: int, *, timeout: float | None = None) -> MemberPromoteResponse:
+    async def member_promote(
+        self, member_id: int, *, timeout: Duration | None = None
+    ) -> MemberPromoteResponse:
         """Promote a learner that has caught up to a voter."""
         request = MemberPromoteRequest(ID=member_id)
         return await self._change_membership("MemberPromote", request, MemberPromoteResponse, timeout)
 
     async def _change_membership(
-        self, method: str, request: Any, kind: type[_Reply], timeout: float | None
+        self, method: str, request: Any, kind: type[_Reply], timeout: Duration | None
     ) -> _Reply:
         reply = await self.call_once(links.CLUSTER[method], request, timeout=timeout)
         assert isinstance(reply, kind)
@@ -316,7 +321,7 @@ class Administration:
         request: Message,
         *,
         endpoint: str | None = None,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> Any:
         """Call any unary method at most once, and return its reply. Without `endpoint`, the first reachable
         endpoint is used.
@@ -362,7 +367,7 @@ class Administration:
                 await trio.to_thread.run_sync(file.discard)
 
     async def _call_any(
-        self, endpoints: Sequence[str], method: MethodDescriptor, request: Any, timeout: float | None
+        self, endpoints: Sequence[str], method: MethodDescriptor, request: Any, timeout: Duration | None
     ) -> Any:
         """Make a unary call that is safe to retry, failing over between endpoints."""
         try:
@@ -376,7 +381,7 @@ class Administration:
         self,
         endpoints: Sequence[str],
         operate: Callable[[links.Link, float], Awaitable[_Value]],
-        timeout: float | None,
+        timeout: Duration | None,
         is_retryable: Callable[[Status], bool],
     ) -> _Value:
         """Call `operate` with a connection and the remaining seconds, cycling through the endpoints until one
@@ -385,7 +390,7 @@ class Administration:
         Raises the first `Status` that is not retryable, or else the last one.
         """
         started = trio.current_time()
-        deadline = started + (self._timeout if timeout is None else timeout)
+        deadline = started + timeout_of(timeout, self._timeout)
         while True:
             for endpoint in endpoints:
                 try:
@@ -400,10 +405,10 @@ class Administration:
             await trio.sleep(ROUND_PAUSE_S)
 
     async def _call(
-        self, endpoint: str, method: MethodDescriptor, request: Any, timeout: float | None
+        self, endpoint: str, method: MethodDescriptor, request: Any, timeout: Duration | None
     ) -> Any:
         """Make a unary call that changes no data, on a new connection to `endpoint`."""
-        timeout_s = self._timeout if timeout is None else timeout
+        timeout_s = timeout_of(timeout, self._timeout)
         try:
             async with self._dial(parse_endpoint(endpoint)) as link:
                 return await link.unary(method, request, timeout=timeout_s)

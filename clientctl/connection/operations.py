@@ -1,7 +1,7 @@
 """Sends a client's operations on the session stream, or as unary calls if the server has no sessions
 (etcd)."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from itertools import takewhile
 from typing import Any, TypeVar, cast
@@ -93,6 +93,15 @@ class Operations:
     async def ask(self, request: Message, reply: _Reply, deadline: float) -> _Reply:
         """Execute a read-only request that the session stream does not support."""
         return await self._call(request, reply, deadline, is_read=True)
+
+    async def ask_on(self, operate: Callable[[links.Link], Awaitable[_Reply]], deadline: float) -> _Reply:
+        """Like `ask`, for a function that makes its own call on a connection."""
+        try:
+            return await unary.attempt(
+                self._side_link, self._limits, lambda link, _: operate(link), deadline, is_read=True
+            )
+        except KeyValueError as error:
+            raise _with_reason(error, self._side_link.last_error) from None
 
     def _parse_reply(self, reply: _Reply, body: bytes, error: KeyValueError | None) -> _Reply:
         """Parse the response body into `reply`, or raise `error`."""

@@ -5,6 +5,7 @@ from collections.abc import Mapping
 import trio
 
 from clientctl.connection.history import Seen, history_at
+from clientctl.connection.leader_check import LeaderCheck
 from clientctl.connection.link import SESSION_STREAM, Link
 from clientctl.connection.shared_link import SharedLink
 from raftd.shared import errors
@@ -24,6 +25,7 @@ class PipelineDriver:
     def __init__(self, link: SharedLink, pipeline: Pipeline, session: Session, seen: Seen) -> None:
         self.lacks_sessions = False
         self.link = link
+        self.leader_check = LeaderCheck(link, pipeline)
         self._pipeline = pipeline
         self._session = session
         self._seen = seen
@@ -31,6 +33,8 @@ class PipelineDriver:
 
     def timeout_reason(self) -> str:
         """Return a reason for an operation that timed out."""
+        if self.leader_check.is_leaderless:
+            return errors.NO_LEADER.text
         if self._pipeline.connected:
             return self._pipeline.unavailable_reason or f"no answer from {self.link.address}"
         return self.link.last_error or f"no connection to {self.link.address} yet"
@@ -38,6 +42,7 @@ class PipelineDriver:
     def wake(self) -> None:
         """Connect if necessary. Call this before adding an operation to the pipeline."""
         self._wanted.set()
+        self.leader_check.wake()
 
     async def run(self) -> None:
         """Drive the pipeline until cancelled, or until a server has no sessions."""

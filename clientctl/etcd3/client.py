@@ -1,6 +1,5 @@
 """A client with the methods and arguments of python-etcd3's."""
 
-import math
 import shutil
 import tempfile
 from collections.abc import Iterator, Sequence
@@ -16,6 +15,7 @@ from clientctl.etcd3.members import Member
 from clientctl.etcd3.transactions import BaseCompare, Part, Transactions, request_of
 from clientctl.etcd3.utils import increment_last_byte, lease_to_id, to_bytes
 from clientctl.etcd3.watch import Callback, Watcher, WatchResponse
+from clientctl.internal.durations import Duration, timeout_of
 from clientctl.requests import (
     Data,
     SortOrder,
@@ -87,7 +87,7 @@ class Etcd3Client:
         ca_cert: str | None = None,
         cert_key: str | None = None,
         cert_cert: str | None = None,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
         user: str | None = None,
         password: str | None = None,
         grpc_options: object = None,
@@ -102,7 +102,7 @@ class Etcd3Client:
         with translated():
             self._client = Client(
                 [f"{'https' if self.uses_secure_channel else 'http'}://{host}:{port}"],
-                timeout=math.inf if timeout is None else timeout,
+                timeout=timeout_of(timeout),
                 dial_timeout=DIAL_S,
                 tls=None if ca_cert is None else Tls(ca_cert, cert_cert or "", cert_key or ""),
                 user=user or "",
@@ -286,7 +286,9 @@ class Etcd3Client:
     def watch_prefix(self, key_prefix: Data, **options: Any) -> tuple[Iterator[Event], Any]:
         return self.watch(key_prefix, **options, range_end=_end_of(key_prefix))
 
-    def watch_once_response(self, key: Data, timeout: float | None = None, **options: Any) -> WatchResponse:
+    def watch_once_response(
+        self, key: Data, timeout: Duration | None = None, **options: Any
+    ) -> WatchResponse:
         """Return the first response of a watch. Raises WatchTimedOut after `timeout` seconds."""
         with translated():
             watch = self.watcher.begin(key, **options)
@@ -298,20 +300,20 @@ class Etcd3Client:
             raise ConnectionFailedError("this client is closed")
         return response
 
-    def watch_once(self, key: Data, timeout: float | None = None, **options: Any) -> Event:
+    def watch_once(self, key: Data, timeout: Duration | None = None, **options: Any) -> Event:
         return self.watch_once_response(key, timeout, **options).events[0]
 
     def watch_prefix_once_response(
-        self, key_prefix: Data, timeout: float | None = None, **options: Any
+        self, key_prefix: Data, timeout: Duration | None = None, **options: Any
     ) -> WatchResponse:
         return self.watch_once_response(key_prefix, timeout, **options, range_end=_end_of(key_prefix))
 
-    def watch_prefix_once(self, key_prefix: Data, timeout: float | None = None, **options: Any) -> Event:
+    def watch_prefix_once(self, key_prefix: Data, timeout: Duration | None = None, **options: Any) -> Event:
         return self.watch_once(key_prefix, timeout, **options, range_end=_end_of(key_prefix))
 
     # Leases and locks
 
-    def lease(self, ttl: int, lease_id: int | None = None) -> Lease:
+    def lease(self, ttl: Duration, lease_id: int | None = None) -> Lease:
         """Grant a lease of `ttl` seconds."""
         with translated():
             granted = self._client.lease_grant(ttl, lease_id=lease_id or 0)
@@ -330,7 +332,7 @@ class Etcd3Client:
         with translated():
             return self._client.lease_time_to_live(lease_id, keys=True)
 
-    def lock(self, name: str, ttl: int = 60) -> Lock:
+    def lock(self, name: str, ttl: Duration = 60) -> Lock:
         return Lock(name, ttl=ttl, etcd_client=self)
 
     # The cluster
@@ -407,7 +409,7 @@ def client(
     ca_cert: str | None = None,
     cert_key: str | None = None,
     cert_cert: str | None = None,
-    timeout: float | None = None,
+    timeout: Duration | None = None,
     user: str | None = None,
     password: str | None = None,
     grpc_options: object = None,

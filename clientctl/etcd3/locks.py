@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Self
 
 from clientctl.etcd3.exceptions import WatchTimedOut
 from clientctl.etcd3.leases import Lease
+from clientctl.internal.durations import Duration, seconds_of
 from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveResponse, WatchCreateRequest
 
 if TYPE_CHECKING:
@@ -18,7 +19,7 @@ class Lock:
 
     lock_prefix = "/locks/"
 
-    def __init__(self, name: str, ttl: int = 60, etcd_client: "Etcd3Client | None" = None) -> None:
+    def __init__(self, name: str, ttl: Duration = 60, etcd_client: "Etcd3Client | None" = None) -> None:
         self.name = name
         self.ttl = ttl
         if etcd_client is not None:
@@ -27,10 +28,10 @@ class Lock:
         self.lease: Lease | None = None
         self.uuid = uuid.uuid1().bytes
 
-    def acquire(self, timeout: float | None = 10) -> bool:
+    def acquire(self, timeout: Duration | None = 10) -> bool:
         """Return True once the lock is held, or False after `timeout` seconds; None waits for ever."""
         client, parts = self.etcd_client, self.etcd_client.transactions
-        deadline = None if timeout is None else time.monotonic() + timeout
+        deadline = None if timeout is None else time.monotonic() + seconds_of(timeout)
         while True:
             lease = client.lease(self.ttl)
             reply = client.execute_transaction(
@@ -73,7 +74,7 @@ class Lock:
         return self.etcd_client.get(self.key)[0] == self.uuid
 
     def __enter__(self) -> Self:
-        self.acquire()
+        self.acquire(timeout=None)  # python-etcd3 gives up after 10 s, and runs the block without the lock
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -1,7 +1,6 @@
 """python-etcd3's watches: iterators, and callbacks that run on their own threads."""
 
 import logging
-import math
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
@@ -14,6 +13,7 @@ from clientctl.errors import ClientClosed, KeyValueError
 from clientctl.etcd3.events import Event, new_event
 from clientctl.etcd3.exceptions import WatchTimedOut, translated
 from clientctl.etcd3.utils import to_bytes
+from clientctl.internal.durations import Duration, timeout_of
 from clientctl.requests import Data
 from clientctl.sync import Client
 from raftd.shared.pb.rpc_pb2 import ResponseHeader, WatchCreateRequest
@@ -38,11 +38,11 @@ class Watch:
     """A watch that the server has created or rejected. Responses beyond the client's buffer stay on the
     server until the reader catches up."""
 
-    def __init__(self, client: Client, request: WatchCreateRequest, timeout: float | None) -> None:
+    def __init__(self, client: Client, request: WatchCreateRequest, timeout: Duration | None) -> None:
         """Create the watch within `timeout` seconds, or raise WatchTimedOut."""
         self._client = client
         self._thread, self._on_trio = client.thread, client.on_trio
-        self._thread.wait(partial(self._begin, request, math.inf if timeout is None else timeout))
+        self._thread.wait(partial(self._begin, request, timeout_of(timeout)))
 
     async def _begin(self, request: WatchCreateRequest, timeout: float) -> None:
         self._watch = self._on_trio.watch_request(request)
@@ -52,12 +52,12 @@ class Watch:
             return
         raise WatchTimedOut
 
-    def receive(self, timeout: float | None = None) -> WatchResponse | None:
+    def receive(self, timeout: Duration | None = None) -> WatchResponse | None:
         """Return the next response, or None if the watch or its client was closed. Raises the error that
         ended the watch on the server, or WatchTimedOut after `timeout` seconds."""
         try:
             with translated():
-                answer = self._thread.wait(partial(self._receive, math.inf if timeout is None else timeout))
+                answer = self._thread.wait(partial(self._receive, timeout_of(timeout)))
         except (trio.ClosedResourceError, ClientClosed):
             return None
         return WatchResponse(answer.header, [new_event(event) for event in answer.events])
@@ -95,7 +95,7 @@ class Watch:
 class Watcher:
     """All watches of one client. `timeout` limits the creation of each watch, in seconds."""
 
-    def __init__(self, client: Client, timeout: float | None) -> None:
+    def __init__(self, client: Client, timeout: Duration | None) -> None:
         self._client = client
         self._timeout = timeout
         self._watches: dict[int, Watch] = {}

@@ -2,6 +2,7 @@
 
 from abc import abstractmethod
 
+from clientctl.internal.durations import Duration
 from clientctl.internal.pagination import PagedReads
 from raftd.shared.pb.rpc_pb2 import TxnRequest, TxnResponse
 
@@ -10,5 +11,5 @@ class Keys(PagedReads):
     """Reads and writes keys. Implemented by `Client`, and by servers that execute the requests themselves."""
 
     @abstractmethod
-    async def execute_txn(self, request: TxnRequest, *, timeout: float | None = None) -> TxnResponse:
+    async def execute_txn(self, request: TxnRequest, *, timeout: Duration | None = None) -> TxnResponse:
         """Execute a transaction request."""

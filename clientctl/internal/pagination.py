@@ -13,6 +13,7 @@ from clientctl.config import (
     PAGE_SPAN_GROWTH_MAX,
 )
 from clientctl.errors import HistoryForked, NotDone
+from clientctl.internal.durations import Duration
 from clientctl.internal.key_ranges import Data
 from clientctl.requests import Consistency, range_request
 from raftd.shared import errors
@@ -22,7 +23,7 @@ from raftd.shared.pb.rpc_pb2 import RangeRequest, RangeResponse
 
 class _Read(Protocol):
     def __call__(
-        self, request: RangeRequest, *, min_revision: int = 0, timeout: float | None = None
+        self, request: RangeRequest, *, min_revision: int = 0, timeout: Duration | None = None
     ) -> Awaitable[RangeResponse]: ...
 
 
@@ -36,7 +37,7 @@ class Pages:
     the whole range; each later one ends where it is expected to contain twice the keys needed.
     """
 
-    def __init__(self, read: _Read, request: RangeRequest, timeout: float | None) -> None:
+    def __init__(self, read: _Read, request: RangeRequest, timeout: Duration | None) -> None:
         self._read = read
         self._timeout = timeout
         self._next: RangeRequest | None = RangeRequest()
@@ -143,7 +144,7 @@ class PagedReads(ABC):
         revision: int = 0,
         consistency: Consistency = "linearizable",
         keys_only: bool = False,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> Pages:
         """Read a range of any size, specified as in `get`. Returns an iterator of RangeResponse.
 
@@ -162,13 +163,13 @@ class PagedReads(ABC):
         )
         return self.execute_range_pages(request, timeout=timeout)
 
-    def execute_range_pages(self, request: RangeRequest, *, timeout: float | None = None) -> Pages:
+    def execute_range_pages(self, request: RangeRequest, *, timeout: Duration | None = None) -> Pages:
         """Like `get_pages`, but takes a request message."""
         return Pages(self.execute_range, request, timeout)
 
     @abstractmethod
     async def execute_range(
-        self, request: RangeRequest, *, min_revision: int = 0, timeout: float | None = None
+        self, request: RangeRequest, *, min_revision: int = 0, timeout: Duration | None = None
     ) -> RangeResponse:
         """Execute a range request. `min_revision` is as in `get`."""
 

@@ -66,7 +66,7 @@ class QueueEntry:
         self.has_left = False
         self.gone = trio.Event()
         self._client = client
-        self._lease = lease
+        self.lease = lease
         self._limits = limits
         self._refusal: InvalidRequest | None = None
 
@@ -78,7 +78,7 @@ class QueueEntry:
     @property
     def is_lost(self) -> bool:
         """True if the key is deleted, or may be."""
-        return self.has_left or self._lease.lost
+        return self.has_left or self.lease.lost
 
     async def leave(self) -> None:
         """Delete the key, even if the caller is being cancelled.
@@ -109,7 +109,7 @@ class QueueEntry:
                 else:
                     await self._client.execute_delete(delete_request(self.key))
             except KeyValueError:
-                if not self._lease.lost:
+                if not self.lease.lost:
                     raise
 
         try:
@@ -171,13 +171,12 @@ class KeyQueue:
                 lease = await stack.enter_async_context(self._client.lease(ttl))
             else:
                 stack.enter_context(lease.guard())
-            # The deadline only limits the wait for other holders, so a timeout of 0 still acquires a free
-            # lock.
+            # The deadline only limits the wait for other holders, so a timeout of 0 still takes a free lock.
             with trio.move_on_at(deadline + TIMEOUT_S) as waiting:
                 entry = await self._entry_of(lease)
                 entry.users += 1
                 stack.push_async_callback(self._stop_using, entry, owns_lease)
-                if not await self._enter(entry, lease.id, value):
+                if not await self._enter(entry, value):
                     await self._wait_for_turn(entry, deadline, waiting)
             if waiting.cancelled_caught:
                 raise WaitTimeout.of(lock_recipe.quoted(self._name), timeout_s)
@@ -203,28 +202,31 @@ class KeyQueue:
         """Read the first key of the queue."""
         return await self._client.execute_range(lock_recipe.first(self._name))
 
-    async def _read(self, request: RangeRequest) -> RangeResponse:
-        return await retry(lambda: self._client.execute_range(request), self._limits)
-
     async def _transact(self, request: TxnRequest) -> TxnResponse:
         return await retry(lambda: self._client.execute_txn(request), self._limits)
 
-    async def _enter(self, entry: QueueEntry, lease_id: int, value: bytes) -> bool:
+    async def _enter(self, entry: QueueEntry, value: bytes) -> bool:
         """Create the entry's key, or update its value if it exists. Return whether the key is known to be
         first in the queue."""
-        reply = await self._transact(lock_recipe.entry(self._name, lease_id, value))
+        reply = await self._transact(lock_recipe.entry(self._name, entry.lease.id, value))
+        entry.lease.confirm(reply.header)
         if reply.succeeded:
             entry.revision = reply.header.revision
             return lock_recipe.is_first(entry.key, reply)
         found = reply.responses[0].response_range.kvs[0]
         entry.revision = found.create_revision
         if found.value != value:
-            await self._transact(lock_recipe.change(entry.key, entry.revision, lease_id, value))
+            await self._transact(lock_recipe.change(entry.key, entry.revision, entry.lease.id, value))
         return False
 
     async def _wait_for_turn(self, entry: QueueEntry, deadline: float, waiting: trio.CancelScope) -> None:
         """Wait until every older key is deleted, or cancel `waiting` if one remains at the deadline. Raises
         `LeaseLost` if the entry itself was deleted meanwhile."""
+
+        async def read(request: RangeRequest) -> RangeResponse:
+            reply = await retry(lambda: self._client.execute_range(request), self._limits)
+            entry.lease.confirm(reply.header)
+            return reply
 
         async def until_deleted(key: bytes, start_revision: int) -> None:
             waiting.deadline = deadline
@@ -232,7 +234,7 @@ class KeyQueue:
 
         try:
             turn = await lock_recipe.wait_for_turn(
-                self._name, entry.key, entry.revision, self._read, until_deleted, self._warn
+                self._name, entry.key, entry.revision, read, until_deleted, self._warn
             )
         except lock_recipe.Obstructed as error:
             raise InvalidRequest(errors.FAILED_PRECONDITION, str(error)) from None

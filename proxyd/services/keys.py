@@ -7,6 +7,7 @@ from typing import Any
 
 from clientctl.folders import folders
 from clientctl.history import Differences, deletion, differences, take_back
+from clientctl.internal.durations import Duration
 from clientctl.internal.kv_interface import Keys
 from raftd.shared import errors
 from raftd.shared.errors import Status
@@ -26,12 +27,12 @@ class _CallersKeys(Keys):
         self._call = call
 
     async def execute_range(
-        self, request: RangeRequest, *, min_revision: int = 0, timeout: float | None = None
+        self, request: RangeRequest, *, min_revision: int = 0, timeout: Duration | None = None
     ) -> RangeResponse:
         reply = await self._kv.range(request.SerializeToString(), self._call)
         return RangeResponse.FromString(bytes(reply))
 
-    async def execute_txn(self, request: TxnRequest, *, timeout: float | None = None) -> TxnResponse:
+    async def execute_txn(self, request: TxnRequest, *, timeout: Duration | None = None) -> TxnResponse:
         return TxnResponse.FromString(bytes(await self._kv.txn(request.SerializeToString(), self._call)))
 
 

@@ -10,10 +10,12 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from clientctl import Client, aio
+from clientctl import Client, aio, etcd3
 from clientctl.config import LeaseLimits
 from clientctl.errors import InvalidRequest, LeaseLost, NotDone, WaitTimeout
+from clientctl.etcd3.exceptions import WatchTimedOut
 from raftd.shared import errors
+from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveResponse
 from raftd.testing import Cluster
 from tests.clientctl.three_clients import BOUND_S, block, done, each_async_client, each_client
 
@@ -297,3 +299,63 @@ def test_ctrl_c_at_any_call_of_entering_leaves_the_client_usable(cluster, way):
             assert not second.is_alive(), number
     assert number > 20
     client.close()
+
+
+@pytest.mark.parametrize("told_by", ["renewal", "turn"])
+async def test_a_reply_of_another_cluster_loses_the_lock(cluster, rival, monkeypatch, told_by):
+    """A restored cluster may have the lease, but not its keys."""
+
+    async def read_elsewhere(request):
+        if ahead.locked():
+            ahead.release()
+        reply = await Client.execute_range(client, request)
+        reply.header.cluster_id += 1
+        return reply
+
+    async def hold():
+        async with client.lock("name", ttl=600) as lock:
+            assert told_by == "renewal"
+            lock.lease.sent.append(trio.current_time())
+            lock.lease.renewed(LeaseKeepAliveResponse(TTL=600, header={"cluster_id": 1}), 0)
+            assert lock.lost
+            await forever()
+
+    ahead = rival.lock("name")
+    async with Client(cluster.endpoints) as client:
+        if told_by == "turn":
+            ahead.acquire()
+            monkeypatch.setattr(client, "execute_range", read_elsewhere)
+        with pytest.raises(LeaseLost):
+            await hold()
+
+
+async def test_closing_a_trio_client_ends_what_acquire_began(cluster, rival):
+    async def wait():
+        with pytest.raises(trio.ClosedResourceError):
+            await client.lock("name", ttl=600).acquire()
+
+    with trio.fail_after(BOUND_S):
+        async with trio.open_nursery() as tasks, Client(cluster.endpoints) as client:
+            lock = client.lock("name", ttl=600)
+            await lock.acquire()
+            async with client.watch("name/", prefix=True) as queue:
+                tasks.start_soon(wait)
+                await anext(queue)
+            for _ in range(10):  # meanwhile the waiter begins to watch
+                await client.get("name")
+    assert lock.lost
+
+
+def test_the_block_of_an_etcd3_lock_never_runs_without_it(cluster, monkeypatch):
+    def wait(key, timeout, **_):
+        """The holder keeps the lock for longer than any timeout."""
+        if timeout is not None:
+            raise WatchTimedOut
+        holder.release()
+
+    with etcd3.client(cluster.host, cluster.port) as client:
+        holder = client.lock("name", ttl=timedelta(minutes=10))
+        assert holder.acquire(timeout=timedelta(seconds=1))
+        monkeypatch.setattr(client, "watch_once", wait)
+        with client.lock("name") as second:
+            assert second.is_acquired()

@@ -1,12 +1,14 @@
 """`Client.every`, at a raftd and at an etcd, with a wall clock that the tests set."""
 
 import asyncio
+import gc
 from contextlib import aclosing
 from datetime import UTC, datetime, timedelta
 from itertools import islice, pairwise
 from zoneinfo import ZoneInfo
 
 import pytest
+import pytz
 import trio
 
 from clientctl import aio, schedule, sync
@@ -14,6 +16,7 @@ from clientctl.client import Client
 from clientctl.errors import NotDone, OutcomeUnknown
 from clientctl.schedule import Times
 from raftd.testing import Cluster
+from tests.clientctl.test_sync import at_line
 
 NOON = datetime(2030, 1, 1, 12, tzinfo=UTC)
 MINUTE = timedelta(minutes=1)
@@ -138,6 +141,8 @@ def test_the_blocking_and_the_asyncio_client_share_a_schedule(endpoint_of_either
         {"seconds": 0},
         {"seconds": float("nan")},
         {"cron": "nightly"},
+        {"cron": "61 0 3 * * *"},
+        {"cron": "0 0 3 * * * 2030"},
         {"cron": "0 0 30 2 *"},
     ],
     ids=str,
@@ -185,3 +190,121 @@ def test_an_asyncio_schedule_survives_a_timeout(endpoint_of_either, name, set_cl
 )
 def test_the_macros_of_cron(macro, due):
     assert Times(None, macro, UTC).after(datetime(2026, 3, 4, 12, tzinfo=UTC)) == datetime(*due, tzinfo=UTC)
+
+
+@pytest.fixture
+def stall_claim(monkeypatch):
+    """The first claim stops before or after its transaction, until it is cancelled."""
+
+    def install(client, *, is_done, then):
+        async def stall(*arguments):
+            monkeypatch.delattr(client, "txn")
+            if is_done:
+                await client.txn(*arguments)
+            then()
+            await trio.sleep_forever()
+
+        monkeypatch.setitem(vars(client), "txn", stall)
+
+    return install
+
+
+@pytest.mark.parametrize("is_done", [False, True])
+async def test_a_cancelled_claim_comes_at_the_next_wait(client, name, set_clock, stall_claim, is_done):
+    set_clock(NOON + 5 * MINUTE)
+    ticks = client.every(name, seconds=60)
+    with trio.CancelScope() as scope:
+        stall_claim(client, is_done=is_done, then=scope.cancel)
+        await anext(ticks)
+    assert [(await anext(ticks)).due for _ in range(2)] == [NOON + MINUTE, NOON + 2 * MINUTE]
+
+
+async def test_a_claim_that_nobody_comes_for_is_logged(client, name, set_clock, stall_claim, caplog):
+    set_clock(NOON + MINUTE)
+    with trio.CancelScope() as scope:
+        stall_claim(client, is_done=True, then=scope.cancel)
+        await anext(client.every(name, seconds=60))
+    await trio.lowlevel.checkpoint()  # Trio keeps the cancellation, and with it the schedule, until then
+    gc.collect()
+    assert f"may have claimed the tick {NOON + MINUTE}" in caplog.text
+
+
+def test_a_tick_that_arrives_with_the_cancellation_is_kept(endpoint_of_either, name, set_clock):
+    async def dues():
+        async with aio.Client([endpoint_of_either]) as client:
+            ticks = client.every(name, seconds=60)
+            with sync.Client([endpoint_of_either]) as other, other.watch(name) as claims:
+                waiting = asyncio.ensure_future(anext(ticks))
+                await asyncio.sleep(0)
+                next(claims)  # blocks the loop, so the result cannot be delivered
+                waiting.cancel()
+            await asyncio.wait([waiting])
+            return [(await anext(ticks)).due for _ in range(2)]
+
+    set_clock(NOON + 5 * MINUTE)
+    assert asyncio.run(dues()) == [NOON + MINUTE, NOON + 2 * MINUTE]
+
+
+def test_ctrl_c_at_any_line_neither_loses_a_tick_nor_ends_the_schedule(endpoint_of_either, name, set_clock):
+    def interrupt():
+        client.get(name)
+        raise KeyboardInterrupt
+
+    set_clock(NOON + 1000 * MINUTE)
+    with sync.Client([endpoint_of_either]) as client:
+        ticks, dues, number = client.every(name, seconds=60), [], 1
+        while at_line(number, interrupt, lambda: dues.append(next(ticks).due)):
+            dues.append(next(ticks).due)
+            number += 1
+    assert number > 20
+    assert dues == [NOON + (1 + it) * MINUTE for it in range(len(dues))]
+
+
+@pytest.mark.parametrize(
+    ("times", "is_changed"),
+    [
+        ({"cron": " @Hourly", "timezone": ZoneInfo("UTC")}, False),
+        ({"cron": "* * * * *"}, True),
+        ({"cron": "0 * * * *", "timezone": ZoneInfo("Asia/Kolkata")}, True),
+        ({"seconds": 60}, True),
+    ],
+    ids=str,
+)
+async def test_only_an_unchanged_schedule_has_missed_ticks(
+    client, name, set_clock, monkeypatch, times, is_changed
+):
+    async def sleep(seconds):
+        set_clock(schedule.now() + timedelta(seconds=seconds))
+
+    monkeypatch.setattr(schedule, "trio", type("Trio", (), {"sleep": staticmethod(sleep)}))
+    set_clock(NOON + 60 * MINUTE)
+    await anext(client.every(name, cron="0 * * * *"))
+    set_clock(restart := NOON + 600 * MINUTE)
+    assert ((await anext(client.every(name, **times))).due > restart) == is_changed
+
+
+@pytest.mark.parametrize("day", [(3, 29), (10, 25)], ids=["summer time begins", "summer time ends"])
+@pytest.mark.parametrize("cron", ["30 2 * * *", "0 12 * * *", "*/20 * * * *", "10,50 1-3 * * *"])
+def test_pytz_and_seconds_change_nothing_about_summer_time(day, cron):
+    def dues(times):
+        found = [datetime(2030, *day, 23, 45, tzinfo=UTC)]
+        while found[-1] < found[0] + timedelta(days=3):
+            found.append(times.after(found[-1]))
+        return found[1:]
+
+    berlin = ZoneInfo("Europe/Berlin")
+    expected = dues(Times(None, cron, berlin))
+    assert dues(Times(None, cron, pytz.timezone("Europe/Berlin"))) == expected
+    assert dues(Times(None, f"0 {cron}", berlin)) == expected
+    with_seconds = [it + timedelta(seconds=second) for it in expected[:-1] for second in (5, 40)]
+    assert dues(Times(None, f"5,40 {cron}", berlin))[: len(with_seconds)] == with_seconds
+
+
+@pytest.mark.parametrize("day", [(3, 31), (10, 27)], ids=["summer time begins", "summer time ends"])
+@pytest.mark.parametrize("cron", ["30 2 * * *", "0 * * * *", "20 10,50 2 * * *"])
+def test_the_latest_tick_is_the_last_one_due(day, cron):
+    times = Times(None, cron, ZoneInfo("Europe/Berlin"))
+    for step in range(0, 3 * 3600, 190):
+        moment = datetime(2030, *day, tzinfo=UTC) + timedelta(seconds=step)
+        latest = times.latest(moment)
+        assert times.after(latest - timedelta(seconds=1)) == latest <= moment < times.after(latest)

@@ -139,7 +139,7 @@ BUGS = {
     "lock-is-granted-to-the-second-in-line": Bug("raftd.shared", "if not before.kvs:", "if not before.more:"),
     "lock-on-a-given-lease-is-never-lost": Bug("clientctl", "stack.enter_context(lease.guard())", "pass"),
     "lock-without-a-block-is-never-lost": Bug(
-        "clientctl", "return self.has_left or self._lease.lost", "return False"
+        "clientctl", "return self.has_left or self.lease.lost", "return False"
     ),
     "holder-trusts-its-lease-for-too-long": Bug(
         "clientctl", "(1 - CLOCK_DRIFT_MAX) - LEASE_MARGIN_S", "(1 + CLOCK_DRIFT_MAX) + LEASE_MARGIN_S"

@@ -1,5 +1,6 @@
 """The record of a history: the steps of its script, with all other events as comments between them."""
 
+import logging
 import re
 import traceback
 from collections import Counter
@@ -52,6 +53,7 @@ class Story:
         self._world = world
         self._with_log = with_log
         structlog.configure(processors=[self._logged])
+        logging.getLogger("clientctl").disabled = True  # clients drop their schedules during a claim
 
     @property
     def now(self) -> float:

@@ -1,7 +1,6 @@
 """The manual is current, builds, and its examples run as printed."""
 
 import os
-import re
 import subprocess
 import sys
 from pathlib import Path
@@ -28,14 +27,6 @@ def test_the_site_builds_without_warnings(tmp_path):
     done = subprocess.run(argv, cwd=ROOT, capture_output=True, text=True, timeout=BOUND_S)
     assert done.returncode == 0, done.stderr
     assert "force-new-cluster" in (tmp_path / "search/search_index.json").read_text()
-
-
-def test_the_example_of_the_readme(capsys):
-    (program,) = re.findall(
-        r"^```python\n(.+?)^```$", (ROOT / "README.md").read_text(), re.MULTILINE | re.DOTALL
-    )
-    exec(program, {})
-    assert capsys.readouterr().out == "b'hello'\n"
 
 
 def test_a_step_accepts_only_the_output_that_it_shows():

@@ -79,6 +79,8 @@ class Pipeline:
         self._send_timer = trio.CancelScope()
         self._held_until = math.inf
         """When the commands that wait for a larger batch are sent anyway."""
+        self.replies_served = 0
+        """How many replies have served an operation."""
         self.has_capacity = self._pending.has_capacity
 
     def __len__(self) -> int:
@@ -298,6 +300,7 @@ class Pipeline:
             finally:
                 self._is_receiving = False
             served = served or summary.served
+            self.replies_served += summary.served
             self._on_capacity_freed()
             if summary.not_leader is not None:
                 ends.append(DriveResult(not_leader=summary.not_leader, served=served))

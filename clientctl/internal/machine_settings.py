@@ -1,0 +1,73 @@
+"""Reads a client's arguments from where the `clientctl` command finds its settings."""
+
+import math
+import os
+from collections.abc import Sequence
+from typing import Any, Final, TypedDict
+
+from clientctl.cli.settings import FLAGS, merged, read_config_file, settings_from, variables_of
+from clientctl.internal.durations import Duration
+from clientctl.tls import Tls
+
+INSTALLED_FILE: Final = "/etc/raftd/clientctl.toml"
+"""Login shells name it in CLIENTCTL_CONFIG_FILE, but services and cron jobs have no such variable."""
+
+_USED: Final = (
+    *("endpoints", "timeout", "dial_timeout", "user", "password"),
+    *("cacert", "cert", "key", "insecure_transport", "discovery_srv"),
+)
+
+
+class Arguments(TypedDict):
+    endpoints: Sequence[str]
+    timeout: Duration
+    dial_timeout: Duration
+    tls: Tls
+    user: str
+    password: str
+
+
+def arguments_of(
+    path: str | os.PathLike[str] | None, timeout: Duration | None, user: str, password: str
+) -> Arguments:
+    """Return the arguments for a client. See `Client.from_config`."""
+    path = path or os.environ.get("CLIENTCTL_CONFIG_FILE")
+    file = read_config_file(os.fspath(path or INSTALLED_FILE)) if path or _is_installed() else {}
+    given = {name: value for name, value in (("user", user), ("password", password)) if value}
+    values = merged(merged(file, _from_variables()), given)
+    settings = settings_from(values)
+    if not (settings.insecure_transport or settings.tls):
+        raise ValueError("insecure-transport is false, but no certificates are set: set cacert")
+    name, separator, own_password = settings.user.partition(":")
+    password = password or own_password or settings.password
+    if name and not (password or separator):
+        raise ValueError(f"user {name!r} needs a password: set CLIENTCTL_PASSWORD, or give password=")
+    return Arguments(
+        endpoints=settings.endpoints,
+        timeout=settings.timeout if timeout is None else timeout,
+        dial_timeout=values.get("dial_timeout", math.inf),
+        tls=settings.tls,
+        user=name if password else "",  # `NAME:` is identified by its certificate
+        password=password,
+    )
+
+
+def _is_installed() -> bool:
+    try:
+        os.lstat(INSTALLED_FILE)
+    except FileNotFoundError:
+        return False
+    except OSError:  # reading it reports the cause
+        pass
+    return True
+
+
+def _from_variables() -> dict[str, Any]:
+    values = {}
+    for name in _USED:
+        if variable := next(filter(os.environ.get, variables_of(name)), None):
+            try:
+                values[name] = FLAGS[name].parse(os.environ[variable])
+            except ValueError as error:
+                raise ValueError(f"{variable}: {error}") from None
+    return values
