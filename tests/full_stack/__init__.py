@@ -9,5 +9,5 @@
 Only the operating system is simulated (`system`). A seed draws features and makes a script (`generation`):
 what `clients` (with `locks` and `recipes`), the `administrator`, the `user_admin`, the operator
 (`maintenance`) and `faults` do when. `play` runs it on a `cluster`, `ending` heals that and judges it, and
-`restoring` rebuilds it from a backup. `beliefs` checks the holders of locks as they come.
+`recoveries` restores, forces or founds it again under load. `beliefs` checks the holders of locks.
 """

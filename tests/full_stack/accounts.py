@@ -9,6 +9,7 @@ from tests.histories.access import Need, permits
 from tests.histories.records import Credentials
 
 ROOT_PASSWORD = "secret"
+SIGN_IN_S = 3.0
 
 
 class Account:
@@ -17,6 +18,8 @@ class Account:
         self.story = cluster.story
         self.was_rejected = False
         """True if the last sign-in failed for its password."""
+        self.sign_in_s = SIGN_IN_S
+        """How long a sign-in can be in flight."""
         self._facts = cluster.history.facts
 
     def password(self, which: str = "current") -> str:
@@ -32,7 +35,8 @@ class Account:
         """True if the user's permissions can be why a stream that began at `since` has ended."""
         is_early = self.user and error.text == errors.USER_EMPTY.text  # a node has yet to apply AuthEnable
         # A sign-in with the old password may have been in flight since before the stream began.
-        is_outdated = error.text == errors.AUTH_FAILED.text and self.password("first") != self.password()
+        passwords = self._facts.possible(("password", self.user), since - self.sign_in_s, self.story.now)
+        is_outdated = error.text == errors.AUTH_FAILED.text and len(set(passwords)) > 1
         return is_early or is_outdated or not self.surely_may(needs, since)
 
     def surely_may(self, needs: list[Need], since: float) -> bool:

@@ -35,10 +35,13 @@ class Administrator(Actor):
         self.has_changed_members = True
         if self._spare:
             name = self._spare.pop(0)
-            while name not in await self.list_members():
-                await self._try(self.connection.member_add([peer_url_of(name)], learner=learner))
+            await self.insist_on_member(name, learner=learner)
             self.cluster.servers[name] = Server(self.cluster, name)
             self.cluster.servers[name].start()
+
+    async def insist_on_member(self, name: str, *, learner: bool = False) -> None:
+        while name not in await self.list_members():
+            await self._try(self.connection.member_add([peer_url_of(name)], learner=learner))
 
     @means("adds a learner")
     async def add_learner(self) -> None:

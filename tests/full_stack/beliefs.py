@@ -40,7 +40,7 @@ class Beliefs:
         """The client believes that it holds `name` while the block runs and `lasts` returns True."""
         story, belief = cluster.story, Belief(client, name, cluster.story.now, lasts)
         # A jump of cluster time or a restore ends leases early, which no holder can know.
-        if lasts() and not (cluster.history.jumps or cluster.restore_options):
+        if lasts() and not (cluster.history.jumps or cluster.is_recovering):
             for other in (it for it in self._beliefs if it.name == name and it.lasts()):
                 story.fail(
                     "two clients believe that they hold one lock",

@@ -148,6 +148,14 @@ BUGS = {
     "two-members-replace-themselves-at-once": Bug(
         "raftd.duties", "if joining and old.role is MemberRole.VOTER:", "if False:"
     ),
+    "session-outlives-its-history": Bug("clientctl", "session.abandon()", "pass"),
+    "watch-outlives-its-history": Bug(
+        "clientctl", "if not differ(position.cluster_id, cluster_id):", "if True:"
+    ),
+    "proxy-stays-with-a-lost-history": Bug("proxyd", "self.is_replaced.set()", "pass"),
+    "restart-undoes-a-change-of-users": Bug(
+        "raftd.node", "self.is_pending = last is not None", "self.is_pending = False"
+    ),
     "journal-is-not-synced": Bug(
         "raftd.store", "sync_data(self._descriptor)\n        self.used_bytes", "\n        self.used_bytes"
     ),

@@ -1,7 +1,7 @@
 """What clients do. They note each call and each event in one history."""
 
 import itertools
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -30,6 +30,7 @@ from tests.histories.records import Delivery, History, Outcome, Watch, one_line
 TIMEOUT_S = 3.0
 RENEWAL_S = 0.4
 STEADY_PUTS = 12
+BUSY_PAUSE_S = (0.02, 0.2)
 
 
 @dataclass
@@ -48,6 +49,10 @@ class Knowledge:
     beliefs: Beliefs = field(default_factory=Beliefs)
     ticks: dict[object, int] = field(default_factory=dict)
     """The fencing token of each claimed tick, by its due time."""
+    is_loaded: bool = False
+    """True while clients are to `keep_busy`."""
+    caches: list[tuple["Client", bytes, Mapping[bytes, bytes]]] = field(default_factory=list)
+    """Those that stay open to the end, each with its owner and its prefix."""
     numbers: Iterator[int] = field(default_factory=partial(itertools.count, 100))
     """For values and IDs, each of which is used once."""
 
@@ -75,6 +80,7 @@ class Client(Actor):
         self._known = known
         self._error: tuple[int, str] | None = None
         """Of the last call that failed."""
+        self._watching: list[trio.CancelScope] = []
 
     @means("puts {key}", 5)
     async def put(self, key: str) -> Message | None:
@@ -164,6 +170,16 @@ class Client(Actor):
     async def insist_on_permitted_key(self) -> None:
         await self.insist(next(filter(self.may_use, ("b", *KEYS)), "b"))
 
+    async def keep_busy(self) -> None:
+        """Write and read, one call at a time, until the load ends."""
+        random = self.cluster.world.running.random
+        while self._known.is_loaded:
+            call = random.choice(
+                (self.put, self.put, self.replace, self.delete, self.get, self.get_serializable)
+            )
+            await call(random.choice(KEYS))
+            await trio.sleep(random.uniform(*BUSY_PAUSE_S))
+
     def may_use(self, key: str) -> bool:
         needs = needs_for("read", key.encode()) + needs_for("write", key.encode())
         return self.account.surely_may(needs, self.story.now)
@@ -210,6 +226,20 @@ class Client(Actor):
         with trio.move_on_after(seconds):
             await self._watch(rpc.WatchCreateRequest(**_range(keys), prev_kv=True))
 
+    async def keep_watching(self, keys: str) -> None:
+        """Watch, and watch again whenever that ends, for as long as the load lasts."""
+
+        async def watch_again() -> None:
+            while self._known.is_loaded:
+                await self._watch(rpc.WatchCreateRequest(**_range(keys)))
+                await trio.sleep(max(BUSY_PAUSE_S))
+
+        self.tasks.start_soon(watch_again)
+
+    async def close_watches(self) -> None:
+        while self._watching:
+            self._watching.pop().cancel()
+
     def _put(self, key: str, **options: object) -> rpc.PutRequest:
         return rpc.PutRequest(key=key.encode(), value=b"v%d" % next(self._known.numbers), **options)
 
@@ -247,12 +277,14 @@ class Client(Actor):
         watch = Watch(self.name, request.key, request.range_end, request.start_revision, caught_up=True)
         watch.user, begun = self.account.user, self.story.now
         self._known.history.watches.append(watch)
+        self._watching.append(scope := trio.CancelScope())
         try:
-            await self.connection.follow(request, partial(self._take, watch))
+            with scope:
+                await self.connection.follow(request, partial(self._take, watch))
         except Compacted as error:
             self.story.count("watches compacted")
             due = max((event.kv.mod_revision + 1 for event in watch.events), default=watch.start_revision)
-            if not (due < error.compact_revision <= self._known.compacted or self.cluster.restore_options):
+            if not (due < error.compact_revision <= self._known.compacted or self.cluster.is_recovering):
                 self.story.fail("a watch is cancelled for no reason", f"{self.name} at {due}: {error}")
         except KeyValueError as error:
             self.story.count("watches refused")

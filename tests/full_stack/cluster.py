@@ -1,5 +1,7 @@
 """The machines on which raftd and proxyd run, and what a service manager does for them."""
 
+from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 
 import outcome
@@ -27,10 +29,10 @@ KEPT_ENTRIES = 4
 NOTIFY_S = 1.0
 REPLACE_AFTER_S = 0.4
 """Shorter than many faults, so that nodes that are only slow or cut off are silent for that long."""
-SHAPE = {"nodes": 3, "proxies": 2, "users": 0, "busy_ms": 0, "priorities": 0}
+SHAPE = {"nodes": 3, "proxies": 2, "users": 0, "busy_ms": 0, "priorities": 0, "recoveries": 0}
 """The settings that describe a cluster, and their defaults. With `users 1` authentication is enabled;
 `busy_ms` is `Process.round_s` of the nodes. With `priorities 1` the nodes have different leader priorities,
-and the proxies read from the nearest node."""
+and the proxies read from the nearest node. `recoveries` counts the disasters of the epilogue."""
 
 
 class Cluster:
@@ -44,14 +46,16 @@ class Cluster:
         users: int,
         busy_ms: int,
         priorities: int,
+        recoveries: int,
     ) -> None:
+        self.recoveries = recoveries
         self.priorities = priorities
         self.busy_ms = busy_ms
         self.has_users = bool(users)
         self.proxies = PROXIES[:proxies]
         self.history = History(queues=tuple(map(str.encode, (*QUEUES, SCHEDULE))))
-        self.restore_options: dict[str, object] = {}
-        """Further options of nodes, once the cluster is restored from a backup."""
+        self.is_recovering = False
+        """True in the epilogue, where watches and leases may end because their history has."""
         self.world, self.story, self.folder = world, story, folder
         self.network, self.disks = Network(world), Disks(world)
         self.first_nodes = NODE_NAMES[:nodes]
@@ -83,6 +87,10 @@ class Server:
         self.name, self.host = name, host_of(name)
         self.process: Process | None = None
         self.may_be_removed = False
+        self.options: dict[str, object] = {}
+        """Replace those that `_node_options` gives a node."""
+        self.at_end: Callable[[], object] = tuple
+        """Called when the program is killed or has ended."""
         self._cluster = cluster
         self.has_lost_data = False
         self._old_data: Path | None = None
@@ -109,6 +117,11 @@ class Server:
     @property
     def membership(self) -> ClusterIdentity | None:
         return self._daemon.program.membership.cluster if self.runs and self._daemon.program else None
+
+    @property
+    def has_users(self) -> bool:
+        """True if it has applied the change that enables authentication."""
+        return bool(self.membership) and self._daemon.program.node.policy.enabled
 
     @property
     def _directory(self) -> Path:
@@ -145,14 +158,26 @@ class Server:
 
     def start_with_old_data(self) -> None:
         """Restart with the directory that was lost last. If that is refused, restart with an empty one."""
-        self.kill()
-        self._lives += 1
-        hand_on(self._old_data, self._directory)
+        self.put_back(self._old_data, self.options)
         self._has_old_data = True
         self.start()
 
+    def take_disk(self) -> Path:
+        """Like `lose_data`, but the program stays down. Return the directory."""
+        self.lose_data()
+        self._is_wanted = False
+        return self._old_data
+
+    def put_back(self, directory: Path, options: dict[str, object]) -> None:
+        """Kill the program. It will start with a copy of this directory, and these options."""
+        self.kill()
+        self._lives += 1
+        self.options = options
+        hand_on(directory, self._directory)
+
     def kill(self, *, loses_power: bool = False) -> None:
         self.process.is_alive = False
+        self.at_end()
         self._cluster.network.close_all(self.host, silently=loses_power)
         if loses_power:
             self._cluster.disks.lose_power(self._directory)
@@ -179,7 +204,7 @@ class Server:
     def _node_options(self) -> NodeConfiguration:
         is_first = self.name in self._cluster.first_nodes
         members = self._cluster.first_nodes if is_first else self._cluster.nodes
-        return NodeConfiguration(
+        usual = NodeConfiguration(
             name=self.name,
             data_dir=self._directory,
             listen_client_urls=(f"http://{endpoint_of(self.name)}",),
@@ -190,8 +215,8 @@ class Server:
             auto_replace_after_s=REPLACE_AFTER_S,
             snapshot_count=KEPT_ENTRIES,
             watch_progress_s=NOTIFY_S,
-            **self._cluster.restore_options,
         )
+        return replace(usual, **self.options)
 
     def _ended(self, result: outcome.Outcome) -> None:
         self.kill()

@@ -16,7 +16,7 @@ from google.protobuf.message import Message
 from clientctl.client import Client
 from clientctl.connection.link import LEASE, REQUIRE_LEADER, WATCH, Dial, Link, dial
 from clientctl.errors import Compacted, KeyValueError, error_of_unary_write
-from clientctl.user import User
+from clientctl.user import SIGN_IN_S, User
 from raftd.shared import errors
 from raftd.shared.pb import auth_pb2, election_pb2, lock_pb2
 from raftd.shared.pb import rpc_pb2 as rpc
@@ -29,7 +29,6 @@ from tests.histories.records import Credentials
 Take = Callable[[Any], None]
 PROGRESS_AFTER_S = 0.7
 """A plain watch that hears nothing for so long asks for its progress."""
-SIGN_IN_S = 3.0
 METHODS = {
     method.input_type: method
     for module in (rpc, auth_pb2, lock_pb2, election_pb2)
@@ -43,6 +42,7 @@ METHODS = {
 class Library(Client):
     def __init__(self, endpoints: Sequence[str], account: Account) -> None:
         self._account, self._user = account, User(account.user, account.password())
+        account.sign_in_s = SIGN_IN_S
         super().__init__(endpoints, dial=self._user.dialling(dial) if account.user else dial)
 
     async def credentials(self, _token: str = "current") -> Credentials:
@@ -120,7 +120,7 @@ class Plain:
         account = self._account
         request = auth_pb2.AuthenticateRequest(name=account.user, password=account.password())
         try:
-            response = await self.call(request, SIGN_IN_S, Credentials())
+            response = await self.call(request, account.sign_in_s, Credentials())
         except KeyValueError as error:
             account.was_rejected = error.text == errors.AUTH_FAILED.text
             if error.text != errors.AUTH_NOT_ENABLED.text:

@@ -2,13 +2,11 @@
 and the history is checked."""
 
 import math
-import re
 from functools import partial
 
 from tests.full_stack.addresses import ROOT_CLIENT
 from tests.full_stack.clients import Client
-from tests.full_stack.lost_disks import LostDisks
-from tests.full_stack.restoring import restore
+from tests.full_stack.recoveries import Recoveries
 from tests.full_stack.stage import Stage
 from tests.histories.check import check
 from tests.histories.revisions import Revisions
@@ -55,9 +53,10 @@ def end(stage: Stage) -> None:
         cluster_id = stage.cluster.servers[stage.cluster.leader].membership.cluster_id
         stage.uploader.begin(partial(stage.uploader.check, cluster_id, lambda _: revisions))
         stage.finish_steps("a continuous backup does not catch up")
-    if stage.operator.backup and not stage.story.report.problem:
-        stage.faults.lost_disks = LostDisks(stage.cluster)  # a restore founds another cluster
-        restore(stage, stage.operator.backup)
+    if (
+        count := stage.cluster.recoveries or len(stage.operator.backups[:1])
+    ) and not stage.story.report.problem:
+        Recoveries(stage).run(count)
 
 
 def _check_health(stage: Stage) -> None:
@@ -110,11 +109,10 @@ def _have_watches_ended(stage: Stage) -> bool:
 
 def _judge(stage: Stage) -> None:
     events = stage.replicas.events()
+    stage.known.history.lags = list(stage.lags.recorded())
     verdict = check(stage.known.history, events)
     stage.story.count("writes done without an answer", verdict.unanswered_writes)
-    for problem in verdict.problems:
-        wording = re.match(r"[^:,A-Z]*", problem)[0]
-        stage.story.fail(re.sub(r" \S*\d\S*", " …", wording).strip(), problem)
+    stage.note(verdict.problems)
     for key, lease in {event.kv.key: event.kv.lease for event in events}.items():
         if lease:
             stage.story.fail("a key outlives all leases", f"{key!r} of lease {lease}")

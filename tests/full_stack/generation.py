@@ -34,6 +34,7 @@ FEATURES = {
     "continuous backup": 0.15,
     "priorities": 0.2,
     "lost disks": 0.25,
+    "recoveries": 0.25,
 }
 """The share of the seeds that draws each, independently of the others."""
 EVENTS = {
@@ -69,6 +70,7 @@ PLOT_SHARE, PROLOGUE_SHARE = 0.3, 0.4
 """Of the plots the latter share comes before all other steps, which could spoil it."""
 CUT_OFF_HOLDER_SHARE = 0.3
 """Of the histories with locks."""
+RECOVERIES = (1, 2, 2, 3)
 SHORT_LOG_SHARE, SMALL_BOUND_SHARE = 0.5, 0.15
 
 
@@ -124,6 +126,8 @@ def script_of(seed: int) -> Script:
     if scale == 1:
         steps = [step._replace(words=LONG_DURATION.sub("for 0.7 s", step.words)) for step in steps]
     switches = tuple(Setting(name, 1) for name in ("users", "priorities") if name in features)
+    if "recoveries" in features:
+        switches += (Setting("recoveries", random.choice(RECOVERIES)),)
     return Script(seed, _settings(random, features) + switches, tuple(sorted(steps)))
 
 

@@ -103,8 +103,7 @@ class LockingClient(Client):
             await self.connection.observe(ELECTION, take)
         except KeyValueError as error:
             if not (
-                self.account.explains(error, needs_for("read", ELECTION), begun)
-                or self.cluster.restore_options
+                self.account.explains(error, needs_for("read", ELECTION), begun) or self.cluster.is_recovering
             ):
                 self.story.fail("an observer is cancelled for no reason", f"{self.name}: {error}")
         del self._known.observed[number]

@@ -1,5 +1,6 @@
 """Raises and clears alarms, defragments, saves backups, and checks what servers report as their health."""
 
+import math
 from contextlib import AbstractAsyncContextManager, closing, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -23,15 +24,18 @@ TIMEOUT_S = 3.0
 
 class Backup(NamedTuple):
     path: Path
-    begun: float
+    cluster_id: int
+    least_revision: int
+    """The highest that was acknowledged before it was requested; 0 if its node said that it had no quorum."""
+    known_since: float
+    """It has the users and roles of some time from this one to `ended`."""
     ended: float
 
 
 class Operator(RootActor):
     def __init__(self, cluster: Cluster) -> None:
         super().__init__(OPERATOR, cluster)
-        self.backup: Backup | None = None
-        """The last one that was saved."""
+        self.backups: list[Backup] = []
         self.has_raised_alarm = False
 
     @means("raises NOSPACE for {seconds} s", 2, "alarms")
@@ -62,9 +66,23 @@ class Operator(RootActor):
         with trio.move_on_after(TIMEOUT_S), suppress(KeyValueError):
             async with self._at(server) as connection:
                 parts = await connection.download(rpc.SnapshotRequest())
-            self.backup = Backup(self.cluster.folder / "backup", begun, self.story.now)
-            self.backup.path.write_bytes(b"".join(part.blob for part in parts))
+            path, cluster_id = self.cluster.folder / f"backup-{len(self.backups)}", parts[0].header.cluster_id
+            path.write_bytes(b"".join(part.blob for part in parts))
+            if parts[0].HasField("unapplied_entries"):
+                self.story.count("backups without a quorum")
+                begun = -math.inf
+            headers = [
+                it.response.header for it in self.cluster.history.calls if it.response and it.ended < begun
+            ]
+            least = max((it.revision for it in headers if it.cluster_id == cluster_id), default=0)
+            self.backups.append(Backup(path, cluster_id, least, begun, self.story.now))
             self.story.count("backups")
+
+    async def insist_on_backup(self, server: str) -> None:
+        count = len(self.backups)
+        while len(self.backups) == count:
+            await self.save_backup(server)
+            await trio.sleep(RETRY_S)
 
     @means("checks the health of {server}", 4, "health")
     async def check_health(self, server: str) -> None:

@@ -53,11 +53,14 @@ def _play_here(script: Script, folder: Path, with_log: bool) -> Report:
         set_bound(name, value)
     seams.install(world, cluster.network, cluster.disks)
     stage = Stage(cluster)
-    with suppress(Failed):
-        stage.open()
-        for step in script.steps:
-            stage.take(step)
-        end(stage)
+    try:
+        with suppress(Failed):
+            stage.open()
+            for step in script.steps:
+                stage.take(step)
+            end(stage)
+    except Exception as error:
+        story.fail("the simulator has crashed", error)
     story.count("histories")
     story.count("simulated seconds", round(world.now))
     story.report.digest = cluster.network.digest

@@ -1,5 +1,6 @@
 """Clients that also keep caches and claim the ticks of a schedule, if they use the library."""
 
+from contextlib import suppress
 from datetime import UTC, datetime
 
 import trio
@@ -13,7 +14,7 @@ from tests.full_stack.connections import Library
 from tests.full_stack.locks import LockingClient
 from tests.full_stack.vocabulary import SCHEDULE, means
 
-STALE_AFTER_S = 0.3
+STALE_AFTER_S, KEPT_STALE_AFTER_S = 0.3, 1.5
 TICK_S = 0.1
 CLOCK_ERRORS_S = (0, 0, -0.25, 0.25)
 
@@ -41,6 +42,19 @@ class RecipeClient(LockingClient):
             self.story.tell(f"{self.name} has cached {snapshot}")
             if snapshot != {kv.key: kv.value for kv in stored.kvs}:
                 self.story.fail("a cache differs from the store", f"{self.name}: {snapshot}")
+
+    async def keep_cache(self, key):
+        """Keep a cache open to the end of the history."""
+
+        async def keep():
+            with suppress(KeyValueError):
+                async with self.connection.cache(key, stale_after=KEPT_STALE_AFTER_S) as cache:
+                    self._known.caches.append((self, key.encode(), cache))
+                    await trio.sleep_forever()
+
+        if isinstance(self.connection, Library):
+            await self.connection.credentials()
+            self.tasks.start_soon(keep)
 
     async def _check_freshness(self, cache):
         while True:

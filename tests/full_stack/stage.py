@@ -1,7 +1,8 @@
 """A cluster with all its actors, and the simulated clock."""
 
 import math
-from collections.abc import Callable
+import re
+from collections.abc import Callable, Iterable
 from functools import partial
 
 from tests.full_stack.actor import Actor
@@ -19,6 +20,7 @@ from tests.full_stack.bounds import ALWAYS, OTHERS, SHORT_LOG
 from tests.full_stack.clients import Knowledge
 from tests.full_stack.cluster import SHAPE, Cluster
 from tests.full_stack.faults import GROUPS, Faults, Time
+from tests.full_stack.lags import Lags
 from tests.full_stack.maintenance import Operator
 from tests.full_stack.recipes import RecipeClient
 from tests.full_stack.replicas import Replicas
@@ -30,8 +32,6 @@ from tests.full_stack.vocabulary import NODES, PROXIES, understand
 PATIENCE_S = 30.0
 """Above the longest time for which a client takes a dead connection for a silent one."""
 LOOK_S = 0.02
-QUORUM_LOST_S = 0.9
-"""A node gives up on its quorum no sooner after a fault."""
 TIME = "time"
 SUBJECTS = {
     ADMINISTRATOR: Administrator,
@@ -73,7 +73,8 @@ class Stage:
         self.known = Knowledge(cluster.history)
         self.faults = Faults(cluster)
         self.time = Time(cluster)
-        self.replicas = Replicas(cluster.story, cluster.world)
+        self.replicas = Replicas(cluster)
+        self.lags = Lags(cluster)
         self.user_admin, self.operator = UserAdmin(cluster), Operator(cluster)
         self.administrator = Administrator(cluster)
         self.clients: dict[str, RecipeClient] = {}
@@ -89,6 +90,8 @@ class Stage:
         if cluster.has_users:
             self.user_admin.begin(self.user_admin.set_up)
             self.finish_steps("authentication cannot be enabled")
+            nodes = [cluster.servers[name] for name in cluster.nodes]
+            self.expect("a node does not learn of the users", lambda: all(it.has_users for it in nodes))
             cluster.history.facts.settle()
         self.story.began = cluster.world.now
         self.story.tell(f"{cluster.leader} leads")
@@ -102,9 +105,6 @@ class Stage:
         self.wait(max(0.0, step.at - self.story.now))
         self.story.report.lines.append(str(step))
         sentence, blanks = understand(SUBJECTS.get(step.who, Faults), step.words)
-        if step.who not in (*CLIENTS, USER_ADMIN, UPLOADER, TIME):
-            history = self.cluster.history
-            history.has_quorum_until = min(history.has_quorum_until, self.story.now + QUORUM_LOST_S)
         if step.who == TIME:
             self.story.count("jumps of time")
             sentence.method(self.time, **blanks)
@@ -140,6 +140,12 @@ class Stage:
         if not self.wait_until(holds):
             self.story.fail(problem, f"after {PATIENCE_S:.0f} s; still waiting: {', '.join(self._busy())}")
             raise Failed
+
+    def note(self, problems: Iterable[str]) -> None:
+        """Fail the story with a checker's first problem, if there is one."""
+        for problem in problems:
+            wording = re.match(r"[^:,A-Z]*", problem)[0]
+            self.story.fail(re.sub(r" \S*\d\S*", " …", wording).strip(), problem)
 
     def finish_steps(self, problem: str) -> None:
         self.expect(problem, lambda: not self._busy())

@@ -50,7 +50,7 @@ def test_all_features_work_together() -> None:
         "user name is empty",
         "ALARM NOSPACE",
         "snapshot",
-        "are restored",
+        "they are restored",
     )
     assert [sign for sign in signs if sign not in story] == []
 

@@ -20,7 +20,7 @@ from raftd.shared.pb import rpc_pb2 as rpc
 from tests.histories.facts import Facts
 from tests.histories.model import content
 from tests.histories.records import Call, Credentials, History, Watch, one_line
-from tests.histories.revisions import EMPTY_REVISION, Revisions
+from tests.histories.revisions import Revisions
 from tests.histories.sightings import Sightings
 from tests.histories.unanswered import values_written
 
@@ -100,9 +100,7 @@ def access_problems(
         if isinstance(call.request, auth_pb2.AuthenticateRequest):
             problem = _sign_in_problem(history, call)
         elif call.response is not None:
-            problem = _success_problem(
-                history.facts, call, _keys_of_lease(call, revisions, sightings, lease_ends)
-            )
+            problem = _success_problem(history, call, _keys_of_lease(call, revisions, sightings, lease_ends))
         else:
             problem = _refusal_problem(history, call)
         if problem:
@@ -113,10 +111,8 @@ def access_problems(
 
 
 def _sign_in_problem(history: History, call: Call) -> str | None:
-    is_stale = call.response is not None and call.ended > history.has_quorum_until
-    passwords = history.facts.possible(
-        ("password", call.request.name), -math.inf if is_stale else call.begun, call.ended
-    )
+    begun = call.begun if call.response is None else history.policy_since(call, needs_quorum=True)
+    passwords = history.facts.possible(("password", call.request.name), begun, call.ended)
     if call.response is not None and call.request.password not in passwords:
         return "a wrong password is accepted"
     if call.error == errors.AUTH_FAILED and set(passwords) == {call.request.password}:
@@ -124,13 +120,17 @@ def _sign_in_problem(history: History, call: Call) -> str | None:
     return None
 
 
-def _success_problem(facts: Facts, call: Call, keys_of_lease: Iterable[bytes]) -> str | None:
+def _checked_since(history: History, call: Call) -> float:
+    """Return the earliest time whose users and roles may have decided a call."""
+    is_serializable = getattr(call.request, "serializable", False)
+    return history.policy_since(call, needs_quorum=False) if is_serializable else call.begun
+
+
+def _success_problem(history: History, call: Call, keys_of_lease: Iterable[bytes]) -> str | None:
+    facts, begun = history.facts, _checked_since(history, call)
     needs = needs_of(call.request) + [need for key in keys_of_lease for need in needs_for("write", key)]
-    begun = -math.inf if getattr(call.request, "serializable", False) else call.begun
     if isinstance(call.response, rpc.LeaseKeepAliveResponse) and call.response.TTL <= 0:
         return None
-    if begun == -math.inf and call.response.header.revision == EMPTY_REVISION:
-        return None  # a restarted node may still be at a state from before the history enabled authentication
     is_permitted = permits(facts, any, call.credentials, needs, begun, call.ended)
     is_wrong = not is_permitted or _is_revoked(facts, call.credentials, begun, call.ended)
     return "a forbidden call succeeds" if is_wrong else None
@@ -145,8 +145,7 @@ def _is_revoked(facts: Facts, token: Credentials, begun: float, ended: float) ->
 
 
 def _refusal_problem(history: History, call: Call) -> str | None:
-    facts = history.facts
-    begun = -math.inf if getattr(call.request, "serializable", False) else call.begun
+    facts, begun = history.facts, _checked_since(history, call)
     if call.error == errors.USER_EMPTY:
         # A token does not rule it out: as in etcd, a node ignores tokens until it has applied AuthEnable.
         is_wrong = not any(facts.possible(ENABLED, begun, call.ended))

@@ -9,7 +9,7 @@ from tests.histories.leases import Leases
 from tests.histories.locks import lock_problems
 from tests.histories.model import KEY_REQUESTS, Execution, reports_change, without_headers
 from tests.histories.records import Call, History, one_line
-from tests.histories.revisions import BrokenSequence, Revisions
+from tests.histories.revisions import EMPTY_REVISION, BrokenSequence, Revisions
 from tests.histories.sightings import Sightings
 from tests.histories.unanswered import DELETED, Unanswered, values_written
 from tests.histories.watches import watch_problem
@@ -35,7 +35,12 @@ def check(history: History, events: Iterable[Event]) -> Verdict:
         revisions = Revisions(events)
     except BrokenSequence as error:
         return Verdict([str(error)])
-    sightings = Sightings(history, revisions.last)
+    return check_since(history, revisions, EMPTY_REVISION)
+
+
+def check_since(history: History, revisions: Revisions, inherited: int) -> Verdict:
+    """Judge a history whose calls explain only the revisions after `inherited`."""
+    sightings = Sightings(history)
     verdict = Verdict()
     writers: dict[int, Call] = {}
     for call in history.calls:
@@ -52,7 +57,7 @@ def check(history: History, events: Iterable[Event]) -> Verdict:
     for revision, changes in revisions.changes.items():
         if revision in writers:
             verdict.answered_writes += 1
-        elif all(event.kv.key.startswith(history.queues) for event in changes):
+        elif revision <= inherited or all(event.kv.key.startswith(history.queues) for event in changes):
             continue
         elif leases.explain(revision):
             verdict.ended_leases += 1

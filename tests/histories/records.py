@@ -102,6 +102,15 @@ class Jump(NamedTuple):
     seconds: float
 
 
+class Lag(NamedTuple):
+    """From `begun` to `ended`, a node did not know of the change of users or roles at `changed_at`."""
+
+    begun: float
+    ended: float
+    changed_at: float
+    has_quorum: bool
+
+
 @dataclass(slots=True)
 class History:
     """All calls that may have changed a store since it was empty, and any reads and watches."""
@@ -114,8 +123,16 @@ class History:
     jumps: list[Jump] = field(default_factory=list)
     facts: Facts = field(default_factory=Facts)
     """Users and permissions: see `tests.histories.access`."""
-    has_quorum_until: float = math.inf
-    """Later a node may have lost its quorum, and then signs users in by the passwords that it knows."""
+    lags: list[Lag] | None = None
+    """None if they were not recorded: a serializable read may then be checked against any former policy."""
+
+    def policy_since(self, call: Call, *, needs_quorum: bool) -> float:
+        """Return the earliest time whose users and roles may have decided a call. With `needs_quorum`, a node
+        uses its own only after it has lost its quorum."""
+        if self.lags is None:
+            return call.begun if needs_quorum else -math.inf
+        lags = [it for it in self.lags if it.begun <= call.ended and call.begun <= it.ended]
+        return min([call.begun, *(it.changed_at for it in lags if not (needs_quorum and it.has_quorum))])
 
     def next_jump(self, after: float) -> float:
         """Return when cluster time next jumps, which may end every lease."""

@@ -1,5 +1,6 @@
 """The keys of a store at each of its revisions, built from its events."""
 
+import math
 from collections.abc import Iterable, Mapping
 from itertools import groupby
 
@@ -17,12 +18,14 @@ class BrokenSequence(Exception):
 class Revisions:
     """`changes[r]` leads from `keys[r - 1]` to `keys[r]`. Each revision has a table: meant for few keys."""
 
-    def __init__(self, events: Iterable[Event]) -> None:
-        """Raises BrokenSequence."""
+    def __init__(self, events: Iterable[Event], bumps: Iterable[int] = ()) -> None:
+        """`bumps` are the revisions to which the store has jumped without a change. Raises BrokenSequence."""
         self.last = EMPTY_REVISION
         self.keys: dict[int, Keys] = {EMPTY_REVISION: {}}
         self.changes: dict[int, list[Event]] = {}
+        self._bumps = sorted(bumps)
         for revision, group in groupby(events, lambda event: event.kv.mod_revision):
+            self._bump_below(revision)
             if revision != self.last + 1:
                 raise BrokenSequence(f"revision {revision} follows revision {self.last}")
             self.changes[revision] = [bare(event) for event in group]
@@ -30,6 +33,12 @@ class Revisions:
             for event in self.changes[revision]:
                 apply(event, keys)
             self.keys[revision], self.last = keys, revision
+        self._bump_below(math.inf)
+
+    def _bump_below(self, end: float) -> None:
+        while self._bumps and self._bumps[0] < end:
+            revision = self._bumps.pop(0)
+            self.keys[revision], self.last = self.keys[self.last], revision
 
 
 def apply(event: Event, keys: dict[bytes, KeyValue]) -> None:

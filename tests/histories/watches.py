@@ -14,8 +14,9 @@ def watch_problem(watch: Watch, revisions: Revisions) -> str | None:
     last = revisions.last if watch.caught_up else min(revisions.last, max(reached, default=0))
     due = deque(
         event
-        for revision in range(watch.start_revision, last + 1)
-        for event in revisions.changes.get(revision, ())
+        for revision, changes in revisions.changes.items()
+        if watch.start_revision <= revision <= last
+        for event in changes
         if in_range(event.kv.key, watch.key, watch.range_end)
     )
     for delivery, revision in zip(watch.deliveries, reached, strict=True):

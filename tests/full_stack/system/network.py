@@ -5,6 +5,7 @@ import errno
 import os
 import zlib
 from collections import deque
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from enum import Enum, auto
 from random import Random
@@ -87,6 +88,12 @@ class Network:
         near.peer, far.peer = far, near
         listener.offer(far)
         return near
+
+    def probe(self, address: tuple[str, int], timeout: float) -> AbstractContextManager[None]:
+        """`socket.create_connection`, for a caller that only wants to know whether anybody listens."""
+        if "{}:{}".format(*address) not in self.listeners:
+            raise _error(errno.ECONNREFUSED)
+        return nullcontext()
 
     def close_all(self, host: str, *, silently: bool) -> None:
         """Close the sockets of a process that has ended; `silently`, if its kernel has ended too."""

@@ -4,6 +4,7 @@ import contextvars
 import math
 import sys
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 
 import outcome
@@ -75,8 +76,9 @@ class Process(trio.abc.Clock):
         return deadline - self.current_time()
 
     def call(self, function: Callable[..., object], *arguments: object) -> None:
-        """Have a function called on the Trio thread."""
-        self._runner.entry_queue.run_sync_soon(function, *arguments)
+        """Have a function called on the Trio thread, unless the program is ending."""
+        with suppress(trio.RunFinishedError):
+            self._runner.entry_queue.run_sync_soon(function, *arguments)
 
     def schedule(self, code: Callable[[], None], delay_s: float = 0.0) -> None:
         """Run code of this process when it gets a processor."""

@@ -24,6 +24,7 @@ import lmdb
 import outcome
 import trio
 
+from raftd.shared.process.allocator import release_memory
 from raftd.shared.transport.server.listener import listen
 from raftd.shared.transport.sockets import detach_socket
 from raftd.store.files.directory import sync_data
@@ -36,6 +37,7 @@ from tests.full_stack.system.readiness import Epoll
 from tests.full_stack.system.world import World
 
 PACKAGES = ("raftd.", "proxyd.", "clientctl.")
+EPOCH_S = 1e9
 WORKER = "worker"
 """The name of the threads of `trio.to_thread`."""
 
@@ -47,11 +49,14 @@ def product_modules() -> list[ModuleType]:
 def install(world: World, network: Network, disks: Disks) -> None:
     """Let the product's modules that have been imported run in this world."""
     gc.disable()  # it would finalize generators at times that the seed does not determine
+    _replace(release_memory, tuple)
     time.monotonic = time.perf_counter = threading._time = lambda: world.running.current_time()
+    time.time_ns = lambda: round((EPOCH_S + world.now) * 1e9)
     _install_chance(world)
     _install_threads(world)
     _install_disks(disks)
     select.epoll, socket.socket, trio.open_tcp_stream = Epoll, Socket, network.connect
+    socket.create_connection = network.probe
     _replace(listen, network.listen)
     _replace(detach_socket, Socket.detach_socket)
 
