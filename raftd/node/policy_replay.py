@@ -18,10 +18,8 @@ class PolicyReplay:
     until their last change of the policy is applied or overwritten."""
 
     def __init__(self, entries: Sequence[Entry]) -> None:
-        changes = (
-            it for it in reversed(entries) if it.kind is EntryKind.COMMANDS and changes_policy(it.payload)
-        )
-        last = next(changes, None)
+        changes = [it for it in entries if it.kind is EntryKind.COMMANDS and changes_policy(it.payload)]
+        last = changes[-1] if changes else None
         self._index, self._term = (0, 0) if last is None else (last.index, last.term)
         self.is_pending = last is not None
         self.done = trio.Event()

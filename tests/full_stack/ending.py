@@ -2,7 +2,7 @@
 and the history is checked."""
 
 import math
-from functools import partial
+from functools import cache, partial
 
 from tests.full_stack.addresses import ROOT_CLIENT
 from tests.full_stack.clients import Client
@@ -47,16 +47,19 @@ def end(stage: Stage) -> None:
             _check_health(stage)
         stage.wait_until(partial(_have_watches_ended, stage))
     _judge(stage)
-    if stage.uploader and not stage.story.report.problem:
-        revisions = Revisions(stage.replicas.events())
-        stage.expect("a healed cluster has no leader", lambda: stage.cluster.leader)
-        cluster_id = stage.cluster.servers[stage.cluster.leader].membership.cluster_id
-        stage.uploader.begin(partial(stage.uploader.check, cluster_id, lambda _: revisions))
-        stage.finish_steps("a continuous backup does not catch up")
-    if (
-        count := stage.cluster.recoveries or len(stage.operator.backups[:1])
-    ) and not stage.story.report.problem:
+    count = stage.cluster.recoveries or min(1, len(stage.operator.backups))
+    if count and not stage.story.report.problem:
         Recoveries(stage).run(count)
+    if stage.uploader and not stage.story.report.problem:
+        _check_backup(stage)
+
+
+def _check_backup(stage: Stage) -> None:
+    stage.expect("a healed cluster has no leader", lambda: stage.cluster.leader)
+    cluster_id = stage.cluster.servers[stage.cluster.leader].membership.cluster_id
+    revisions_of = cache(lambda cluster_id: stage.replicas.timelines[cluster_id].revisions())
+    stage.uploader.begin(partial(stage.uploader.check, cluster_id, revisions_of))
+    stage.finish_steps("a continuous backup does not catch up")
 
 
 def _check_health(stage: Stage) -> None:

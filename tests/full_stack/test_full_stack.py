@@ -70,6 +70,11 @@ def test_members_replace_themselves_one_at_a_time() -> None:
     assert "FAILED: two members are replaced at once" in story
 
 
+def test_clients_and_proxies_outlive_recoveries():
+    story = simulate("--replay", STORIES / "recoveries.txt")
+    assert story.count("all nodes are lost") == 3
+
+
 def test_a_continuous_backup_survives_a_failover():
     assert "uploader: verified revision" in simulate("--replay", STORIES / "continuous_backup.txt")
 

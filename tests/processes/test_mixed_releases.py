@@ -1,6 +1,7 @@
 """Nodes, proxies and clients of an earlier release and of this one in one cluster, as during an upgrade."""
 
 import os
+import shutil
 import subprocess
 import sys
 import time
@@ -37,14 +38,14 @@ class Mixture:
         }
         self.addresses = {name: f"127.0.0.1:{port}" for name, (port, _) in self._ports.items()}
 
-    def start(self, release: Path, name: str) -> None:
+    def start(self, release: Path, name: str, *more: str) -> None:
         port, peer_port = self._ports[name]
         nodes = [it for it in self._ports if it[0] == "n"]
         if name in nodes:
             members = ",".join(f"{it}=http://127.0.0.1:{self._ports[it][1]}" for it in nodes)
             own = f"--listen-client-urls=http://127.0.0.1:{port} --listen-peer-urls=http://127.0.0.1:{peer_port}"
             flags = [f"--name={name}", f"--data-dir={self._directory / name}", *own.split()]
-            argv = ["raftd", *flags, f"--initial-cluster={members}"]
+            argv = ["raftd", *flags, f"--initial-cluster={members}", *more]
         else:
             endpoints = ",".join(self.addresses[it] for it in nodes)
             argv = ["proxyd", f"--endpoints={endpoints}", f"--listen-addr=127.0.0.1:{port}"]
@@ -141,7 +142,7 @@ def test_a_rolling_upgrade(mixture: Mixture) -> None:
     assert REFUSALS[mixture.earlier.name] in mixture.refusal("n1")
 
 
-@pytest.mark.parametrize("mixture", ["490e3d1"], indirect=True)
+@pytest.mark.parametrize("mixture", ["490e3d1", "7c876be1"], indirect=True)
 def test_a_rolling_upgrade_with_authentication(mixture: Mixture) -> None:
     """Between restarts it waits as rolling-restart.sh does, without a user."""
     for name in mixture.addresses:
@@ -157,3 +158,38 @@ def test_a_rolling_upgrade_with_authentication(mixture: Mixture) -> None:
         mixture.start(mixture.present, name)
         mixture.command(mixture.present, "p2", "--user=root:secret", "put", "key", name)
         assert mixture.command(mixture.earlier, "p1", "--user=root:secret", "get", "key") == f"key\n{name}"
+
+
+@pytest.mark.parametrize("mixture", ["7c876be1"], indirect=True)
+def test_a_member_can_go_back_to_the_last_release(mixture):
+    """It ignores the format level in the membership."""
+    for name in mixture.addresses:
+        mixture.start(mixture.present, name)
+    mixture.check("present")
+    for name in ("n1", "n2", "p1"):
+        mixture.stop(name)
+        mixture.start(mixture.earlier, name)
+    mixture.check("back")
+
+
+@pytest.mark.parametrize("mixture", ["7c876be1"], indirect=True)
+def test_clients_outlive_the_restore_of_a_mixed_cluster(mixture, tmp_path):
+    """They use a proxy of the earlier release, which checks no history."""
+    nodes = {"n1": mixture.earlier, "n2": mixture.earlier, "n3": mixture.present}
+    for name, release in {**nodes, "p1": mixture.earlier}.items():
+        mixture.start(release, name)
+    with ExitStack() as stack:
+        clients = [stack.enter_context(Client([mixture.addresses["p1"]], timeout=BOUND_S)) for _ in range(8)]
+        for client in clients:
+            client.put("before", "x")
+        mixture.command(mixture.present, "n3", "snapshot", "save", str(tmp_path / "backup.db"))
+        for name in nodes:
+            mixture.stop(name)
+            shutil.rmtree(tmp_path / name)
+        for name, release in nodes.items():
+            mixture.start(release, name, f"--restore={tmp_path / 'backup.db'}")
+        clients[0].get("before")
+        written = {}
+        for number, client in enumerate(clients[::-1] * 3):
+            written[b"after/%d" % number] = client.put(f"after/{number}", "x").header.revision
+        assert {kv.key: kv.mod_revision for kv in client.get("after/", prefix=True).kvs} == written

@@ -40,8 +40,9 @@ LEASED = [b"leased/%d" % number for number in range(5)]
 CONTENTS = {
     **dict.fromkeys(("899ffae", "060f054", "b274d73"), FIRST),
     "bb10b04": Content({192: (60, "5afdeb330f0d99e0"), 233: (62, "1e1dfb5e8bccdf7b")}, 172, 777, LEASED),
-    "490e3d1": Content(
-        {193: (61, "5b2fe47bf7897443"), 234: (63, "b76e75ca0e857580")}, 173, 777, LEASED, True
+    **dict.fromkeys(
+        ("490e3d1", "7c876be1"),
+        Content({193: (61, "5b2fe47bf7897443"), 234: (63, "b76e75ca0e857580")}, 173, 777, LEASED, True),
     ),
 }
 
@@ -59,7 +60,7 @@ def stored(store, revision):
     return len(kvs), digest.hexdigest()[:16]
 
 
-@pytest.mark.sample("490e3d1", "899ffae")
+@pytest.mark.sample("7c876be1", "899ffae")
 @pytest.mark.parametrize("release", CONTENTS)
 async def test_a_cluster_continues_with_the_data_of_an_earlier_release(tmp_path, release, autojump_clock):
     content, last = CONTENTS[release], max(CONTENTS[release].stored)
@@ -160,3 +161,18 @@ async def test_users_and_their_commands_are_there_again(tmp_path, autojump_clock
             assert reply.count == 12
             with pytest.raises(Status):
                 machine.range(reader, request, user="")
+
+
+async def test_commands_of_users_with_a_token_key_are_there_again(tmp_path, autojump_clock):
+    """The node was killed while its log had entries of payload 8 that the tables lacked."""
+    with tarfile.open(RELEASES / "7c876be1-tokens.tar.xz") as archive:
+        archive.extractall(tmp_path, filter="data")
+    store = Store.open(tmp_path / "cluster/n1", tables=TABLES)
+    _, entries = store.load_entries(store.state.applied_index + 1, 1 << 20)
+    assert 8 in {it.payload[1] for it in entries if it.payload}
+    async with nodes_of([store]) as nodes:
+        leader = await nodes.leader()
+        await nodes.until(lambda: leader.tables.flushed_revision >= 10)
+        with store.read() as reader:
+            reply = StateMachine().range(reader, rpc_pb2.RangeRequest(key=b"/ann/k"), user="ann")
+        assert rpc_pb2.RangeResponse.FromString(b"".join(reply)).kvs[0].value == b"4"
