@@ -253,4 +253,5 @@ def _keys_of(replay):
     for revision_key, row in replay.versions():
         pair = KeyValue.FromString(row)
         keys[pair.key] = None if is_tombstone(revision_key) else pair
-    return {key: pair for key, pair in keys.items() if pair is not None}
+    # The empty key marks a revision bump, as in etcd. No request can read it.
+    return {key: pair for key, pair in keys.items() if key and pair is not None}
