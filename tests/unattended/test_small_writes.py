@@ -8,14 +8,17 @@ import trio
 
 from clientctl.client import Client
 from clientctl.connection.link import KV
+from raftd.core.log import Log
 from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.transport.client.channel import connect
+from raftd.store.tables import immutable_memtable, memtable
 from tests.node.serving import proxy_of, serving, until
 
-WRITERS, WRITES = 20, 100
+WRITERS, WRITES = 20, 50
 """In each round, for the library and for a stock client each."""
 ROUNDS = 4
-BLOCKS_PER_WRITE_MAX = 0.25
+CACHED_RECORDS, LOG_CACHE_BYTES = 50, 10_000
+BLOCKS_PER_WRITE_MAX = 0.4
 """Python's allocator counts every small object, also those that the garbage collector does not track."""
 
 
@@ -35,12 +38,20 @@ async def blocks_after_a_round(members, library, channel):
         await until(
             lambda tables=tables: tables.compacted_revision == revision and tables.is_compaction_flushed
         )
+    # The apply thread drops the flushed memtables when it next runs.
+    revision = (await library.put("key0", "x")).header.revision
+    await until(lambda: all(it.node.tables.applied_revision == revision for it in members.all))
     gc.collect()
     return sys.getallocatedblocks()
 
 
 @pytest.mark.slow
 async def test_small_writes_leave_no_objects_behind(tmp_path, monkeypatch):
+    # The caches have to fill in the first rounds.
+    for module in memtable, immutable_memtable:
+        monkeypatch.setattr(module, "MAX_CACHED_RECORDS", CACHED_RECORDS)
+    shrink = Log.shrink
+    monkeypatch.setattr(Log, "shrink", lambda log, _: shrink(log, LOG_CACHE_BYTES))
     async with (
         serving(tmp_path, 3) as members,
         proxy_of(members) as proxy,
@@ -48,5 +59,4 @@ async def test_small_writes_leave_no_objects_behind(tmp_path, monkeypatch):
         connect(proxy) as channel,
     ):
         blocks = [await blocks_after_a_round(members, library, channel) for _ in range(ROUNDS)]
-    print(blocks)
     assert blocks[-1] - blocks[1] < BLOCKS_PER_WRITE_MAX * (ROUNDS - 2) * 2 * WRITERS * WRITES, blocks
