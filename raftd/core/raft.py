@@ -300,14 +300,14 @@ class Raft:
     def _seek_election_when_due(self, role: Follower | PreCandidate | Candidate) -> None:
         if self._replica.now < role.deadline:
             return
-        if not self._replica.is_voter:
+        # A node with a hung disk would become a leader that cannot commit.
+        if self._replica.is_voter and not self._replica.is_sync_overdue():
+            self._become_pre_candidate()
+        elif isinstance(role, Follower) and role.leader is not None:
+            # Forget the silent leader as a candidate would, so that clients and proxies go elsewhere.
+            self._become_follower(self._replica.term, None, self._replica.election_timeout())
+        else:
             role.deadline = self._replica.now + self._replica.election_timeout()
-            return
-        if self._replica.is_sync_overdue():
-            # A node with a hung disk would become a leader that cannot commit.
-            role.deadline = self._replica.now + self._replica.election_timeout()
-            return
-        self._become_pre_candidate()
 
     # Transitions
 

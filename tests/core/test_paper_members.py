@@ -110,6 +110,20 @@ def test_a_learner_seeks_no_election_and_takes_no_leadership() -> None:
     assert not cluster[1].transfer_leadership(3)
 
 
+def test_a_learner_forgets_a_silent_leader_and_finds_it_again():
+    cluster = growing([1, 2], 3)
+    cluster.elect(1)
+    change(cluster, 1, [1, 2], [3])
+    cluster.tick(5 * ELECTION_TIMEOUT_TICKS)
+    assert cluster[3].leader == 1
+    cluster.isolate(3)
+    cluster.tick(2 * ELECTION_TIMEOUT_TICKS)
+    assert cluster[3].leader is None
+    cluster.heal()
+    cluster.tick(ELECTION_TIMEOUT_TICKS)
+    assert cluster[3].leader == 1
+
+
 def test_a_learners_vote_does_not_count() -> None:
     cluster = growing([1, 2], 3)
     cluster.elect(1)

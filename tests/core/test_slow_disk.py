@@ -115,6 +115,17 @@ def test_a_hung_disk_does_not_take_over() -> None:
     assert cluster.ignored(2)["handing over to a hung disk"] == 1
 
 
+def test_a_follower_with_a_hung_disk_forgets_a_silent_leader():
+    cluster = Cluster(3)
+    cluster.elect(1)
+    hung(cluster, 2)
+    cluster.put(1)
+    cluster.tick(ELECTION_TIMEOUT_TICKS)
+    cluster.isolate(2)
+    cluster.tick(2 * ELECTION_TIMEOUT_TICKS)
+    assert (cluster.role(2), cluster[2].leader) == (Role.FOLLOWER, None)
+
+
 def test_heartbeats_do_not_wait_for_the_disk() -> None:
     """A follower whose disk hangs still answers its leader, which would lose its quorum otherwise."""
     cluster = Cluster(3)
