@@ -29,6 +29,10 @@ class Overtaken(BackupError):
     """The cluster no longer has the changes that the timeline needs next."""
 
 
+class Spliced(BackupError):
+    """Another uploader has stored changes in the timeline that the cluster has not had."""
+
+
 class Lost(BackupError):
     """The storage no longer has what the uploader has stored."""
 

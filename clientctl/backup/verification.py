@@ -46,7 +46,10 @@ def trusted(repository: Repository, timeline: Timeline, moment: Moment) -> Timel
     verified = timeline.verified_revision(base)
     if not (failed := timeline.failure(base)) or moment.revision <= min(verified, failed.revision - 1):
         return timeline
-    check = repository.get_record(failed, Check)
+    try:
+        check = repository.get_record(failed, Check)
+    except Damaged as damaged:
+        raise Mismatch(f"revision {failed.revision} has failed its verification, and {damaged}") from None
     try:
         compare(repository, timeline, failed.revision, check)
     except Mismatch:

@@ -2,7 +2,7 @@
 
 import os
 import shutil
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 
 import pytest
@@ -10,11 +10,12 @@ import trio
 
 from clientctl.backup import config
 from clientctl.backup.choice import Ambiguous
-from clientctl.backup.errors import StorageError
-from clientctl.backup.objects import MARKS, Mark
+from clientctl.backup.errors import BackupError, StorageError
+from clientctl.backup.objects import MARKS, Mark, TimelineId
 from clientctl.backup.storage.directory import Directory
 from clientctl.client import Client
 from clientctl.main import run
+from raftd.testing import Cluster
 from tests.backup.test_continuous import cluster_from, write
 from tests.backup.uploading import Backup, keys_in, until
 from tests.clientctl.at_etcd.real_etcd import NEEDS_ETCD, free_ports, start_etcd, until_it_serves
@@ -180,6 +181,52 @@ async def test_the_mark_of_a_killed_uploader_is_retired(client, backup, monkeypa
             monkeypatch.setattr(config, "LIVE_S", 0)
             await until(health, lambda: not backup.repository.timelines()[0].is_live)
             await backup.assert_is_current(restored)
+
+
+async def test_the_number_of_a_removed_timeline_is_not_used_again(client, backup):
+    """With the same cluster id, its mark would tell of revisions that the new timeline lacks."""
+    cluster_id = (await client.put("a", "1")).header.cluster_id
+    backup.repository.put_mark(Mark(TimelineId(2, cluster_id), 0, 1, 1000, "0", is_live=False))
+    backup.repository.put_mark(Mark(TimelineId(1, cluster_id), 0, 2, 1000, "0", is_live=False))
+    async with backup.running(client):
+        await backup.assert_is_current(client)
+
+
+async def test_two_uploaders_that_have_each_begun_a_timeline_agree_on_one(client, backup):
+    async with backup.running(client) as health:
+        first = backup.timeline().id
+        second = TimelineId(2, first.cluster_id)
+        shutil.copytree(backup.path / first.folder, backup.path / second.folder)
+        backup.repository.put_mark(Mark(second, first.cluster_id, 1, 1, "0"))
+        await until(health, lambda: not backup.repository.timelines()[0].is_live)
+        await write(client, 1)
+    await backup.assert_is_current(client)
+
+
+async def test_clones_of_a_disk_do_not_go_on_sharing_a_timeline(backup, tmp_path):
+    with Cluster(directory=tmp_path / "original") as cluster:
+        async with Client(cluster.endpoints) as client:
+            await write(client, 1)
+    shutil.copytree(tmp_path / "original", tmp_path / "clone")
+    theirs = Backup(backup.directory)
+    with Cluster(directory=tmp_path / "original") as original, Cluster(directory=tmp_path / "clone") as clone:
+        async with Client(original.endpoints) as one, Client(clone.endpoints) as other:
+            async with backup.running(one), theirs.running(other):
+                await one.put("of", "the original")
+                await other.put("of", "the clone")
+                for client in (one, other):
+                    await client.put("same", "last change")
+                wanted = [list((await it.get(b"\0", from_key=True)).kvs) for it in (one, other)]
+
+                def has_each_its_own():
+                    with suppress(BackupError):
+                        numbers = [it.id.number for it in backup.repository.timelines() if it.is_live]
+                        restored = [keys_in(backup.restore(timeline=it)[0]) for it in numbers]
+                        return restored in (wanted, wanted[::-1])
+
+                await backup.verified()
+                await theirs.verified()
+                await until(backup.health, has_each_its_own)
 
 
 @asynccontextmanager

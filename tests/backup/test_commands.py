@@ -104,6 +104,8 @@ def test_a_state_that_failed_its_verification_must_be_asked_for(clientctl):
     status, said = clientctl("backup restore b out.db --rev 6")
     assert (status, "has failed its verification" in said) == (0, True)
     assert "failed" not in clientctl("backup restore b earlier.db --rev 4")[1]
+    next(Path("b").glob("*/*.failed")).write_bytes(b"damaged")
+    assert [clientctl(f"backup restore b again.db {it}")[0] for it in ("", "--rev 6")] == [3, 0]
 
 
 def test_a_snapshot_that_failed_its_verification_is_bypassed(clientctl):

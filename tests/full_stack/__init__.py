@@ -10,4 +10,5 @@ Only the operating system is simulated (`system`). A seed draws features and mak
 what `clients` (with `locks` and `recipes`), the `administrator`, the `user_admin`, the operator
 (`maintenance`) and `faults` do when. `play` runs it on a `cluster`, `ending` heals that and judges it, and
 `recoveries` restores, forces or founds it again under load. `beliefs` checks the holders of locks.
+The `uploader` of a continuous backup meets accidents of its `backup_storage`, and a `staging` cluster.
 """

@@ -8,7 +8,7 @@ from typing import IO, Final, Protocol
 from clientctl.backup.errors import BackupError
 from clientctl.backup.storage.directory import Directory
 
-_REMOTE: Final = re.compile(r"[^/]*:|s3/|\\\\|\s|$|.*://", re.IGNORECASE)
+_REMOTE: Final = re.compile(r"[^/]*:|s3//|\\\\|\s|$|.*://", re.IGNORECASE)
 """How places on other machines begin: s3:/bucket, s3:bucket, s3//bucket, user@host:/path, \\\\host\\share."""
 
 

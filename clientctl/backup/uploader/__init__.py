@@ -12,7 +12,7 @@ from typing import Never
 import trio
 
 from clientctl.backup import config
-from clientctl.backup.errors import Lost, OtherCluster, Overtaken, StorageError
+from clientctl.backup.errors import Lost, OtherCluster, Overtaken, Spliced, StorageError
 from clientctl.backup.health import Health
 from clientctl.backup.repository import Repository
 from clientctl.backup.retention import delete_expired
@@ -81,8 +81,9 @@ class Uploader:
     async def _follow(self, source: Source) -> None:
         """Record the source, until it may have been replaced."""
         ended: Exception | None = None
-        while ended is None or isinstance(ended, Lost | Overtaken):
-            start = await self._attachment.attach(source, needs_snapshot=isinstance(ended, Overtaken))
+        while ended is None or isinstance(ended, Lost | Overtaken | Spliced):
+            needs_snapshot = isinstance(ended, Overtaken | Spliced)
+            start = await self._attachment.attach(source, needs_snapshot=needs_snapshot)
             self._health.succeeded("resuming")
             ended = await self._record(source, start)
             if isinstance(ended, Lost):

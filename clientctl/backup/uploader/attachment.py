@@ -144,7 +144,9 @@ class Attachment:
                 f"this URL has the backup of another cluster ({restorable[0].id.cluster_id:x}): give "
                 f"another URL, or --new-timeline if cluster {source.cluster_id:x} is its successor"
             )
-        taken = [it.id for it in timelines] + ([self.timeline] if self.timeline else [])
+        # The mark of a timeline whose folder was removed must not come to describe a new one.
+        taken = [it.timeline for it in await in_thread(self._context.repository.marks) if not it.is_live]
+        taken += [it.id for it in timelines] + ([self.timeline] if self.timeline else [])
         number = 1 + max(map(attrgetter("number"), taken), default=0)
         return Timeline(TimelineId(number, source.cluster_id), ())
 

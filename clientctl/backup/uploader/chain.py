@@ -5,7 +5,7 @@ from dataclasses import dataclass, replace
 
 from clientctl.backup.catalog import Timeline
 from clientctl.backup.errors import Lost
-from clientctl.backup.objects import Entry
+from clientctl.backup.objects import VERIFIED, Entry
 from clientctl.backup.repository import Repository
 
 
@@ -42,8 +42,8 @@ class Chain:
         for entry in self._ends:
             _require(repository, entry)
 
-    def audit(self, repository: Repository) -> Entry | None:
-        """Look for all objects. Return the newest changes that another uploader has stored beside them."""
+    def audit(self, repository: Repository) -> list[Entry]:
+        """Look for all objects. Return the newest other segment with changes, and the newest passed check."""
         ours = [self.base, *self.segments]
         identity = self.base.timeline
         timeline = Timeline(identity, repository.entries(identity.folder, min(it.name for it in ours)))
@@ -54,8 +54,10 @@ class Chain:
                 raise Lost(f"{entry.name} has {fate} the storage")
         if not self.has_failed and (failed := timeline.failure(self.base)):
             raise Lost(f"revision {failed.revision} has failed another uploader's verification")
-        theirs = (it for it in reversed(timeline.segments) if it.name in sizes and it.after < it.revision)
-        return next((it for it in theirs if it.revision > self.base.revision), None)
+        changes = [it for it in timeline.segments if it.name in sizes and it.after < it.revision]
+        changes = [it for it in changes if it.revision > self.base.revision]
+        checks = [it for it in timeline.of_kind(VERIFIED) if it.position > self.base.position]
+        return [*changes[-1:], *checks[-1:]]
 
 
 def _require(repository: Repository, entry: Entry) -> None:

@@ -91,7 +91,7 @@ class Maintenance:
             health.lost()
         kind, now_ms = FAILED if failure else VERIFIED, self._context.clock.now_ms()
         entry = Entry(base.timeline, kind, base.end_ms, now_ms, base.revision, revision)
-        await in_thread(repository.put_record, entry, check)
+        recorder.own_check = await in_thread(repository.put_record, entry, check)
         if failure:
             raise failure
         health.verified_ms = self._verified_ms = now_ms

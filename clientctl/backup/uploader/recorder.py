@@ -8,9 +8,9 @@ from typing import Never
 import trio
 
 from clientctl.backup import config
-from clientctl.backup.errors import Damaged, Diverged, Lost, Overtaken, Replaced, StorageError
-from clientctl.backup.lineage import check_last_change, origin_of
-from clientctl.backup.objects import SEGMENT, Batch, Entry, Segment
+from clientctl.backup.errors import Damaged, Diverged, Lost, Overtaken, Replaced, Spliced, StorageError
+from clientctl.backup.lineage import check_last_change, origin_of, read_hash
+from clientctl.backup.objects import SEGMENT, Batch, Check, Entry, Segment
 from clientctl.backup.snapshot_file import rows_of
 from clientctl.backup.uploader.attachment import Start, twins_of
 from clientctl.backup.uploader.clock import has_passed
@@ -33,6 +33,8 @@ class Recorder:
         self.auth = self.tip.auth
         self.stored_bytes = 0
         """The size of the stored changes before compression."""
+        self.own_check: Entry | None = None
+        """The last verification by this uploader."""
         self._context = context
         self._source = source
         self._client = source.client
@@ -53,8 +55,8 @@ class Recorder:
         self._end: Exception | None = None
 
     async def run(self) -> Never:
-        """Record until cancelled. Raises Overtaken, Diverged, Lost, or KeyValueError if the watch is
-        refused."""
+        """Record until cancelled. Raises Overtaken, Diverged, Lost, Spliced, or KeyValueError if the watch
+        is refused."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._receive)
             nursery.start_soon(self._observe)
@@ -146,7 +148,7 @@ class Recorder:
 
     async def _audit(self) -> None:
         """Look for everything that a restore needs, and at what other uploaders store."""
-        activity, checked = "checking the storage", None
+        activity, compared = "checking the storage", list[Entry]()
         while True:
             await trio.sleep(self._context.policy.audit_interval_s)
             try:
@@ -155,20 +157,31 @@ class Recorder:
                 self._health.succeeded(activity)
                 if twins := twins_of(self.tip.timeline, marks) - self._start.twins:
                     return self._stop(Diverged(f"timeline {max(twins).number} may be of this cluster too"))
-                if theirs and theirs != checked:
-                    with suppress(Damaged, Overtaken, KeyValueError):
-                        segment = await in_thread(self._context.repository.get_record, theirs, Segment)
-                        await check_last_change(self._client, theirs.revision, segment.last_row)
-                        checked = theirs
+                with suppress(Damaged, Overtaken, KeyValueError):
+                    for entry in theirs:
+                        if entry not in (*compared, self.own_check):
+                            await self._compare(entry)
+                    compared = theirs
             except StorageError as error:
                 self._health.failed(activity, error)
             except Lost as error:
                 return self._lose(error)
             except Diverged:
-                self._batches = []
-                return self._stop(
-                    Diverged(f"timeline {self.tip.timeline.number} has another cluster's changes")
-                )
+                number = self.tip.timeline.number
+                return self._stop(Spliced(f"timeline {number} has the changes of a clone of the cluster"))
+
+    async def _compare(self, entry: Entry) -> None:
+        """Raise Diverged if another uploader's segment or check is not of this cluster."""
+        repository = self._context.repository
+        if entry.kind == SEGMENT:
+            segment = await in_thread(repository.get_record, entry, Segment)
+            await check_last_change(self._client, entry.revision, segment.last_row)
+            return
+        check = await in_thread(repository.get_record, entry, Check)
+        await check_last_change(self._client, entry.revision, None)
+        reply = await read_hash(self._client, entry.revision)
+        if reply.compact_revision == check.compacted_revision and reply.hash != check.hash:
+            raise Diverged(f"the cluster has another HashKV than {entry.name}")
 
     def _lose(self, error: Lost) -> None:
         self._health.lost()
