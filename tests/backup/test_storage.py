@@ -1,12 +1,17 @@
 """A directory is used only on its volume, and backup.env only if systemd reads it as it is meant."""
 
 import io
+from unittest.mock import patch
 
 import pytest
 
+from clientctl.backup.config import LIVE_S
 from clientctl.backup.errors import BackupError, StorageError
+from clientctl.backup.objects import TimelineId
+from clientctl.backup.repository import Repository
 from clientctl.backup.service_check import read_url
 from clientctl.backup.storage import directory, open_storage
+from clientctl.backup.uploader.presence import Presence
 
 
 @pytest.fixture
@@ -40,6 +45,19 @@ def test_an_absent_volume_is_not_written_to(volume, below, known_from):
     mount(directory.MOUNTS, volume)
     storage.write("0001/a", io.BytesIO(b"1"))
     assert list(storage.list()) == [("0001/a", 1)]
+
+
+def test_an_outage_of_the_storage_does_not_make_other_uploaders_look_dead(tmp_path):
+    repository = Repository(open_storage(str(tmp_path / "backup")))
+    one, other = Presence(repository), Presence(repository)
+    for number, presence in enumerate((one, other), 1):
+        presence.confirm(TimelineId(number, number), number, 1)
+    one.renew(True, 0)
+    with patch.object(repository, "put_mark", side_effect=StorageError), pytest.raises(StorageError):
+        one.renew(True, LIVE_S)
+    for seconds, live in ((2 * LIVE_S, 2), (4 * LIVE_S, 1)):
+        one.renew(True, seconds)
+        assert sum(it.is_live for it in repository.marks()) == live
 
 
 def test_parents_are_not_created(volume):

@@ -17,6 +17,10 @@ class Volume:
         """When it was last emptied or rolled back."""
         self.full_until = -math.inf
 
+    @property
+    def had_accident(self) -> bool:
+        return max(self.harmed_at, self.full_until) > -math.inf
+
     def contents(self) -> dict[Path, bytes]:
         return {it: it.read_bytes() for it in sorted(self.path.glob("*/*")) if it.suffix != PARTIAL}
 

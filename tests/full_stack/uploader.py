@@ -64,7 +64,7 @@ class BackupService(Actor):
         """The keys that default restores have given, by cluster id and revision."""
         self._replays = set()
         self._current = None
-        """The cluster id and revision of the last report, if a default restore was possible."""
+        """The timeline and revision of the last report, if a default restore was possible."""
 
     @means("restarts", 2, FEATURE)
     async def restart(self):
@@ -209,13 +209,13 @@ class BackupService(Actor):
             if (base, *segments) not in self._replays:
                 self._replay(timeline, moment)
                 self._replays.add((base, *segments))
-            self._current = reported.cluster_id, revision
+            self._current = reported, revision
         except Ambiguous as error:
             # Another cluster's uploader is running, or has left a mark or a snapshot that says so.
-            if not (self._copies or self._processes > 1 or was_harmed):
+            if not (self._copies or self._processes > 1 or self._volume.had_accident):
                 self.story.fail("a default restore asks without a reason", f"{said}: {error}")
             elif all(it.id == reported or not it.marks for it in error.timelines):
-                self._current = reported.cluster_id, revision  # only time can settle that
+                self._current = reported, revision  # only time can settle that
         except BackupError as error:
             # Another uploader may know of later revisions that the storage has lost.
             if not (was_harmed and self._processes > 1 and revision < self._highest):
@@ -230,19 +230,24 @@ class BackupService(Actor):
     async def check(self, cluster_id: int, revisions_of: Callable[[int], Revisions]):
         """Wait until a default restore gives the last revision of the cluster with this id, and stop. Then
         compare all restores, and some of earlier revisions, with the history of their cluster id."""
-        revisions = revisions_of(cluster_id)
-        while not self._current or self._current[0] != cluster_id or self._current[1] < revisions.last:
+        revisions, self._current = revisions_of(cluster_id), None
+        while (
+            not self._current
+            or self._current[0].cluster_id != cluster_id
+            or self._current[1] < revisions.last
+        ):
             await trio.sleep(RETRY_S)
         self._stop()
         own = [it for it in self._repository.timelines() if it.id.cluster_id == cluster_id]
-        is_undisturbed = self._volume.harmed_at == -math.inf and not self._expires
-        if is_undisturbed and own[-1].of_kind(FAILED):
-            self.story.fail("a backup fails its verification", own[-1].of_kind(FAILED)[0].name)
+        (timeline,) = (it for it in own if it.id == self._current[0])
+        is_undisturbed = not self._volume.had_accident and not self._expires
+        if is_undisturbed and timeline.of_kind(FAILED):
+            self.story.fail("a backup fails its verification", timeline.of_kind(FAILED)[0].name)
         if is_undisturbed and self._processes == 1 and len(own) > 1:
             self.story.fail("a history has two timelines", str([it.id for it in own]))
-        stored = [it for it in revisions.keys if own[-1].has(it)]
+        stored = [it for it in revisions.keys if timeline.has(it)]
         for revision in sorted({*self.cluster.world.random(UPLOADER).choices(stored, k=REVISIONS_CHECKED)}):
-            self._replay(own[-1], Moment(revision))
+            self._replay(timeline, Moment(revision))
         for (its_id, revision), keys in self._restored.items():
             if keys != revisions_of(its_id).keys.get(revision):
                 self.story.fail("a continuous backup has wrong keys", f"revision {revision}: {keys}")

@@ -44,12 +44,14 @@ class Presence:
         with self._lock:
             if not (old := self._mark):
                 return
+            # If this renewal fails, so may those of others: their time then starts over.
+            first_seen_s, self._first_seen_s = self._first_seen_s, {}
             marks = self._repository.marks()
             if old in marks:
                 turn = _next_turn(marks) if has_written else old.turn
                 self._write(replace(old, turn=turn, revision=self._revision), marks)
             others = [it for it in marks if it.is_live and it != old]
-            self._first_seen_s = {it: self._first_seen_s.get(it, monotonic_s) for it in others}
+            self._first_seen_s = {it: first_seen_s.get(it, monotonic_s) for it in others}
             for mark, since_s in self._first_seen_s.items():
                 if monotonic_s - since_s > config.LIVE_S:
                     self._retire(mark, mark.revision)
