@@ -34,6 +34,16 @@ for module, names in CALLS.items():
             delattr(module, name)
 sys.addaudithook(_hide)
 
+_stat = os.stat
+
+
+def stat(path, **options):
+    _hide("open", (path,))  # stat raises no audit event
+    return _stat(path, **options)
+
+
+os.stat = stat
+
 _bind = socket.socket.bind
 _bound: "weakref.WeakSet[socket.socket]" = weakref.WeakSet()
 

@@ -14,6 +14,7 @@ from clientctl.connection.administration import Administration
 from clientctl.errors import NotDone
 from clientctl.main import run
 from raftd.shared.errors import UNAVAILABLE, Status
+from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.transport.stream import StreamEnded
 from raftd.testing import Cluster
 from tests.shared.test_output_file import reading
@@ -87,13 +88,13 @@ class Servers:
     async def dial(self, address: str) -> AsyncIterator[Any]:
         waiting = list(self._parts[address.partition(":")[0]])
 
-        async def receive_all() -> list[SimpleNamespace]:
+        async def receive_all() -> list[rpc.SnapshotResponse]:
             if not waiting:
                 raise StreamEnded
             part = waiting.pop(0)
             if isinstance(part, Status):
                 raise part
-            return [SimpleNamespace(blob=part)]
+            return [rpc.SnapshotResponse(blob=part)]
 
         @asynccontextmanager
         async def stream(method: object, request: object) -> AsyncIterator[SimpleNamespace]:
