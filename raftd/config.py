@@ -92,7 +92,7 @@ FORMAT_CHECK_S: Final = 1.0
 """How often a leader compares the cluster's format level with what the members have announced."""
 POLICY_REPLICATION_S: Final = 0.5
 """How long the reply to a change of users or roles waits for followers that the quorum does not need."""
-FOLLOWERS_POLL_S: Final = 0.002
+REPLICAS_POLL_S: Final = 0.002
 FORCE_RETRY_S: Final = 3600.0
 """A refused --force-new-cluster may be tried again for this long, unless the machine reboots."""
 JOIN_TIMEOUT_S: Final = 5.0

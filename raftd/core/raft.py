@@ -214,9 +214,11 @@ class Raft:
         if isinstance(self._role, Leader):
             self._role.send_delayed()
 
-    def awaits_followers(self, index: int) -> bool:
-        """True if this node leads, and a follower that keeps up has yet to acknowledge entry `index`."""
-        return isinstance(self._role, Leader) and any(
+    def awaits_replicas(self, index: int) -> bool:
+        """True if this node leads, and it or a follower that keeps up has yet to sync entry `index`."""
+        if not isinstance(self._role, Leader):
+            return False
+        return self._replica.log.durable_index < index or any(
             it.state is ProgressState.REPLICATE
             and it.ticks_since_contact < self._replica.config.election_timeout_ticks
             and it.match_index < index

@@ -16,7 +16,7 @@ from typing import Any, NoReturn, Protocol
 
 import trio
 
-from raftd.config import FOLLOWERS_POLL_S
+from raftd.config import REPLICAS_POLL_S
 from raftd.core.config import RaftConfig
 from raftd.core.messages import Entry, EntryKind, Envelope, Message
 from raftd.core.proposal import ChangeInProgress, NotLeader, Overloaded, Proposed
@@ -241,15 +241,15 @@ class Node:
         self._arrived.append(lambda: void(self.raft.transfer_leadership(to)))
         self._clock.wake()
 
-    async def await_followers(self, index: int, deadline: float) -> None:
-        """On the leader: wait until all followers that keep up have the entries through `index` on disk, but
-        at most until `deadline`."""
+    async def await_replicas(self, index: int, deadline: float) -> None:
+        """On the leader: wait until it and all followers that keep up have the entries through `index` on
+        disk, but at most until `deadline`."""
         self._arrived.append(self.raft.send_delayed)
         self._turn_now()
         with trio.move_on_at(deadline):
             # Poll: an event would add a cost to every acknowledgement, for the sake of a rare call.
-            while self.raft.awaits_followers(index):
-                await trio.sleep(FOLLOWERS_POLL_S)
+            while self.raft.awaits_replicas(index):
+                await trio.sleep(REPLICAS_POLL_S)
                 self._turn_now()  # acknowledgements that the quorum does not need wait for a turn
 
     def change_members(

@@ -68,9 +68,9 @@ class Writes:
                 raise Status(*errors.NO_SPACE, outcome=NOT_DONE_OUTCOME)
         answer = await execute(self._node, command, user, deadline)
         if Kind.AUTH in command.kinds and not isinstance(answer, Refusal):
-            # A follower without the entry would enforce the old policy if it restarted alone.
+            # A member without the entry would enforce the old policy if it restarted alone.
             latest = min(deadline, trio.current_time() + config.POLICY_REPLICATION_S)
-            await self._node.await_followers(self._node.answered_index, latest)
+            await self._node.await_replicas(self._node.answered_index, latest)
         return answer
 
     async def _leader(self, deadline: float) -> int:

@@ -1,5 +1,7 @@
 """A leader with a hung disk steps down (hazards 18 and 78)."""
 
+import pytest
+
 from raftd.core.messages import AppendEntries, RequestVote, RequestVoteReply, TimeoutNow
 from raftd.core.ready import Role
 from tests.core.cluster import ELECTION_TIMEOUT_TICKS, Cluster
@@ -124,6 +126,18 @@ def test_a_follower_with_a_hung_disk_forgets_a_silent_leader():
     cluster.isolate(2)
     cluster.tick(2 * ELECTION_TIMEOUT_TICKS)
     assert (cluster.role(2), cluster[2].leader) == (Role.FOLLOWER, None)
+
+
+@pytest.mark.parametrize("slow", [1, 2])
+def test_a_committed_entry_is_awaited_until_every_disk_has_it(slow):
+    cluster = Cluster(3)
+    cluster.elect(1)
+    assert not cluster[1].awaits_replicas(cluster[1].last_index)
+    hung(cluster, slow)
+    cluster.put(1)
+    cluster.stabilize()
+    assert cluster[1].commit_index == cluster[1].last_index
+    assert cluster[1].awaits_replicas(cluster[1].last_index)
 
 
 def test_heartbeats_do_not_wait_for_the_disk() -> None:

@@ -172,7 +172,7 @@ def test_the_tables_are_flushed_without_a_request(tmp_path: Path) -> None:
 
 
 def test_unflushed_data_is_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(applier, "MAX_UNFLUSHED_BYTES", 6)
+    monkeypatch.setattr("raftd.store.store.MAX_UNFLUSHED_BYTES", 6)
     entries = [entry(2, b"a=1"), entry(3, b"b=2")]
     with open_member(tmp_path / "data") as store:
         write(store, *entries, applied=False)
@@ -315,7 +315,7 @@ def test_too_much_unflushed_data_waits_for_the_running_flush(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Memory is bounded though the disk be slow (hazard 88)."""
-    monkeypatch.setattr(applier, "MAX_UNFLUSHED_BYTES", 6)
+    monkeypatch.setattr("raftd.store.store.MAX_UNFLUSHED_BYTES", 6)
     entries = [entry(index, b"a=%d" % index) for index in range(2, 6)]
     with open_member(tmp_path / "data") as store:
         write(store, *entries, applied=False)

@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable
 import pytest
 import trio
 
+from raftd.kv.schema.log_entry import PAYLOAD_FORMAT
 from raftd.peers.bootstrap import FormationRefused, Introductions
 from raftd.services.peer import PeerService
 from raftd.shared.transport.server.grpc_server import serve
@@ -54,7 +55,7 @@ async def test_all_form_the_same_cluster() -> None:
                 nursery.start_soon(form, newcomer)
 
     await among(newcomers, act)
-    assert formed == [form_cluster("token", [newcomer.me for newcomer in newcomers])] * 3
+    assert formed == [form_cluster("token", [newcomer.me for newcomer in newcomers], PAYLOAD_FORMAT)] * 3
 
 
 async def test_nobody_forms_before_all_have_answered() -> None:
