@@ -64,7 +64,7 @@ S3_LIST_TIMEOUT_S: Final = 300
 S3_PAGE_OBJECTS: Final = 1000
 
 BUMP_MARGIN: Final = 1_000_000_000
-"""Added to the suggested revision bump, for writes that the backup has not seen."""
+"""Added to the revision bump that is suggested for etcd, for writes that the backup has not seen."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -40,7 +40,8 @@ def segment_of(revision):
 def test_the_backup_of_the_first_release_is_restored(clientctl):
     status, said = clientctl("backup restore b out.db")
     assert (status, said[:35]) == (0, "out.db has revision 6 of timeline 1")
-    assert "raftd --restore out.db --bump-revision 1000000000 --mark-compacted" in said
+    assert "raftd --restore out.db --bump-revision auto\n" in said
+    assert "etcdutl snapshot restore out.db --bump-revision 1000000000 --mark-compacted" in said
     with SnapshotFile(Path("out.db")) as file:
         assert (file.hash_kv(0), file.leases(), list(dict(file.rows(b"authUsers")))) == (
             HASH_KV,

@@ -290,7 +290,7 @@ def _restore(
         f"{file} has revision {restored.revision} of timeline {chosen.id.number}, "
         f"as of {format_time(restored.seen_ms)}\n"
         "Start every member of the new cluster with its usual flags, an empty data directory, and:\n"
-        f"    raftd --restore {name} --bump-revision {bump} --mark-compacted\n"
+        f"    raftd --restore {name} --bump-revision auto\n"
         f"For etcd: etcdutl snapshot restore {name} --bump-revision {bump} --mark-compacted"
     )
     return DONE
