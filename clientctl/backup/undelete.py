@@ -2,6 +2,7 @@
 `clientctl.history.take_back`."""
 
 import math
+from collections.abc import Callable
 
 from trio.to_thread import run_sync
 
@@ -65,12 +66,15 @@ async def _sift(
 
 def choose_own(
     history: list[tuple[Timeline, float]], revision: int | None, time_ms: int | None
-) -> tuple[Timeline, float]:
-    """Return the first result of `history_of` that has the revision, or had begun at this time. Raises
-    BackupError."""
-    for timeline, shared in history:
-        if any(it.revision <= (revision or shared) and is_by(it, time_ms) for it in timeline.snapshots):
-            return timeline, shared
+) -> list[tuple[Timeline, float]]:
+    """Return those results of `history_of` that had begun by the revision, or at this time. Raises
+    BackupError if there is none."""
+    if begun := [
+        (timeline, shared)
+        for timeline, shared in history
+        if any(it.revision <= (revision or shared) and is_by(it, time_ms) for it in timeline.snapshots)
+    ]:
+        return begun
     what = "this cluster" if revision is None and time_ms is None else "that moment of this cluster"
     raise BackupError(f"no timeline is known to hold {what}: see backup list, and choose one with --timeline")
 
@@ -108,6 +112,27 @@ async def differences(
     if len(found) > REVERT_KEYS_MAX:
         raise BackupError(f"more than {REVERT_KEYS_MAX} keys have changed: {_TOO_LARGE}")
     return Differences(*keys, moment.revision, revision, sorted(found, key=lambda it: it.key))
+
+
+def find_deleted(
+    repository: Repository,
+    history: list[tuple[Timeline, float]],
+    keys: Range,
+    compare: Callable[[Timeline, Moment], Differences],
+) -> Differences | None:
+    """Return what `compare` makes of the moment before the last deletion in the range; None if there was
+    none. `history` is as from `history_of`. Blocks; raises BackupError."""
+    for timeline, shared in history:
+        # The newest state comes first, because the deletion may not have reached this timeline.
+        found = compare(timeline, find_shared_moment(repository, timeline, shared, None, None))
+        if found.deleted().keys:
+            return found
+        for moment in before_deletions(repository, timeline, keys, shared):
+            found = compare(timeline, moment)
+            precedes_gap = not timeline.covers(moment.revision, moment.revision + 1)
+            if found.deleted().keys or not precedes_gap:
+                return found
+    return None
 
 
 def before_deletions(

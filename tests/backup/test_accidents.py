@@ -15,6 +15,7 @@ from clientctl.backup.objects import MARKS, Mark, TimelineId
 from clientctl.backup.storage.directory import Directory
 from clientctl.client import Client
 from clientctl.main import run
+from raftd.shared.limits import BUMP_REVISION_AUTO
 from raftd.testing import Cluster
 from tests.backup.test_continuous import cluster_from, write
 from tests.backup.uploading import Backup, keys_in, until
@@ -157,6 +158,31 @@ async def test_undelete_takes_nothing_that_the_cluster_never_had(client, backup)
                 await undelete(restored, backup, "--timeline=1", f"--rev={revision + 1}", "--exactly")
                 == b"dropped"
             )
+
+
+@pytest.mark.parametrize("bump", [0, BUMP_REVISION_AUTO])
+@pytest.mark.parametrize("deleted", ["before the fork", "before the first snapshot"])
+async def test_undelete_searches_the_ancestors_up_to_the_fork(client, backup, bump, deleted):
+    async with backup.running(client):
+        await client.put("app", "shared")
+        if deleted == "before the fork":
+            await client.delete("app")
+        revision = (await client.put("other", "1")).header.revision
+        for key in ("app", "apple"):
+            await client.put(key, "dropped")
+            await client.delete(key)
+    with cluster_from(backup.restore(revision)[0], bump) as cluster:
+        async with Client(cluster.endpoints) as restored:
+            await restored.delete("app")
+            async with backup.running(restored):
+                assert await undelete(restored, backup, "--prefix") == b"shared"
+                assert not (await restored.get("apple")).kvs
+                # A later deletion ends the search, even if it has been undone.
+                await restored.delete("app")
+                await restored.put("apple", "1")
+                await restored.delete("apple")
+                await restored.put("apple", "2")
+            assert await undelete(restored, backup, "--prefix") == 1
 
 
 async def test_an_undone_restore_makes_the_old_timeline_the_default(client, backup):

@@ -181,6 +181,7 @@ def _find_in_backup(
     s3_endpoint: str | None,
 ) -> "Differences | None":
     from clientctl.backup import undelete
+    from clientctl.backup.catalog import Timeline
     from clientctl.backup.choice import choose_timeline, require_backup
     from clientctl.backup.moments import Moment
 
@@ -191,25 +192,24 @@ def _find_in_backup(
         require_backup(timelines)
         if timeline is None:
             own = with_client(settings, lambda it: undelete.history_of(it, repository, timelines))
-            chosen, shared = undelete.choose_own(own, rev or None, to)
+            history = undelete.choose_own(own, rev or None, to)
         else:
-            chosen, shared = choose_timeline(timelines, timeline, rev or None, to), math.inf
+            history = [(choose_timeline(timelines, timeline, rev or None, to), math.inf)]
 
-        def compare(moment: Moment) -> "Differences":
+        def compare(source: Timeline, moment: Moment) -> "Differences":
             return with_client(
-                settings, lambda it: undelete.differences(it, repository, chosen, keys, moment)
+                settings, lambda it: undelete.differences(it, repository, source, keys, moment)
             )
 
-        # The newest state comes first, because the deletion may not have reached the backup yet.
-        found = compare(undelete.find_shared_moment(repository, chosen, shared, rev or None, to))
-        if to is not None:
-            backup.warn_of_gap(chosen, found.past_revision, to)
-        elif not rev and not found.deleted().keys:
-            if not (moments := undelete.before_deletions(repository, chosen, keys, shared)):
-                return None
-            for moment in moments:
-                if (found := compare(moment)).deleted().keys:
-                    break
+        if rev or to is not None:
+            chosen, shared = history[0]
+            found = compare(chosen, undelete.find_shared_moment(repository, chosen, shared, rev or None, to))
+            if to is not None:
+                backup.warn_of_gap(chosen, found.past_revision, to)
+        elif deleted := undelete.find_deleted(repository, history, keys, compare):
+            found = deleted
+        else:
+            return None
     return found if exactly else found.deleted()
 
 
