@@ -32,7 +32,7 @@ UNKNOWN_TTL_S: Final = DAY_S
 
 AUDIT_INTERVALS: Final = 6
 AUDIT_S_MAX: Final = 30.0
-"""The uploader lists what a restore needs, and renews its mark, every so many intervals or seconds."""
+"""The uploader lists what a restore needs, and renews its mark, after this many intervals or seconds."""
 LIVE_S: Final = 120.0
 """An uploader that has not renewed its mark for this long is dead."""
 AGE_REPORT_S_MAX: Final = 5.0

@@ -83,3 +83,6 @@ WATCH_SENDS_PER_TURN: Final = 20
 WATCH_SENDS_AT_ONCE: Final = 1000
 """The same limit for direct sends, which bypass the writer task when a stream's queue is empty and take about
 10 µs each."""
+
+BACKUP_REPORT_LASTS_S: Final = 15.0
+"""For this long an uploader's report outranks worse ones, which may be those of a second uploader."""

@@ -106,7 +106,7 @@ class Uploader:
         return ended
 
     async def _renew_mark(self) -> None:
-        """Goes on while the cluster is down, so that a restore does not take a copy's timeline for the only
+        """Continues while the cluster is down, so that a restore does not take a copy's timeline for the only
         live one."""
         health, complete_ms = self._health, 0
         while True:

@@ -27,7 +27,7 @@ class Source:
     history: History | None
     term: int
     sentinel: Watch
-    """Has no events, so it is created anew only if the stream of all watches is lost."""
+    """Has no events, so it is recreated only if the stream of all watches is lost."""
 
     @classmethod
     @asynccontextmanager

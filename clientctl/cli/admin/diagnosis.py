@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from clientctl.connection.endpoints import parse_endpoint
-from raftd.shared.limits import MIB
+from raftd.shared.limits import BACKUP_REPORT_LASTS_S, MIB
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.table_pb2 import NodeReport, ServerReport, TableMember
 
@@ -270,7 +270,10 @@ def _releases(survey: Survey) -> Iterator[Problem]:
 
 
 def _backup(survey: Survey) -> Iterator[Problem]:
-    ages_ms = [it.backup_age_ms for _, it in survey.servers() if it.HasField("backup_age_ms")]
+    reports = [it for _, it in survey.servers() if it.HasField("backup_age_ms")]
+    # A server that the uploader has left, such as a former leader, has not heard of a loss since.
+    outdated_ms = min((it.backup_report_age_ms for it in reports), default=0) + BACKUP_REPORT_LASTS_S * 1000
+    ages_ms = [it.backup_age_ms for it in reports if it.backup_report_age_ms <= outdated_ms]
     if not ages_ms:
         yield Problem("backup", "no uploader has reported", "start raftd-backup, or give --no-backup")
     elif min(ages_ms) > BACKUP_LOST_MS:

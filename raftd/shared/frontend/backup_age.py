@@ -5,10 +5,9 @@ from collections.abc import Mapping
 import trio
 
 from raftd.shared.etcd.token_format import BACKUP_AGE_METADATA
+from raftd.shared.limits import BACKUP_REPORT_LASTS_S
 
 _DIGITS_MAX = 15
-_REPORT_LASTS_S = 15.0
-"""For this long a report outranks worse ones, which may be those of a second uploader."""
 
 
 class BackupAge:
@@ -23,10 +22,14 @@ class BackupAge:
         if age_ms.isdecimal() and len(age_ms) <= _DIGITS_MAX:
             now = trio.current_time()
             complete_at = now - int(age_ms) / 1000
-            is_outdated = now - self._reported_at > _REPORT_LASTS_S
+            is_outdated = now - self._reported_at > BACKUP_REPORT_LASTS_S
             if self._complete_at is None or complete_at > self._complete_at or is_outdated:
                 self._complete_at, self._reported_at = complete_at, now
 
     def seconds(self) -> float | None:
         """Return None if no uploader has reported."""
         return None if self._complete_at is None else trio.current_time() - self._complete_at
+
+    def report_age_s(self) -> float:
+        """Return how long ago the report behind `seconds` arrived."""
+        return trio.current_time() - self._reported_at

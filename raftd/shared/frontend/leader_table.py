@@ -54,6 +54,7 @@ class TableFrontend(ABC):
         )
         if (age_s := self.backup_age.seconds()) is not None:
             own.backup_age_ms = int(age_s * 1000)
+            own.backup_report_age_ms = int(self.backup_age.report_age_s() * 1000)
         return table_pb2.ReportReply(servers=[own])
 
     # Implemented by nodes and proxies.

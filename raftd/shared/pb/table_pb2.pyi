@@ -333,12 +333,15 @@ class ServerReport(_message.Message):
     RELEASE_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
     BACKUP_AGE_MS_FIELD_NUMBER: _builtins.int
+    BACKUP_REPORT_AGE_MS_FIELD_NUMBER: _builtins.int
     TABLE_FIELD_NUMBER: _builtins.int
     NODE_FIELD_NUMBER: _builtins.int
     release: _builtins.str
     """The version and a digest of the sources. Empty for a node of a release that cannot report."""
     backup_age_ms: _builtins.int
     """How far the backup is behind. Absent if no uploader has reported to this server."""
+    backup_report_age_ms: _builtins.int
+    """How long ago the uploader said so. An uploader may have moved on to another server."""
     @_builtins.property
     def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Certificates that need attention, each as a sentence."""
@@ -357,12 +360,13 @@ class ServerReport(_message.Message):
         release: _builtins.str = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
         backup_age_ms: _builtins.int | None = ...,
+        backup_report_age_ms: _builtins.int = ...,
         table: Global___TableUpdate | None = ...,
         node: Global___NodeReport | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms", "backup_age_ms", b"backup_age_ms", "node", b"node", "table", b"table"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms", "backup_age_ms", b"backup_age_ms", "node", b"node", "release", b"release", "table", b"table", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms", "backup_age_ms", b"backup_age_ms", "backup_report_age_ms", b"backup_report_age_ms", "node", b"node", "release", b"release", "table", b"table", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__backup_age_ms: _TypeAlias = _typing.Literal["backup_age_ms"]  # noqa: Y015
     _WhichOneofArgType__backup_age_ms: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms"]  # noqa: Y015

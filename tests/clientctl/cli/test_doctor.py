@@ -56,6 +56,14 @@ def old_backup(found: Survey, age_ms: int = 3_600_000) -> None:
         server.backup_age_ms = age_ms
 
 
+@pytest.mark.parametrize(("report_age_ms", "is_reported"), [(5_000, False), (20_000, True)])
+def test_a_good_report_at_a_former_leader_does_not_hide_a_lost_backup(report_age_ms, is_reported):
+    found = healthy()
+    old_backup(found, 2 * 10**12)
+    found.nodes[2].backup_age_ms = found.nodes[2].backup_report_age_ms = report_age_ms
+    assert ("backup" in [it.subject for it in diagnose(found).problems]) == is_reported
+
+
 CASES = {
     "n2: does not answer": (down, 0),
     "n2: is cut off": (cut_off, 0),
