@@ -58,8 +58,9 @@ def is_held(key: bytes, revision: int) -> Compare:
 
 
 def change(key: bytes, revision: int, lease: int, value: bytes) -> TxnRequest:
-    """Return a transaction that sets the value of a queue entry, if the entry still exists."""
-    put = PutRequest(key=key, value=value, lease=lease)
+    """Return a transaction that sets the value of a queue entry, if the entry still exists. With a `lease` of
+    0 the entry keeps its lease, because without one it would never expire."""
+    put = PutRequest(key=key, value=value, lease=lease, ignore_lease=not lease)
     return TxnRequest(compare=[is_held(key, revision)], success=[RequestOp(request_put=put)])
 
 

@@ -156,6 +156,19 @@ async def leader_value(member: Member) -> bytes:
     return reply.kv.value
 
 
+async def test_a_proclamation_without_a_lease_keeps_the_leaders_lease(tmp_path: Path) -> None:
+    async with serving(tmp_path, 1) as members:
+        (member,) = members.all
+        lease = await grant(member)
+        leader = await campaign(member, b"one", lease)
+        leader.ClearField("lease")
+        await member.call(ELECTION["Proclaim"], election_pb2.ProclaimRequest(leader=leader, value=b"two"))
+        assert await leader_value(member) == b"two"
+        await revoke(member, lease)
+        with pytest.raises(Status, match=NO_LEADER_TEXT):
+            await leader_value(member)
+
+
 async def test_an_election(tmp_path: Path) -> None:
     async with serving(tmp_path, 3) as members:
         first, second, third = members.all
