@@ -16,6 +16,7 @@ from clientctl.config import ROUND_PAUSE_S, TIMEOUT_S
 from clientctl.connection import link as links
 from clientctl.connection.endpoints import parse_endpoint
 from clientctl.connection.history import first_table
+from clientctl.connection.leader_check import with_leader_check
 from clientctl.connection.unary import call_on
 from clientctl.errors import KeyValueError, error_of_unary_write, never_sent, not_done
 from clientctl.internal.durations import Duration, seconds_of, timeout_of
@@ -331,7 +332,7 @@ class Administration:
         candidates = self.endpoints if endpoint is None else (endpoint,)
         try:
             return await self._try_endpoints(
-                candidates, partial(call_on, method, request), timeout, never_sent
+                candidates, partial(_checked_call, method, request), timeout, never_sent
             )
         except Status as status:
             raise error_of_unary_write(status) from None
@@ -372,7 +373,7 @@ class Administration:
         """Make a unary call that is safe to retry, failing over between endpoints."""
         try:
             return await self._try_endpoints(
-                endpoints, partial(call_on, method, request), timeout, _is_unavailable
+                endpoints, partial(_checked_call, method, request), timeout, _is_unavailable
             )
         except Status as status:
             raise not_done(status.code, status.text) from None
@@ -387,10 +388,12 @@ class Administration:
         """Call `operate` with a connection and the remaining seconds, cycling through the endpoints until one
         succeeds or time runs out.
 
-        Raises the first `Status` that is not retryable, or else the last one.
+        Raises the first `Status` that is not retryable, or else the last one. A lack of a leader is
+        preferred, because it explains more than an endpoint that is down or had no time left.
         """
         started = trio.current_time()
         deadline = started + timeout_of(timeout, self._timeout)
+        leaderless: Status | None = None
         while True:
             for endpoint in endpoints:
                 try:
@@ -400,8 +403,10 @@ class Administration:
                     if not is_retryable(status):
                         raise
                     failure = status
+                    if status.text.endswith(errors.NO_LEADER.text):
+                        leaderless = status
             if trio.current_time() + ROUND_PAUSE_S >= min(deadline, started + self._dial_timeout):
-                raise failure
+                raise leaderless or failure
             await trio.sleep(ROUND_PAUSE_S)
 
     async def _call(
@@ -411,9 +416,14 @@ class Administration:
         timeout_s = timeout_of(timeout, self._timeout)
         try:
             async with self._dial(parse_endpoint(endpoint)) as link:
-                return await link.unary(method, request, timeout=timeout_s)
+                return await _checked_call(method, request, link, timeout_s)
         except Status as status:
             raise not_done(status.code, status.text) from None
+
+
+async def _checked_call(method: MethodDescriptor, request: Any, link: links.Link, remaining_s: float) -> Any:
+    """Like `call_on`, but a timeout says if the server knows no leader."""
+    return await with_leader_check(link, partial(call_on, method, request, link, remaining_s))
 
 
 def _is_unavailable(status: Status) -> bool:

@@ -98,7 +98,12 @@ class Operations:
         """Like `ask`, for a function that makes its own call on a connection."""
         try:
             return await unary.attempt(
-                self._side_link, self._limits, lambda link, _: operate(link), deadline, is_read=True
+                self._side_link,
+                self._limits,
+                lambda link, _: operate(link),
+                deadline,
+                is_read=True,
+                checks_leader=not self._driver.lacks_sessions,
             )
         except KeyValueError as error:
             raise _with_reason(error, self._side_link.last_error) from None
@@ -163,7 +168,15 @@ class Operations:
         shared_link = self._driver.link if self._driver.lacks_sessions else self._side_link
         method = links.METHOD_OF[type(request)]
         try:
-            answer = await unary.call(shared_link, self._limits, method, request, deadline, is_read=is_read)
+            answer = await unary.call(
+                shared_link,
+                self._limits,
+                method,
+                request,
+                deadline,
+                is_read=is_read,
+                checks_leader=not self._driver.lacks_sessions,
+            )
         except KeyValueError as error:
             raise _with_reason(error, shared_link.last_error) from None
         assert isinstance(answer, type(reply))

@@ -8,6 +8,7 @@ import trio
 from google.protobuf.descriptor import MethodDescriptor
 
 from clientctl.config import DEADLINE_GRAIN_S, ClientLimits
+from clientctl.connection.leader_check import with_leader_check
 from clientctl.connection.link import Link
 from clientctl.connection.shared_link import SharedLink
 from clientctl.errors import error_of_unary_write, never_sent, not_done
@@ -25,13 +26,16 @@ async def call(
     deadline: float,
     *,
     is_read: bool,
+    checks_leader: bool,
 ) -> Any:
     """Call a method with a `deadline` on Trio's clock, and return its reply.
 
     If the server is unavailable, the call is retried on the next connection, provided that it is a read or
-    was never sent. Raises `NotDone`; a write may also raise `OutcomeUnknown`.
+    was never sent. Raises `NotDone`; a write may also raise `OutcomeUnknown`. With `checks_leader`, a
+    timeout says if the server knows no leader, which etcd cannot be asked.
     """
-    return await attempt(shared_link, limits, partial(call_on, method, request), deadline, is_read=is_read)
+    operate = partial(call_on, method, request)
+    return await attempt(shared_link, limits, operate, deadline, is_read=is_read, checks_leader=checks_leader)
 
 
 def call_on(method: MethodDescriptor, request: Any, link: Link, remaining_s: float) -> Awaitable[Any]:
@@ -46,6 +50,7 @@ async def attempt(
     deadline: float,
     *,
     is_read: bool,
+    checks_leader: bool,
 ) -> _Value:
     """Like `call`, for any function that takes a connection and the remaining seconds."""
     pause_s = limits.redial_pause_min_s
@@ -53,8 +58,11 @@ async def attempt(
         link = await shared_link.get_by(deadline)
         if link is None or trio.current_time() >= deadline:
             raise not_done(*errors.TIMEOUT)
+        once = partial(_until, deadline, operate, link)
         try:
-            return await _attempt_once(shared_link, link, operate, deadline)
+            return await _reported(
+                shared_link, link, with_leader_check(link, once) if checks_leader else once()
+            )
         except Status as status:
             if (
                 status.code == errors.UNAVAILABLE
@@ -67,20 +75,22 @@ async def attempt(
             raise (not_done(status.code, status.text) if is_read else error_of_unary_write(status)) from None
 
 
-async def _attempt_once(
-    shared_link: SharedLink, link: Link, operate: Callable[[Link, float], Awaitable[_Value]], deadline: float
-) -> _Value:
+async def _until(deadline: float, operate: Callable[[Link, float], Awaitable[_Value]], link: Link) -> _Value:
+    # A unary call enforces its own deadline and then reports its outcome, so allow it a little extra time.
+    with trio.CancelScope(deadline=deadline + DEADLINE_GRAIN_S):
+        return await operate(link, deadline - trio.current_time())
+    raise Status(errors.DEADLINE_EXCEEDED, "context deadline exceeded")
+
+
+async def _reported(shared_link: SharedLink, link: Link, pending: Awaitable[_Value]) -> _Value:
+    """Await a call on `link`, and tell `shared_link` whether its server is available."""
     try:
-        # A unary call enforces its own deadline and then reports its outcome, so allow it a little extra
-        # time.
-        with trio.CancelScope(deadline=deadline + DEADLINE_GRAIN_S):
-            answer = await operate(link, deadline - trio.current_time())
-            shared_link.served()
-            return answer
-        raise Status(errors.DEADLINE_EXCEEDED, "context deadline exceeded")
+        answer = await pending
     except Status as status:
         if status.code == errors.UNAVAILABLE:
             shared_link.failed(link, status)
         else:
             shared_link.served()
         raise
+    shared_link.served()
+    return answer

@@ -1,9 +1,9 @@
 """The three clients agree, in their methods and in the basics."""
 
-import asyncio
 import inspect
 import os
 import threading
+from contextlib import suppress
 from datetime import timedelta
 
 import pytest
@@ -163,22 +163,43 @@ def test_an_interrupted_step_loses_no_item(other, kind):
     assert number > 20
 
 
-def test_a_stalled_call_says_that_there_is_no_leader():
-    """A node holds a read until its deadline, so its own error comes too late."""
+@pytest.fixture(scope="module")
+def without_quorum():
+    """The endpoints of three nodes. Only the first is running, and it knows that it has no leader."""
     with Cluster(3) as cluster:
-        survivor, *others = cluster.members
-        for member in others:
-            member.kill()
+        endpoints, (member, *others) = cluster.endpoints, cluster.members
+        for other in others:
+            other.kill()
+        with sync.Client([member.endpoint]) as client:
+            for _ in range(BOUND_S * 10):
+                if not client.leader_table(member.endpoint).leader:
+                    break
+                with suppress(NotDone):
+                    client.get("k", timeout=0.1)
+        yield endpoints
 
-        async def read():
-            async with aio.Client([survivor.endpoint], timeout=0.7) as client:
-                while True:  # until the survivor has noticed
-                    with pytest.raises(NotDone) as raised:
-                        await client.get("k")
-                    if "no leader" in raised.value.text:
-                        return
 
-        asyncio.run(asyncio.wait_for(read(), BOUND_S))
+STALLED_CALLS = {
+    "get": lambda client: client.get("k"),
+    "health": lambda client: client.health(client.endpoints[0]),
+    "leases": lambda client: client.leases(),
+    "lease_keep_alive": lambda client: client.lease_keep_alive(1),
+    "lease_time_to_live": lambda client: client.lease_time_to_live(1),
+    "member_list": lambda client: client.member_list(),
+}
+
+
+@pytest.mark.parametrize("call", STALLED_CALLS)
+@pytest.mark.parametrize("count", [1, 3], ids=["the survivor", "all nodes"])
+def test_a_stalled_call_says_that_there_is_no_leader(without_quorum, count, call):
+    """A node holds a read until its deadline, so its own error comes too late."""
+    with sync.Client(without_quorum[:count], timeout=0.7) as client:
+        for _ in range(10):  # on a busy machine, the answer about the leader may come too late as well
+            with pytest.raises(NotDone) as raised:
+                STALLED_CALLS[call](client)
+            if "no leader" in raised.value.text:
+                break
+        assert "no leader" in raised.value.text
 
 
 @pytest.fixture
