@@ -10,6 +10,7 @@ import secrets
 import weakref
 from collections import deque
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import partial
@@ -23,6 +24,7 @@ from clientctl.internal.due_times import Times as Times
 from clientctl.internal.wait_queue import retry
 from clientctl.requests import compare, put_request
 from raftd.shared.etcd.lock_recipe import quoted
+from raftd.shared.history import differ
 from raftd.shared.pb.kv_pb2 import KeyValue
 from raftd.shared.pb.rpc_pb2 import Compare
 
@@ -51,9 +53,11 @@ def now() -> datetime:
 
 @dataclass(slots=True)
 class _Claim:
-    """An attempt to replace `last` by `value`. It `is_uncertain` once it may have succeeded unnoticed."""
+    """An attempt to replace `last`, as read from the cluster `cluster_id`, by `value`. It `is_uncertain` once
+    it may have succeeded unnoticed."""
 
     last: KeyValue
+    cluster_id: int
     due: datetime
     value: bytes
     is_uncertain: bool = False
@@ -71,7 +75,10 @@ class Schedule:
         self._times = times
         self._limits = limits
         self._skip_missed = skip_missed
-        self._has_connected = self._has_adopted = False
+        self._has_connected = False
+        # The last tick that this worker knows to be claimed, and the cluster that said so.
+        self._claimed: datetime | None = None
+        self._cluster_id = 0
         self._interrupted: deque[_Claim] = deque()
         weakref.finalize(self, _warn_of, key, self._interrupted)
 
@@ -91,6 +98,7 @@ class Schedule:
                 self._interrupted.append(claim)
                 raise
             if revision:
+                self._claimed = claim.due
                 return Tick(claim.due, revision, compare(self._key, "mod", "=", revision))
 
     def warn_of(self, ticks: Iterable[Tick]) -> None:
@@ -108,19 +116,23 @@ class Schedule:
                 continue
             if self._skip_missed:
                 due = max(due, self._times.latest(now()))
-            return _Claim(last, due, self._value_of(due))
+            return _Claim(last, self._cluster_id, due, self._value_of(due))
 
     async def _last_claim(self) -> KeyValue:
         """Read the schedule's key. The first worker of a new or changed schedule sets it to the current time,
-        so past ticks never run."""
+        so past ticks never run. After a restore, a worker sets it to the last tick that it knows of."""
         while True:
-            found, since = (await self._client.get(self._key)).kvs, now()
-            # Only at a worker's start, or the workers of two schedules would keep resetting each other.
-            if found and (self._has_adopted or not self._is_of_other_times(found[0])):
-                self._has_adopted = True
-                return found[0]
-            if found:
-                since = max(since, self._time_of(found[0]))
+            reply, since = await self._client.get(self._key), now()
+            if found := reply.kvs:
+                stored, cluster_id = self._time_of(found[0]), reply.header.cluster_id
+                # Only at a worker's start, or the workers of two schedules would keep resetting each other.
+                if self._claimed is None and self._is_of_other_times(found[0]):
+                    since = max(since, stored)
+                elif self._claimed and stored < self._claimed and differ(self._cluster_id, cluster_id):
+                    since = self._claimed
+                else:
+                    self._claimed, self._cluster_id = stored, cluster_id
+                    return found[0]
             unchanged = compare(self._key, "mod", "=", found[0].mod_revision if found else 0)
             await self._client.txn([unchanged], [put_request(self._key, self._value_of(since))])
 
@@ -144,6 +156,9 @@ class Schedule:
 
     async def _attempt(self, claim: _Claim) -> int:
         """Return the revision of this worker's claim, or 0 if another worker was first."""
+        # A read comes first, or a caller whose waits are shorter than a write would never get its tick.
+        if claim.is_uncertain and (revision := await self._revision_of(claim)):
+            return revision
         unchanged = compare(self._key, "mod", "=", claim.last.mod_revision)
         try:
             reply = await self._client.txn([unchanged], [put_request(self._key, claim.value)])
@@ -152,17 +167,21 @@ class Schedule:
             raise
         if reply.succeeded:
             return reply.header.revision
-        return await self._own_claim_after(claim.last, claim.value) if claim.is_uncertain else 0
+        return await self._revision_of(claim) if claim.is_uncertain else 0
 
-    async def _own_claim_after(self, last: KeyValue, claim: bytes) -> int:
-        """Return the revision of the write that followed `last` if it was `claim`, else 0. Later claims may
-        have overwritten it since."""
-        try:
-            async with self._client.watch(self._key, start_revision=last.mod_revision + 1) as events:
-                found = [(await anext(events)).kv]
-        except Compacted:
-            found = list((await self._client.get(self._key)).kvs)
-        return found[0].mod_revision if found and found[0].value == claim else 0
+    async def _revision_of(self, claim: _Claim) -> int:
+        """Return the revision at which a claim succeeded, or 0 if it did not. Later claims may have
+        overwritten it since."""
+        reply = await self._client.get(self._key)
+        found, start = list(reply.kvs), claim.last.mod_revision + 1
+        has_changed = (found[0].mod_revision if found else reply.header.revision) >= start
+        is_foreign = not found or found[0].value != claim.value
+        # In a restored cluster, the watch might wait for a write that nobody makes.
+        if has_changed and is_foreign and not differ(claim.cluster_id, reply.header.cluster_id):
+            with suppress(Compacted):
+                async with self._client.watch(self._key, start_revision=start) as events:
+                    found = [(await anext(events)).kv]
+        return found[0].mod_revision if found and found[0].value == claim.value else 0
 
 
 def _warn_of(key: bytes, ticks: Iterable[Tick | _Claim]) -> None:

@@ -17,6 +17,7 @@ from clientctl.errors import NotDone, OutcomeUnknown
 from clientctl.schedule import Times
 from raftd.testing import Cluster
 from tests.clientctl.test_sync import at_line
+from tests.clientctl.three_clients import BOUND_S
 
 NOON = datetime(2030, 1, 1, 12, tzinfo=UTC)
 MINUTE = timedelta(minutes=1)
@@ -308,3 +309,75 @@ def test_the_latest_tick_is_the_last_one_due(day, cron):
         moment = datetime(2030, *day, tzinfo=UTC) + timedelta(seconds=step)
         latest = times.latest(moment)
         assert times.after(latest - timedelta(seconds=1)) == latest <= moment < times.after(latest)
+
+
+@pytest.fixture
+def restore(client, name, monkeypatch):
+    """A function that sets the key back, after which `client` reads as from another cluster."""
+
+    async def restore_to(value):
+        async def read_elsewhere(*arguments, **options):
+            reply = await Client.execute_range(client, *arguments, **options)
+            reply.header.cluster_id += 1
+            return reply
+
+        await client.put(name, value)
+        monkeypatch.setattr(client, "execute_range", read_elsewhere)
+
+    return restore_to
+
+
+@pytest.mark.parametrize("is_own", [True, False], ids=["its own ticks", "those of another worker"])
+async def test_a_worker_repeats_no_tick_after_a_restore(client, name, set_clock, restore, is_own):
+    set_clock(NOON + 5 * MINUTE)
+    ticks, others = client.every(name, seconds=60), client.every(name, seconds=60)
+    for worker in (ticks if is_own else others,) * 2 + (ticks,):
+        await anext(worker)
+    await restore(NOON.isoformat())
+    assert (await anext(ticks)).due == NOON + 4 * MINUTE
+    assert (await anext(others)).due == NOON + 5 * MINUTE
+
+
+async def test_setting_the_key_back_repeats_ticks(client, name, set_clock):
+    set_clock(NOON + 5 * MINUTE)
+    ticks = client.every(name, seconds=60)
+    first = await anext(ticks)
+    await client.put(name, NOON.isoformat())
+    assert (await anext(ticks)).due == first.due
+
+
+async def test_a_claim_in_flight_during_a_restore_waits_for_no_event(client, name, set_clock, monkeypatch):
+    """The restored cluster has not reached the revision that the worker read, and nobody else writes."""
+
+    async def read_before_the_restore(key):
+        monkeypatch.delattr(client, "get")
+        reply = await client.get(key)
+        reply.kvs[0].mod_revision += 10**6
+        monkeypatch.setitem(vars(client), "txn", txn_without_answer)
+        return reply
+
+    async def txn_without_answer(*arguments):
+        monkeypatch.delattr(client, "txn")
+        raise OutcomeUnknown(14, "connection lost")
+
+    set_clock(NOON + 5 * MINUTE)
+    ticks = client.every(name, seconds=60)
+    await anext(ticks)
+    monkeypatch.setitem(vars(client), "get", read_before_the_restore)
+    with trio.fail_after(BOUND_S):
+        assert (await anext(ticks)).due == NOON + 2 * MINUTE
+
+
+async def test_waits_shorter_than_a_write_get_the_claimed_tick(client, name, set_clock, monkeypatch):
+    async def txn_that_outlasts_the_wait(*arguments):
+        await Client.txn(client, *arguments)
+        waiting.cancel()
+        await trio.sleep_forever()
+
+    set_clock(NOON + 5 * MINUTE)
+    monkeypatch.setitem(vars(client), "txn", txn_that_outlasts_the_wait)
+    ticks, dues = client.every(name, seconds=60), []
+    for _ in range(4):
+        with trio.CancelScope() as waiting:
+            dues.append((await anext(ticks)).due)
+    assert dues == [NOON + MINUTE, NOON + 2 * MINUTE]
