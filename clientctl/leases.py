@@ -139,7 +139,7 @@ class LeaseKeeper:
         # the lease's `due_at`.
         self._due: list[tuple[float, int, Lease]] = []
         self._entries = 0
-        # The leases with a renewal in flight, oldest first. One may have been left, and its id be kept anew.
+        # The leases with a renewal in flight, oldest first. One may have been left, and its id be kept again.
         self._unanswered: dict[int, Lease] = {}
         self._work = trio.Event()
 

@@ -187,5 +187,5 @@ class Schedule:
 def _warn_of(key: bytes, ticks: Iterable[Tick | _Claim]) -> None:
     for tick in ticks:
         log.warning(
-            "schedule %s: a cancelled wait may have claimed the tick %s in vain", quoted(key), tick.due
+            "schedule %s: a cancelled wait may have claimed the tick %s, which is lost", quoted(key), tick.due
         )

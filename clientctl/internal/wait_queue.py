@@ -83,7 +83,7 @@ class QueueEntry:
     async def leave(self) -> None:
         """Delete the key, even if the caller is being cancelled.
 
-        If no server is reached in time, the deletion goes on in the background. Otherwise a lease that is
+        If no server is reached in time, the deletion continues in the background. Otherwise a lease that is
         still renewed would keep the lock from everybody.
         """
         if not self.has_left:
