@@ -133,7 +133,8 @@ class _Restoration:
             yield {STATE: {ANCESTORS_KEY: ancestors_row(ancestors)}}
         if self._is_auto:
             yield {STATE: {PROPOSAL_KEY: bumped(state.revision, BUMP_REVISION_AUTO)}}
-        yield {STATE: {STATE_KEY: state.row(), RESTORED_KEY: digest}}
+        row = state.row_before_bump() if self._is_auto else state.row()
+        yield {STATE: {STATE_KEY: row, RESTORED_KEY: digest}}
 
     def _versions(self) -> Iterator[Rows]:
         versions: dict[bytes, bytes] = {}

@@ -80,7 +80,7 @@ class MemberChanges:
             proposed = await self._propose(encode_membership(after), deadline)
             if isinstance(proposed, Proposed):
                 await self._wait_until_applied(proposed, deadline)
-                log.info("the cluster's format level has changed", level=self._links.payload_format)
+                log.info("the cluster's format level has changed", format=self._links.payload_format)
 
     async def _promote(self) -> None:
         """Promote joining members to voters."""

@@ -193,3 +193,26 @@ def test_clients_outlive_the_restore_of_a_mixed_cluster(mixture, tmp_path):
         for number, client in enumerate(clients[::-1] * 3):
             written[b"after/%d" % number] = client.put(f"after/{number}", "x").header.revision
         assert {kv.key: kv.mod_revision for kv in client.get("after/", prefix=True).kvs} == written
+
+
+@pytest.mark.parametrize("mixture", ["7c876be1"], indirect=True)
+def test_the_last_release_refuses_a_directory_until_its_automatic_bump_is_done(mixture, tmp_path):
+    """It would skip the bump, and so differ from the other members."""
+    nodes, snapshot = ("n1", "n2", "n3"), str(tmp_path / "backup.db")
+    for name in nodes:
+        mixture.start(mixture.present, name)
+    mixture.command(mixture.present, "n1", "snapshot", "save", snapshot)
+    for name in nodes:
+        mixture.stop(name)
+        shutil.rmtree(tmp_path / name)
+        restore = "snapshot", "restore", snapshot, f"--data-dir={tmp_path / name}", "--bump-revision=auto"
+        mixture.command(mixture.present, name, *restore)
+    for name in nodes:
+        mixture.start(mixture.earlier if name == "n1" else mixture.present, name)
+    assert "row of format 11" in mixture.refusal("n1")
+    mixture.start(mixture.present, "n1")
+    mixture.command(mixture.present, "n1", "put", "key", "formed")
+    mixture.stop("n1")
+    mixture.start(mixture.earlier, "n1")
+    with Client([mixture.addresses["n1"]], timeout=BOUND_S) as client:
+        assert client.put("key", "x").header.revision > 10**15

@@ -26,7 +26,10 @@ _FORMAT_ENDING_LEASE: Final = 9
 """The format during a lazy deletion of a lease's keys that are interleaved with other keys."""
 _FORMAT_WITH_POLICY: Final = 10
 """The format once users or roles have existed. Earlier releases would ignore them and allow everything."""
-_KNOWN_FORMATS: Final = (_FORMAT, 7, _FORMAT_DELETING, _FORMAT_ENDING_LEASE, _FORMAT_WITH_POLICY)
+_FORMAT_BEFORE_BUMP: Final = 11
+"""The format of restored tables until `--bump-revision auto` is carried out. Earlier releases would skip the
+bump, and diverge."""
+_KNOWN_FORMATS: Final = range(_FORMAT, _FORMAT_BEFORE_BUMP + 1)
 
 
 @dataclass(slots=True)
@@ -80,6 +83,10 @@ class State:
             return (_FORMAT, *fields[:-2])
         of_leases = any(len(it) > FIELDS_OF_RANGE for it in self.deletions)
         return (_FORMAT_ENDING_LEASE if of_leases else _FORMAT_DELETING, *fields[:-1])
+
+    def row_before_bump(self) -> tuple[Any, ...]:
+        """Return a row that earlier releases refuse. The bump's `save` replaces it with an ordinary one."""
+        return (_FORMAT_BEFORE_BUMP, *self.fields())
 
     def fields(self) -> tuple[Any, ...]:
         """Return the values of all fields, in order."""
