@@ -34,6 +34,7 @@ async def catch_up(
     `verify_first`, a node must accept the watch before it may join."""
     try:
         async with stream_limit, shared_watches.catch_up_limit:
+            await trio.lowlevel.checkpoint_if_cancelled()  # the watch may have ended since its turn came
             shared_watches.catch_ups += 1
             await _CatchUp(shared_watches, watch, feed).run(verify_first=verify_first)
     except Status as refusal:
@@ -80,7 +81,9 @@ class _CatchUp:
         await stream.send(self._create())
         await self._ask_progress(stream)
         while True:
-            for response in await stream.receive_all():
+            responses = await stream.receive_all()
+            await trio.lowlevel.checkpoint_if_cancelled()  # the watch may have ended since they arrived
+            for response in responses:
                 if not self._handle(response, fragments) or self._done:
                     return
             if not self._awaits_progress:

@@ -133,7 +133,9 @@ class WatchStream(WatchFrontend):
             self._ask_if_synced()
 
     def _cancel(self, watch: ClientWatch, *, compact_revision: int = 0, reason: str = "") -> None:
-        """Cancel a watch and notify the client."""
+        """Cancel a watch and notify the client, unless it has ended already."""
+        if self._watches.get(watch.id) is not watch:
+            return
         self._end(watch)
         self._outbox.put(
             control_response(

@@ -130,6 +130,32 @@ async def test_a_start_below_the_compacted_revision(autojump_clock: MockClock, s
     assert client.canceled[0].cancel_reason == ""
 
 
+@pytest.mark.parametrize("compacted", [0, 8])
+async def test_a_watch_may_be_cancelled_at_any_step_of_its_catch_up(
+    autojump_clock, setting, monkeypatch, compacted
+):
+    """The library does so after a restore. The node's reply may be waiting already."""
+    monkeypatch.setattr(config, "WATCH_RECENT_REVISIONS", 0)
+    for _ in range(10):
+        setting.cluster.write(b"a")
+    setting.cluster.history.compacted = compacted
+    client = WatchClient(setting)
+    await client.create(b"other", watch_id=1)
+    for watch_id in range(2, 400):
+        create = WatchCreateRequest(key=b"a", start_revision=3, watch_id=watch_id)
+        await client.send(WatchRequest(create_request=create))
+        for _ in range(watch_id % 25):
+            await trio.lowlevel.checkpoint()
+        await client.cancel(watch_id)
+        await wait_all_tasks_blocked()
+        setting.cluster.write(b"a")
+        await wait_all_tasks_blocked()
+        assert client.error is None
+        assert [reply.watch_id for reply in client.canceled].count(watch_id) == 1
+        assert client.received[-1].canceled
+    await client.until_revision(setting.cluster.write(b"other"), 1)
+
+
 async def test_a_compaction_that_is_not_in_the_leader_table_yet(autojump_clock, setting):
     """The proxy keeps the events of a range that is watched; it shows none that are compacted."""
     await WatchClient(setting).create(b"a")
