@@ -127,7 +127,7 @@ class UserProxies:
         shared_revision = History.of_table(successor).shared_with(self._table.cluster_id)
         streams = self._watch_streams()
         for stream in streams:
-            stream.cancel_beyond(shared_revision, successor.revision)
+            stream.cancel_beyond(shared_revision, successor)
         for stream in streams:
             await stream.flushed()
 

@@ -24,6 +24,7 @@ from raftd.shared.http2.chunks import Serialized, joined
 from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.rpc_pb2 import ResponseHeader, WatchCreateRequest
+from raftd.shared.pb.table_pb2 import TableUpdate
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
 from raftd.shared.transport.stream import ServedStream, ends_its_call
@@ -148,11 +149,14 @@ class WatchStream(WatchFrontend):
         )
         self._ask_if_synced()
 
-    def cancel_beyond(self, revision: float, compact_revision: int) -> None:
-        """Cancel, as compacted, the watches that have passed `revision`."""
+    def cancel_beyond(self, revision: float, successor: TableUpdate) -> None:
+        """Cancel, as compacted, the watches that have passed `revision`. Name the revision that a node of
+        the succeeding cluster would name."""
         for watch in list(self._watches.values()):
             if watch.position - 1 > revision:
-                self._cancel(watch, compact_revision=max(compact_revision, 1))
+                is_compacted = watch.position < successor.compacted_revision
+                first = successor.compacted_revision if is_compacted else successor.revision + 1
+                self._cancel(watch, compact_revision=first)
 
     def notify_resume_points(self) -> None:
         """Send a progress notification to each watch that a compaction may have overtaken, whether it asked
