@@ -75,6 +75,20 @@ def test_clients_and_proxies_outlive_recoveries():
     assert story.count("all nodes are lost") == 3
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("name", "bug", "failure"),
+    [
+        ("restart_alone", "restart-undoes-a-change-of-users", "a forbidden call succeeds"),
+        ("watch_beyond_the_fork", "watch-outlives-its-history", "the watch of"),
+    ],
+)
+def test_a_wrong_answer_after_a_recovery_is_noticed(name, bug, failure):
+    replay = ("--replay", STORIES / f"{name}.txt")
+    simulate(*replay)
+    assert f"FAILED: {failure}" in simulate(*replay, "--bug", bug, status=1)
+
+
 def test_a_continuous_backup_survives_a_failover():
     assert "uploader: verified revision" in simulate("--replay", STORIES / "continuous_backup.txt")
 
