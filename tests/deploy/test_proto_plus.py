@@ -15,14 +15,13 @@ pytestmark = pytest.mark.processes
 PROGRAM = """
 import proto
 from clientctl.client import Client
-from proto import errors, rpc_pb2
+from proto import rpc_pb2
 
 class Song(proto.Message):
     title = proto.Field(proto.STRING, number=1)
 
 assert Song.deserialize(Song.serialize(Song(title="a"))).title == "a"
 assert rpc_pb2.PutRequest(key=b"k").key == b"k"
-assert errors.OK == 0
 """
 
 

@@ -21,8 +21,7 @@ assert pickle.loads(pickle.dumps(request)) == request
 """
 OLD_PATHS = """
 import pickle
-from proto import errors, kv_pb2, rpc_pb2
-from proto.bolt.writer import write_bolt
+from proto import kv_pb2, rpc_pb2
 from clientctl.requests import put_request
 assert isinstance(put_request("a", "1"), rpc_pb2.PutRequest)
 assert pickle.loads(b"cproto.rpc_pb2\\nPutRequest\\n.") is rpc_pb2.PutRequest

@@ -220,13 +220,6 @@ class TrioThread:
                 del result  # otherwise its traceback would keep the caller's client alive in a cycle
         return result
 
-    def wait_for(self, result: Future[_T]) -> _T:
-        """Wait for a future from `start`. Ctrl-C cancels it."""
-        try:
-            return result.result()
-        finally:
-            result.cancel()
-
     def stop_soon(self) -> None:
         """Ask the thread and all its tasks to stop, without waiting. Safe to call from any thread, including
         this one."""
