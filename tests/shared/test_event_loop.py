@@ -2,12 +2,14 @@
 
 import math
 import os
+import re
 import socket
 import subprocess
 import sys
 import threading
 from contextlib import contextmanager
 from functools import partial, wraps
+from pathlib import Path
 
 import pytest
 import trio
@@ -16,6 +18,13 @@ from raftd.shared.tasks import event_loop
 from raftd.shared.transport.polling import Poller
 
 BOUND_S = 30
+
+
+@pytest.fixture(autouse=True, params=["installed Trio", "untested Trio"])
+def has_fast_path(request, monkeypatch):
+    if request.param == "untested Trio":
+        monkeypatch.setattr(trio, "__version__", "0.999.0")
+    return trio.__version__ in event_loop.TESTED_TRIO_VERSIONS
 
 
 def on_event_loop(test):
@@ -54,7 +63,7 @@ def is_in_task():
 
 
 @on_event_loop
-async def test_a_socket_is_served_without_a_task_and_the_task_that_it_wakes_runs():
+async def test_a_socket_is_served_without_a_task_and_the_task_that_it_wakes_runs(has_fast_path):
     in_task = []
 
     def readable(reader):
@@ -67,7 +76,7 @@ async def test_a_socket_is_served_without_a_task_and_the_task_that_it_wakes_runs
             served = trio.Event()
             writer.send(b"x")
             await served.wait()
-    assert in_task[1:] == [False] * 4, "this release of Trio has lost the fast path"
+    assert in_task[1:] == [not has_fast_path] * 4
 
 
 @on_event_loop
@@ -96,9 +105,15 @@ async def test_a_socket_that_is_always_readable_starves_nothing():
         await trio.to_thread.run_sync(int)
 
 
-@pytest.mark.parametrize("has_fast_path", [True, False])
-def test_calls_from_a_thread_run_in_order_until_the_end(has_fast_path, monkeypatch):
-    if not has_fast_path:
+def test_deployments_pin_a_tested_trio():
+    """Before you list a new version, read its run loop. These tests then cover its fast path."""
+    pins = (Path(__file__).parents[2] / "deploy/requirements.txt").read_text()
+    assert re.search(r"^trio==(\S+)", pins, re.MULTILINE)[1] in event_loop.TESTED_TRIO_VERSIONS
+
+
+@pytest.mark.parametrize("has_epoll", [True, False])
+def test_calls_from_a_thread_run_in_order_until_the_end(has_epoll, has_fast_path, monkeypatch):
+    if not has_epoll:
         monkeypatch.setattr(event_loop, "select", None)
     count, done, made = 10_000, [], []
 
@@ -113,7 +128,7 @@ def test_calls_from_a_thread_run_in_order_until_the_end(has_fast_path, monkeypat
 
     async def main():
         made.append(event_loop.call_from_thread())
-        assert (made[0] != trio.lowlevel.current_trio_token().run_sync_soon) == has_fast_path
+        assert (made[0] != trio.lowlevel.current_trio_token().run_sync_soon) == (has_fast_path and has_epoll)
         send_while_the_loop_is_busy(range(count))
         made[0]((arrived := trio.Event()).set)
         with trio.fail_after(BOUND_S):

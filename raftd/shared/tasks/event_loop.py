@@ -23,6 +23,8 @@ from raftd.shared.transport.polling import Poller
 _T = TypeVar("_T")
 CallFromThread = Callable[[Callable[[], object]], None]
 
+TESTED_TRIO_VERSIONS: Final = ("0.30.0", "0.35.0")
+"""The fast path reads private attributes of Trio, whose meaning may change with any other version."""
 ROUNDS_PER_TURN: Final = 8
 """After this many rounds of callbacks Trio gets a turn, so that busy sockets cannot starve its own."""
 _SLEEP_MAX_S: Final = 86_400.0
@@ -101,7 +103,7 @@ class _PollingClock(trio.abc.Clock):
             self._trio_epoll.register(self._runner.io_manager._epoll, select.POLLIN)
             self._idle_s()
             self.mailbox = _Mailbox(Poller.get())
-        except AttributeError:  # not Linux, or a release of Trio with other internals
+        except AttributeError:  # no epoll
             pass
         else:
             self._poller = Poller.get()
@@ -130,6 +132,8 @@ class _PollingClock(trio.abc.Clock):
 
 def run(main: Callable[..., Awaitable[_T]], *arguments: object) -> _T:
     """Like `trio.run`."""
+    if trio.__version__ not in TESTED_TRIO_VERSIONS:
+        return trio.run(main, *arguments)
     clock = _PollingClock()
     return trio.run(clock.serve, main, *arguments, clock=clock)
 
