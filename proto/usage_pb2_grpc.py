@@ -49,6 +49,11 @@ class UsageStub:
                 request_serializer=proto_dot_usage__pb2.TopResponse.SerializeToString,
                 response_deserializer=proto_dot_usage__pb2.ReportResponse.FromString,
                 _registered_method=True)
+        self.ReportBackupAge = channel.unary_unary(
+                '/raftd.usage.Usage/ReportBackupAge',
+                request_serializer=proto_dot_usage__pb2.BackupAgeReport.SerializeToString,
+                response_deserializer=proto_dot_usage__pb2.ReportResponse.FromString,
+                _registered_method=True)
 
 
 class UsageServicer:
@@ -75,6 +80,13 @@ class UsageServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ReportBackupAge(self, request, context):
+        """Tells a server how far the backup is behind. Needs root, and an administrator's certificate.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_UsageServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -91,6 +103,11 @@ def add_UsageServicer_to_server(servicer, server):
             'Report': grpc.unary_unary_rpc_method_handler(
                     servicer.Report,
                     request_deserializer=proto_dot_usage__pb2.TopResponse.FromString,
+                    response_serializer=proto_dot_usage__pb2.ReportResponse.SerializeToString,
+            ),
+            'ReportBackupAge': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReportBackupAge,
+                    request_deserializer=proto_dot_usage__pb2.BackupAgeReport.FromString,
                     response_serializer=proto_dot_usage__pb2.ReportResponse.SerializeToString,
             ),
     }
@@ -174,6 +191,33 @@ class Usage:
             target,
             '/raftd.usage.Usage/Report',
             proto_dot_usage__pb2.TopResponse.SerializeToString,
+            proto_dot_usage__pb2.ReportResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReportBackupAge(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/raftd.usage.Usage/ReportBackupAge',
+            proto_dot_usage__pb2.BackupAgeReport.SerializeToString,
             proto_dot_usage__pb2.ReportResponse.FromString,
             options,
             channel_credentials,

@@ -37,6 +37,8 @@ class UsageStub:
     """Measures one page of the keys under a prefix. Needs permission to read them all."""
     Report: _grpc.UnaryUnaryMultiCallable[_usage_pb2.TopResponse, _usage_pb2.ReportResponse]
     """Tells a node whom a proxy serves."""
+    ReportBackupAge: _grpc.UnaryUnaryMultiCallable[_usage_pb2.BackupAgeReport, _usage_pb2.ReportResponse]
+    """Tells a server how far the backup is behind. Needs root, and an administrator's certificate."""
 
 @_typing.type_check_only
 class UsageAsyncStub(UsageStub):
@@ -47,6 +49,8 @@ class UsageAsyncStub(UsageStub):
     """Measures one page of the keys under a prefix. Needs permission to read them all."""
     Report: _aio.UnaryUnaryMultiCallable[_usage_pb2.TopResponse, _usage_pb2.ReportResponse]  # type: ignore[assignment]
     """Tells a node whom a proxy serves."""
+    ReportBackupAge: _aio.UnaryUnaryMultiCallable[_usage_pb2.BackupAgeReport, _usage_pb2.ReportResponse]  # type: ignore[assignment]
+    """Tells a server how far the backup is behind. Needs root, and an administrator's certificate."""
 
 class UsageServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
@@ -72,5 +76,13 @@ class UsageServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_usage_pb2.ReportResponse, _abc.Awaitable[_usage_pb2.ReportResponse]]:
         """Tells a node whom a proxy serves."""
+
+    @_abc_1.abstractmethod
+    def ReportBackupAge(
+        self,
+        request: _usage_pb2.BackupAgeReport,
+        context: _ServicerContext,
+    ) -> _typing.Union[_usage_pb2.ReportResponse, _abc.Awaitable[_usage_pb2.ReportResponse]]:
+        """Tells a server how far the backup is behind. Needs root, and an administrator's certificate."""
 
 def add_UsageServicer_to_server(servicer: UsageServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

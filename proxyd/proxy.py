@@ -165,7 +165,7 @@ class Proxy:
         return [
             self.kv.service(),
             self.keys.service(),
-            UsageService(self.clients, self.table, self.nodes).service(),
+            UsageService(self.clients, self.table, self.nodes, self.backup_age).service(),
             self.relay.service(),
             self.table_service.service(),
             self.watch.service(),

@@ -227,15 +227,22 @@ class Administration:
         return reply
 
     async def report_backup_age(self, endpoint: str, age_ms: int) -> None:
-        """Tell the server at `endpoint` how far the backup is behind. A proxy shows that on its status page,
-        and other servers ignore it. Needs an administrator's rights."""
+        """Tell the server at `endpoint` how far the backup is behind, for `clientctl doctor` and a proxy's
+        status page. Needs an administrator's rights."""
         from raftd.shared.pb import auth_pb2
 
-        method = auth_pb2.DESCRIPTOR.services_by_name["Auth"].methods_by_name["AuthStatus"]
-        request, metadata = auth_pb2.AuthStatusRequest(), {BACKUP_AGE_METADATA: str(age_ms)}
+        report = usage_pb2.BackupAgeReport(age_ms=age_ms)
         try:
             async with self._dial(parse_endpoint(endpoint)) as link:
-                await link.unary(method, request, timeout=self._timeout, metadata=metadata)
+                try:
+                    await link.unary(_USAGE["ReportBackupAge"], report, timeout=self._timeout)
+                except Status as status:
+                    # An earlier release lacks the method, and with TLS it denies unknown methods.
+                    if status.code not in (errors.UNIMPLEMENTED, errors.PERMISSION_DENIED):
+                        raise
+                    method = auth_pb2.DESCRIPTOR.services_by_name["Auth"].methods_by_name["AuthStatus"]
+                    request, metadata = auth_pb2.AuthStatusRequest(), {BACKUP_AGE_METADATA: str(age_ms)}
+                    await link.unary(method, request, timeout=self._timeout, metadata=metadata)
         except Status as status:
             raise not_done(status.code, status.text) from None
 

@@ -103,11 +103,10 @@ class Forwarded:
 
     async def _auth_status(self, method: MethodDescriptor, request: bytes, call: Call) -> bytes:
         check_leader_wanted(self._table, call.metadata)
-        # A node gets the uploader's report too, so that `clientctl doctor` finds it at any endpoint.
         report = {key: value for key, value in call.metadata.items() if key == BACKUP_AGE_METADATA}
         metadata = {**(self._nodes.on_behalf_of(call) or {}), **report}
         reply = await self._nodes.ask_as(method, request, metadata or None, call.deadline)
-        self._backup_age.take(call.metadata)  # only now is the caller known to be an administrator
+        self._backup_age.record_legacy(call.metadata)  # the node has checked the caller
         return reply
 
     async def _status(self, method: MethodDescriptor, request: bytes, call: Call) -> bytes:

@@ -12,8 +12,9 @@ from raftd.shared.clients import limits
 from raftd.shared.clients.registry import Clients
 from raftd.shared.clients.top import top
 from raftd.shared.errors import Status
+from raftd.shared.frontend.backup_age import BackupAge
 from raftd.shared.pb import auth_pb2, usage_pb2
-from raftd.shared.pb.usage_pb2 import TopRequest, TopResponse
+from raftd.shared.pb.usage_pb2 import BackupAgeReport, ReportResponse, TopRequest, TopResponse
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
 
@@ -24,13 +25,26 @@ _AUTH_STATUS: Final = auth_pb2.DESCRIPTOR.services_by_name["Auth"].methods_by_na
 class UsageService:
     """Handlers of raftd.usage.Usage."""
 
-    def __init__(self, clients: Clients, table: LeaderTable, nodes: Nodes) -> None:
+    def __init__(self, clients: Clients, table: LeaderTable, nodes: Nodes, backup: BackupAge) -> None:
+        self._backup = backup
         self._clients = clients
         self._table = table
         self._nodes = nodes
 
     def service(self) -> Service:
-        return Service(_USAGE, {"Top": self.top, "Sizes": self.sizes}, raw={"Sizes"})
+        return Service(
+            _USAGE,
+            {"Top": self.top, "Sizes": self.sizes, "ReportBackupAge": self.report_backup_age},
+            raw={"Sizes"},
+        )
+
+    async def report_backup_age(self, request: BackupAgeReport, call: Call) -> ReportResponse:
+        # A node checks the caller, and keeps the age too, so that `clientctl doctor` finds it there.
+        await self._nodes.ask_any(
+            _USAGE.methods_by_name["ReportBackupAge"], request.SerializeToString(), call
+        )
+        self._backup.record(request.age_ms)
+        return ReportResponse()
 
     async def top(self, request: TopRequest, call: Call) -> TopResponse:
         if self._table.has_users or not self._table.members:

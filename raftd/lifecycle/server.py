@@ -373,7 +373,7 @@ class Server:
             self._streams.service(),
             table.service(),
             self._members.service(),
-            Usage(self.clients, unary, state_machine).service(),
+            Usage(self.clients, unary, state_machine, table.backup_age).service(),
             Maintenance(
                 node,
                 self._writes,

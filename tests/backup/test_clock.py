@@ -5,7 +5,6 @@ import trio
 
 from clientctl.backup.config import CLOCK_SETTLE_S
 from clientctl.backup.uploader.clock import SteadyClock
-from raftd.shared.etcd.token_format import BACKUP_AGE_METADATA
 from raftd.shared.frontend.backup_age import BackupAge
 
 
@@ -26,5 +25,5 @@ async def test_a_server_believes_the_best_uploader_until_it_retracts(autojump_cl
         for _ in range(5):
             await trio.sleep(5)
             for age_s in ages_s:
-                age.take({BACKUP_AGE_METADATA: str(age_s * 1000)})
+                age.record(age_s * 1000)
         assert age.seconds() == ages_s[0]

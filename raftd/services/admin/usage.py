@@ -11,17 +11,21 @@ from raftd.shared.clients import limits
 from raftd.shared.clients.registry import Clients
 from raftd.shared.clients.top import top
 from raftd.shared.errors import Status
+from raftd.shared.frontend.backup_age import BackupAge
 from raftd.shared.frontend.parsing import parse
 from raftd.shared.pb import usage_pb2
-from raftd.shared.pb.usage_pb2 import ReportResponse, SizesRequest, TopRequest, TopResponse
+from raftd.shared.pb.usage_pb2 import BackupAgeReport, ReportResponse, SizesRequest, TopRequest, TopResponse
 from raftd.shared.transport.call import Call
-from raftd.shared.transport.service import Service
+from raftd.shared.transport.service import Handler, Service
 
 
 class Usage:
     """Handlers of raftd.usage.Usage."""
 
-    def __init__(self, clients: Clients, unary: Unary, state_machine: StateMachine) -> None:
+    def __init__(
+        self, clients: Clients, unary: Unary, state_machine: StateMachine, backup: BackupAge
+    ) -> None:
+        self._backup = backup
         self._clients = clients
         self._unary = unary
         self._state_machine = state_machine
@@ -30,9 +34,12 @@ class Usage:
 
     def service(self) -> Service:
         descriptor = usage_pb2.DESCRIPTOR.services_by_name["Usage"]
-        return Service(
-            descriptor, {"Top": self.top, "Sizes": self.sizes, "Report": self.report}, raw={"Sizes"}
-        )
+        reports: dict[str, Handler] = {"Report": self.report, "ReportBackupAge": self.report_backup_age}
+        return Service(descriptor, {"Top": self.top, "Sizes": self.sizes, **reports}, raw={"Sizes"})
+
+    async def report_backup_age(self, request: BackupAgeReport, call: Call) -> ReportResponse:
+        self._backup.record(request.age_ms)
+        return ReportResponse()
 
     async def top(self, request: TopRequest, call: Call) -> TopResponse:
         self._drop_stale_reports()

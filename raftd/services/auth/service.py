@@ -127,7 +127,7 @@ class Auth:
 
     async def status(self, request: auth_pb2.AuthStatusRequest, call: Call) -> auth_pb2.AuthStatusResponse:
         policy = await self._policy(call)
-        self.backup_age.take(call.metadata)
+        self.backup_age.record_legacy(call.metadata)
         header = self._headers.header(self._node.revision)
         return auth_pb2.AuthStatusResponse(
             header=header, enabled=policy.enabled, authRevision=policy.revision

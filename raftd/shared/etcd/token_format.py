@@ -19,7 +19,7 @@ CALLER_METADATA: Final = "raftd-caller"
 ranges fairly."""
 
 BACKUP_AGE_METADATA: Final = "raftd-backup-age-ms"
-"""The metadata key of an AuthStatus call with which an uploader tells a proxy how old the backup is."""
+"""Releases without Usage.ReportBackupAge send and expect the age under this key, in an AuthStatus call."""
 
 
 def token_in(metadata: Mapping[str, str]) -> str:

@@ -15,16 +15,19 @@ class BackupAge:
         self._complete_at: float | None = None
         self._reported_at = 0.0
 
-    def take(self, metadata: Mapping[str, str]) -> None:
-        """Record the report in an administrator's call, if it has one. The most current uploader counts,
-        but one that finds its backup lost can retract what it has said."""
+    def record(self, age_ms: int) -> None:
+        """The most current uploader counts, but one that finds its backup lost can retract its report."""
+        now = trio.current_time()
+        complete_at = now - min(age_ms, 10**_DIGITS_MAX) / 1000
+        is_outdated = now - self._reported_at > BACKUP_REPORT_LASTS_S
+        if self._complete_at is None or complete_at > self._complete_at or is_outdated:
+            self._complete_at, self._reported_at = complete_at, now
+
+    def record_legacy(self, metadata: Mapping[str, str]) -> None:
+        """Record the report in an administrator's AuthStatus call, if it has one."""
         age_ms = metadata.get(BACKUP_AGE_METADATA, "")
         if age_ms.isdecimal() and len(age_ms) <= _DIGITS_MAX:
-            now = trio.current_time()
-            complete_at = now - int(age_ms) / 1000
-            is_outdated = now - self._reported_at > BACKUP_REPORT_LASTS_S
-            if self._complete_at is None or complete_at > self._complete_at or is_outdated:
-                self._complete_at, self._reported_at = complete_at, now
+            self.record(int(age_ms))
 
     def seconds(self) -> float | None:
         """Return None if no uploader has reported."""

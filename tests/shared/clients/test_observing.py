@@ -9,9 +9,11 @@ import trio
 from structlog.testing import capture_logs
 
 from clientctl import Client
+from clientctl.connection.link import LEADER_TABLE
 from clientctl.errors import KeyValueError
 from clientctl.requests import compare, delete_request, put_request, range_request
 from raftd.kv.requests import sizes
+from raftd.services.admin.usage import Usage
 from raftd.shared import errors
 from raftd.shared.clients import limits
 from raftd.shared.clients.audit_log import AuditLog, Caller
@@ -21,6 +23,7 @@ from raftd.shared.errors import Status
 from raftd.shared.pb import auth_pb2 as auth
 from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.pb import usage_pb2 as usage
+from raftd.shared.pb.table_pb2 import ReportRequest
 from raftd.shared.pb.usage_pb2 import ClientUsage, TopResponse
 from raftd.shared.settings.configuration import ConfigurationError
 from raftd.shared.transport.client.channel import connect
@@ -70,6 +73,47 @@ async def test_top_names_users_and_their_prefixes_to_root_only(tmp_path, via):
             with pytest.raises(Status) as refused:
                 await ask(method, request, name)
             assert errors.is_refusal(refused.value)
+
+
+async def backup_ages_s(channel):
+    """Return the ages that the server and the nodes behind it know, rounded down to 1000 s."""
+    report = await channel.unary(LEADER_TABLE["Report"], ReportRequest())
+    return {it.backup_age_ms // 1_000_000 * 1000 for it in report.servers}
+
+
+@both
+@pytest.mark.parametrize("is_earlier_uploader", [False, True])
+async def test_only_root_reports_the_age_of_the_backup(tmp_path, via, is_earlier_uploader):
+    async with with_users(tmp_path, via) as (_, channel, tokens):
+
+        async def report(metadata):
+            if is_earlier_uploader:
+                metadata = {**metadata, "raftd-backup-age-ms": "5000000"}
+                await channel.unary(AUTH["AuthStatus"], auth.AuthStatusRequest(), metadata=metadata)
+            else:
+                request = usage.BackupAgeReport(age_ms=5_000_000)
+                await channel.unary(USAGE["ReportBackupAge"], request, metadata=metadata)
+
+        for metadata in ({}, {"token": tokens["ann"]}):
+            with pytest.raises(Status) as refused:
+                await report(metadata)
+            assert errors.is_refusal(refused.value)
+        assert await backup_ages_s(channel) == {0}
+        await report({"token": tokens["root"]})
+        assert await backup_ages_s(channel) == {5000}
+
+
+@both
+@pytest.mark.parametrize("error", [errors.UNIMPLEMENTED, errors.PERMISSION_DENIED])
+async def test_the_age_of_the_backup_reaches_a_node_without_the_method(tmp_path, monkeypatch, via, error):
+    async def lacking(*_):
+        raise Status(error, "unknown method")
+
+    monkeypatch.setattr(Usage, "report_backup_age", lacking)
+    async with serving(tmp_path, 1) as members, address_of(members, via) as address:
+        async with Client([address], timeout=BOUND_S) as client, connect(address) as channel:
+            await client.report_backup_age(address, 5_000_000)
+            assert await backup_ages_s(channel) == {5000}
 
 
 async def test_a_node_learns_whom_a_proxy_serves(tmp_path, monkeypatch):
