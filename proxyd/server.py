@@ -71,6 +71,7 @@ def _proxies(
     if successor is not None:  # or a stale node of the former cluster might be seen first
         proxy.table.observe(successor.address, successor.update, trio.current_time())
         proxy.table.lost(successor.address)
+        proxy.table.seen_at |= successor.seen_at
     users = UserProxies(proxy, lambda user: Proxy((), dial, log, security, user=user))
     proxy.clients.user_of = users.user_name
     return proxy, users

@@ -73,6 +73,8 @@ class LeaderTable:
     write_network_s: float = 0.0
     """The network's share of the time for a linearizable read, and for a write."""
     reads_by_member: Counter[int] = field(default_factory=Counter)
+    seen_at: set[str] = field(default_factory=set)
+    """The watched addresses at which a member has answered, of this cluster or one that it has replaced."""
     changed: trio.Event = field(default_factory=trio.Event)
     """Set, and replaced, when `wait_change` returns."""
     _views: dict[str, NodeView] = field(default_factory=dict)
@@ -94,6 +96,7 @@ class LeaderTable:
             self.cluster_id = update.cluster_id
             if update.HasField("history"):
                 self.history = History.of_table(update)
+        self.seen_at.add(address)
         view = self._views.setdefault(address, NodeView(address))
         notable = not view.live or view.member_id != update.member_id or view.leaving != update.leaving
         view.live, view.silent, view.heard_at = True, False, now
@@ -120,10 +123,9 @@ class LeaderTable:
         cluster has not, and neither has a stranger at an address that never was a member's."""
         if History.of_table(update).shared_with(self.cluster_id):
             return self.leader is None  # a lost minority may still be running
-        was_seen = address in self._views and self._views[address].member_id != 0
         listed = [address_of_url(url) for member in self.members for url in member.client_urls]
         is_ancestor = self.history is not None and self.history.shared_with(update.cluster_id) > 0
-        return (was_seen or address in listed or is_ancestor) and not self.live_nodes()
+        return (address in self.seen_at or address in listed or is_ancestor) and not self.live_nodes()
 
     def measured(self, address: str, round_trip_s: float) -> None:
         """Record the round trip to this address. It takes effect with the next update."""
@@ -151,6 +153,7 @@ class LeaderTable:
         """Forget an address that is no longer watched."""
         self.lost(address)
         self._views.pop(address, None)
+        self.seen_at.discard(address)
 
     # Queries.
 

@@ -51,6 +51,8 @@ class Successor(NamedTuple):
 
     address: str
     update: TableUpdate
+    seen_at: frozenset[str]
+    """See `LeaderTable.seen_at`."""
 
 
 class LeaderWatch:
@@ -215,7 +217,7 @@ class LeaderWatch:
             try:
                 self._table.observe(address, update, now)
             except Replaced:
-                self.successor = Successor(address, update)
+                self.successor = Successor(address, update, frozenset(self._table.seen_at))
                 self.is_replaced.set()
                 raise
 

@@ -211,3 +211,10 @@ def test_a_new_seed_is_one_history() -> None:
 @pytest.mark.parametrize("bug", BUGS)
 def test_random_histories_catch_seeded_bugs(bug: str) -> None:
     simulate("--bugs", bug)
+
+
+@pytest.mark.slow
+def test_a_proxy_follows_a_new_cluster_at_endpoints_that_only_an_ancestor_used():
+    story = simulate("--replay", STORIES / "refounded_at_former_members.txt", "--log")
+    assert "n5 is forced" in story
+    assert story.count("the cluster was replaced by another one") == 2
