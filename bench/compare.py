@@ -19,7 +19,12 @@ from bench.clusters.records import ClusterRecord
 from bench.clusters.sites import relay_ports, spread
 from bench.disk import DiskRefused, measure
 from bench.failover import failover_run, own_directory
-from bench.flags import ETCD_COMPARISON_OPTIONS, ROUND_TRIP_OPTION, FiniteRange, first_error
+from bench.flags import (
+    ETCD_COMPARISON_OPTIONS,
+    ROUND_TRIP_OPTION,
+    duration,
+    first_error,
+)
 from bench.generator.connections import NoServer
 from bench.generator.peer_load import PeerLoad
 from bench.generator.processes import LoadFailed
@@ -67,12 +72,12 @@ FAILOVER_PATHS = ("proxy", "stock", "etcd")
 @click.option("--rounds", type=click.IntRange(1, 1000), help=f"[{FULL['rounds']}, quick {QUICK['rounds']}]")
 @click.option(
     "--seconds",
-    type=FiniteRange(0.1, 3600),
+    type=duration(0.1, 3600),
     help=f"Length of one run [{FULL['seconds']}, quick {QUICK['seconds']}].",
 )
 @click.option(
     "--warmup",
-    type=FiniteRange(0, 3600),
+    type=duration(0, 3600),
     help=f"Warm-up before each run [{FULL['warmup']}, quick {QUICK['warmup']}].",
 )
 @click.option(

@@ -22,7 +22,7 @@ from bench.clusters.layout import open_layout, plan
 from bench.clusters.netns import Partition, check_possible, network
 from bench.clusters.records import ClusterRecord
 from bench.disk import DiskRefused, measure
-from bench.flags import ROUND_TRIP_OPTION, FiniteRange, directory_option, first_error
+from bench.flags import ROUND_TRIP_OPTION, FiniteRange, directory_option, duration, first_error
 from bench.generator.connections import open_connections
 from bench.generator.workload import PROTOCOLS, Protocol, Workload
 from bench.results.document import heading
@@ -67,10 +67,10 @@ ALL = "all"
 @click.option(
     "--timeout",
     "timeout_s",
-    type=FiniteRange(0.01, 600),
+    type=duration(0.01, 600),
     default=config.OPERATION_TIMEOUT_S,
     show_default=True,
-    help="Timeout of one write, in seconds.",
+    help="Timeout of one write.",
 )
 @directory_option(
     "--cluster",

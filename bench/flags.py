@@ -7,7 +7,8 @@ from typing import Any
 
 import click
 
-from clientctl.cli.options import combined
+from bench.config import VALUE_BYTES_MAX
+from clientctl.cli.options import Quantity, combined
 
 
 class FiniteRange(click.FloatRange):
@@ -20,6 +21,14 @@ class FiniteRange(click.FloatRange):
         return number
 
 
+def duration(low_s: float, high_s: float, *, min_open: bool = False) -> Quantity:
+    """Return the type of a duration, for which a bare number is seconds."""
+    return Quantity("s", FiniteRange(low_s, high_s, min_open=min_open))
+
+
+VALUE_SIZE = Quantity("B", click.IntRange(0, VALUE_BYTES_MAX))
+
+
 def directory_option(flag: str, name: str, about: str) -> Callable[[Any], Any]:
     """Return an option for an existing directory."""
     return click.option(flag, name, type=click.Path(exists=True, file_okay=False, path_type=Path), help=about)
@@ -28,9 +37,8 @@ def directory_option(flag: str, name: str, about: str) -> Callable[[Any], Any]:
 ROUND_TRIP_OPTION = click.option(
     "--round-trip",
     "round_trip_ms",
-    type=FiniteRange(0, 500),
-    metavar="MS",
-    help="Put each node at its own site, this far from the others; proxies and clients are at the first.",
+    type=Quantity("ms", FiniteRange(0, 500)),
+    help="Put each node at its own site, this many ms from the others; proxies and clients are at the first.",
 )
 
 ETCD_COMPARISON_OPTIONS = combined(

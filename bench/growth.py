@@ -25,7 +25,7 @@ from bench.clusters.readiness import until_reads_served
 from bench.clusters.records import ClusterRecord
 from bench.disk import DiskRefused, measure
 from bench.failover import own_directory
-from bench.flags import ETCD_COMPARISON_OPTIONS, FiniteRange, first_error
+from bench.flags import ETCD_COMPARISON_OPTIONS, VALUE_SIZE, duration, first_error
 from bench.generator.connections import NoServer, fill
 from bench.generator.processes import LoadFailed, generate
 from bench.generator.recorder import Interval
@@ -74,11 +74,9 @@ SIDE_BY_SIDE = (*OPERATIONS, RESTART)
 )
 @click.option("--clients", type=click.IntRange(1, config.CLIENTS_MAX), default=256, show_default=True)
 @click.option("--rounds", type=click.IntRange(1, 1000), default=5, show_default=True)
+@click.option("--seconds", type=duration(0.1, 3600), default=5.0, show_default=True, help="Length of a run.")
 @click.option(
-    "--seconds", type=FiniteRange(0.1, 3600), default=5.0, show_default=True, help="Length of a run."
-)
-@click.option(
-    "--warmup", type=FiniteRange(0, 3600), default=1.0, show_default=True, help="Warm-up before each run."
+    "--warmup", type=duration(0, 3600), default=1.0, show_default=True, help="Warm-up before each run."
 )
 @click.option(
     "--restarts",
@@ -96,7 +94,7 @@ SIDE_BY_SIDE = (*OPERATIONS, RESTART)
 )
 @click.option(
     "--value-size",
-    type=click.IntRange(0, config.VALUE_BYTES_MAX),
+    type=VALUE_SIZE,
     help=f"[{config.GROWTH_VALUE_BYTES}, for operations on all keys {config.RANGES_VALUE_BYTES}]",
 )
 @click.option(
@@ -107,10 +105,10 @@ SIDE_BY_SIDE = (*OPERATIONS, RESTART)
 @click.option(
     "--timeout",
     "timeout_s",
-    type=FiniteRange(0, 3600, min_open=True),
+    type=duration(0, 3600, min_open=True),
     default=config.RANGES_TIMEOUT_S,
     show_default=True,
-    help="Timeout of one operation on all keys, in seconds.",
+    help="Timeout of one operation on all keys.",
 )
 @ETCD_COMPARISON_OPTIONS
 @output_options

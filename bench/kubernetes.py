@@ -8,7 +8,7 @@ import click
 import trio
 
 from bench import config
-from bench.flags import FiniteRange, first_error
+from bench.flags import FiniteRange, duration, first_error
 from bench.generator.kubernetes import Simulation, Size
 from bench.generator.recorder import Recording
 from bench.results.document import heading, write_document
@@ -35,8 +35,8 @@ _COUNT = click.IntRange(0, config.KEY_SPACE_MAX)
     _option("changes", FiniteRange(0, config.RATE_MAX), 200.0, "Pods changed per second."),
     _option("watchers", _COUNT, 3, "API servers, each of which watches everything."),
     _option("page", click.IntRange(1), 500, "Pods in one page of a list."),
-    _option("seconds", FiniteRange(1, config.SECONDS_MAX), 30.0, "Duration of the run."),
-    _option("timeout", FiniteRange(0, 3600, min_open=True), 10.0, "Timeout of one operation, in seconds."),
+    _option("seconds", duration(1, config.SECONDS_MAX), 30.0, "Duration of the run."),
+    _option("timeout", duration(0, 3600, min_open=True), 10.0, "Timeout of one operation."),
 )
 @JSON_OPTION
 def kubernetes(json_path: Path | None, timeout: float, endpoints: tuple[str, ...], **flags: Any) -> None:

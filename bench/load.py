@@ -10,7 +10,7 @@ import trio
 
 from bench import config
 from bench.disk import DiskFigures, DiskRefused, measure
-from bench.flags import FiniteRange, directory_option, first_error
+from bench.flags import VALUE_SIZE, FiniteRange, directory_option, duration, first_error
 from bench.generator.connections import NoServer, check_endpoints, fill
 from bench.generator.processes import LoadFailed, LoadResult, generate
 from bench.generator.recorder import Interval
@@ -67,34 +67,32 @@ OPTIONS = (
         help="Generator processes; one uses one core at most.",
     ),
     click.option(
-        "--seconds", type=FiniteRange(0, config.SECONDS_MAX, min_open=True), help="Duration of the run [10]."
+        "--seconds", type=duration(0, config.SECONDS_MAX, min_open=True), help="Duration of the run [10]."
     ),
     TOTAL,
     click.option(
         "--warmup",
-        type=FiniteRange(0, config.SECONDS_MAX),
+        type=duration(0, config.SECONDS_MAX),
         default=1.0,
         show_default=True,
-        help="Seconds of load before the measurement.",
+        help="Duration of the load before the measurement.",
     ),
     click.option(
         "--rate",
         type=FiniteRange(0, config.RATE_MAX, min_open=True),
         help="Operations per second, sent on schedule regardless of replies [closed loop].",
     ),
-    click.option(
-        "--value-size", type=click.IntRange(0, config.VALUE_BYTES_MAX), default=256, show_default=True
-    ),
+    click.option("--value-size", type=VALUE_SIZE, default=256, show_default=True),
     click.option(
         "--key-space", type=click.IntRange(1, config.KEY_SPACE_MAX), default=10_000, show_default=True
     ),
     DISTRIBUTION,
     click.option(
         "--timeout",
-        type=FiniteRange(0, 3600, min_open=True),
+        type=duration(0, 3600, min_open=True),
         default=config.OPERATION_TIMEOUT_S,
         show_default=True,
-        help="Timeout of one operation, in seconds.",
+        help="Timeout of one operation.",
     ),
     click.option("--seed", type=int, default=1, show_default=True, help="Seed for keys and values."),
     directory_option(

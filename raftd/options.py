@@ -1,6 +1,7 @@
 """raftd's flags, named as in etcd. Each can also be set in the environment (`RAFTD_…`) or the TOML file."""
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import ClassVar, Final
@@ -30,6 +31,7 @@ from raftd.shared.settings.configuration import (
     text,
     url,
 )
+from raftd.shared.settings.units import format_duration, parse_duration, parse_size
 from raftd.shared.settings.unix_urls import socket_path
 from raftd.shared.settings.watch_options import notify_option
 from raftd.shared.transport.tls.options import (
@@ -61,15 +63,37 @@ def member_urls(value: str) -> tuple[tuple[str, str], ...]:
     return tuple(member for member in members if member[0])
 
 
+def size(low: int, high: int) -> Callable[[str], int]:
+    """Return a parser for sizes from `low` to `high` bytes."""
+
+    def parse(value: str) -> int:
+        if not low <= (size_bytes := parse_size(value)) <= high:
+            raise ValueError(f"at least {low}" if size_bytes < low else f"at most {high >> 30}GiB")
+        return size_bytes
+
+    return parse
+
+
 def quota(value: str) -> int:
-    """Parse a number of bytes. As in etcd, a negative number means no quota."""
-    return max(0, integer(-ANY_NUMBER, MAP_SIZE_BYTES)(value))
+    """Parse a size. As in etcd, a negative number means no quota."""
+    return max(0, size(-ANY_NUMBER, MAP_SIZE_BYTES)(value))
+
+
+def milliseconds(low: int, high: int) -> Callable[[str], int]:
+    """Return a parser for durations from `low` to `high` ms. As in etcd, a bare number is milliseconds."""
+
+    def parse(value: str) -> int:
+        with suppress(ValueError):
+            if low <= (duration_ms := parse_duration(value, "ms")) <= high:
+                return round(duration_ms)
+        raise ValueError(f"a duration from {low}ms to {format_duration(high / 1000)}")
+
+    return parse
 
 
 @dataclass(frozen=True, kw_only=True)
 class NodeConfiguration(Configuration):
-    """The configuration of one node; an etcd member's configuration works too. URLs are http://HOST:PORT, and
-    times are in milliseconds."""
+    """The configuration of one node; an etcd member's configuration works too. URLs are http://HOST:PORT."""
 
     foreign: ClassVar = ETCD
 
@@ -173,7 +197,7 @@ class NodeConfiguration(Configuration):
         quota,
         "The maximum size of this member's data; above it the cluster accepts no new data. "
         "0 or less: limited only by the disk.",
-        "BYTES",
+        "SIZE",
         default=0,
     )
     max_txn_operations: int = option(
@@ -185,9 +209,9 @@ class NodeConfiguration(Configuration):
     )
     max_request_bytes: int = option(
         "max-request-bytes",
-        integer(1, ANY_NUMBER),
+        size(1, ANY_NUMBER),
         f"The maximum size of a write request; {LIMITS.max_request_bytes} at most.",
-        "BYTES",
+        "SIZE",
         default=ADMITTED.max_request_bytes,
     )
     verify_data: bool = option(
@@ -198,16 +222,16 @@ class NodeConfiguration(Configuration):
     )
     heartbeat_interval_ms: int = option(
         "heartbeat-interval",
-        integer(config.TICK_MS, 10_000),
-        "Milliseconds between a leader's heartbeats; up to twice that while idle.",
-        "MS",
+        milliseconds(config.TICK_MS, 10_000),
+        "Time between a leader's heartbeats; up to twice that while idle. A bare number is milliseconds.",
+        "DURATION",
         default=50,
     )
     election_timeout_ms: int = option(
         "election-timeout",
-        integer(10 * config.TICK_MS, 50_000),
-        "Milliseconds without a heartbeat until an election, up to twice that.",
-        "MS",
+        milliseconds(10 * config.TICK_MS, 50_000),
+        "Time without a heartbeat until an election, up to twice that. A bare number is milliseconds.",
+        "DURATION",
         default=300,
     )
     leader_priority: int = option(
@@ -226,7 +250,7 @@ class NodeConfiguration(Configuration):
     auto_compaction_retention: str | None = option(
         "auto-compaction-retention",
         text,
-        "How much history the leader keeps: hours or a duration such as 90m, or with mode revision a "
+        "How much history the leader keeps: hours or a duration such as 7d, or with mode revision a "
         "number of revisions; 0 keeps all. If not given: as much as the members have space for.",
         default=None,
     )

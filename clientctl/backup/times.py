@@ -6,14 +6,8 @@ from datetime import UTC, date, datetime, timedelta
 from datetime import time as time_of_day
 from typing import Final
 
-_UNITS_S: Final = {
-    **dict.fromkeys(("s", "sec", "secs", "second", "seconds"), 1),
-    **dict.fromkeys(("m", "min", "mins", "minute", "minutes"), 60),
-    **dict.fromkeys(("h", "hour", "hours"), 3600),
-    **dict.fromkeys(("d", "day", "days"), 24 * 3600),
-    **dict.fromkeys(("w", "week", "weeks"), 7 * 24 * 3600),
-}
-_AMOUNT: Final = rf"(\d{{1,9}}(?:\.\d+)?) *({'|'.join(sorted(_UNITS_S, key=len, reverse=True))}) *"
+from raftd.shared.settings.units import parse_duration
+
 _WEEKDAYS: Final = ("MON", "TUE", "WED", "THU", "FRI", "SAT", "SUN")
 _MONTHS: Final = ("JAN", "FEB", "MAR", "APR", "MAY", "JUN", "JUL", "AUG", "SEP", "OCT", "NOV", "DEC")
 _MOMENT: Final = re.compile(
@@ -41,20 +35,16 @@ def format_time(time_ms: int) -> str:
     return f"{datetime.fromtimestamp(time_ms // 1000, UTC):%Y-%m-%dT%H:%M:%S}.{time_ms % 1000:03}Z"
 
 
-def parse_span(text: str) -> float:
-    """Return the seconds in `15m`, `1h30m` or `3 days`. Raises ValueError."""
-    if not re.fullmatch(f"(?:{_AMOUNT})+", text):
-        raise ValueError(f"{text!r} is not a duration such as 15m, 12h or 3d")
-    return sum(float(number) * _UNITS_S[unit] for number, unit in re.findall(_AMOUNT, text))
-
-
 def parse_time(text: str, present_ms: int) -> int:
     """Parse a past time. Without a zone it is local, and without a date it is today. Raises ValueError."""
     text = re.sub(r";[^;]* ago$", "", text.strip())  # `systemctl status` adds a rounded age
     if seconds := re.fullmatch(r"(?:@|(?=\d{10}\.))(\d{1,11}(?:\.\d+)?)", text):
         time_ms = round(float(seconds[1]) * 1000)
     elif text.endswith("ago"):
-        time_ms = present_ms - round(parse_span(text.removesuffix("ago").strip()) * 1000)
+        try:
+            time_ms = present_ms - round(parse_duration(text.removesuffix("ago")) * 1000)
+        except ValueError as expected:
+            raise ValueError(f"{text.removesuffix('ago').strip()!r} is not {expected}") from None
     else:
         time_ms = round(_parse_moment(text, present_ms).timestamp() * 1000)
     if time_ms < 0:

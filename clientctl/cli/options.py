@@ -1,11 +1,15 @@
 """Arguments and flags shared by several commands."""
 
+import math
 from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
 from typing import Any, TypeVar
 
 import click
 
-from clientctl.cli.settings import is_text
+from clientctl.cli.settings import described, is_text
+from raftd.shared.settings.units import parse_duration, parse_size
 
 _Function = TypeVar("_Function", bound=Callable[..., Any])
 
@@ -13,6 +17,33 @@ _Function = TypeVar("_Function", bound=Callable[..., Any])
 INT64 = click.IntRange(0, (1 << 63) - 1)
 PREFIX = click.option("--prefix", is_flag=True, help="All keys that start with KEY.")
 FROM_KEY = click.option("--from-key", is_flag=True, help="All keys from KEY on.")
+
+
+class Quantity(click.ParamType):  # type: ignore[type-arg]  # not generic in older versions of click
+    """A duration, or a size if `unit` is "B". A bare number, `bounds` and the result are in `unit`. An
+    integer range rounds up."""
+
+    def __init__(self, unit: str, bounds: click.IntRange | click.FloatRange) -> None:
+        self.name = "size" if unit == "B" else "duration"
+        self._parse = parse_size if unit == "B" else partial(parse_duration, unit=unit)
+        self._unit, self._bounds = unit, bounds
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        is_whole = isinstance(self._bounds, click.IntRange)
+        with suppress(ValueError):  # unless it is a bare number
+            number: Any = int(value) if is_whole else float(value)
+            return self._bounds.convert(number, param, ctx)
+        try:
+            number = described(self._parse, value)
+            return self._bounds.convert(math.ceil(number) if is_whole else number, param, ctx)
+        except ValueError as error:
+            self.fail(str(error), param, ctx)
+        except click.BadParameter as error:
+            self.fail(f"{value}: {error.message.rstrip('.')} {self._unit}", param, ctx)
+
+
+TTL = Quantity("s", click.IntRange(1, (1 << 63) - 1))
+DAYS = Quantity("d", click.FloatRange(min=0, min_open=True))
 
 
 def combined(*decorators: Callable[[_Function], _Function]) -> Callable[[_Function], _Function]:

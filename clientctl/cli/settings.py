@@ -4,13 +4,15 @@ defaults.
 As in etcdctl, they may appear before or after the command. This module avoids slow imports.
 """
 
-import re
 from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
 from clientctl.cli.output.streams import DONE, ETCDCTL_ERROR, NEGATIVE, NOT_DONE, say
 from clientctl.connection.endpoints import parse_endpoint
 from clientctl.internal.call_limits import DIAL_TIMEOUT_S, TIMEOUT_S
+from raftd.shared.settings.units import parse_duration, parse_size
 
 if TYPE_CHECKING:
     from clientctl.tls import Tls
@@ -20,10 +22,6 @@ _FORMATS = ("simple", "json", "fields", "protobuf", "table")
 
 ETCDCTL: Final = "etcdctl"
 """Invoked under this name, the program uses etcdctl's exit statuses and messages."""
-
-_DURATION_UNITS_S = {"h": 3600.0, "m": 60.0, "s": 1.0, "ms": 1e-3, "us": 1e-6, "µs": 1e-6, "ns": 1e-9}
-_DURATION_PART = re.compile(r"(\d+(?:\.\d*)?|\.\d+)(h|ms|m|s|us|µs|ns)")
-_NUMBER = re.compile(r"\d+(?:\.\d*)?|\.\d+")
 
 
 class Settings(NamedTuple):
@@ -90,21 +88,20 @@ def variables_of(name: str) -> list[str]:
     return [*own, f"ETCDCTL_{name.upper()}"]
 
 
-def parse_duration(text: str) -> float:
-    """Return the seconds in a duration such as `5s`, `300ms` or `1m30s`. A number without a unit is seconds.
+def parse_interval(text: str) -> float:
+    """Return the seconds in a positive duration. A bare number is seconds. Raises ValueError."""
+    with suppress(ValueError):
+        if seconds := parse_duration(text, "s"):
+            return seconds
+    raise ValueError(f"{text!r} is not a positive duration such as 300ms, 5s or 1h30m")
 
-    Raises ValueError.
-    """
-    text = text.strip()
-    seconds, position = 0.0, 0
-    while match := _DURATION_PART.match(text, position):
-        seconds += float(match[1]) * _DURATION_UNITS_S[match[2]]
-        position = match.end()
-    if position == 0 and _NUMBER.fullmatch(text):
-        seconds, position = float(text), len(text)
-    if position != len(text) or not 0 < seconds < float("inf"):
-        raise ValueError(f"{text!r} is not a positive duration such as 5s or 300ms")
-    return seconds
+
+def described(parse: Callable[[str], Any], text: str) -> Any:
+    """Call a parser of `raftd.shared.settings.units`, and name the text in its ValueError."""
+    try:
+        return parse(text)
+    except ValueError as expected:
+        raise ValueError(f"{text!r} is not {expected}") from None
 
 
 def parse_endpoints(text: str) -> tuple[str, ...]:
@@ -227,11 +224,11 @@ FLAGS: Mapping[str, Flag] = {
     "write_out": Flag(("-w", "--write-out"), parse_write_out, "Output format.", "|".join(_FORMATS)),
     "timeout": Flag(
         ("--timeout", "--command-timeout"),
-        parse_duration,
+        parse_interval,
         "Timeout of the command, such as 5s or 300ms.",
-        "TIME",
+        "DURATION",
     ),
-    "dial_timeout": Flag(("--dial-timeout",), parse_duration, "Timeout of the first connection.", "TIME"),
+    "dial_timeout": Flag(("--dial-timeout",), parse_interval, "Timeout of the first connection.", "DURATION"),
     "hex": Flag(("--hex",), parse_boolean, r"Show bytes as \xNN in simple output."),
     "cacert": Flag(("--cacert",), parse_path, "CA certificates for verifying servers.", "FILE"),
     "cert": Flag(("--cert",), parse_path, "Your certificate.", "FILE"),
@@ -247,8 +244,8 @@ FLAGS: Mapping[str, Flag] = {
     "insecure_discovery": Flag(("--insecure-discovery",), parse_boolean),
     "discovery_srv": Flag(("-d", "--discovery-srv"), parse_domain, metavar="DOMAIN"),
     "discovery_srv_name": Flag(("--discovery-srv-name",), str, metavar="NAME"),
-    "keepalive_time": Flag(("--keepalive-time",), parse_duration, metavar="TIME"),
-    "keepalive_timeout": Flag(("--keepalive-timeout",), parse_duration, metavar="TIME"),
-    "max_request_bytes": Flag(("--max-request-bytes",), int, metavar="BYTES"),
-    "max_recv_bytes": Flag(("--max-recv-bytes",), int, metavar="BYTES"),
+    "keepalive_time": Flag(("--keepalive-time",), parse_interval, metavar="DURATION"),
+    "keepalive_timeout": Flag(("--keepalive-timeout",), parse_interval, metavar="DURATION"),
+    "max_request_bytes": Flag(("--max-request-bytes",), partial(described, parse_size), metavar="SIZE"),
+    "max_recv_bytes": Flag(("--max-recv-bytes",), partial(described, parse_size), metavar="SIZE"),
 }

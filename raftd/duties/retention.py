@@ -8,7 +8,7 @@ knows as much as the old one, but compacts only on the leader.
 from collections import deque
 from typing import Final, Protocol
 
-from raftd.shared.settings.configuration import seconds_of
+from raftd.shared.settings.units import parse_duration
 
 REVISION_CHECK_S: Final = 300.0
 """etcd's interval in mode `revision`."""
@@ -62,11 +62,5 @@ def retention(mode: str, value: str) -> Retention | None:
         if not value.isdecimal() or not value.isascii():
             raise ValueError("a number of revisions, as --auto-compaction-mode is revision")
         return KeepRevisions(int(value)) if int(value) else None
-    if value.isdecimal() and value.isascii():
-        period_s = int(value) * HOUR_S
-    else:
-        try:
-            period_s = seconds_of(value)
-        except ValueError:
-            raise ValueError("hours, or a duration such as 90m or 1h30m") from None
+    period_s = round(parse_duration(value, "h") * HOUR_S, 9)
     return KeepPeriod(period_s) if period_s else None

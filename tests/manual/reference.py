@@ -11,6 +11,7 @@ import click
 
 from bench.main import main as bench
 from clientctl.cli.application import root as clientctl
+from clientctl.cli.options import Quantity
 from proxyd.options import ProxyConfiguration
 from raftd.options import NodeConfiguration
 from raftd.shared.settings import configuration
@@ -18,6 +19,10 @@ from raftd.shared.settings import configuration
 ROOT = Path(__file__).parents[2]
 FOLDER = ROOT / "docs" / "reference"
 NOTICE = "<!-- Generated from the code by `make reference`. -->"
+UNITS = (
+    "A DURATION is written like `300ms`, `90s`, `1h30m`, `7d` or `2w`, and a SIZE like `4096` (bytes),\n"
+    "`500MB` or `8GiB`."
+)
 
 PYTHON_API = {
     "clientctl.sync": ("Client", "Mutex", "Watch", "Cache", "Election", "Leadership"),
@@ -69,6 +74,7 @@ def daemon_page(program, options):
         f"# {program}",
         f"Each flag is also an environment variable (`{program.upper()}_LOG_LEVEL`) and a key in the TOML\n"
         "file (`log-level`). A flag takes precedence over a variable, and a variable over the file.",
+        UNITS,
         "Exit status: 0 stopped, 1 failure, 2 usage or configuration, 3 data refused, 4 storage error.",
         table(["flag", "default", "meaning"], rows),
     ]
@@ -82,6 +88,8 @@ def command_sections(command, path, parent=None):
         arguments = [it for it in command.params if isinstance(it, click.Argument)]
         yield "    " + " ".join([*path, *map(argument_of, arguments)])
     yield text(command.help)
+    if parent is None:
+        yield f"{UNITS} A bare number is seconds, unless the flag names another unit."
     options = [it for it in command.params if isinstance(it, click.Option) and not it.hidden]
     if options:
         yield table(["flag", "meaning"], map(option_row, options))
@@ -97,6 +105,7 @@ def argument_of(argument):
 
 def option_row(option):
     value = option.metavar or "|".join(map(str, getattr(option.type, "choices", ()))) or "VALUE"
+    value = option.type.name.upper() if isinstance(option.type, Quantity) else value
     spellings = ", ".join(option.opts + option.secondary_opts) + ("" if option.is_flag else f" {value}")
     default = f" Default: {option.default}." if option.show_default is True else ""
     return [f"`{spellings}`".replace("|", "` or `"), text(option.help) + default]

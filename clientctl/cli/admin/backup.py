@@ -3,7 +3,8 @@
 import shlex
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -11,13 +12,13 @@ import click
 
 from clientctl.backup import config
 from clientctl.backup.errors import BackupError, Mismatch
-from clientctl.backup.times import format_time, now_ms, parse_span, parse_time
-from clientctl.cli.admin.snapshot import human_size
+from clientctl.backup.times import format_time, now_ms, parse_time
 from clientctl.cli.command import race, subcommand, subgroup, until_signal, with_client
 from clientctl.cli.options import combined
 from clientctl.cli.output.formats import refuse_formats
 from clientctl.cli.output.streams import DONE, say, say_error, write, write_line
-from clientctl.cli.settings import Settings, parse_duration
+from clientctl.cli.settings import Settings, described, parse_interval
+from raftd.shared.settings.units import format_duration, format_size, parse_duration
 
 if TYPE_CHECKING:
     from clientctl.backup.catalog import Timeline
@@ -39,14 +40,6 @@ def _parsed(parse: Callable[[str], Any]) -> Callable[[click.Context, click.Param
             raise click.BadParameter(str(error), context, parameter) from None
 
     return callback
-
-
-def _parse_interval(text: str) -> float:
-    """Like `parse_duration`, but also with days and weeks."""
-    with suppress(ValueError):
-        if seconds := parse_span(text):
-            return seconds
-    return parse_duration(text)
 
 
 def _parse_metrics_url(url: str) -> str:
@@ -75,24 +68,29 @@ def add_commands(group: click.Group) -> None:
     default = config.Policy()
 
     def duration(flag: str, default_s: float, about: str, parse: Callable[[str], float]) -> Any:
-        text = f"{default_s / 3600:g}h" if default_s >= 3600 else f"{default_s:g}s"
+        text = format_duration(default_s)
         name = f"{flag[2:].replace('-', '_')}_s"
         about = f"{about}; default {text}."
-        return click.option(flag, name, default=text, metavar="TIME", callback=_parsed(parse), help=about)
+        return click.option(flag, name, default=text, metavar="DURATION", callback=_parsed(parse), help=about)
 
     def count(flag: str, number: int, about: str) -> Any:
         about = f"{about}; default {number}."
         return click.option(flag, type=click.IntRange(0), default=number, metavar="N", help=about)
 
     flags = combined(
-        duration("--interval", default.interval_s, "How far the backup may be behind", _parse_interval),
+        duration("--interval", default.interval_s, "How far the backup may be behind", parse_interval),
         duration(
-            "--snapshot-interval", default.snapshot_interval_s, "Time between snapshots", _parse_interval
+            "--snapshot-interval", default.snapshot_interval_s, "Time between snapshots", parse_interval
         ),
         duration(
-            "--verify-interval", default.verify_interval_s, "Time between verifications", _parse_interval
+            "--verify-interval", default.verify_interval_s, "Time between verifications", parse_interval
         ),
-        duration("--keep", default.keep_s, "Keep every moment for this long, such as 7d", parse_span),
+        duration(
+            "--keep",
+            default.keep_s,
+            "Keep every moment for this long, with a unit, such as 7d",
+            partial(described, parse_duration),
+        ),
         count("--keep-daily", default.keep_daily, "Keep a snapshot for each of this many days"),
         count("--keep-weekly", default.keep_weekly, "Keep a snapshot for each of this many weeks"),
         click.option(
@@ -211,7 +209,7 @@ def _list(settings: Settings, url: str, s3_endpoint: str | None) -> int:
         (
             *(str(it["timeline"]), it["cluster_id"], it["from"], it["to"]),
             f"{it['first_revision']}-{it['last_revision']}",
-            *((str(it["snapshots"]), human_size(it["size"])) if it["snapshots"] else ("gap", "")),
+            *((str(it["snapshots"]), format_size(it["size"])) if it["snapshots"] else ("gap", "")),
             it["verified"] or "",
             "yes" if it["live"] else "",
         )

@@ -13,6 +13,7 @@ from clientctl.cli.output.paths import OutputPath
 from clientctl.cli.output.streams import DONE, ETCDCTL_INTERRUPTED, say, say_error, write_line
 from clientctl.cli.settings import Settings
 from raftd.shared.limits import BUMP_REVISION_AUTO
+from raftd.shared.settings.units import format_size
 
 _DIGEST_BYTES = 32
 _PAGE_BYTES = 512
@@ -24,7 +25,6 @@ _IGNORED_FLAGS = (
     "--wal-dir",
 )
 """etcdctl flags that are ignored here, because raftd takes them at startup."""
-_UNITS = ("B", "kB", "MB", "GB", "TB")
 
 
 def add_commands(group: click.Group) -> None:
@@ -147,7 +147,7 @@ def _status(settings: Settings, file: Path) -> int:
         reason = error.strerror if isinstance(error, OSError) else error
         say_error(f"{file} is not a snapshot: {reason}")
         return settings.not_done
-    row = [f"{found.hash:x}", str(found.revision), str(found.keys), human_size(found.size_bytes)]
+    row = [f"{found.hash:x}", str(found.revision), str(found.keys), format_size(found.size_bytes)]
     numbers = (found.hash, found.revision, found.keys, found.size_bytes)
 
     def fields() -> bytes:
@@ -183,11 +183,3 @@ def _summary(path: Path) -> _Summary:
                 if bucket == b"key":
                     revision = int.from_bytes(key[:8], "big")
     return _Summary(checksum, revision, keys, size_bytes)
-
-
-def human_size(size_bytes: int) -> str:
-    """Format a size as etcdctl does."""
-    size, unit = float(size_bytes), 0
-    while size >= 999.5 and unit + 1 < len(_UNITS):
-        size, unit = size / 1000, unit + 1
-    return f"{size:.1f} {_UNITS[unit]}" if unit and size < 9.95 else f"{size:.0f} {_UNITS[unit]}"

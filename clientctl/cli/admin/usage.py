@@ -14,6 +14,7 @@ from clientctl.cli.output.formats import refuse_formats
 from clientctl.cli.output.streams import DONE, plain_reason, say, write
 from clientctl.cli.output.tables import columns, printable
 from clientctl.cli.settings import Settings
+from raftd.shared.settings.units import format_size
 
 if TYPE_CHECKING:
     from clientctl.client import Client
@@ -139,11 +140,9 @@ def _tables(answers: _Answers, sort: str | None, limit: int) -> str:
 
 
 def _client_row(it: "ClientUsage") -> list[str]:
-    from clientctl.cli.output.replies import size
-
     name = it.name + (f" at {it.address}" if it.address and not it.name.endswith(it.address) else "")
     name += f" via {', '.join(it.via)}" if it.via else ""
-    sizes = size(round(it.received_bytes_per_second)), size(round(it.sent_bytes_per_second))
+    sizes = format_size(round(it.received_bytes_per_second)), format_size(round(it.sent_bytes_per_second))
     counts = [f"{count:,}" for count in (it.in_flight, it.watches, it.connections)]
     return [
         _rate(it.calls_per_second),
@@ -155,9 +154,7 @@ def _client_row(it: "ClientUsage") -> list[str]:
 
 
 def _prefix_row(it: "PrefixUsage") -> list[str]:
-    from clientctl.cli.output.replies import size
-
-    figures = _rate(it.calls_per_second), size(round(it.bytes_per_second)), f"{it.watches:,}"
+    figures = _rate(it.calls_per_second), format_size(round(it.bytes_per_second)), f"{it.watches:,}"
     return [*figures, _rate(it.refusals_per_second), printable(it.prefix), printable(it.client.encode())]
 
 
@@ -210,7 +207,7 @@ def _du(settings: Settings, prefix: str, depth: int, separator: str, limit: int)
     History is what a compaction would free: old versions, and deleted keys. The row named PREFIX has the keys
     that are in no folder below it. Needs permission to read all keys with PREFIX.
     """
-    from clientctl.cli.output.replies import json_line, size
+    from clientctl.cli.output.replies import json_line
 
     refuse_formats(settings, "protobuf", "fields")
     if not separator:
@@ -239,7 +236,7 @@ def _du(settings: Settings, prefix: str, depth: int, separator: str, limit: int)
 
     def row(some: Sequence[Any], name: str) -> list[str]:
         keys, live, history = (sum(it[column] for it in some) for column in (1, 2, 3))
-        return [f"{keys:,}", size(live), size(history), name]
+        return [f"{keys:,}", format_size(live), format_size(history), name]
 
     shown, rest = folders[: limit or None], folders[limit or len(folders) :]
     own = os.fsencode(prefix)

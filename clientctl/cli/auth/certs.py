@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 
 from clientctl.cli.command import subcommand, subgroup
+from clientctl.cli.options import DAYS
 from clientctl.cli.output.streams import DONE, NOT_DONE, say, say_error, write, write_line
 from clientctl.cli.settings import Settings
 
@@ -20,9 +21,7 @@ if TYPE_CHECKING:
 
 _Decorated = TypeVar("_Decorated", bound=Callable[..., Any])
 
-_DAYS = click.option(
-    "--days", type=click.FloatRange(min=0, min_open=True), default=30.0, show_default=True, help="Lifetime."
-)
+_DAYS = click.option("--days", type=DAYS, default="30d", show_default=True, help="Lifetime.")
 
 
 def add_commands(group: click.Group) -> None:
@@ -31,8 +30,8 @@ def add_commands(group: click.Group) -> None:
     group.add_command(certs)
     authority_days = click.option(
         "--authority-days",
-        type=click.FloatRange(min=0, min_open=True),
-        default=1825.0,
+        type=DAYS,
+        default="1825d",
         show_default=True,
         help="Lifetime of the authorities.",
     )

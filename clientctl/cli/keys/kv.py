@@ -11,6 +11,7 @@ from clientctl.cli.options import (
     FROM_KEY,
     INT64,
     PREFIX,
+    TTL,
     check_range,
     combined,
     parse_bytes,
@@ -183,7 +184,7 @@ lines with them."""
 def add_commands(group: click.Group) -> None:
     """Add `put`, `get` and `del` to the root command."""
     ttl = click.option(
-        "--ttl", type=click.IntRange(1, (1 << 63) - 1), help="Delete the key after this many seconds."
+        "--ttl", type=TTL, help="Delete the key after this many seconds, or a duration such as 1h."
     )
     subcommand(group, "put")(_PUT(ttl(_put)))
     subcommand(group, "get")(_GET(_get))

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import click
 
 from clientctl.cli.command import run_command, subcommand, until_signal, with_client
-from clientctl.cli.options import parse_bytes
+from clientctl.cli.options import TTL, parse_bytes
 from clientctl.cli.output.formats import refuse_formats, write_reply
 from clientctl.cli.output.streams import DONE, Interrupted, say_error
 from clientctl.cli.settings import Settings
@@ -17,19 +17,18 @@ if TYPE_CHECKING:
     from clientctl.client import Client
     from raftd.shared.pb.rpc_pb2 import RangeResponse
 
-_SECONDS = click.IntRange(1, (1 << 63) - 1)
-_TTL_HELP = "Seconds until it is released if this program crashes."
+_TTL_HELP = "Seconds, or a duration such as 2m, until it is released if this program crashes."
 
 
 def add_commands(group: click.Group) -> None:
     """Add `lock` and `elect` to the root command."""
     name = click.argument("name", callback=parse_bytes)
     command = click.argument("command", nargs=-1, type=click.UNPROCESSED)
-    lock_ttl = click.option("--ttl", type=_SECONDS, default=LOCK_TTL_S, help=_TTL_HELP)
+    lock_ttl = click.option("--ttl", type=TTL, default=LOCK_TTL_S, help=_TTL_HELP)
     subcommand(group, "lock")(name(command(lock_ttl(_lock))))
     value = click.argument("value", required=False, callback=parse_bytes)
     listen = click.option("-l", "--listen", is_flag=True, help="Show the leaders, without campaigning.")
-    ttl = click.option("--ttl", type=_SECONDS, default=ELECTION_TTL_S, help=_TTL_HELP)
+    ttl = click.option("--ttl", type=TTL, default=ELECTION_TTL_S, help=_TTL_HELP)
     subcommand(group, "elect")(name(value(listen(ttl(_elect)))))
 
 

@@ -3,7 +3,6 @@ raw bytes."""
 
 import base64
 import json
-import math
 from collections.abc import Iterable, Sequence
 from typing import Any
 
@@ -24,9 +23,7 @@ from raftd.shared.pb.rpc_pb2 import (
     StatusResponse,
     TxnResponse,
 )
-
-_SIZE_UNITS = ("B", "kB", "MB", "GB", "TB", "PB", "EB")
-
+from raftd.shared.settings.units import format_size
 
 # Simple
 
@@ -138,7 +135,7 @@ def status_row(endpoint: str, status: StatusResponse) -> list[str]:
         endpoint,
         f"{status.header.member_id:x}",
         status.version,
-        size(status.dbSize),
+        format_size(status.dbSize),
         _boolean(status.header.member_id == status.leader),
         _boolean(status.isLearner),
         str(status.raftTerm),
@@ -161,15 +158,6 @@ def member_rows(reply: MemberListResponse) -> list[list[str]]:
         ]
         for member in reply.members
     ]
-
-
-def size(size_bytes: int) -> str:
-    """Format a size in SI units with two digits, as etcdctl does: `20 kB`, `1.6 MB`."""
-    if size_bytes < 10:
-        return f"{size_bytes} B"
-    exponent = min(int(math.log(size_bytes, 1000)), len(_SIZE_UNITS) - 1)
-    value = math.floor(size_bytes / 1000**exponent * 10 + 0.5) / 10
-    return f"{value:.0f} {_SIZE_UNITS[exponent]}" if value >= 10 else f"{value:.1f} {_SIZE_UNITS[exponent]}"
 
 
 def duration(seconds: float) -> str:

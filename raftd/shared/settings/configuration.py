@@ -8,7 +8,6 @@ default. Invalid input raises a `ConfigurationError`: one line that names its so
 import dataclasses
 import difflib
 import ipaddress
-import re
 import textwrap
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -19,6 +18,7 @@ from raftd.shared.limits import BUMP_REVISION_AUTO, BUMP_REVISION_MAX
 from raftd.shared.settings.configuration_files import YAML_ENDINGS, Unquoted, as_written, read_options
 from raftd.shared.settings.configuration_files import ConfigurationError as ConfigurationError
 from raftd.shared.settings.configuration_files import read_toml as read_toml
+from raftd.shared.settings.units import format_duration, parse_duration
 from raftd.shared.settings.unix_urls import socket_path
 
 _T = TypeVar("_T")
@@ -29,10 +29,6 @@ LOG_LEVELS: Final = ("debug", "info", "warning", "error")
 _ETCD_LEVELS: Final = {"warn": "warning", "panic": "error", "fatal": "error"}
 HELP_WIDTH: Final = 100
 SHOWN_VALUE_CHARACTERS: Final = 60
-
-_UNITS_S: Final = {"h": 3600.0, "m": 60.0, "s": 1.0, "ms": 0.001}
-_DURATION: Final = re.compile(r"(?:\d+(?:\.\d+)?(?:h|ms|m|s))+")
-_PART_OF_DURATION: Final = re.compile(r"(\d+(?:\.\d+)?)(h|ms|m|s)")
 
 
 class Answered(Exception):
@@ -104,10 +100,8 @@ def revision_bump(value: str) -> int:
 
 
 def seconds_of(value: str) -> float:
-    """Parse a Go-style duration such as 1h30m into seconds. 0 needs no unit."""
-    if value != "0" and not _DURATION.fullmatch(value):
-        raise ValueError("a duration such as 12h or 90m, or 0")
-    return sum(float(number) * _UNITS_S[unit] for number, unit in _PART_OF_DURATION.findall(value))
+    """Parse a duration. Only 0 needs no unit: etcd's file means nanoseconds by a bare number."""
+    return 0.0 if value == "0" else parse_duration(value)
 
 
 def port_if_any(value: str) -> int | None:
@@ -472,7 +466,7 @@ def _shown(value: Any) -> str:
     if isinstance(value, bool):
         return "true" if value else "false"
     if not isinstance(value, tuple):
-        return str(value)
+        return format_duration(value) if isinstance(value, float) else str(value)
     return ",".join("=".join(part) if isinstance(part, tuple) else str(part) for part in value)
 
 

@@ -15,6 +15,7 @@ from raftd.shared.pb.rpc_pb2 import (
     StatusResponse,
     TxnResponse,
 )
+from raftd.shared.settings.units import format_size
 
 PAIR = KeyValue(key=b"k\xff", value=b"v\n", create_revision=2, mod_revision=3, version=2)
 HEADER = ResponseHeader(cluster_id=(1 << 64) - 1, member_id=2, revision=3, raft_term=4)
@@ -114,7 +115,7 @@ def test_status_and_members() -> None:
     ],
 )
 def test_sizes(size_bytes: int, text: str) -> None:
-    assert replies.size(size_bytes) == text
+    assert format_size(size_bytes) == text
 
 
 @pytest.mark.parametrize(

@@ -76,8 +76,8 @@ def test_a_member_starts_with_what_member_add_has_printed() -> None:
             "--heartbeat-interval 100",
             "--election-timeout 300 is not well above --heartbeat-interval 100; give at least 500",
         ),
-        ("--heartbeat-interval 0", "--heartbeat-interval must be a whole number from 5 to 10000, not '0'"),
-        ("--election-timeout fast", "--election-timeout must be a whole number from 50 to 50000, not 'fast'"),
+        ("--heartbeat-interval 0", "--heartbeat-interval must be a duration from 5ms to 10s, not '0'"),
+        ("--election-timeout fast", "--election-timeout must be a duration from 50ms to 50s, not 'fast'"),
         (
             "--initial-cluster-state old",
             "--initial-cluster-state must be one of new, existing, not 'old'",
@@ -212,7 +212,7 @@ def test_flag_before_environment_before_file(tmp_path: Path) -> None:
         ("name = ", "is not valid TOML"),
         ("nmae = 'n1'", "unknown key nmae in"),
         ("heartbeat-interval = 1.5", "must be a string, a whole number"),
-        ("election-timeout = 10", "must be a whole number from 50 to 50000, not '10'"),
+        ("election-timeout = 10", "must be a duration from 50ms to 50s, not '10'"),
     ],
 )
 def test_an_error_in_the_file_names_the_file(tmp_path: Path, content: str, problem: str) -> None:
@@ -225,8 +225,8 @@ def test_an_error_in_the_file_names_the_file(tmp_path: Path, content: str, probl
 
 
 def test_an_error_in_the_environment_names_the_variable() -> None:
-    with pytest.raises(ConfigurationError, match=r"^RAFTD_ELECTION_TIMEOUT must be a whole number"):
-        configured(environ={"RAFTD_ELECTION_TIMEOUT": "1s"})
+    with pytest.raises(ConfigurationError, match=r"^RAFTD_ELECTION_TIMEOUT must be a duration"):
+        configured(environ={"RAFTD_ELECTION_TIMEOUT": "soon"})
 
 
 def test_help_names_every_flag_and_variable() -> None:
