@@ -12,7 +12,6 @@ messages.
 import os
 import sys
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
 
 from clientctl.cli.output.streams import (
     DONE,
@@ -26,9 +25,6 @@ from clientctl.cli.output.streams import (
     say_error,
 )
 from clientctl.cli.settings import ETCDCTL
-
-if TYPE_CHECKING:
-    from clientctl.cli.application import root as root
 
 
 def run(arguments: Sequence[str]) -> int:
@@ -101,15 +97,6 @@ def main() -> None:
     """Run the command line of this process, and exit with its status."""
     name = os.path.basename(sys.argv[0])
     sys.exit(run([ETCDCTL, *sys.argv[1:]] if name == ETCDCTL else sys.argv[1:]))
-
-
-def __getattr__(name: str) -> Any:
-    """Import `root`, the click application, lazily."""
-    if name == "root":
-        from clientctl.cli.application import root
-
-        return root
-    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
 
 
 if __name__ == "__main__":

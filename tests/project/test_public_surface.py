@@ -18,7 +18,7 @@ import pytest
 from click.testing import CliRunner
 
 from bench.main import main as bench
-from clientctl.main import root as clientctl
+from clientctl.cli.application import root as clientctl
 from proxyd.options import ProxyConfiguration
 from raftd.options import NodeConfiguration
 from raftd.shared.settings.configuration import Answered, Configuration, load

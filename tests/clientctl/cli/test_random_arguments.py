@@ -7,7 +7,7 @@ from pathlib import Path
 import click
 import pytest
 
-from clientctl.main import root
+from clientctl.cli.application import root
 from tests.clientctl.command_line import CommandLine
 from tests.support.seeds import seeds
 
