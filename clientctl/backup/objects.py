@@ -108,7 +108,7 @@ class Mark:
         return mark if mark.name == name else None
 
 
-class Batch(Struct, array_like=True):
+class RecordedEvents(Struct, array_like=True):
     """The events of whole revisions, through `revision`, as a serialized WatchResponse."""
 
     seen_ms: int
@@ -120,7 +120,7 @@ class Segment(Struct):
     format: Literal[1]
     previous: str
     """The name of the object that this one continues."""
-    batches: list[Batch]
+    batches: list[RecordedEvents]
     leases: dict[int, int]
     """The TTL of each lease at the segment's end, by id; 0 if unknown."""
     last_row: Row | None

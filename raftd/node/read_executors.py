@@ -24,7 +24,7 @@ from raftd.shared.tasks import event_loop
 from raftd.store import FATAL_STORE_ERRORS, AppliedView, CorruptRecord, Store, WriteTransaction
 
 _T = TypeVar("_T")
-Outcome = Serialized | list[bytes] | Exception
+ReadAnswer = Serialized | list[bytes] | Exception
 OnApplyThread = Callable[[Callable[[WriteTransaction], None]], None]
 """Calls a function on the apply thread, after all entries that were submitted before."""
 
@@ -66,14 +66,14 @@ def choose_executor(read: Read[Any], budget: Budget, is_flushed: bool, is_loop_f
 class ReadBatch:
     """Reads that run in one transaction.
 
-    `outcomes` is in the order of `reads`, with None for a read that exceeded its budget. It is shorter than
+    `answers` is in the order of `reads`, with None for a read that exceeded its budget. It is shorter than
     `reads` if the replies reached the batch's limit of bytes.
     """
 
     def __init__(self, executor: Executor, reads: Sequence[Read[Any]]) -> None:
         self.reads = reads
         self.budget = _BUDGETS.get(executor, Budget.WORKER)
-        self.outcomes: list[Outcome | None] = []
+        self.answers: list[ReadAnswer | None] = []
         self.corruption: CorruptRecord | None = None
         self.has_ended = False
 
@@ -82,19 +82,19 @@ class ReadBatch:
         for read in self.reads:
             if size_bytes > config.MAX_READ_BATCH_BYTES:
                 break
-            outcome = None if points_only and read.cost is not Cost.POINT else self._run_one(read, reader)
-            self.outcomes.append(outcome)
-            if isinstance(outcome, bytes | Chunks):
-                size_bytes += len(outcome)
-            elif isinstance(outcome, list):
-                size_bytes += sum(map(len, outcome))
+            answer = None if points_only and read.cost is not Cost.POINT else self._run_one(read, reader)
+            self.answers.append(answer)
+            if isinstance(answer, bytes | Chunks):
+                size_bytes += len(answer)
+            elif isinstance(answer, list):
+                size_bytes += sum(map(len, answer))
 
-    def _run_one(self, read: Read[Any], reader: Reader) -> Outcome | None:
+    def _run_one(self, read: Read[Any], reader: Reader) -> ReadAnswer | None:
         try:
             began = time.monotonic()
-            outcome: Outcome | None = read.run(reader, self.budget)
+            answer: ReadAnswer | None = read.run(reader, self.budget)
             read.running_s += time.monotonic() - began
-            return outcome
+            return answer
         except CorruptRecord as corruption:
             self.corruption = corruption
             return Status(*errors.WRONG_DATA)
@@ -122,13 +122,13 @@ class ReadExecutors:
         return any(not batch.has_ended for batch in self._in_threads)
 
     def run_inline(self, batch: ReadBatch) -> None:
-        """Run a batch on the event loop. After a store error the batch has no outcomes and is retried on a
+        """Run a batch on the event loop. After a store error the batch has no answers and is retried on a
         worker, where the same error stops the node rather than the caller's task."""
         with suppress(Exception), self._store.read() as transaction:
             has_ranges = any(read.cost is not Cost.POINT for read in batch.reads)
             batch.run(transaction, has_ranges and transaction.count(KEYS) > config.INLINE_RANGE_TABLE_KEYS)
         if batch.corruption is not None:
-            batch.outcomes.clear()
+            batch.answers.clear()
 
     async def run_on_apply_thread(self, batch: ReadBatch) -> None:
         await self._call_on_apply_thread(batch.run)

@@ -24,7 +24,7 @@ from raftd.node.read import Budget, Cost, Read
 from raftd.node.read_executors import (
     Executor,
     OnApplyThread,
-    Outcome,
+    ReadAnswer,
     ReadBatch,
     ReadExecutors,
     choose_executor,
@@ -126,7 +126,7 @@ class ReadScheduler:
             return
         if self._speculation is not None and self._speculation[0] == state.token:
             (_, index, batch), self._speculation = self._speculation, None
-            if reads and index >= state.index and any(batch.outcomes) and batch.corruption is None:
+            if reads and index >= state.index and any(batch.answers) and batch.corruption is None:
                 self._settle(batch)
                 return
         for read in reads:
@@ -211,7 +211,7 @@ class ReadScheduler:
             batch = ReadBatch(Executor.EVENT_LOOP, inline)
             self.executors.run_inline(batch)
             self._settle(batch)
-            self._start(inline[len(batch.outcomes) :], Budget.WORKER)
+            self._start(inline[len(batch.answers) :], Budget.WORKER)
 
     def _has_state(self, read: Read[Any]) -> bool:
         """Return True if the read can start. Otherwise trigger the apply or flush that it is waiting for, if
@@ -264,19 +264,19 @@ class ReadScheduler:
         if batch.corruption is not None:
             self.on_corruption(batch.corruption)
         self._settle(batch)
-        return reads[len(batch.outcomes) :]
+        return reads[len(batch.answers) :]
 
     def _settle(self, batch: ReadBatch) -> None:
         """Answer the reads of a batch, and retry those that exceeded its budget."""
         over_budget = []
-        for read, outcome in zip(batch.reads, batch.outcomes, strict=False):
-            if outcome is None:
+        for read, answer in zip(batch.reads, batch.answers, strict=False):
+            if answer is None:
                 assert batch.budget is not Budget.UNLIMITED, read
                 over_budget.append(read)
             else:
                 self.served += 0 if read.internal else read.count
                 self.slow_work.read(read)
-                self._finish(read, outcome)
+                self._finish(read, answer)
         self._start(over_budget, Budget.WORKER if batch.budget is Budget.INLINE else Budget.UNLIMITED)
 
     def _park(self, parked: list[Read[Any]], reads: Sequence[Read[Any]]) -> None:
@@ -300,10 +300,10 @@ class ReadScheduler:
             self._finish(read, Status(*error))
         return live
 
-    def _finish(self, read: Read[Any], outcome: Outcome) -> None:
+    def _finish(self, read: Read[Any], answer: ReadAnswer) -> None:
         self.pending -= read.count
         if not read.abandoned:
-            read.done(Status(*errors.WRONG_DATA) if self.has_wrong_data and not read.internal else outcome)
+            read.done(Status(*errors.WRONG_DATA) if self.has_wrong_data and not read.internal else answer)
 
 
 def _raise(error: CorruptRecord) -> None:

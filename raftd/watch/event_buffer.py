@@ -18,7 +18,7 @@ from raftd.shared.frontend.watch_rules import METHOD
 from raftd.shared.log import get_logger
 from raftd.shared.pb import rpc_pb2
 from raftd.store import FATAL_STORE_ERRORS
-from raftd.watch.hub import Batch, Hub
+from raftd.watch.hub import EventBatch, Hub
 
 log = get_logger()
 
@@ -34,7 +34,7 @@ class Gap(NamedTuple):
 
 
 class _Queued(NamedTuple):
-    batch: Batch
+    batch: EventBatch
     size_bytes: int
 
 
@@ -49,7 +49,7 @@ class EventBuffer:
         self._hub = hub
         self._queue: deque[_Queued | Gap] = deque()
         """Batches, and the gaps between them."""
-        self._kept: deque[Batch] = deque()
+        self._kept: deque[EventBatch] = deque()
         """Events from gaps, saved just before a compaction would have removed them."""
         # Used by the apply thread:
         self._through = 0
@@ -89,7 +89,9 @@ class EventBuffer:
             if batch_bytes > config.WATCH_ENTRY_BYTES:
                 self._add_gap(applied.revision)
                 return
-        self._queue.append(_Queued(Batch(applied.first_revision, applied.revision, changes), batch_bytes))
+        self._queue.append(
+            _Queued(EventBatch(applied.first_revision, applied.revision, changes), batch_bytes)
+        )
         self._added_bytes += batch_bytes
         self._through = applied.revision
 
@@ -134,13 +136,13 @@ class EventBuffer:
 
     # The Trio thread.
 
-    def take(self, first: int, last: int) -> Batch | None:
+    def take(self, first: int, last: int) -> EventBatch | None:
         """Return the buffered events from revision `first` on, or None if they must be read from the tables.
         `last` is the last revision that the node knows to be applied."""
         self._drop_before(first)
         if self._queue and isinstance(head := self._queue[0], Gap) and head.keys is not None:
-            return Batch(first, head.last, (), left_out=head.keys)
-        taken: list[Batch] = []
+            return EventBatch(first, head.last, (), left_out=head.keys)
+        taken: list[EventBatch] = []
         taken_bytes = 0
         while self._queue and taken_bytes < config.WATCH_READ_BYTES:
             head = self._queue[0]
@@ -158,7 +160,7 @@ class EventBuffer:
         head = self._queue[0] if self._queue else None
         return min(head.last, last) if isinstance(head, Gap) else last
 
-    def kept(self, first: int) -> Batch | None:
+    def kept(self, first: int) -> EventBatch | None:
         """Return the events from `first` on that were saved before a compaction, if any."""
         while self._kept and self._kept[0].last < first:
             self._kept.popleft()
@@ -194,12 +196,12 @@ def _compacted_by(entry: Entry) -> int:
     )
 
 
-def from_revision(first: int, batches: list[Batch]) -> Batch:
+def from_revision(first: int, batches: list[EventBatch]) -> EventBatch:
     """Join consecutive batches into one that starts at `first`."""
     changes = batches[0].changes if len(batches) == 1 else [it for batch in batches for it in batch.changes]
     if batches[0].first < first:
         changes = [change for change in changes if change.revision >= first]
-    return Batch(first, batches[-1].last, changes)
+    return EventBatch(first, batches[-1].last, changes)
 
 
 def size_bytes(change: Change) -> int:
@@ -209,7 +211,7 @@ def size_bytes(change: Change) -> int:
 
 def read_batch(
     reader: Reader, first: int, last: int, wants_prev: bool, only: EventFilter | None = None
-) -> Batch:
+) -> EventBatch:
     """Read the events from `first` on, in whole revisions, up to `last` or the size limit. Compacted
     revisions are skipped. Changes that do not match `only` may be omitted."""
     changes: list[Change] = []
@@ -217,10 +219,10 @@ def read_batch(
     try:
         for change in read_changes(reader, first, last, wants_prev=wants_prev, wanted=only):
             if batch_bytes >= config.WATCH_READ_BYTES and change.revision > changes[-1].revision:
-                return Batch(first, changes[-1].revision, changes)
+                return EventBatch(first, changes[-1].revision, changes)
             changes.append(change)
             batch_bytes += size_bytes(change)
     except Compacted as compacted:
         kept = read_batch(reader, compacted.revision, last, wants_prev, only)
         return replace(kept, first=first, compacted_revision=compacted.revision)
-    return Batch(first, last, changes)
+    return EventBatch(first, last, changes)

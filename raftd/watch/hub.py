@@ -24,7 +24,7 @@ from raftd.watch.range_index import Group, KeyRange, RangeIndex
 
 
 @dataclass(frozen=True, slots=True)
-class Batch:
+class EventBatch:
     """All changes with first ≤ revision ≤ last, in order, except those before `compacted_revision` and those
     of keys in `left_out`. The latter are too many: their watchers are served from the history, so that other
     watchers need not wait."""
@@ -210,7 +210,7 @@ class Hub:
         if self.complete_revision == self.revision:  # otherwise `publish` is still running
             self.revision = self.complete_revision = max(self.revision, revision)
 
-    def publish(self, batch: Batch) -> Iterator[None]:
+    def publish(self, batch: EventBatch) -> Iterator[None]:
         """Deliver a batch to the synced watchers. Exhaust the iterator before publishing the next batch."""
         assert batch.first == self.revision + 1, (batch.first, self.revision)
         self.revision = batch.last
@@ -226,14 +226,14 @@ class Hub:
         self.complete_revision = batch.last
         self._answer_progress_requests()
 
-    def publish_failed(self, batch: Batch) -> Iterator[None]:
+    def publish_failed(self, batch: EventBatch) -> Iterator[None]:
         """After `publish` has failed, make the watchers that it did not serve lag, so that they get the
         events from the history."""
         yield from self._make_lagging(batch, b"", None)
         self.complete_revision = batch.last
         self._answer_progress_requests()
 
-    def _make_lagging(self, batch: Batch, start: bytes, end: bytes | None) -> Iterator[None]:
+    def _make_lagging(self, batch: EventBatch, start: bytes, end: bytes | None) -> Iterator[None]:
         """Make the watchers of keys with start ≤ key < end lag, because the batch lacks their events.
         Catching up then delivers the events, or reports them as compacted."""
         for group in self._synced.groups():
@@ -265,7 +265,7 @@ class Hub:
         first = min(watcher.next_revision for watcher in chosen)
         return CatchUp(first, self.revision, any(watcher.options.prev_kv for watcher in chosen), chosen)
 
-    def caught_up(self, catch_up: "CatchUp", batch: Batch) -> Iterator[None]:
+    def caught_up(self, catch_up: "CatchUp", batch: EventBatch) -> Iterator[None]:
         """Deliver a history batch to the chosen watchers, and sync those that have caught up. A new watcher
         of a compacted revision is cancelled even if its events still exist; one that was synced before is
         served as long as they do."""

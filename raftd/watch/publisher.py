@@ -19,7 +19,7 @@ from raftd.shared import limits
 from raftd.shared.errors import unexpected
 from raftd.store import FATAL_STORE_ERRORS, Store, WriteTransaction
 from raftd.watch.event_buffer import EventBuffer, from_revision, log_failure, read_batch
-from raftd.watch.hub import Batch, Hub, Limits
+from raftd.watch.hub import EventBatch, Hub, Limits
 
 SERVED_FROM_HISTORY = "each watch reads these events from the history"
 
@@ -65,7 +65,7 @@ class Publisher:
         self._arrived = trio.Event()
         """Set when there are events to publish."""
         self._lagging = trio.Event()
-        self._recent: deque[Batch] = deque()
+        self._recent: deque[EventBatch] = deque()
         """Published events that may not be flushed yet, for watchers that lag only slightly. Bounded by the
         limits on unflushed entries."""
 
@@ -104,7 +104,7 @@ class Publisher:
                 raise
             except Exception as error:
                 log_failure(SERVED_FROM_HISTORY, error)
-                batch = Batch(first, last, (), left_out=(b"", None))
+                batch = EventBatch(first, last, (), left_out=(b"", None))
             if hub.revision >= first:
                 continue  # all watchers have left meanwhile, and the new ones start later
             try:
@@ -114,7 +114,7 @@ class Publisher:
                 log_failure(SERVED_FROM_HISTORY, error)
                 await _in_slices(hub.publish_failed(batch))
 
-    async def _next_events(self, first: int, last: int, limiter: trio.CapacityLimiter) -> Batch:
+    async def _next_events(self, first: int, last: int, limiter: trio.CapacityLimiter) -> EventBatch:
         """Return the events from revision `first` on, from memory or from the tables."""
         batch = self._applied.take(first, last)
         if batch is None:
@@ -124,7 +124,7 @@ class Publisher:
                 batch = self._applied.kept(first) or batch
         return batch
 
-    def _cache_recent(self, batch: Batch) -> None:
+    def _cache_recent(self, batch: EventBatch) -> None:
         _, lagging = self.hub.counts
         if not lagging:
             self._recent.clear()
@@ -158,7 +158,7 @@ class Publisher:
                         error,
                     )
 
-    def _recent_from(self, first: int, wants_prev: bool) -> Batch | None:
+    def _recent_from(self, first: int, wants_prev: bool) -> EventBatch | None:
         """Return all events from `first` on, if they are in memory."""
         recent = [batch for batch in self._recent if batch.last >= first]
         if (
@@ -177,7 +177,7 @@ class Publisher:
         wants_prev: bool,
         limiter: trio.CapacityLimiter,
         only: EventFilter | None = None,
-    ) -> Batch:
+    ) -> EventBatch:
         """Read events from the tables, from `first` up to `last` or the flushed revision. Changes that do not
         match `only` may be omitted."""
         tables = self._node.tables
@@ -186,7 +186,7 @@ class Publisher:
             self._node.await_flush(first)
             await changed.wait()
 
-        def read() -> Batch:
+        def read() -> EventBatch:
             with self._store.read() as reader:
                 return read_batch(reader, first, min(last, flushed), wants_prev, only)
 

@@ -10,7 +10,7 @@ import trio
 from clientctl.backup import config
 from clientctl.backup.errors import Damaged, Diverged, Lost, Overtaken, Replaced, Spliced, StorageError
 from clientctl.backup.lineage import check_last_change, origin_of, read_hash
-from clientctl.backup.objects import SEGMENT, Batch, Check, Entry, Segment
+from clientctl.backup.objects import SEGMENT, Check, Entry, RecordedEvents, Segment
 from clientctl.backup.snapshot_file import rows_of
 from clientctl.backup.uploader.attachment import Start, twins_of
 from clientctl.backup.uploader.clock import has_passed
@@ -46,7 +46,7 @@ class Recorder:
         self._leases = self._stored_leases = start.tip.leases
         self._stored_ms = self.tip.end_ms
         self._received = self.tip.revision
-        self._batches: list[Batch] = []
+        self._batches: list[RecordedEvents] = []
         self._waiting_bytes = 0
         self._polls = deque[tuple[int, int]](maxlen=config.POLLS_MAX)
         """Times, and the cluster's revision at each, that the backup has not reached yet."""
@@ -122,7 +122,7 @@ class Recorder:
         if max(revisions) != self._received + len(revisions):
             raise Overtaken(f"the cluster has skipped changes after revision {self._received}")
         self._received += len(revisions)
-        self._batches.append(Batch(self._clock(), self._received, response.SerializeToString()))
+        self._batches.append(RecordedEvents(self._clock(), self._received, response.SerializeToString()))
         self._waiting_bytes += len(self._batches[-1].response)
 
     async def _observe(self) -> None:
@@ -205,7 +205,7 @@ class Recorder:
             except Lost as error:
                 return self._lose(error)
 
-    def _cut(self, batches: list[Batch]) -> tuple[Entry, Segment] | None:
+    def _cut(self, batches: list[RecordedEvents]) -> tuple[Entry, Segment] | None:
         """Return the next segment; None if nothing has changed and no heartbeat is due."""
         tip, now_ms = self.tip, self._clock()
         if batches:

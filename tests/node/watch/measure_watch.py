@@ -23,7 +23,7 @@ import trio
 
 from raftd.shared.pb import kv_pb2, rpc_pb2, table_pb2
 from raftd.shared.transport.client.channel import Channel, connect
-from raftd.watch.hub import Batch, Change, Hub, Watcher, WatchersOutbox
+from raftd.watch.hub import Change, EventBatch, Hub, Watcher, WatchersOutbox
 from raftd.watch.publisher import LIMITS
 from raftd.watch.range_index import key_range
 
@@ -60,7 +60,7 @@ def measure_hub(title: str, watchers: int, range_of: Callable[[int], tuple[bytes
         event = kv_pb2.Event(kv=kv_pb2.KeyValue(key=key, value=bytes(256), mod_revision=revision))
         change = Change(revision, key, False, event.SerializeToString(), None)
         began = at = time.perf_counter()
-        for _ in hub.publish(Batch(revision, revision, [change])):
+        for _ in hub.publish(EventBatch(revision, revision, [change])):
             longest_s, at = max(longest_s, time.perf_counter() - at), time.perf_counter()
         spent_s += time.perf_counter() - began
         for outbox in outboxes:

@@ -8,7 +8,7 @@ import pytest
 from raftd.kv.mvcc.events import EventFilter
 from raftd.shared.frontend.watch_rules import EventOptions
 from raftd.shared.pb import kv_pb2, rpc_pb2
-from raftd.watch.hub import Batch, Change, Hub, Limits, Watcher, WatchersOutbox
+from raftd.watch.hub import Change, EventBatch, Hub, Limits, Watcher, WatchersOutbox
 from raftd.watch.range_index import key_range
 
 LIMITS = Limits(outbox_bytes=400, fragment_bytes=100, slice_watchers=2, catch_up_watchers=3)
@@ -35,7 +35,9 @@ class Bench:
         self.revision += 1
         self.history += [change(self.revision, key, delete=delete) for key in keys]
 
-    def read(self, first: int, last: int, *, prev: bool = True, only: EventFilter | None = None) -> Batch:
+    def read(
+        self, first: int, last: int, *, prev: bool = True, only: EventFilter | None = None
+    ) -> EventBatch:
         changes = [
             found if prev else found._replace(with_prev=None)
             for found in self.history
@@ -43,7 +45,7 @@ class Bench:
             if only is None or (found.key >= only.start and (only.end is None or found.key < only.end))
             if only is None or found.is_delete or not only.deletes
         ]
-        return Batch(first, last, changes, self.compacted_revision)
+        return EventBatch(first, last, changes, self.compacted_revision)
 
     def publish(self) -> Iterator[None]:
         first = self.hub.revision + 1
@@ -147,7 +149,7 @@ def test_only_watchers_of_a_large_deletion_wait_for_it() -> None:
     late = client.watch(b"a/1", start=9, watch_id=5)
     keys = [b"a/%d" % number for number in range(9)]
     bench.write(*keys, delete=True)
-    for _ in bench.hub.publish(Batch(2, 2, (), left_out=(b"a/", b"a0"))):
+    for _ in bench.hub.publish(EventBatch(2, 2, (), left_out=(b"a/", b"a0"))):
         pass
     bench.write(b"a", b"a/7", b"a0", b"b")
     bench.publish_all()
@@ -308,7 +310,7 @@ def test_a_compaction_takes_nothing_that_was_read_before_it() -> None:
     client = Client(bench)
     client.watch(b"a", b"b", watch_id=1)
     bench.write(b"a/1", b"a/2", delete=True)
-    for _ in bench.hub.publish(Batch(2, 2, (), left_out=(b"a", b"b"))):
+    for _ in bench.hub.publish(EventBatch(2, 2, (), left_out=(b"a", b"b"))):
         pass
     client.watch(b"a", b"b", start=2, watch_id=2)
     wanted = bench.hub.next_catch_up()

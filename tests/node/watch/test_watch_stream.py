@@ -21,7 +21,7 @@ from raftd.shared.frontend.watch_rules import DUPLICATE_ID_TEXT, EMPTY_RANGE_TEX
 from raftd.shared.pb import kv_pb2, rpc_pb2
 from raftd.shared.session_stream.messages import Kind
 from raftd.watch.event_buffer import EventBuffer
-from raftd.watch.hub import Batch, CatchUp, Hub, Watcher, WatchersOutbox
+from raftd.watch.hub import CatchUp, EventBatch, Hub, Watcher, WatchersOutbox
 from raftd.watch.publisher import Publisher
 from raftd.watch.range_index import key_range
 from tests.node.harness import Nodes, running_nodes, submit
@@ -156,7 +156,7 @@ async def test_all_leave_and_others_come_while_events_are_being_read(
     is_reading, may_resume = trio.Event(), trio.Event()
     read = Publisher._read
 
-    async def read_slowly(publisher: Publisher, *arguments: Any) -> Batch:
+    async def read_slowly(publisher: Publisher, *arguments: Any) -> EventBatch:
         is_reading.set()
         await may_resume.wait()
         return await read(publisher, *arguments)
@@ -503,7 +503,7 @@ async def test_a_watch_that_cannot_be_served_ends_alone(
     """Watches of the past are served together. If that fails, one after the other is tried."""
     caught_up = Hub.caught_up
 
-    def fail_for_one(hub: Hub, catch_up: CatchUp, batch: Batch) -> Iterator[None]:
+    def fail_for_one(hub: Hub, catch_up: CatchUp, batch: EventBatch) -> Iterator[None]:
         if any(watcher.key_range == key_range(b"bad", b"") for watcher in catch_up.watchers):
             raise IndexError
         return caught_up(hub, catch_up, batch)
