@@ -92,7 +92,7 @@ async def test_a_full_storage_is_freed_by_retention(client, backup):
         for count in range(1, 4):
             await client.put("large", os.urandom(20_000))
             backup.time_ms += config.DAY_S * 1000
-            await until(health, lambda: len(backup.timeline().snapshots) > count)  # noqa: B023
+            await until(health, lambda count=count: len(backup.timeline().snapshots) > count)
             await backup.verified()
     backup.storage.bytes_max = backup.storage.used()
     await client.put("small", "1")
@@ -107,7 +107,7 @@ async def test_a_wrong_clock_at_the_start_deletes_nothing_and_stops_no_snapshots
     for count, days in enumerate((90, -90), 2):
         backup.time_ms += days * config.DAY_S * 1000
         async with backup.running(client) as health:
-            await until(health, lambda: len(backup.timeline().snapshots) >= count)  # noqa: B023
+            await until(health, lambda count=count: len(backup.timeline().snapshots) >= count)
             await write(client, 1)
             await backup.verified()
     await backup.assert_restores(client, first)

@@ -69,7 +69,7 @@ class Backup:
         health = health or self.health
         for _ in range(2):  # the first poll may have been in flight
             asked_ms = self.clock()
-            await until(health, lambda: health.complete_ms > asked_ms)  # noqa: B023
+            await until(health, lambda asked_ms=asked_ms: health.complete_ms > asked_ms)
         return self.clock()
 
     async def verified(self) -> None:

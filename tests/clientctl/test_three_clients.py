@@ -153,7 +153,7 @@ def test_an_interrupted_step_loses_no_item(other, kind):
             "pages": other.get_pages("k/1"),
             "leaders": other.election("k").observe(),
         }[kind]
-        has_more_lines = at_line(number, interrupt, lambda: got.append(next(items)))  # noqa: B023
+        has_more_lines = at_line(number, interrupt, lambda got=got, items=items: got.append(next(items)))
         if not got:
             watchdog = threading.Timer(BOUND_S, other.close)
             watchdog.start()

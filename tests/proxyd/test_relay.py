@@ -181,7 +181,7 @@ async def test_nodes_learn_which_client_calls(
     clients = [FakeClient(setting) for _ in range(3)]
     for number, client in enumerate(clients):
         await client.stream.send(encode_request(reads=[Read(id=number, request=request)] * 2))
-        await client.until(lambda: len(client.reads) == 2)  # noqa: B023
+        await client.until(lambda client=client: len(client.reads) == 2)
     for peer in ("ipv4:127.0.0.1:1", "ipv4:127.0.0.1:2"):
         await setting.get(b"k", peer=peer)
     clients = [read.client for node in setting.cluster.nodes.values() for read in node.reads]
@@ -213,7 +213,7 @@ async def test_serializable_reads_of_a_stream_stay_and_never_go_back(
     client.setting.cluster.revision = 33
     for number in range(5):
         await client.stream.send(encode_request(reads=[Read(id=number, request=request)]))
-        await client.until(lambda: len(client.reads) == number + 1)  # noqa: B023
+        await client.until(lambda number=number: len(client.reads) == number + 1)
     nodes = {RangeResponse.FromString(result.body).header.member_id for result in client.reads}
     assert len(nodes) == 1
     client.setting.cluster.nodes[nodes.pop()].kill()
