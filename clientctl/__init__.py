@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 # True if gevent or eventlet has monkey-patched threading.
 if not isinstance(_thread.start_new_thread, type(len)):
-    from raftd.shared.tasks import greenlets as greenlets
+    from clientctl.internal import greenlets as greenlets
 
 
 def _import_lazily(name: str) -> object:

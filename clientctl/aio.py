@@ -10,7 +10,7 @@
             async for event in events:
                 ...
 
-The client runs on Trio in a thread of its own (`raftd.shared.tasks.trio_thread`). If a lease, a lock or an
+The client runs on Trio in a thread of its own (`clientctl.internal.trio_thread`). If a lease, a lock or an
 election is lost, the block is cancelled, and leaving it raises `LeaseLost`.
 """
 
@@ -33,15 +33,15 @@ from clientctl.errors import ClientClosed, KeyValueError, WaitTimeout
 from clientctl.internal.background_client import Background, documented_as, with_arguments
 from clientctl.internal.durations import Duration
 from clientctl.internal.machine_settings import arguments_of
+from clientctl.internal.promise import Promise
 from clientctl.internal.thread_safe_handles import Lease, Lock, OpenCache, OpenElection, OpenMutex, usable
 from clientctl.internal.thread_safe_iterators import OpenIterator, OpenWatch
+from clientctl.internal.trio_thread import FORKED_TEXT, Entered, TrioThread
 from clientctl.requests import Data
 from clientctl.tls import Tls
 from clientctl.watch import Watch as WatchOnTrio
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
 from raftd.shared.pb.rpc_pb2 import Compare, TxnResponse, WatchResponse
-from raftd.shared.tasks.promise import Promise
-from raftd.shared.tasks.trio_thread import FORKED_TEXT, Entered, TrioThread
 
 _P = ParamSpec("_P")
 _R = TypeVar("_R")

@@ -27,9 +27,9 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from clientctl.internal.certificate_authority import Authority, CertificatesRefused, Period, general_name
-from raftd.shared.settings.output_file import write_output
-from raftd.shared.transport.options import RENEWAL_DUE
-from raftd.shared.transport.tls.identity import Identity, Role
+from clientctl.internal.output_file import write_output
+from raftd.shared.tls.identity import Identity, Role
+from raftd.shared.tls.limits import RENEWAL_DUE
 
 CERTIFICATE_DAYS: Final = 30
 AUTHORITY_DAYS: Final = 5 * 365

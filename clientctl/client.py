@@ -90,9 +90,9 @@ from raftd.shared.pb.rpc_pb2 import (
     TxnResponse,
     WatchCreateRequest,
 )
-from raftd.shared.pipeline.pipeline import Pipeline
-from raftd.shared.pipeline.session import Session
-from raftd.shared.session_stream.messages import Kind
+from raftd.shared.session.messages import Kind
+from raftd.shared.session.pipeline import Pipeline
+from raftd.shared.session.session import Session
 
 _Reply = TypeVar("_Reply", bound=Message)
 

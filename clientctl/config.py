@@ -6,13 +6,13 @@ from typing import Final
 
 from clientctl.internal.call_limits import DIAL_TIMEOUT_S as DIAL_TIMEOUT_S
 from clientctl.internal.call_limits import TIMEOUT_S as TIMEOUT_S
-from raftd.shared.pipeline.limits import COMMAND_BYTES_OVERHEAD as COMMAND_BYTES_OVERHEAD
-from raftd.shared.pipeline.limits import DEADLINE_GRAIN_S as DEADLINE_GRAIN_S
-from raftd.shared.pipeline.limits import READ_BATCH_MIN as READ_BATCH_MIN
-from raftd.shared.pipeline.limits import REMAINING_MS_MAX as REMAINING_MS_MAX
-from raftd.shared.pipeline.limits import RETRY_CUTOFF_S as RETRY_CUTOFF_S
-from raftd.shared.pipeline.limits import PipelineLimits as PipelineLimits
-from raftd.shared.pipeline.limits import SessionLimits as SessionLimits
+from raftd.shared.session.limits import COMMAND_BYTES_OVERHEAD as COMMAND_BYTES_OVERHEAD
+from raftd.shared.session.limits import DEADLINE_GRAIN_S as DEADLINE_GRAIN_S
+from raftd.shared.session.limits import READ_BATCH_MIN as READ_BATCH_MIN
+from raftd.shared.session.limits import REMAINING_MS_MAX as REMAINING_MS_MAX
+from raftd.shared.session.limits import RETRY_CUTOFF_S as RETRY_CUTOFF_S
+from raftd.shared.session.limits import PipelineLimits as PipelineLimits
+from raftd.shared.session.limits import SessionLimits as SessionLimits
 
 
 @dataclass(frozen=True, slots=True)

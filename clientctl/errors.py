@@ -7,7 +7,7 @@ have happened, or may still happen for a short while. Reads only fail with `NotD
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.errors import never_sent as never_sent
-from raftd.shared.session_stream.messages import Outcome, ReadResult, Result
+from raftd.shared.session.messages import Outcome, ReadResult, Result
 
 # These codes reject the request itself, so a retry would not help.
 _INVALID = frozenset(

@@ -20,8 +20,8 @@ from typing import Final
 
 from clientctl.certificates import CertificateDirectory, Holder
 from clientctl.internal.certificate_authority import CertificatesRefused
-from raftd.shared.settings.output_file import write_output
-from raftd.shared.transport.tls.identity import Role
+from clientctl.internal.output_file import write_output
+from raftd.shared.tls.identity import Role
 
 OPERATOR: Final = "root"
 """The name in the operator's certificate. That user exists, with all rights, whenever authentication is

@@ -33,12 +33,12 @@ from clientctl.internal.durations import Duration
 from clientctl.internal.machine_settings import arguments_of
 from clientctl.internal.thread_safe_handles import Lease, Lock, OpenCache, OpenElection, OpenMutex, usable
 from clientctl.internal.thread_safe_iterators import OpenIterator, OpenWatch
+from clientctl.internal.trio_thread import Entered, TrioThread
 from clientctl.requests import Data
 from clientctl.tls import Tls
 from clientctl.watch import Watch as WatchOnTrio
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
 from raftd.shared.pb.rpc_pb2 import Compare, TxnResponse, WatchResponse
-from raftd.shared.tasks.trio_thread import Entered, TrioThread
 
 _P = ParamSpec("_P")
 _R = TypeVar("_R")

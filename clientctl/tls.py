@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from clientctl.connection.endpoints import host_of, scheme_of
 
 if TYPE_CHECKING:
-    from raftd.shared.transport.tls.credentials import TlsCredentials
+    from raftd.shared.tls.credentials import TlsCredentials
 
 _TLS_HINT = "give --cacert, --cert and --key; in Python tls=Tls(cacert, cert, key)"
 _Stamp = tuple[int, int, int]
@@ -34,7 +34,7 @@ class Tls:
 def check_transport(endpoints: Sequence[str], tls: Tls | None) -> None:
     """Raise ValueError if an endpoint's scheme contradicts `tls`, or if plaintext would leave this
     machine."""
-    from raftd.shared.transport.tls.options import is_loopback
+    from raftd.shared.tls.options import is_loopback
 
     for endpoint in endpoints:
         scheme = scheme_of(endpoint)
@@ -76,12 +76,12 @@ class Credentials:
             self._stamps = stamps
 
     def _file_stamps(self) -> tuple[_Stamp | None, ...]:
-        from raftd.shared.transport.tls.reloader import stamps_of
+        from raftd.shared.tls.reloader import stamps_of
 
         return stamps_of(Path(path) for path in (self._tls.cacert, self._tls.cert, self._tls.key) if path)
 
     def _read(self) -> "TlsCredentials":
-        from raftd.shared.transport.tls.loader import CertificateRefused, load_caller
+        from raftd.shared.tls.loader import CertificateRefused, load_caller
 
         tls = self._tls
         if bool(tls.cert) != bool(tls.key):

@@ -6,9 +6,9 @@ The flags are in `proxyd.options`.
 
 from typing import Final
 
+from raftd.shared.budgets import scaled
 from raftd.shared.limits import KIB, MIB
-from raftd.shared.pipeline.limits import PipelineLimits
-from raftd.shared.process.memory import scaled
+from raftd.shared.session.limits import PipelineLimits
 
 # Nodes (proxyd.cluster.leader_watch, proxyd.cluster.leader_table).
 MAX_ENDPOINTS: Final = 64
@@ -57,7 +57,7 @@ RETRY_PAUSE_S: Final = 0.05
 MAX_CONNECTIONS_REMEMBERED: Final = 10_000
 """Client connections whose node and revision are cached; the least recently used is evicted first."""
 
-# Relayed session streams (proxyd.services.session_stream).
+# Relayed session streams (proxyd.services.relay).
 MAX_STREAM_PENDING: Final = 8_192
 """Operations in flight per client stream. Above this the stream is not read, which applies backpressure."""
 MAX_STREAM_READS: Final = 1_024
@@ -67,7 +67,7 @@ MAX_COMMANDS_AT_ONCE: Final = 4_096
 
 # Watches (proxyd.watch).
 MAX_FEEDS: Final = 8_192
-"""Distinct ranges watched at once. With its reserve (`raftd.shared.clients.shares`), it is below a node's
+"""Distinct ranges watched at once. With its reserve (`raftd.shared.admission.shares`), it is below a node's
 limit on watches per stream."""
 MAX_WATCHES: Final = 100_000
 """Watches of all clients together."""

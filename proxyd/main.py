@@ -5,7 +5,7 @@ import sys
 from proxyd import server
 from proxyd.options import ProxyConfiguration
 from raftd.shared.process import daemon
-from raftd.shared.transport.tls.loader import NotValidYet
+from raftd.shared.tls.loader import NotValidYet
 
 ABOUT = (
     "A single endpoint for the clients of a raftd cluster: routes writes to the leader and reads to "

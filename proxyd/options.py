@@ -7,7 +7,6 @@ from typing import Final
 from proxyd.cluster.dial import address_of_url
 from proxyd.cluster.nearest import AUTO, FOLLOWERS, NEAREST
 from proxyd.config import MAX_ENDPOINTS
-from raftd.shared.clients.options import audit_log_option, check_audit_log, slow_request_option
 from raftd.shared.settings.configuration import (
     Configuration,
     ConfigurationError,
@@ -21,7 +20,7 @@ from raftd.shared.settings.configuration import (
 )
 from raftd.shared.settings.unix_urls import socket_path
 from raftd.shared.settings.watch_options import notify_option
-from raftd.shared.transport.tls.options import (
+from raftd.shared.tls.options import (
     CLIENT_PORT_TLS,
     CertificateFiles,
     certificate_files,
@@ -30,6 +29,7 @@ from raftd.shared.transport.tls.options import (
     file_option,
     is_loopback,
 )
+from raftd.shared.usage.options import audit_log_option, check_audit_log, slow_request_option
 
 SERVER_TLS: Final = CLIENT_PORT_TLS
 CLIENT_TLS: Final = ("cert", "key", "cacert")

@@ -33,11 +33,10 @@ from proxyd.services.backend import ClusterBackend
 from proxyd.services.forwarded import Forwarded
 from proxyd.services.keys import KeysService
 from proxyd.services.leader_table import TableService
-from proxyd.services.session_stream import Relay
+from proxyd.services.relay import Relay
 from proxyd.services.usage import UsageService
 from proxyd.watch.shared_watches import SharedWatches
 from proxyd.watch.stream import Watch
-from raftd.shared.clients.registry import Clients
 from raftd.shared.frontend.backup_age import BackupAge
 from raftd.shared.frontend.health import Health
 from raftd.shared.frontend.kv import KV
@@ -46,6 +45,7 @@ from raftd.shared.frontend.reflection import with_reflection
 from raftd.shared.limits import WATCH_NOTIFY_S
 from raftd.shared.process.supervisor import supervise
 from raftd.shared.transport.service import Service
+from raftd.shared.usage.registry import Clients
 
 
 class UserOf(NamedTuple):

@@ -8,13 +8,13 @@ from contextlib import AbstractAsyncContextManager
 from proxyd.options import ProxyConfiguration
 from raftd.shared.history import CLUSTER_METADATA
 from raftd.shared.limits import PROXY_METADATA
+from raftd.shared.tls.access_control import Guard
+from raftd.shared.tls.daemon_certificates import DaemonCertificates
+from raftd.shared.tls.identity import CLIENT_ROLES, Identity, Role
+from raftd.shared.tls.loader import CertificateRefused, Usage
+from raftd.shared.tls.reloader import Certificates
 from raftd.shared.transport.client.channel import Channel, connect
 from raftd.shared.transport.options import LINK_OPTIONS
-from raftd.shared.transport.tls.access_control import Guard
-from raftd.shared.transport.tls.daemon_certificates import DaemonCertificates
-from raftd.shared.transport.tls.identity import CLIENT_ROLES, Identity, Role
-from raftd.shared.transport.tls.loader import CertificateRefused, Usage
-from raftd.shared.transport.tls.reloader import Certificates
 
 
 class Security(DaemonCertificates):

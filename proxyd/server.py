@@ -17,7 +17,6 @@ from proxyd.proxy import Proxy
 from proxyd.security import Security
 from proxyd.services.usage import account
 from proxyd.user_proxies import UserProxies
-from raftd.shared.clients.registry import Clients
 from raftd.shared.gateway.application import Gateway
 from raftd.shared.gateway.client_port import ClientPort
 from raftd.shared.gateway.routes import routes
@@ -27,6 +26,7 @@ from raftd.shared.process.http_server import serve_http
 from raftd.shared.process.supervisor import supervise
 from raftd.shared.tasks.events import any_of
 from raftd.shared.transport.server.grpc_server import serve
+from raftd.shared.usage.registry import Clients
 
 
 async def run(

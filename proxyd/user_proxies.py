@@ -19,7 +19,7 @@ from proxyd import config
 from proxyd.proxy import Proxy, UserOf
 from proxyd.watch.stream import WatchStream
 from raftd.shared import errors
-from raftd.shared.clients.shares import has_share
+from raftd.shared.admission.shares import has_share
 from raftd.shared.errors import Status
 from raftd.shared.etcd.token_format import TOKEN_METADATA, named_in, token_in
 from raftd.shared.frontend.watch_rules import METHOD as WATCH_METHOD
@@ -28,9 +28,9 @@ from raftd.shared.history import History
 from raftd.shared.pb import auth_pb2
 from raftd.shared.pb.table_pb2 import TableUpdate
 from raftd.shared.process.supervisor import supervise
+from raftd.shared.tls.identity import Identity, forwarded
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Handler, Service, Start
-from raftd.shared.transport.tls.identity import Identity, forwarded
 
 _USER_GET: Final = auth_pb2.DESCRIPTOR.services_by_name["Auth"].methods_by_name["UserGet"]
 _PUBLIC_SERVICES: Final = frozenset(
@@ -190,7 +190,7 @@ class UserProxies:
         return self._table.has_users == has_users
 
     def user_name(self, call: Call) -> str | None:
-        """See `raftd.shared.clients.registry.Clients.user_of`."""
+        """See `raftd.shared.usage.registry.Clients.user_of`."""
         user = self._known_user(call)
         if user is self._anonymous:
             return ""

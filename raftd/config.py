@@ -4,9 +4,9 @@ store have their own limits in `raftd.core.config`, `raftd.kv.limits` and `raftd
 import math
 from typing import Final
 
-from raftd.shared.clients.limits import REPLIES_BYTES
+from raftd.shared.budgets import scaled
 from raftd.shared.limits import KIB, MIB, REPLY_BYTES_MAX
-from raftd.shared.process.memory import scaled
+from raftd.shared.usage.limits import REPLIES_BYTES
 from raftd.store.limits import MAP_SIZE_BYTES
 
 TICK_MS: Final = 5
@@ -241,7 +241,7 @@ WATCH_STALLED_S: Final = 60.0
 WATCH_CATCH_UP_TIMEOUT_S: Final = 1.0
 """How long a new watch waits for the leader's commit index, before it starts from this node's state."""
 MAX_WATCHES: Final = scaled(1_000_000)
-"""Watches of all clients together (`raftd.shared.clients.shares`), at about 1 kB each."""
+"""Watches of all clients together (`raftd.shared.admission.shares`), at about 1 kB each."""
 MAX_STREAM_WATCHES: Final = 10_000
 """Watches per stream; etcd has no such limit."""
 

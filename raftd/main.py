@@ -7,7 +7,7 @@ from raftd.lifecycle import startup
 from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import FormationRefused
 from raftd.shared.process import daemon
-from raftd.shared.transport.tls.loader import NotValidYet
+from raftd.shared.tls.loader import NotValidYet
 from raftd.store import DirectoryReplaced, Fenced, StoreRefused
 
 ABOUT = "A data node of a replicated, durable key-value store that speaks etcd v3."

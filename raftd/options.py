@@ -11,8 +11,6 @@ from raftd import config
 from raftd.duties.retention import Retention, retention
 from raftd.etcd_options import ETCD
 from raftd.kv.limits import ADMITTED, LIMITS, Limits
-from raftd.shared.clients.options import audit_log_option, check_audit_log, slow_request_option
-from raftd.shared.clients.slow_log import APPLY_S
 from raftd.shared.limits import BUMP_REVISION_AUTO
 from raftd.shared.settings.configuration import (
     Configuration,
@@ -34,7 +32,7 @@ from raftd.shared.settings.configuration import (
 from raftd.shared.settings.units import format_duration, parse_duration, parse_size
 from raftd.shared.settings.unix_urls import socket_path
 from raftd.shared.settings.watch_options import notify_option
-from raftd.shared.transport.tls.options import (
+from raftd.shared.tls.options import (
     CLIENT_PORT_TLS,
     CertificateFiles,
     certificate_files,
@@ -43,6 +41,8 @@ from raftd.shared.transport.tls.options import (
     client_port_files,
     file_option,
 )
+from raftd.shared.usage.options import audit_log_option, check_audit_log, slow_request_option
+from raftd.shared.usage.slow_log import APPLY_S
 from raftd.store.limits import KEPT_ENTRIES, MAP_SIZE_BYTES
 
 ANY_NUMBER: Final = 1 << 62

@@ -6,14 +6,14 @@ Without certificates, both ports are plaintext and restricted to loopback; `raft
 from contextlib import AbstractAsyncContextManager
 
 from raftd.options import NodeConfiguration
+from raftd.shared.tls.access_control import Guard
+from raftd.shared.tls.daemon_certificates import DaemonCertificates
+from raftd.shared.tls.etcd_peers import PeerRules
+from raftd.shared.tls.identity import CLIENT_ROLES, Identity, Role
+from raftd.shared.tls.loader import CertificateRefused, Usage
+from raftd.shared.tls.reloader import Certificates
 from raftd.shared.transport.client.channel import Channel, connect
 from raftd.shared.transport.options import CLIENT_OPTIONS, ClientOptions
-from raftd.shared.transport.tls.access_control import Guard
-from raftd.shared.transport.tls.daemon_certificates import DaemonCertificates
-from raftd.shared.transport.tls.etcd_peers import PeerRules
-from raftd.shared.transport.tls.identity import CLIENT_ROLES, Identity, Role
-from raftd.shared.transport.tls.loader import CertificateRefused, Usage
-from raftd.shared.transport.tls.reloader import Certificates
 
 
 class Security(DaemonCertificates):

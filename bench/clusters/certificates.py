@@ -6,7 +6,7 @@ from pathlib import Path
 from clientctl.certificates import CERTIFICATE_DAYS, CertificateDirectory, Holder
 from clientctl.internal.certificate_authority import CertificatesRefused
 from clientctl.tls import Tls
-from raftd.shared.transport.tls.identity import Role
+from raftd.shared.tls.identity import Role
 
 ADMIN = "bench"
 CLIENT = "client"

@@ -12,8 +12,8 @@ from contextlib import contextmanager
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
+from clientctl.internal.output_file import write_output
 from clientctl.tls import Tls
-from raftd.shared.settings.output_file import write_output
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,7 +24,7 @@ from clientctl.requests import prefix_end, put_request, range_request, txn_reque
 from raftd.shared import errors
 from raftd.shared.errors import CODE_NAMES, Status
 from raftd.shared.pb.rpc_pb2 import PutRequest, PutResponse, RangeRequest, TxnRequest
-from raftd.shared.session_stream.messages import Kind, Read, encode_request, read_results_of
+from raftd.shared.session.messages import Kind, Read, encode_request, read_results_of
 from raftd.shared.transport.stream import StreamEnded
 
 

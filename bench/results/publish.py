@@ -13,7 +13,7 @@ from bench.results.plots import check_plotting
 from bench.results.tables import Draw, aligned, markdown
 from clientctl.cli.options import combined
 from clientctl.cli.output.paths import OutputPath
-from raftd.shared.settings.output_file import names_standard_output
+from clientctl.internal.output_file import names_standard_output
 
 Tables = Callable[[Draw], list[tuple[str, str]]]
 """Renders all tables, and returns (heading, table) pairs."""

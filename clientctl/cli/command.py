@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     from clientctl.cli.connecting import CommandClient
     from clientctl.client import Client
-    from raftd.shared.session_stream.kinds import Kind
+    from raftd.shared.session.kinds import Kind
 
 _Value = TypeVar("_Value")
 _Reply = TypeVar("_Reply", bound="Message")

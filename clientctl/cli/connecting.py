@@ -17,8 +17,8 @@ from clientctl.tls import check_transport
 from raftd.shared import errors
 from raftd.shared.pb.rpc_pb2 import ResponseHeader, StatusResponse
 from raftd.shared.pb.table_pb2 import TableUpdate
+from raftd.shared.tls.credentials import TlsCredentials
 from raftd.shared.transport.client.channel import connect
-from raftd.shared.transport.tls.credentials import TlsCredentials
 
 if TYPE_CHECKING:
     from clientctl.user import User

@@ -21,6 +21,7 @@ from clientctl.connection.unary import call_on
 from clientctl.errors import KeyValueError, error_of_unary_write, never_sent, not_done
 from clientctl.internal.durations import Duration, seconds_of, timeout_of
 from clientctl.internal.key_ranges import to_bytes
+from clientctl.internal.output_file import OutputFile
 from clientctl.requests import Consistency
 from clientctl.tls import Tls, check_transport
 from raftd.shared import errors
@@ -50,7 +51,6 @@ from raftd.shared.pb.rpc_pb2 import (
     StatusResponse,
 )
 from raftd.shared.pb.table_pb2 import CountersReply, CountersRequest, TableUpdate, WatchTableRequest
-from raftd.shared.settings.output_file import OutputFile
 from raftd.shared.transport.stream import StreamEnded
 
 if TYPE_CHECKING:

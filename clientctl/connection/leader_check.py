@@ -16,7 +16,7 @@ from clientctl.connection.shared_link import SharedLink
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb.table_pb2 import WatchTableRequest
-from raftd.shared.pipeline.pipeline import Pipeline
+from raftd.shared.session.pipeline import Pipeline
 from raftd.shared.transport.stream import StreamEnded
 
 _Value = TypeVar("_Value")

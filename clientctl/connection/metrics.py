@@ -11,7 +11,7 @@ from clientctl.errors import NotDone
 from clientctl.tls import Credentials, Tls
 from raftd.shared import errors
 from raftd.shared.settings.unix_urls import socket_path
-from raftd.shared.transport.tls.contexts import client_context
+from raftd.shared.tls.contexts import client_context
 
 
 async def read_metric(endpoint: str, name: str, tls: Tls) -> float:

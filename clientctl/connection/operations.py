@@ -19,10 +19,10 @@ from raftd.shared import errors
 from raftd.shared.etcd.transactions import is_serializable
 from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.pb.rpc_pb2 import RangeRequest, TxnRequest
-from raftd.shared.pipeline.pipeline import Pipeline
-from raftd.shared.pipeline.reads import WaitingRead
-from raftd.shared.pipeline.session import Session, how_many_fit
-from raftd.shared.session_stream.messages import Kind, Outcome, ReadResult, Result
+from raftd.shared.session.messages import Kind, Outcome, ReadResult, Result
+from raftd.shared.session.pipeline import Pipeline
+from raftd.shared.session.reads import WaitingRead
+from raftd.shared.session.session import Session, how_many_fit
 
 Callback = Callable[[bytes | KeyValueError], None]
 """A callback that receives an operation's serialized reply, or its exception."""

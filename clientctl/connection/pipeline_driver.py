@@ -11,8 +11,8 @@ from clientctl.connection.shared_link import SharedLink
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.history import CLUSTER_METADATA, differ
-from raftd.shared.pipeline.pipeline import DriveResult, Pipeline
-from raftd.shared.pipeline.session import Session
+from raftd.shared.session.pipeline import DriveResult, Pipeline
+from raftd.shared.session.session import Session
 
 
 class PipelineDriver:

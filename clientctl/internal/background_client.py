@@ -16,8 +16,8 @@ from typing import Any, Generic, TypeVar
 
 from clientctl.client import Client
 from clientctl.errors import ClientClosed
-from raftd.shared.tasks.promise import Promise
-from raftd.shared.tasks.trio_thread import Entered, TrioThread
+from clientctl.internal.promise import Promise
+from clientctl.internal.trio_thread import Entered, TrioThread
 
 _T = TypeVar("_T")
 _F = TypeVar("_F", bound=Callable[..., Any])

@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from raftd.shared.transport.tls.identity import Identity
+from raftd.shared.tls.identity import Identity
 
 DAYS_MAX: Final = 100 * 365
 BACKDATED: Final = timedelta(minutes=5)

@@ -12,11 +12,11 @@ from clientctl.client import Client
 from clientctl.election import Election
 from clientctl.errors import KeyValueError
 from clientctl.internal.durations import Duration
+from clientctl.internal.trio_thread import Entered, TrioThread
 from clientctl.lock import NOT_ACQUIRED, BaseMutex, Mutex
 from clientctl.lock import Lock as LockOnTrio
 from clientctl.requests import Data
 from raftd.shared.pb.rpc_pb2 import Compare
-from raftd.shared.tasks.trio_thread import Entered, TrioThread
 
 
 class Lease:

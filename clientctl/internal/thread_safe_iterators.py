@@ -13,11 +13,11 @@ import trio
 
 from clientctl.election import Observation
 from clientctl.internal.durations import Duration
+from clientctl.internal.trio_thread import TrioThread
 from clientctl.schedule import Schedule
 from clientctl.watch import Watch
 from raftd.shared.pb.kv_pb2 import Event
 from raftd.shared.pb.rpc_pb2 import WatchResponse
-from raftd.shared.tasks.trio_thread import TrioThread
 
 _T = TypeVar("_T")
 

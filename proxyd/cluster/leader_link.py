@@ -3,7 +3,7 @@
 A standby session stream is kept open to every node that may lead next, so commands can go out as soon as the
 leader table names a new leader. All commands that the old leader left unanswered are resent with their old
 sequence numbers; the replicated sessions deduplicate them. Commands come from proxyd's own sessions
-(`proxyd.routing.writes`) and from clients' streams (`proxyd.services.session_stream`).
+(`proxyd.routing.writes`) and from clients' streams (`proxyd.services.relay`).
 """
 
 from contextlib import suppress
@@ -15,9 +15,9 @@ from proxyd.cluster.dial import Dial
 from proxyd.cluster.leader_table import Leader, LeaderTable
 from proxyd.cluster.node_link import end_if_refused, redial_pause_s
 from raftd.shared.errors import Status
-from raftd.shared.pipeline.pipeline import Pipeline
+from raftd.shared.frontend.limits import WRITE_LIMITS
+from raftd.shared.session.pipeline import Pipeline
 from raftd.shared.transport.stream import MessageStream, StreamEnded
-from raftd.shared.unary.limits import WRITE_LIMITS
 
 
 class LeaderLink:

@@ -20,9 +20,9 @@ from proxyd.cluster.node_link import NodeLink, redial_pause_s
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb.table_pb2 import TableUpdate, WatchTableRequest
+from raftd.shared.tls.handshake_errors import is_refusal
 from raftd.shared.transport.client.round_trips import measure_round_trips
 from raftd.shared.transport.stream import MessageStream, StreamEnded
-from raftd.shared.transport.tls.handshake_errors import is_refusal
 
 
 class Refused(Exception):

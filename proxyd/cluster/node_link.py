@@ -21,9 +21,9 @@ from proxyd.cluster.permanent_errors import Refused, ignore, is_permanent
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.limits import SMALL_REPLIES
-from raftd.shared.pipeline.limits import COMMAND_BYTES_OVERHEAD
-from raftd.shared.pipeline.pipeline import Pipeline
-from raftd.shared.pipeline.reads import FinishReads, WaitingRead
+from raftd.shared.session.limits import COMMAND_BYTES_OVERHEAD
+from raftd.shared.session.pipeline import Pipeline
+from raftd.shared.session.reads import FinishReads, WaitingRead
 from raftd.shared.transport.stream import MessageStream
 
 MOVED = (errors.UNAVAILABLE, "proxyd: the node does not answer")

@@ -17,10 +17,10 @@ from proxyd.cluster.node_link import MOVED, NodeLink, end_if_refused, redial_pau
 from proxyd.cluster.permanent_errors import Refused
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.frontend.limits import WRITE_LIMITS
 from raftd.shared.limits import SMALL_REPLIES
-from raftd.shared.pipeline.pipeline import Pipeline
+from raftd.shared.session.pipeline import Pipeline
 from raftd.shared.transport.stream import MessageStream
-from raftd.shared.unary.limits import WRITE_LIMITS
 
 
 class UserLink(NodeLink):

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from proxyd import config
-from raftd.shared.session_stream.fast_codec import revision_of
+from raftd.shared.session.fast_codec import revision_of
 
 
 @dataclass(slots=True, eq=False)

@@ -18,13 +18,13 @@ from proxyd.routing.deadlines import timeout_error
 from proxyd.routing.failover import pause
 from proxyd.routing.unary_calls import Nodes
 from raftd.shared import errors, limits
-from raftd.shared.clients.client import limit_reached
-from raftd.shared.clients.shares import has_share
+from raftd.shared.admission.shares import has_share
 from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.stream import MessageStream, StreamEnded
+from raftd.shared.usage.client import limit_reached
 
 KEEP_ALIVE = rpc_pb2.DESCRIPTOR.services_by_name["Lease"].methods_by_name["LeaseKeepAlive"]
 

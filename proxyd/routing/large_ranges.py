@@ -62,7 +62,7 @@ def _reads_in(request: rpc_pb2.TxnRequest) -> list[_Read]:
 
 
 class LargeRanges:
-    """Memory is bounded where replies are sent (`raftd.shared.clients.reply_budget`), and by the nodes, which
+    """Memory is bounded where replies are sent (`raftd.shared.admission.unsent`), and by the nodes, which
     build large ones one at a time."""
 
     def __init__(self, table: LeaderTable, endpoints: HasLinks, counters: ReadCounters) -> None:

@@ -31,8 +31,8 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.http2.chunks import Serialized, beginning
 from raftd.shared.limits import REQUEST_BYTES_MAX
-from raftd.shared.pipeline.reads import FinishReads, WaitingRead
-from raftd.shared.session_stream.messages import ReadResult
+from raftd.shared.session.messages import ReadResult
+from raftd.shared.session.reads import FinishReads, WaitingRead
 from raftd.shared.tasks.future import Future
 
 SERIALIZABLE_TAG: Final = b"\x38"

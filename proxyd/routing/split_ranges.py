@@ -14,7 +14,7 @@ from raftd.shared.errors import Status
 from raftd.shared.http2.chunks import Chunks, Serialized
 from raftd.shared.limits import REPLY_BYTES_MAX
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.session_stream.fast_codec import header_only
+from raftd.shared.session.fast_codec import header_only
 
 PARTS_MAX: Final = 8
 SPLIT_POINTS_BYTES_MAX: Final = 8 * 1024

@@ -16,9 +16,9 @@ from proxyd.routing.deadlines import check_leader_wanted, timeout_error, waiting
 from proxyd.routing.failover import pause, with_failover
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.tls.identity import forwarded
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.stream import MessageStream
-from raftd.shared.transport.tls.identity import forwarded
 
 _Order = Callable[[], list[NodeView]]
 _RETRYABLE = (errors.UNAVAILABLE, errors.DEADLINE_EXCEEDED)

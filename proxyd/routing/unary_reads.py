@@ -1,4 +1,4 @@
-"""A proxy's side of `raftd.shared.unary.reads`: each batch becomes one message to a node."""
+"""A proxy's side of `raftd.shared.frontend.unary_reads`: each batch becomes one message to a node."""
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
@@ -10,12 +10,12 @@ from proxyd.routing.deadlines import waiting_deadline
 from proxyd.routing.reads import Reader, Reads
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.frontend.unary_reads import BatchedRead, ReadBatches, end_all
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.log import get_logger
-from raftd.shared.pipeline.reads import WaitingRead
-from raftd.shared.session_stream.messages import ReadResult
+from raftd.shared.session.messages import ReadResult
+from raftd.shared.session.reads import WaitingRead
 from raftd.shared.transport.call import Call
-from raftd.shared.unary.reads import BatchedRead, ReadBatches, end_all
 
 
 class _Caller(Reader):

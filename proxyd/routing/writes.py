@@ -1,15 +1,15 @@
-"""A proxy's side of `raftd.shared.unary.writes`."""
+"""A proxy's side of `raftd.shared.frontend.unary_writes`."""
 
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.routing.connection_state import ConnectionStates
 from proxyd.routing.deadlines import timeout_error, waiting_deadline
 from raftd.shared import errors
+from raftd.shared.frontend.unary_writes import UnaryWrites
 from raftd.shared.limits import REQUEST_BYTES_MAX
-from raftd.shared.pipeline.pipeline import Pipeline
-from raftd.shared.session_stream.fast_codec import revision_of
-from raftd.shared.session_stream.messages import Kind
+from raftd.shared.session.fast_codec import revision_of
+from raftd.shared.session.messages import Kind
+from raftd.shared.session.pipeline import Pipeline
 from raftd.shared.transport.call import Call
-from raftd.shared.unary.writes import UnaryWrites
 
 
 class Writes(UnaryWrites):

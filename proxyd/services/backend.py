@@ -27,8 +27,8 @@ from raftd.shared.frontend.parsing import parse
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.session_stream.fast_codec import plain_get
-from raftd.shared.session_stream.messages import Kind
+from raftd.shared.session.fast_codec import plain_get
+from raftd.shared.session.messages import Kind
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Start
 

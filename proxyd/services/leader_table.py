@@ -15,12 +15,12 @@ from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.node_link import HasLinks, NodeLink
 from proxyd.cluster.node_view import NodeView
 from raftd.shared import errors
-from raftd.shared.clients.client import limit_reached
-from raftd.shared.clients.shares import has_share
+from raftd.shared.admission.shares import has_share
 from raftd.shared.errors import Status
 from raftd.shared.frontend.leader_table import TableFrontend
 from raftd.shared.pb.table_pb2 import DESCRIPTOR, ReportReply, ReportRequest, TableUpdate, WatchTableRequest
 from raftd.shared.transport.call import Call
+from raftd.shared.usage.client import limit_reached
 
 REPORT_TIMEOUT_S = 1.0
 """How long a report waits for nodes; less than `clientctl doctor` waits for the proxy."""

@@ -8,15 +8,15 @@ from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.node_link import HasLinks, NodeLink
 from proxyd.routing.unary_calls import Nodes
 from raftd.shared import errors
-from raftd.shared.clients import limits
-from raftd.shared.clients.registry import Clients
-from raftd.shared.clients.top import top
 from raftd.shared.errors import Status
 from raftd.shared.frontend.backup_age import BackupAge
 from raftd.shared.pb import auth_pb2, usage_pb2
 from raftd.shared.pb.usage_pb2 import BackupAgeReport, ReportResponse, TopRequest, TopResponse
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
+from raftd.shared.usage import limits
+from raftd.shared.usage.registry import Clients
+from raftd.shared.usage.top import top
 
 _USAGE: Final = usage_pb2.DESCRIPTOR.services_by_name["Usage"]
 _AUTH_STATUS: Final = auth_pb2.DESCRIPTOR.services_by_name["Auth"].methods_by_name["AuthStatus"]

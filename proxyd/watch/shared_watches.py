@@ -19,13 +19,13 @@ from proxyd.routing.reads import Reads
 from proxyd.watch.feed import ClientWatch, Feed, Kept, KeyRange
 from proxyd.watch.upstream import LOST_TEXT, Sources, Upstream
 from raftd.shared import errors, limits
-from raftd.shared.clients.shares import has_share
+from raftd.shared.admission.shares import has_share
 from raftd.shared.errors import Status
 from raftd.shared.frontend.outbox import Backlog
 from raftd.shared.frontend.send_pacing import SendPacing
 from raftd.shared.frontend.watch_rules import METHOD, refusal_text
 from raftd.shared.pb.rpc_pb2 import RangeRequest, RequestOp, TxnRequest
-from raftd.shared.session_stream.fast_codec import revision_of
+from raftd.shared.session.fast_codec import revision_of
 from raftd.shared.transport.server.grpc_server import log_unexpected
 
 _ANY_READ = b""

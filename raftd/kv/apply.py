@@ -56,7 +56,7 @@ from raftd.shared.errors import (
     Status,
 )
 from raftd.shared.pb import rpc_pb2, session_pb2
-from raftd.shared.session_stream.fast_codec import header_only
+from raftd.shared.session.fast_codec import header_only
 
 WRONG_SESSION_TEXT: Final = "raftd: REGISTER needs session 0, and CLOSE a session"
 MALFORMED_REQUEST_TEXT: Final = "raftd: the request is not a protobuf message of its kind"

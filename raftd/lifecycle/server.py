@@ -53,8 +53,6 @@ from raftd.services.unary_gets import UnaryGets
 from raftd.services.watch import Watch
 from raftd.services.writes import Writes
 from raftd.shared import limits
-from raftd.shared.clients.registry import Clients
-from raftd.shared.clients.slow_log import milliseconds
 from raftd.shared.errors import Status
 from raftd.shared.frontend.health import Health
 from raftd.shared.frontend.kv import KV
@@ -74,6 +72,8 @@ from raftd.shared.tasks.events import any_of
 from raftd.shared.transport.options import RECEIVE_BYTES
 from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.transport.service import Service
+from raftd.shared.usage.registry import Clients
+from raftd.shared.usage.slow_log import milliseconds
 from raftd.snapshots.defragmenter import Defragmenter
 from raftd.snapshots.fetcher import SnapshotFetcher
 from raftd.snapshots.sender import CopySender

@@ -33,7 +33,7 @@ from raftd.kv.schema.log_entry import (
 )
 from raftd.kv.schema.write_set import one_by_one
 from raftd.shared import errors
-from raftd.shared.session_stream.kinds import Kind
+from raftd.shared.session.kinds import Kind
 from raftd.shared.tasks.future import Future
 
 

@@ -20,9 +20,9 @@ from raftd.shared.errors import Status
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
 from raftd.shared.settings.unix_urls import socket_path
+from raftd.shared.tls.handshake_errors import is_refusal
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.client.channel import Channel, connect
-from raftd.shared.transport.tls.handshake_errors import is_refusal
 from raftd.store import ClusterIdentity, Member, form_cluster
 
 log = get_logger()

@@ -12,7 +12,7 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
-from raftd.shared.transport.tls.handshake_errors import is_refusal
+from raftd.shared.tls.handshake_errors import is_refusal
 from raftd.store import Member, StoreRefused
 
 log = get_logger()

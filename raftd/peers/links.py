@@ -28,13 +28,13 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
+from raftd.shared.tls.handshake_errors import is_refusal
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.client.channel import Channel, connect, stream_alone
 from raftd.shared.transport.client.connection import DialedStream
 from raftd.shared.transport.client.round_trips import measure_round_trips
 from raftd.shared.transport.options import PEER_OPTIONS
 from raftd.shared.transport.stream import MessageStream, StreamEnded
-from raftd.shared.transport.tls.handshake_errors import is_refusal
 
 log = get_logger()
 

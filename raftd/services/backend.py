@@ -26,8 +26,8 @@ from raftd.shared.frontend.parsing import off_trio_if_large, parse
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.limits import MIN_REVISION, RANGE_PARTS
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.session_stream.fast_codec import begins_with_write, plain_get
-from raftd.shared.session_stream.messages import Kind
+from raftd.shared.session.fast_codec import begins_with_write, plain_get
+from raftd.shared.session.messages import Kind
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Start
 

@@ -16,11 +16,11 @@ from raftd.duties.leases import Leases
 from raftd.node.node import Node
 from raftd.peers.links import PeerLinks
 from raftd.shared import errors
-from raftd.shared.clients.client import limit_reached
-from raftd.shared.clients.shares import has_share
+from raftd.shared.admission.shares import has_share
 from raftd.shared.errors import Status
 from raftd.shared.pb import peer_pb2
 from raftd.shared.tasks.future import Future
+from raftd.shared.usage.client import limit_reached
 
 
 @dataclass(slots=True, eq=False)

@@ -20,9 +20,9 @@ from raftd.shared.errors import Status
 from raftd.shared.etcd.transactions import has_put
 from raftd.shared.frontend.parsing import parse
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.session_stream.fast_codec import plain_get, plain_put
-from raftd.shared.session_stream.messages import Batch, Kind, Outcome, Result
-from raftd.shared.session_stream.messages import Read as ReadRequest
+from raftd.shared.session.fast_codec import plain_get, plain_put
+from raftd.shared.session.messages import Batch, Kind, Outcome, Result
+from raftd.shared.session.messages import Read as ReadRequest
 
 _PUT: Final = int(Kind.PUT)
 _REGISTER: Final = int(Kind.REGISTER)

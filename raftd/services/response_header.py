@@ -8,7 +8,7 @@ without parsing it (protobuf encoding guide, "Last One Wins").
 from raftd.node.node import Node
 from raftd.shared.http2.chunks import Chunks, Serialized
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.session_stream.fast_codec import header_prefix
+from raftd.shared.session.fast_codec import header_prefix
 
 
 class Headers:

@@ -33,12 +33,13 @@ from raftd.services.writes import Writes
 from raftd.shared import limits
 from raftd.shared.errors import OK, PERMISSION_DENIED_ERROR, Status
 from raftd.shared.frontend.parsing import off_trio_if_large, parse
+from raftd.shared.frontend.session_replies import MemoryBudget
 from raftd.shared.frontend.session_stream import SessionFrontend
 from raftd.shared.history import check_history
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.limits import SMALL_REPLIES
 from raftd.shared.pb import rpc_pb2, session_pb2
-from raftd.shared.session_stream.messages import (
+from raftd.shared.session.messages import (
     Batch,
     Kind,
     Outcome,
@@ -47,8 +48,7 @@ from raftd.shared.session_stream.messages import (
     batches_of,
     named,
 )
-from raftd.shared.session_stream.messages import Read as ReadRequest
-from raftd.shared.session_stream.replies import MemoryBudget
+from raftd.shared.session.messages import Read as ReadRequest
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
 from raftd.shared.transport.stream import ServedStream, ends_its_call

@@ -1,4 +1,4 @@
-"""A node's side of `raftd.shared.unary.writes`: the writes of all its clients travel on one session stream.
+"""A node's side of `raftd.shared.frontend.unary_writes`: all writes travel on one session stream.
 
 The stream leads to the leader's peer port or, on the leader itself, straight to its session service.
 """
@@ -16,16 +16,16 @@ from raftd.services.session_stream import SessionStreams
 from raftd.services.writes import Writes
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.frontend.limits import WRITE_LIMITS
+from raftd.shared.frontend.unary_writes import UnaryWrites
 from raftd.shared.limits import RAISED_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX
 from raftd.shared.log import get_logger
-from raftd.shared.pipeline.pipeline import Pipeline
-from raftd.shared.session_stream.fast_codec import revision_of
-from raftd.shared.session_stream.messages import Kind
+from raftd.shared.session.fast_codec import revision_of
+from raftd.shared.session.messages import Kind
+from raftd.shared.session.pipeline import Pipeline
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.local_stream import LocalStream
 from raftd.shared.transport.service import Method
-from raftd.shared.unary.limits import WRITE_LIMITS
-from raftd.shared.unary.writes import UnaryWrites
 
 log = get_logger()
 

@@ -20,7 +20,7 @@ from raftd.shared.errors import Status
 from raftd.shared.frontend.backend import check_leader_wanted
 from raftd.shared.frontend.parsing import off_trio_if_large
 from raftd.shared.http2.chunks import Serialized
-from raftd.shared.session_stream.messages import Kind
+from raftd.shared.session.messages import Kind
 from raftd.shared.transport.call import Call
 
 

@@ -1,4 +1,4 @@
-"""A node's side of `raftd.shared.unary.reads`: the gets of a batch share a ReadIndex round and a
+"""A node's side of `raftd.shared.frontend.unary_reads`: the gets of a batch share a ReadIndex round and a
 transaction."""
 
 from collections.abc import Callable, Sequence
@@ -11,8 +11,8 @@ from raftd.node.read import Budget, Read
 from raftd.services.response_header import Headers
 from raftd.services.writes import Writes
 from raftd.shared.errors import PERMISSION_DENIED_ERROR, Status
+from raftd.shared.frontend.unary_reads import BatchedRead, ReadBatches, end_all
 from raftd.shared.transport.call import Call
-from raftd.shared.unary.reads import BatchedRead, ReadBatches, end_all
 
 
 class UnaryGets(ReadBatches):

@@ -13,7 +13,7 @@ from raftd.node.node import Node
 from raftd.node.read import Budget, Read, read_nothing, run_read
 from raftd.services.response_header import Headers
 from raftd.shared import errors, limits
-from raftd.shared.clients.shares import has_share
+from raftd.shared.admission.shares import has_share
 from raftd.shared.errors import Status
 from raftd.shared.etcd.key_ranges import NO_END
 from raftd.shared.frontend.backend import check_leader_wanted

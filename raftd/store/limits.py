@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from raftd.shared.process.memory import scaled
+from raftd.shared.budgets import scaled
 
 MAP_SIZE_BYTES: Final = 1 << 40
 """The address space of a database, reserved once and never resized. It costs neither memory nor disk, and is

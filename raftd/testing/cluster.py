@@ -11,6 +11,8 @@ from typing import TYPE_CHECKING, Any, Self
 
 import trio
 
+from clientctl.internal.greenlets import are_threads_replaced
+from clientctl.internal.trio_thread import TrioThread
 from raftd import config
 from raftd.lifecycle import startup
 from raftd.options import NodeConfiguration
@@ -18,8 +20,6 @@ from raftd.shared.errors import without_groups
 from raftd.shared.log import embedded_context
 from raftd.shared.process.daemon import Daemon
 from raftd.shared.process.ports import PortGuard
-from raftd.shared.tasks.greenlets import are_threads_replaced
-from raftd.shared.tasks.trio_thread import TrioThread
 
 if TYPE_CHECKING:
     from clientctl.sync import Client

@@ -4,7 +4,7 @@ fields are encoded around it by hand."""
 from typing import Final
 
 from raftd.shared.http2.chunks import Chunks, Serialized
-from raftd.shared.session_stream.fast_codec import header_only, varint
+from raftd.shared.session.fast_codec import header_only, varint
 
 _WATCH_ID_TAG: Final = b"\x10"
 _FRAGMENT: Final = b"\x38\x01"

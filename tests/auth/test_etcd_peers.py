@@ -7,9 +7,9 @@ import pytest
 from raftd.security import Security
 from raftd.shared.errors import Status
 from raftd.shared.pb import peer_pb2
+from raftd.shared.tls.etcd_peers import PeerRules
+from raftd.shared.tls.loader import CertificateRefused, load_caller
 from raftd.shared.transport.client.channel import connect
-from raftd.shared.transport.tls.etcd_peers import PeerRules
-from raftd.shared.transport.tls.loader import CertificateRefused, load_caller
 from tests.node.serving import BOUND_S, serving, until
 from tests.shared.certificates import CALLING, SERVING
 from tests.shared.etcd_certificates import TOOLS, EtcdAuthority

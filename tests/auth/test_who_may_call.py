@@ -24,9 +24,9 @@ from raftd.shared.pb import (
     table_pb2,
 )
 from raftd.shared.pb import rpc_pb2 as rpc
+from raftd.shared.tls.credentials import TlsCredentials
 from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.service import path_of
-from raftd.shared.transport.tls.credentials import TlsCredentials
 from tests.auth.test_etcd_certificates import programs, serving
 from tests.node.serving import BOUND_S
 from tests.shared.etcd_certificates import TOOLS, EtcdAuthority

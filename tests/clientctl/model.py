@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from raftd.shared import errors
 from raftd.shared.pb.rpc_pb2 import PutResponse, ResponseHeader
 from raftd.shared.pb.session_pb2 import Registered, Reply, Request
-from raftd.shared.session_stream.messages import (
+from raftd.shared.session.messages import (
     Batch,
     Command,
     Kind,

@@ -23,7 +23,7 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.session_pb2 import NotLeader, Reply, Request
-from raftd.shared.session_stream.messages import Command, Kind, ReadResult, Result, encode_reply
+from raftd.shared.session.messages import Command, Kind, ReadResult, Result, encode_reply
 from raftd.shared.transport.stream import StreamEnded
 from tests.kv.replica import named
 from tests.support.memory_transaction import MemoryTransaction

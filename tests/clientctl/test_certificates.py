@@ -12,9 +12,9 @@ from cryptography import x509
 from clientctl.certificates import CertificateDirectory, Holder
 from clientctl.internal.certificate_authority import CertificatesRefused
 from clientctl.main import run
-from raftd.shared.transport.tls.identity import Identity, Role
-from raftd.shared.transport.tls.loader import Material, Usage, load
-from raftd.shared.transport.tls.options import CertificateFiles
+from raftd.shared.tls.identity import Identity, Role
+from raftd.shared.tls.loader import Material, Usage, load
+from raftd.shared.tls.options import CertificateFiles
 
 CLUSTER = "blue cluster/1"
 FILES = {

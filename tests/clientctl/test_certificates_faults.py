@@ -15,9 +15,9 @@ from clientctl import certificates
 from clientctl.certificates import CertificateDirectory, Holder
 from clientctl.internal.certificate_authority import Authority, CertificatesRefused, Period
 from clientctl.main import run
-from raftd.shared.transport.tls.identity import Identity, Role
-from raftd.shared.transport.tls.loader import Usage, identity_of, load, serial_of
-from raftd.shared.transport.tls.options import CertificateFiles
+from raftd.shared.tls.identity import Identity, Role
+from raftd.shared.tls.loader import Usage, identity_of, load, serial_of
+from raftd.shared.tls.options import CertificateFiles
 
 HOST = "n1.example"
 INIT = (

@@ -11,7 +11,7 @@ from clientctl.requests import compare, delete_request, put_request, range_reque
 from raftd.shared import errors
 from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.pb.rpc_pb2 import MemberListRequest, PutResponse, RangeResponse, TxnRequest
-from raftd.shared.session_stream.messages import Kind
+from raftd.shared.session.messages import Kind
 from tests.clientctl.servers import CLUSTER_ID, TERM, Network, Node, Store
 
 

@@ -15,9 +15,9 @@ from clientctl.main import run
 from proxyd.options import ProxyConfiguration
 from raftd.options import PEER_TLS, NodeConfiguration
 from raftd.shared.settings.configuration import load
-from raftd.shared.transport.tls import reloader
-from raftd.shared.transport.tls.loader import Usage
-from raftd.shared.transport.tls.options import CertificateFiles
+from raftd.shared.tls import reloader
+from raftd.shared.tls.loader import Usage
+from raftd.shared.tls.options import CertificateFiles
 from tests.node.serving import until
 
 RENEW = Path(__file__).parents[2] / "deploy" / "renew-certificates.sh"

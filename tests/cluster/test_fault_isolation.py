@@ -27,7 +27,7 @@ from raftd.shared.errors import Status
 from raftd.shared.pb import election_pb2, lock_pb2, rpc_pb2, session_pb2, table_pb2
 from raftd.shared.process.daemon import Daemon
 from raftd.shared.process.ports import PortGuard
-from raftd.shared.session_stream.messages import (
+from raftd.shared.session.messages import (
     Batch,
     Command,
     Kind,
@@ -225,12 +225,12 @@ SERVES_ALL = {
     "raftd.watch.event_buffer.EventBuffer.add",
     "raftd.watch.event_buffer.EventBuffer.keep_before",
     "proxyd.routing.keepalives._Started.answered",
-    "raftd.shared.unary.writes.UnaryWrites._finish",
+    "raftd.shared.frontend.unary_writes.UnaryWrites._finish",
     "proxyd.routing.reads.Reads._answered",
     "raftd.services.unary.Unary._finish_read",
     "raftd.services.unary_gets.UnaryGets._finish",
-    "raftd.shared.unary.reads.ReadBatches._send_if_few",
-    "raftd.shared.unary.reads.ReadBatches._send",
+    "raftd.shared.frontend.unary_reads.ReadBatches._send_if_few",
+    "raftd.shared.frontend.unary_reads.ReadBatches._send",
     # These clean up after a call. What one of them leaves behind stays.
     "proxyd.watch.shared_watches.SharedWatches.catch_up_ended",
     "proxyd.watch.shared_watches.SharedWatches.detach",

@@ -11,9 +11,9 @@ from raftd.shared.gateway import encoding
 from raftd.shared.http2 import frames
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.session_pb2 import Reply, Request
-from raftd.shared.session_stream import messages as session
-from raftd.shared.session_stream.fast_codec import plain_get, plain_put
-from raftd.shared.session_stream.kinds import Kind
+from raftd.shared.session import messages as session
+from raftd.shared.session.fast_codec import plain_get, plain_put
+from raftd.shared.session.kinds import Kind
 from tests.decoders.trial import Target
 from tests.http2 import wire
 from tests.kv.replica import Replica

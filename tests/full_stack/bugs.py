@@ -67,7 +67,7 @@ BUGS = {
     "outcome-is-applied-twice": Bug("raftd.kv", "self._sessions.record_all(session, results)", "pass"),
     "session-forgets-executed-commands": Bug("raftd.kv", "sessions.record(session, result)", "pass"),
     "session-calls-an-unknown-outcome-not-done": Bug(
-        "raftd.shared.pipeline", "Outcome.UNKNOWN if is_uncertain else if_not_done", "if_not_done"
+        "raftd.shared.session", "Outcome.UNKNOWN if is_uncertain else if_not_done", "if_not_done"
     ),
     "proxy-calls-an-unknown-outcome-not-done": Bug(
         "raftd.shared.unary", "UNKNOWN_OUTCOME if result.outcome == Outcome.UNKNOWN else", "None or"

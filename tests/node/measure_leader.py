@@ -29,12 +29,12 @@ from raftd.kv.schema.log_entry import Applied
 from raftd.node.proposals import Proposals
 from raftd.services.request_decoding import check_batch
 from raftd.services.session_stream import SessionStream, SessionStreams
-from raftd.shared.clients.client import NOBODY
+from raftd.shared.frontend.session_replies import MemoryBudget
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.session_stream.fast_codec import header_prefix
-from raftd.shared.session_stream.messages import Batch, Command, Kind, Written, batches_of, encode_request
-from raftd.shared.session_stream.replies import MemoryBudget
+from raftd.shared.session.fast_codec import header_prefix
+from raftd.shared.session.messages import Batch, Command, Kind, Written, batches_of, encode_request
 from raftd.shared.transport.stream import MessageStream
+from raftd.shared.usage.client import NOBODY
 
 SESSION = 5 << 16
 VALUE_BYTES = 256

@@ -13,9 +13,9 @@ from bench.clusters import process
 from clientctl.connection.link import WATCH, Link
 from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 from raftd.shared.process.ports import PortGuard
+from raftd.shared.tls.credentials import TlsCredentials
 from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.stream import MessageStream
-from raftd.shared.transport.tls.credentials import TlsCredentials
 from tests.processes.cluster import BOUND_S, LocalCluster, run
 
 KINDS = ("grpc.conf", "passthrough.conf")

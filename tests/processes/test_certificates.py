@@ -13,9 +13,9 @@ from clientctl.connection.link import KV
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb.rpc_pb2 import PutRequest
+from raftd.shared.tls.credentials import TlsCredentials
+from raftd.shared.tls.identity import Role
 from raftd.shared.transport.client.channel import connect
-from raftd.shared.transport.tls.credentials import TlsCredentials
-from raftd.shared.transport.tls.identity import Role
 from tests.processes.cluster import (
     BOUND_S,
     LocalCluster,

@@ -24,13 +24,13 @@ from clientctl.internal.certificate_authority import Authority
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb import election_pb2, health_pb2, lock_pb2, peer_pb2, rpc_pb2, session_pb2, table_pb2
+from raftd.shared.tls.credentials import TlsCredentials
+from raftd.shared.tls.identity import IDENTITY_METADATA, Identity, Role
+from raftd.shared.tls.method_roles import ALLOWED_ROLES
 from raftd.shared.transport.call import NOT_SENT_TEXTS
 from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.service import path_of
 from raftd.shared.transport.stream import StreamEnded
-from raftd.shared.transport.tls.credentials import TlsCredentials
-from raftd.shared.transport.tls.identity import IDENTITY_METADATA, Identity, Role
-from raftd.shared.transport.tls.method_roles import ALLOWED_ROLES
 from tests.processes.cluster import BOUND_S, LocalCluster, lasting_cluster
 from tests.shared.certificates import CALLING, SERVING, Issued, issue, period, self_signed, without_identity
 

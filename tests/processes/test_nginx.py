@@ -13,8 +13,8 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb.rpc_pb2 import PutRequest
 from raftd.shared.process.ports import PortGuard
+from raftd.shared.tls.credentials import TlsCredentials
 from raftd.shared.transport.client.channel import connect
-from raftd.shared.transport.tls.credentials import TlsCredentials
 from tests.processes.cluster import BOUND_S, LocalCluster, lasting_cluster, run
 from tests.processes.load import Load
 from tests.processes.nginx import KINDS, SHORT_DEFAULTS, Front, both, make_certificates, watching

@@ -179,7 +179,7 @@ def test_the_core_is_pure() -> None:
 def test_only_certificates_know_the_time_of_day() -> None:
     """A clock may jump, on one machine or on all. Everything else measures by clocks that cannot (hazard
     83). The audit log only writes the time down, and an automatic bump takes it for a revision."""
-    exempt = {"raftd.shared.transport.tls", "raftd.shared.clients.audit_log", "raftd.backup.revision_bump"}
+    exempt = {"raftd.shared.tls", "raftd.shared.usage.audit_log", "raftd.backup.revision_bump"}
     for program in ("raftd", "proxyd"):
         for module, path in python_modules(program):
             if not within(module, exempt):

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from raftd.shared.pb import auth_pb2, election_pb2, lock_pb2, rpc_pb2
-from raftd.shared.transport.tls.method_roles import ALLOWED_ROLES
+from raftd.shared.tls.method_roles import ALLOWED_ROLES
 
 ROOT = Path(__file__).parents[2]
 PAGES = sorted([ROOT / "README.md", ROOT / "CHANGELOG.md", *(ROOT / "docs").rglob("*.md")])

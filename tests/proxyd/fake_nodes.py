@@ -28,7 +28,7 @@ from raftd.shared.pb.rpc_pb2 import (
 )
 from raftd.shared.pb.session_pb2 import NotLeader, Registered, Request
 from raftd.shared.pb.table_pb2 import TableMember, TableUpdate
-from raftd.shared.session_stream.messages import (
+from raftd.shared.session.messages import (
     Batch,
     Command,
     Kind,

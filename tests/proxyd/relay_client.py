@@ -7,7 +7,7 @@ import trio
 
 from raftd.shared.errors import Status
 from raftd.shared.pb.session_pb2 import Registered
-from raftd.shared.session_stream.messages import (
+from raftd.shared.session.messages import (
     Batch,
     Command,
     Kind,

@@ -12,7 +12,6 @@ from trio.testing import MockClock
 
 from proxyd.monitoring import ProxyMonitoring
 from raftd.shared import errors
-from raftd.shared.clients.client import limit_reached
 from raftd.shared.errors import Status
 from raftd.shared.gateway import limits
 from raftd.shared.gateway.application import Gateway
@@ -20,8 +19,9 @@ from raftd.shared.gateway.encoding import parse, render
 from raftd.shared.gateway.routes import routes
 from raftd.shared.pb.rpc_pb2 import PutRequest, TxnRequest, WatchRequest
 from raftd.shared.process.http_server import serve_http
+from raftd.shared.tls.identity import Identity, Role
 from raftd.shared.transport.server.listener import AddressInUse
-from raftd.shared.transport.tls.identity import Identity, Role
+from raftd.shared.usage.client import limit_reached
 from tests.proxyd.conftest import Setting
 
 

@@ -17,7 +17,7 @@ from raftd.shared.pb.rpc_pb2 import (
     LeaseRevokeRequest,
     LeaseRevokeResponse,
 )
-from raftd.shared.session_stream.messages import Kind
+from raftd.shared.session.messages import Kind
 from raftd.shared.transport.stream import StreamEnded
 from tests.proxyd.conftest import FakeCall, Setting
 from tests.support.streams import in_memory_pair

@@ -12,6 +12,7 @@ from proxyd.routing.connection_state import ConnectionState, ConnectionStates
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.etcd.transactions import is_read_only, is_serializable
+from raftd.shared.frontend import limits as unary_limits
 from raftd.shared.pb.rpc_pb2 import (
     PutRequest,
     RangeRequest,
@@ -21,7 +22,6 @@ from raftd.shared.pb.rpc_pb2 import (
     TxnRequest,
     TxnResponse,
 )
-from raftd.shared.unary import limits as unary_limits
 from tests.proxyd.conftest import FakeCall, Setting, call_unary
 
 

@@ -9,9 +9,10 @@ from proxyd import config
 from proxyd.services.latency import Latencies, StreamSample
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.frontend import limits as unary_limits
 from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.pb.rpc_pb2 import PutResponse, RangeRequest, RangeResponse
-from raftd.shared.session_stream.messages import (
+from raftd.shared.session.messages import (
     Batch,
     Command,
     Kind,
@@ -19,7 +20,6 @@ from raftd.shared.session_stream.messages import (
     Read,
     encode_request,
 )
-from raftd.shared.unary import limits as unary_limits
 from tests.proxyd.conftest import Setting
 from tests.proxyd.relay_client import FakeClient, put
 

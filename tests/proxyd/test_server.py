@@ -17,7 +17,7 @@ from raftd.shared.errors import Status
 from raftd.shared.pb import health_pb2, rpc_pb2, session_pb2
 from raftd.shared.pb.rpc_pb2 import PutRequest, PutResponse, RangeRequest, RangeResponse, StatusRequest
 from raftd.shared.process.daemon import Daemon
-from raftd.shared.session_stream.messages import Batch, Command, Kind, encode_request
+from raftd.shared.session.messages import Batch, Command, Kind, encode_request
 from raftd.shared.settings.configuration import load
 from raftd.shared.transport.client.channel import Channel, connect
 from raftd.shared.transport.server.grpc_server import serve

@@ -10,10 +10,10 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from proxyd import config
 from raftd.shared import errors
-from raftd.shared.clients.client import limit_reached
 from raftd.shared.errors import Status
 from raftd.shared.pb.rpc_pb2 import MemberListRequest, MemberListResponse, StatusResponse
 from raftd.shared.pb.table_pb2 import TableUpdate, WatchTableRequest
+from raftd.shared.usage.client import limit_reached
 from tests.proxyd.conftest import FakeCall, Setting
 from tests.support.streams import in_memory_pair
 

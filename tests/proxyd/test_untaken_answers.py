@@ -6,9 +6,9 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from proxyd import config
 from raftd.shared import errors
+from raftd.shared.frontend import session_replies as replies
 from raftd.shared.pb.rpc_pb2 import RangeRequest
-from raftd.shared.session_stream import replies
-from raftd.shared.session_stream.messages import (
+from raftd.shared.session.messages import (
     Read,
     encode_request,
 )

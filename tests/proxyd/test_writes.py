@@ -9,11 +9,11 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from raftd.shared import errors
 from raftd.shared.errors import NOT_DONE_OUTCOME, UNKNOWN_OUTCOME, Status
+from raftd.shared.frontend import limits as unary_limits
 from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.pb.rpc_pb2 import PutRequest, PutResponse
-from raftd.shared.session_stream.messages import Command, Kind, Result, encode_request
+from raftd.shared.session.messages import Command, Kind, Result, encode_request
 from raftd.shared.transport.options import RECEIVE_BYTES
-from raftd.shared.unary import limits as unary_limits
 from tests.proxyd.conftest import FakeCall, Setting
 
 

@@ -210,10 +210,10 @@ EDITS = (
     Edit(
         92,
         "a write is sent after its deadline",
-        "raftd/shared/pipeline/pending.py",
+        "raftd/shared/session/pending.py",
         "if now >= self.totals.nearest:\n            self.expire(now)\n        if now < self",
         "if now < self",
-        "tests/shared/pipeline/test_pending.py",
+        "tests/shared/session/test_pending.py",
     ),
     Edit(
         94,
@@ -226,10 +226,10 @@ EDITS = (
     Edit(
         95,
         "pauses between repetitions do not grow",
-        "raftd/shared/pipeline/pending.py",
+        "raftd/shared/session/pending.py",
         "max(self._backoff_s * 2, self.limits.pause_min_s)",
         "max(self._backoff_s, self.limits.pause_min_s)",
-        "tests/shared/pipeline/test_pending.py",
+        "tests/shared/session/test_pending.py",
     ),
     Edit(
         33,
@@ -274,7 +274,7 @@ EDITS = (
     Edit(
         0,
         "a refusal does not name the role that is needed",
-        "raftd/shared/transport/tls/access_control.py",
+        "raftd/shared/tls/access_control.py",
         "if Role.ADMIN in ALLOWED_ROLES.get(path, ()) else",
         "if False else",
         "tests/cluster/test_client_port.py",

@@ -10,9 +10,9 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from clientctl.internal.certificate_authority import Authority, Period
-from raftd.shared.transport.tls.credentials import TlsCredentials
-from raftd.shared.transport.tls.identity import Identity, Role
-from raftd.shared.transport.tls.options import CertificateFiles
+from raftd.shared.tls.credentials import TlsCredentials
+from raftd.shared.tls.identity import Identity, Role
+from raftd.shared.tls.options import CertificateFiles
 
 CLUSTER = "test cluster"
 DAY = timedelta(days=1)

@@ -4,8 +4,8 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from raftd.shared.unary import limits as unary_limits
-from raftd.shared.unary.batching import BatchWindow
+from raftd.shared.frontend import limits as unary_limits
+from raftd.shared.session.batching import BatchWindow
 
 BURST_GAP_S = unary_limits.CALL_AWAITED_S / (unary_limits.CALLS_PER_BURST + 1)
 

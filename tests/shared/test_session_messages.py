@@ -8,7 +8,7 @@ import pytest
 from raftd.shared.errors import INTERNAL, Status
 from raftd.shared.pb.rpc_pb2 import PutResponse
 from raftd.shared.pb.session_pb2 import Reply, Request
-from raftd.shared.session_stream.messages import (
+from raftd.shared.session.messages import (
     BATCHES_MAX,
     Batch,
     Command,

@@ -59,7 +59,7 @@ def bind(new: socket.socket, address: Any) -> None:
 socket.socket.bind = bind
 
 # Only now, because it looks at what the system has when it is imported.
-from raftd.shared.transport import polling  # noqa: E402
+from raftd.shared.tasks import polling  # noqa: E402
 
 without_epoll = {name: value for name, value in vars(select).items() if "epoll" not in name.lower()}
 polling.select = SimpleNamespace(**without_epoll)

@@ -3,7 +3,7 @@
 from typing import NamedTuple
 
 from raftd.shared.pb.session_pb2 import Reply, Request
-from raftd.shared.session_stream.messages import (
+from raftd.shared.session.messages import (
     Batch,
     Read,
     ReadResult,

@@ -5,10 +5,10 @@ from typing import Any
 
 import trio
 
-from raftd.shared.clients.client import Client
 from raftd.shared.errors import Status, unexpected
 from raftd.shared.transport.options import STREAM_MESSAGES
 from raftd.shared.transport.stream import StreamEnded
+from raftd.shared.usage.client import Client
 
 
 class InMemoryStream:

@@ -21,7 +21,7 @@ CERTIFICATES = """
 import sys
 from pathlib import Path
 import trio
-from raftd.shared.transport.tls.identity import Role
+from raftd.shared.tls.identity import Role
 from tests.shared.tls.test_tls import Listener, issue
 async def main():
     listener = Listener(Path(sys.argv[1]))

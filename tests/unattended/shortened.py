@@ -4,10 +4,10 @@ import runpy
 import sys
 
 from raftd import config
-from raftd.shared.transport import options
+from raftd.shared.tls import limits
 
-options.CERTIFICATES_POLL_S = 0.5
-options.RECONNECT_BEFORE_EXPIRY_S = 3.0
+limits.CERTIFICATES_POLL_S = 0.5
+limits.RECONNECT_BEFORE_EXPIRY_S = 3.0
 config.DEFRAGMENT_GAIN_BYTES = 4 << 20
 config.PEERS_STABLE_S = 2.0
 config.DEFRAGMENT_TURN_S = 2.0

@@ -94,8 +94,8 @@ def _own_certificate_warning(path: str) -> str:
     from datetime import UTC, datetime
     from pathlib import Path
 
-    from raftd.shared.transport.tls.loader import parse_certificate
-    from raftd.shared.transport.tls.reloader import expiry_warning
+    from raftd.shared.tls.loader import parse_certificate
+    from raftd.shared.tls.reloader import expiry_warning
 
     if not path:
         return ""

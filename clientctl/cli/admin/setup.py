@@ -62,7 +62,7 @@ def _setup(
     """
     from clientctl.certificates import AUTHORITY_DAYS, Holder
     from clientctl.machine_folders import OPERATOR, Plan, write_machine_folders
-    from raftd.shared.transport.tls.identity import Role
+    from raftd.shared.tls.identity import Role
 
     machines = []
     for role, texts in ((Role.NODE, node), (Role.PROXY, proxy), (Role.CLIENT, client)):

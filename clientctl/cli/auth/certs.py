@@ -205,7 +205,7 @@ def _parse_holders(
     nodes: Iterable[str], proxies: Iterable[str], clients: Iterable[str], admins: Iterable[str]
 ) -> "list[Holder]":
     from clientctl.certificates import Holder
-    from raftd.shared.transport.tls.identity import Role
+    from raftd.shared.tls.identity import Role
 
     holders = []
     for role, texts in (

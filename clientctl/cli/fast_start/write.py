@@ -18,7 +18,7 @@ from clientctl.internal.call_limits import FAST_START_CLOSE_S
 from clientctl.internal.key_ranges import key_range
 from raftd.shared.encoding.protobuf_wire import encoded, fields_of
 from raftd.shared.limits import REQUEST_BYTES_MAX
-from raftd.shared.session_stream.kinds import Kind, Outcome
+from raftd.shared.session.kinds import Kind, Outcome
 
 if TYPE_CHECKING:
     from clientctl.cli.settings import Settings

@@ -22,7 +22,7 @@ from clientctl.cli.output.streams import DONE, say, write
 from clientctl.cli.parsing import Command
 from clientctl.cli.settings import Settings
 from clientctl.config import VALUE_BYTES_MAX
-from raftd.shared.session_stream.kinds import Kind
+from raftd.shared.session.kinds import Kind
 
 if TYPE_CHECKING:
     from clientctl.cli.output.ranges import RangeOutput

@@ -13,7 +13,7 @@ from raftd.kv.requests.ranges import execute_range
 from raftd.kv.schema.version_rows import Version, version_of
 from raftd.shared.errors import COMPACTED, FUTURE_REVISION, Status
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.session_stream.fast_codec import header_only
+from raftd.shared.session.fast_codec import header_only
 
 
 def apply_write(store: MvccStore, operation: Operation, limits: Limits) -> bytes:

@@ -13,7 +13,7 @@ from raftd.kv.schema.log_entry import Group, Kind
 from raftd.kv.schema.version_rows import Version
 from raftd.kv.schema.write_set import Change, WriteSet
 from raftd.shared.errors import Status
-from raftd.shared.session_stream.fast_codec import found, header_only
+from raftd.shared.session.fast_codec import found, header_only
 
 COPIED_BYTES_MAX: Final = 256 * 1024
 """Bytes of existing values that one group's write set and replies may copy into the log."""

@@ -9,7 +9,7 @@ from typing import Final
 
 from raftd.kv.evaluate.operations import DELETE, PUT, RANGE, Compare, Operation, Txn
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.session_stream.kinds import Kind
+from raftd.shared.session.kinds import Kind
 
 OPERATIONS_MAX: Final = 256
 """A transaction with more compares, or more operations in a branch, would block the leader's event loop for

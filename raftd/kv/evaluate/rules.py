@@ -24,7 +24,7 @@ from raftd.kv.schema.version_rows import Version, varint
 from raftd.kv.schema.write_set import Change
 from raftd.shared.errors import KEY_NOT_FOUND, LEASE_NOT_FOUND, Status
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.session_stream.fast_codec import header_only
+from raftd.shared.session.fast_codec import header_only
 
 _VALUE: Final[int] = rpc_pb2.Compare.VALUE
 _MISSING: Final = Version()

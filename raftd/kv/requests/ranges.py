@@ -23,7 +23,7 @@ from raftd.kv.schema.tables import ROWS_IN_COLUMNS, in_columns, next_rows
 from raftd.kv.schema.version_rows import Live, in_reply, live_revision_keys, varint, without_values
 from raftd.shared.errors import REPLY_TOO_LARGE, Status
 from raftd.shared.pb import kv_pb2, rpc_pb2
-from raftd.shared.session_stream.fast_codec import header_only
+from raftd.shared.session.fast_codec import header_only
 
 _Request = rpc_pb2.RangeRequest
 

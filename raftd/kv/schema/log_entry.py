@@ -20,7 +20,7 @@ from raftd.kv.limits import MAX_COMMANDS_PER_ENTRY
 from raftd.kv.schema.lease_rows import LeaseChange
 from raftd.kv.schema.write_set import GroupResults, ResultFields, WriteSet
 from raftd.shared.encoding.msgpack_packer import pack
-from raftd.shared.session_stream.messages import Kind, Outcome, Result, Written
+from raftd.shared.session.messages import Kind, Outcome, Result, Written
 
 if TYPE_CHECKING:
     from raftd.kv.auth.policy import Policy
@@ -150,7 +150,7 @@ class Applied:
     """The effects of one entry: the results of each group, in order, and what the node needs to know.
 
     A result is the same on every node. Its `body` is the serialized etcd response, with only the revision in
-    its header; the answering node prepends the rest (`raftd.shared.session_stream.fast_codec.header_prefix`).
+    its header; the answering node prepends the rest (`raftd.shared.session.fast_codec.header_prefix`).
     """
 
     results: Sequence[GroupResults]

@@ -9,8 +9,8 @@ from itertools import accumulate, repeat
 from typing import NamedTuple
 
 from raftd.shared.errors import OK
-from raftd.shared.session_stream.fast_codec import header_only
-from raftd.shared.session_stream.messages import Outcome, Written
+from raftd.shared.session.fast_codec import header_only
+from raftd.shared.session.messages import Outcome, Written
 
 ResultFields = tuple[int, int, int, str, bytes, int]
 """The fields of a `Result` as a plain tuple: building a named one costs a tenth of a whole put."""

@@ -7,9 +7,9 @@ from raftd.services.writes import Writes
 from raftd.shared import errors
 from raftd.shared.errors import NOT_DONE_OUTCOME, Status
 from raftd.shared.pb import peer_pb2, rpc_pb2
+from raftd.shared.tls.identity import ADMIN_ROLES
+from raftd.shared.tls.method_roles import admin_needed
 from raftd.shared.transport.call import Call
-from raftd.shared.transport.tls.identity import ADMIN_ROLES
-from raftd.shared.transport.tls.method_roles import admin_needed
 
 Request = rpc_pb2.AlarmRequest
 _GET, _ACTIVATE, _DEACTIVATE = Request.GET, Request.ACTIVATE, Request.DEACTIVATE

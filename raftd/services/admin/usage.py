@@ -7,9 +7,6 @@ from raftd.kv.schema.tables import Reader
 from raftd.node.read import Budget, Cost, Read
 from raftd.services.unary import Unary
 from raftd.shared import errors
-from raftd.shared.clients import limits
-from raftd.shared.clients.registry import Clients
-from raftd.shared.clients.top import top
 from raftd.shared.errors import Status
 from raftd.shared.frontend.backup_age import BackupAge
 from raftd.shared.frontend.parsing import parse
@@ -17,6 +14,9 @@ from raftd.shared.pb import usage_pb2
 from raftd.shared.pb.usage_pb2 import BackupAgeReport, ReportResponse, SizesRequest, TopRequest, TopResponse
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Handler, Service
+from raftd.shared.usage import limits
+from raftd.shared.usage.registry import Clients
+from raftd.shared.usage.top import top
 
 
 class Usage:

@@ -153,7 +153,7 @@ class Authenticator:
         return service
 
     def user_name(self, call: Call) -> str | None:
-        """See `raftd.shared.clients.registry.Clients.user_of`."""
+        """See `raftd.shared.usage.registry.Clients.user_of`."""
         policy = self._node.policy
         if token := token_in(call.metadata):
             known = self._verified(policy, token) if policy.enabled else None

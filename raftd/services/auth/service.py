@@ -24,9 +24,9 @@ from raftd.shared.errors import Status
 from raftd.shared.etcd.token_format import CALLER_METADATA
 from raftd.shared.frontend.backup_age import BackupAge
 from raftd.shared.pb import auth_pb2
+from raftd.shared.tls.identity import Role
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Handler, Service
-from raftd.shared.transport.tls.identity import Role
 
 _ALL_KEYS: Final = Permission(auth_pb2.Permission.READWRITE, b"", b"\0")
 _UNVERIFIED: Final = errors.Error(

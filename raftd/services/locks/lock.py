@@ -4,7 +4,7 @@ from raftd.services.locks.wait_queue import KeyQueues
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb import lock_pb2, rpc_pb2
-from raftd.shared.session_stream.messages import Kind
+from raftd.shared.session.messages import Kind
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
 

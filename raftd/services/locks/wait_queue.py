@@ -22,7 +22,7 @@ from raftd.shared.errors import Status
 from raftd.shared.etcd import lock_recipe
 from raftd.shared.log import get_logger
 from raftd.shared.pb import kv_pb2, rpc_pb2
-from raftd.shared.session_stream.messages import Kind
+from raftd.shared.session.messages import Kind
 from raftd.shared.transport.call import Call
 from raftd.watch.hub import Watcher, WatchersOutbox
 from raftd.watch.publisher import Publisher

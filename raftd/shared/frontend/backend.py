@@ -6,7 +6,7 @@ from typing import Protocol
 from raftd.shared import errors
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveResponse, RangeRequest, TxnRequest
-from raftd.shared.session_stream.messages import Kind
+from raftd.shared.session.messages import Kind
 from raftd.shared.transport.call import Call
 
 

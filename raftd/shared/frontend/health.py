@@ -3,14 +3,14 @@
 from collections.abc import Callable, Sequence
 
 from raftd.shared import errors, limits
-from raftd.shared.clients.client import limit_reached
-from raftd.shared.clients.shares import has_share
+from raftd.shared.admission.shares import has_share
 from raftd.shared.errors import Status
 from raftd.shared.frontend.backend import Leadership
 from raftd.shared.pb import health_pb2
 from raftd.shared.pb.health_pb2 import HealthCheckRequest, HealthCheckResponse
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
+from raftd.shared.usage.client import limit_reached
 
 
 class Health:

@@ -9,8 +9,8 @@ from raftd.shared.frontend.parsing import off_trio_if_large, parse
 from raftd.shared.frontend.range_stream import stream_range
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.session_stream.fast_codec import begins_with_write
-from raftd.shared.session_stream.messages import Kind
+from raftd.shared.session.fast_codec import begins_with_write
+from raftd.shared.session.messages import Kind
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Handler, Service, Start
 

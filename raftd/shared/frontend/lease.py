@@ -7,7 +7,7 @@ from functools import partial
 from raftd.shared import limits
 from raftd.shared.frontend.backend import Backend
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.session_stream.messages import Kind
+from raftd.shared.session.messages import Kind
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Handler, Service, Start
 from raftd.shared.transport.stream import StreamEnded

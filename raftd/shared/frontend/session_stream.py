@@ -11,10 +11,10 @@ from contextlib import suppress
 import trio
 
 from raftd.shared import limits
-from raftd.shared.clients.stream_meter import Flight, StreamMeter
+from raftd.shared.admission.batches import Flight, StreamMeter
+from raftd.shared.frontend.session_replies import MemoryBudget, Replies
 from raftd.shared.pb.session_pb2 import Request
-from raftd.shared.session_stream.messages import Batch, Read, batches_of, reads_of
-from raftd.shared.session_stream.replies import MemoryBudget, Replies
+from raftd.shared.session.messages import Batch, Read, batches_of, reads_of
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.stream import ServedStream, StreamEnded
 

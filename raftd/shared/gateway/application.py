@@ -12,9 +12,7 @@ import trio
 from google.protobuf.message import Message
 
 from raftd.shared import errors
-from raftd.shared.clients.client import host_of, limit_reached
-from raftd.shared.clients.registry import Clients
-from raftd.shared.clients.shares import has_share
+from raftd.shared.admission.shares import has_share
 from raftd.shared.errors import Status
 from raftd.shared.etcd.version import CLUSTER_VERSION, ETCD_VERSION
 from raftd.shared.gateway import limits
@@ -22,9 +20,11 @@ from raftd.shared.gateway.calls import call_stream, call_unary, http_call, statu
 from raftd.shared.gateway.encoding import compact, parse, render
 from raftd.shared.gateway.exchange import ClientLeft, Exchange
 from raftd.shared.gateway.routes import Route
+from raftd.shared.tls.limits import CERTIFICATES_POLL_S
 from raftd.shared.transport.call import Call
-from raftd.shared.transport.options import CERTIFICATES_POLL_S
 from raftd.shared.transport.server.asgi import Receive, Scope, Send
+from raftd.shared.usage.client import host_of, limit_reached
+from raftd.shared.usage.registry import Clients
 
 HealthPage = Callable[[bytes], Awaitable[tuple[int, str]]]
 """Takes the query string of /health, and returns the HTTP status and body."""

@@ -9,17 +9,17 @@ import trio
 from google.protobuf.message import Message
 
 from raftd.shared import errors
-from raftd.shared.clients.limits import LARGE_REQUEST_BYTES
-from raftd.shared.clients.registry import is_long
 from raftd.shared.errors import Status, status_for
 from raftd.shared.gateway import limits
 from raftd.shared.gateway.routes import Route
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.http2.flow_control import Stream
+from raftd.shared.tls.identity import Identity
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.server.grpc_server import log_unexpected
 from raftd.shared.transport.service import Method
-from raftd.shared.transport.tls.identity import Identity
+from raftd.shared.usage.limits import LARGE_REQUEST_BYTES
+from raftd.shared.usage.registry import is_long
 
 
 def http_call(method: Method, peer: str, metadata: Mapping[str, str], identity: Identity | None) -> Call:

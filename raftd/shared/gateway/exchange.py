@@ -12,9 +12,9 @@ from raftd.shared.etcd.token_format import TOKEN_METADATA
 from raftd.shared.gateway import limits
 from raftd.shared.gateway.encoding import compact, render
 from raftd.shared.gateway.origin_checks import check_host, check_site
+from raftd.shared.tls.identity import Identity
 from raftd.shared.transport.options import HTTP_IDLE_S
 from raftd.shared.transport.server.asgi import Receive, Scope, Send
-from raftd.shared.transport.tls.identity import Identity
 
 HTTP_STATUSES: Final = {
     errors.CANCELLED: 499,

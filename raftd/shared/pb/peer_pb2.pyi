@@ -143,7 +143,7 @@ class ForwardRequest(_message.Message):
     REQUEST_FIELD_NUMBER: _builtins.int
     USER_FIELD_NUMBER: _builtins.int
     kind: _builtins.int
-    """A command without a session, as it will be stored in the log: its kind (`raftd/shared/session_stream/kinds.py`)
+    """A command without a session, as it will be stored in the log: its kind (`raftd/shared/session/kinds.py`)
     and its etcd request.
     """
     remaining_ms: _builtins.int

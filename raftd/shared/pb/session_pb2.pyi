@@ -5,7 +5,7 @@ The session stream, the data plane of our own clients and of proxyd: numbered, e
 commands and batched reads, many sessions on one stream.
 
 The payloads are msgpack, not protobuf: one call into C packs or unpacks a batch of hundreds, whereas each message
-object would cost Python a microsecond. `raftd/shared/session_stream/messages.py` has the types.
+object would cost Python a microsecond. `raftd/shared/session/messages.py` has the types.
 """
 
 from collections import abc as _abc

@@ -4,7 +4,7 @@ import ctypes
 import gc
 from typing import Final
 
-from raftd.shared.process.memory import scaled
+from raftd.shared.budgets import scaled
 
 KEPT_BYTES: Final = scaled(64 << 20)
 """How much free memory the process may keep."""

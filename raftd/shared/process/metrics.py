@@ -12,11 +12,11 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector
 
-from raftd.shared.clients.registry import Clients
 from raftd.shared.errors import CODE_NAMES, OK
 from raftd.shared.process.histogram import Histogram
 from raftd.shared.process.log_output import LogOutput
 from raftd.shared.transport.server.call_counters import Traffic
+from raftd.shared.usage.registry import Clients
 
 OF_EVERY_PROCESS: Final[tuple[Collector, ...]] = (PROCESS_COLLECTOR, PLATFORM_COLLECTOR, GC_COLLECTOR)
 

@@ -18,7 +18,7 @@ from typing import Final, TypeVar
 
 import trio
 
-from raftd.shared.transport.polling import Poller
+from raftd.shared.tasks.polling import Poller
 
 _T = TypeVar("_T")
 CallFromThread = Callable[[Callable[[], object]], None]

@@ -6,7 +6,6 @@ from typing import Any, Final
 
 import trio
 
-from raftd.shared.clients.client import NOBODY, Client
 from raftd.shared.errors import (
     CANCELLED,
     DEADLINE_EXCEEDED,
@@ -16,10 +15,11 @@ from raftd.shared.errors import (
     without_groups,
 )
 from raftd.shared.http2.chunks import Serialized
+from raftd.shared.tls.identity import Identity
 from raftd.shared.transport.http2_stream import StreamMessages, decoded
 from raftd.shared.transport.service import Handler, Method, Start
 from raftd.shared.transport.stream import StreamEnded
-from raftd.shared.transport.tls.identity import Identity
+from raftd.shared.usage.client import NOBODY, Client
 
 Metadata = tuple[tuple[str, str | bytes], ...]
 LogFailure = Callable[[str, BaseException], None]
@@ -60,7 +60,7 @@ class Call(StreamMessages):
     user: str = ""
     """The authenticated user, if authentication is enabled."""
     client: Client = NOBODY
-    """Whom the call is accounted to (`raftd.shared.clients.registry`), which also sets the next three."""
+    """Whom the call is accounted to (`raftd.shared.usage.registry`), which also sets the next three."""
     is_long = False
     """True for a stream, and for a call that waits for a lock."""
     began_at = 0.0

@@ -10,7 +10,7 @@ from google.protobuf.message import DecodeError
 from raftd.shared.errors import INTERNAL, Status
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.http2.flow_control import Stream
-from raftd.shared.transport.interrupts import uninterrupted
+from raftd.shared.tasks.interrupts import uninterrupted
 from raftd.shared.transport.options import STREAM_BYTES, STREAM_MESSAGES
 
 _Take = Callable[[list[Any]], Sequence[Any] | None]

@@ -5,9 +5,9 @@ from collections.abc import Sequence
 from raftd.shared.errors import CANCELLED, Status
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.http2.flow_control import Stream
+from raftd.shared.tasks.polling import Poller
 from raftd.shared.transport.call import Call, LogFailure
 from raftd.shared.transport.http2_stream import StreamMessages
-from raftd.shared.transport.polling import Poller
 from raftd.shared.transport.service import Handler, Method
 from raftd.shared.transport.stream import StreamEnded
 

@@ -12,8 +12,8 @@ from typing import Final
 
 import trio
 
-from raftd.shared.transport.interrupts import uninterrupted
-from raftd.shared.transport.polling import Poller
+from raftd.shared.tasks.interrupts import uninterrupted
+from raftd.shared.tasks.polling import Poller
 
 _READ_BYTES: Final = 64 * 1024
 """One read can contain hundreds of small calls, and nothing else runs until all have started. With four times

@@ -7,8 +7,8 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import wraps
 from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, cast
 
-from raftd.shared.clients.client import Client
 from raftd.shared.errors import Status
+from raftd.shared.usage.client import Client
 
 _P = ParamSpec("_P")
 

@@ -3,8 +3,8 @@
 from typing import Any
 
 from raftd.shared.http2.connection import Connection
+from raftd.shared.tasks.polling import Poller
 from raftd.shared.transport.options import MAX_WRITE_BYTES
-from raftd.shared.transport.polling import Poller
 from raftd.shared.transport.sockets import Socket
 
 

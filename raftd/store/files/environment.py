@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 import lmdb
 
 from raftd.kv.schema.tables import COUNTED
-from raftd.shared.process import memory
+from raftd.shared import budgets as memory
 from raftd.shared.process.histogram import Histogram
 from raftd.store.errors import Damaged, StoreRefused
 from raftd.store.files.address_space import map_size_within

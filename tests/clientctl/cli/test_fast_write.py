@@ -14,7 +14,7 @@ from raftd.shared.errors import Status
 from raftd.shared.pb.kv_pb2 import KeyValue
 from raftd.shared.pb.rpc_pb2 import RangeRequest, RangeResponse
 from raftd.shared.pb.session_pb2 import Reply, Request
-from raftd.shared.session_stream.messages import Kind, Outcome, Result, encode_reply
+from raftd.shared.session.messages import Kind, Outcome, Result, encode_reply
 from tests.clientctl.served import served
 from tests.clientctl.servers import Network, Node, Store
 from tests.support.session_messages import asked

@@ -18,7 +18,7 @@ from raftd.shared import errors
 from raftd.shared.pb.auth_pb2 import Permission
 from raftd.shared.pb.rpc_pb2 import LeaseGrantRequest, LeaseGrantResponse, Member, MemberListResponse
 from raftd.shared.pb.session_pb2 import Reply, Request
-from raftd.shared.session_stream.messages import Batch, Kind, Outcome, Result, encode_reply, encode_request
+from raftd.shared.session.messages import Batch, Kind, Outcome, Result, encode_reply, encode_request
 from tests.clientctl.servers import Network, Node, Store
 from tests.support.session_messages import answered, asked
 

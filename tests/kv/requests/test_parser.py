@@ -12,8 +12,8 @@ from raftd.services.request_decoding import check_command
 from raftd.shared.errors import TOO_MANY_OPERATIONS, Status
 from raftd.shared.etcd.transactions import is_read_only
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.session_stream.fast_codec import begins_with_write
-from raftd.shared.session_stream.messages import Kind
+from raftd.shared.session.fast_codec import begins_with_write
+from raftd.shared.session.messages import Kind
 from tests.kv.operations import random_delete_range, random_put, random_txn
 from tests.kv.requests.test_validation import op_get, op_put, txn
 

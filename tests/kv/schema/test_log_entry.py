@@ -22,7 +22,7 @@ from raftd.kv.schema.log_entry import (
 )
 from raftd.kv.schema.metadata import MEMBERS_KEY, STATE
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.session_stream.fast_codec import (
+from raftd.shared.session.fast_codec import (
     header_only,
     header_prefix,
     headers_only,

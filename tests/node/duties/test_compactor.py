@@ -16,7 +16,7 @@ from raftd.node.proposals import Refusal
 from raftd.node.writer_link import Apply, Report
 from raftd.shared import errors
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.session_stream.messages import Kind
+from raftd.shared.session.messages import Kind
 from raftd.store import Flushed, Store, WriteJob
 from tests.node.harness import InlineWriter, Nodes, running_nodes, submit
 

@@ -19,7 +19,7 @@ from raftd.node.proposals import Refusal
 from raftd.node.read import Read, run_read
 from raftd.shared import errors
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.session_stream.messages import Kind
+from raftd.shared.session.messages import Kind
 from tests.node.harness import Nodes, running_nodes, submit
 
 ELECTION_TIMEOUT_MS = 300

@@ -20,7 +20,7 @@ from raftd.shared.errors import NOT_DONE_OUTCOME, Status
 from raftd.shared.limits import MIB
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.peer_pb2 import AlarmReply, AlarmRequest
-from raftd.shared.session_stream.messages import Kind, Outcome
+from raftd.shared.session.messages import Kind, Outcome
 from raftd.store import Space, Store
 from tests.node.serving import KV, Member, Members, serving, until
 from tests.node.test_monitoring import metrics, pages

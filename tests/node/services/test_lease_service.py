@@ -9,7 +9,7 @@ from raftd.kv.limits import LIMITS
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2, session_pb2
-from raftd.shared.session_stream.messages import Batch, Command, Kind, Result, encode_request
+from raftd.shared.session.messages import Batch, Command, Kind, Result, encode_request
 from tests.node.serving import Member, Members, serving
 from tests.support.session_messages import answered
 

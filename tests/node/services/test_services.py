@@ -17,7 +17,7 @@ from raftd.shared.errors import NOT_DONE_OUTCOME, UNKNOWN_OUTCOME, Status
 from raftd.shared.etcd.version import ETCD_VERSION
 from raftd.shared.pb import health_pb2, rpc_pb2, session_pb2, table_pb2
 from raftd.shared.process.daemon import EXIT_OK
-from raftd.shared.session_stream.messages import Batch, Command, Kind, encode_request
+from raftd.shared.session.messages import Batch, Command, Kind, encode_request
 from raftd.shared.transport.stream import StreamEnded
 from tests.node.serving import BOUND_S, KV, Member, Members, serving, until
 

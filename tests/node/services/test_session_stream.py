@@ -18,9 +18,9 @@ from raftd.services.response_header import Headers
 from raftd.services.session_stream import SessionStream, SessionStreams
 from raftd.services.writes import Writes
 from raftd.shared import errors, limits
+from raftd.shared.frontend import session_replies as replies
 from raftd.shared.pb import rpc_pb2, session_pb2
-from raftd.shared.session_stream import replies
-from raftd.shared.session_stream.messages import (
+from raftd.shared.session.messages import (
     Batch,
     Command,
     Kind,

@@ -9,8 +9,8 @@ from raftd.peers import links
 from raftd.services.peer import PeerService
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.frontend import limits as unary_limits
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.unary import limits as unary_limits
 from tests.auth.conftest import cheap_hashes  # noqa: F401
 from tests.auth.test_authentication import error_of, with_users
 from tests.node.serving import KV, serving, until

@@ -20,7 +20,7 @@ from raftd.services.writes import Writes
 from raftd.shared import errors, limits
 from raftd.shared.errors import NOT_DONE_OUTCOME, UNKNOWN_OUTCOME, Status
 from raftd.shared.pb import peer_pb2
-from raftd.shared.session_stream.messages import Kind
+from raftd.shared.session.messages import Kind
 
 Reply = peer_pb2.ForwardReply
 

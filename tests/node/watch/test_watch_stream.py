@@ -19,7 +19,7 @@ from raftd.shared.errors import Status
 from raftd.shared.frontend.send_pacing import SendPacing, send_at_once
 from raftd.shared.frontend.watch_rules import DUPLICATE_ID_TEXT, EMPTY_RANGE_TEXT, EventOptions
 from raftd.shared.pb import kv_pb2, rpc_pb2
-from raftd.shared.session_stream.messages import Kind
+from raftd.shared.session.messages import Kind
 from raftd.watch.event_buffer import EventBuffer
 from raftd.watch.hub import CatchUp, EventBatch, Hub, Watcher, WatchersOutbox
 from raftd.watch.publisher import Publisher

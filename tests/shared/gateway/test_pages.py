@@ -165,8 +165,8 @@ async def test_a_connection_stays_open_between_two_requests(monkeypatch: pytest.
 def test_a_client_with_both_versions_gets_http2() -> None:
     """Balancers offer both, and carry gRPC."""
     from clientctl.internal.certificate_authority import Authority
-    from raftd.shared.transport.tls import contexts
-    from raftd.shared.transport.tls.identity import Role
+    from raftd.shared.tls import contexts
+    from raftd.shared.tls.identity import Role
     from tests.shared.certificates import issue, period
 
     authority = Authority.make("both", period())

@@ -10,8 +10,8 @@ from cryptography import x509
 
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.transport.tls.access_control import Guard
-from raftd.shared.transport.tls.identity import (
+from raftd.shared.tls.access_control import Guard
+from raftd.shared.tls.identity import (
     CLIENT_ROLES,
     IDENTITY_METADATA,
     USER_METADATA,
@@ -19,10 +19,10 @@ from raftd.shared.transport.tls.identity import (
     Role,
     forwarded,
 )
-from raftd.shared.transport.tls.loader import CertificateRefused, Usage
-from raftd.shared.transport.tls.options import CertificateFiles
-from raftd.shared.transport.tls.refusal_log import RefusalLog
-from raftd.shared.transport.tls.reloader import Certificates
+from raftd.shared.tls.loader import CertificateRefused, Usage
+from raftd.shared.tls.options import CertificateFiles
+from raftd.shared.tls.refusal_log import RefusalLog
+from raftd.shared.tls.reloader import Certificates
 from tests.shared.certificates import SERVING
 from tests.shared.etcd_certificates import TOOLS, EtcdAuthority
 

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftd.shared.transport.tls import loader
-from raftd.shared.transport.tls.loader import CertificateRefused
+from raftd.shared.tls import loader
+from raftd.shared.tls.loader import CertificateRefused
 
 
 def test_a_key_that_others_can_read_is_refused_unless_nobody_can_change_that(

@@ -30,21 +30,21 @@ from raftd.shared.pb import (
     table_pb2,
     usage_pb2,
 )
+from raftd.shared.tls import access_control as guard
+from raftd.shared.tls import steady_clock
+from raftd.shared.tls.access_control import Guard
+from raftd.shared.tls.contexts import client_context
+from raftd.shared.tls.credentials import TlsCredentials
+from raftd.shared.tls.identity import CLIENT_ROLES, IDENTITY_METADATA, Identity, Role
+from raftd.shared.tls.limits import REFUSAL_LINES, REFUSAL_WINDOW_S
+from raftd.shared.tls.loader import Usage
+from raftd.shared.tls.method_roles import ALLOWED_ROLES
+from raftd.shared.tls.refusal_log import RefusalLog
+from raftd.shared.tls.reloader import Certificates
 from raftd.shared.transport import options
 from raftd.shared.transport.client.channel import connect
-from raftd.shared.transport.options import REFUSAL_LINES, REFUSAL_WINDOW_S
 from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.transport.service import path_of
-from raftd.shared.transport.tls import access_control as guard
-from raftd.shared.transport.tls import steady_clock
-from raftd.shared.transport.tls.access_control import Guard
-from raftd.shared.transport.tls.contexts import client_context
-from raftd.shared.transport.tls.credentials import TlsCredentials
-from raftd.shared.transport.tls.identity import CLIENT_ROLES, IDENTITY_METADATA, Identity, Role
-from raftd.shared.transport.tls.loader import Usage
-from raftd.shared.transport.tls.method_roles import ALLOWED_ROLES
-from raftd.shared.transport.tls.refusal_log import RefusalLog
-from raftd.shared.transport.tls.reloader import Certificates
 from tests.shared.certificates import (
     CALLING,
     CLUSTER,
@@ -342,7 +342,7 @@ async def test_open_streams_end_with_their_certificate(
                         listener.files.revoked.write_bytes(list_pem(listener.callers, alice))
                         await listener.certificates.reload()
                     else:
-                        monkeypatch.setattr("raftd.shared.transport.tls.access_control.datetime", LaterClock)
+                        monkeypatch.setattr("raftd.shared.tls.access_control.datetime", LaterClock)
                         later = SimpleNamespace(now=lambda: LaterClock.now(UTC), follow=lambda: None)
                         monkeypatch.setattr(listener.certificates, "steady_time", later)
                         listener.certificates.changed.set()
@@ -402,7 +402,7 @@ async def test_a_clock_that_jumps_ends_no_connection(
     ):
         await channel.unary(UNARY, PUT, timeout=BOUND_S)
         for module in ("access_control", "steady_clock"):
-            monkeypatch.setattr(f"raftd.shared.transport.tls.{module}.datetime", clock)
+            monkeypatch.setattr(f"raftd.shared.tls.{module}.datetime", clock)
         for _ in range(3):
             steady.follow()
             await channel.unary(UNARY, PUT, timeout=BOUND_S)
@@ -438,7 +438,7 @@ def test_every_method_has_a_row() -> None:
 
 def test_refusals_are_logged_in_bounded_number(monkeypatch: pytest.MonkeyPatch) -> None:
     now = 1000.0
-    monkeypatch.setattr("raftd.shared.transport.tls.refusal_log.time.monotonic", lambda: now)
+    monkeypatch.setattr("raftd.shared.tls.refusal_log.time.monotonic", lambda: now)
     refusals = RefusalLog()
     with structlog.testing.capture_logs() as logs:
         for number in range(REFUSAL_LINES + 5):

@@ -6,7 +6,7 @@ import socket
 import pytest
 from structlog.testing import capture_logs
 
-from raftd.shared.process import memory
+from raftd.shared import budgets as memory
 from raftd.shared.transport.server import listener as listeners
 from raftd.shared.transport.server.descriptors import Priority, first_reserved, raise_soft_limit
 

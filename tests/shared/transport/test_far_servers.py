@@ -10,10 +10,10 @@ import trio
 from trio.testing import MockClock
 
 from raftd.shared.errors import UNAVAILABLE, Status
+from raftd.shared.tls.credentials import TlsCredentials
+from raftd.shared.tls.identity import Role
 from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.options import CONNECT_S, CONNECT_S_MAX
-from raftd.shared.transport.tls.credentials import TlsCredentials
-from raftd.shared.transport.tls.identity import Role
 from tests.shared.certificates import issue
 from tests.shared.service import UNARY
 from tests.shared.tls.test_tls import PUT, Listener

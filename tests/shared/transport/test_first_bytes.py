@@ -9,11 +9,11 @@ import structlog.testing
 import trio
 
 from raftd.shared.errors import UNAVAILABLE, Status
+from raftd.shared.tls.access_control import Guard
+from raftd.shared.tls.refusal_log import RefusalLog
 from raftd.shared.transport import options
 from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.server import grpc_server
-from raftd.shared.transport.tls.access_control import Guard
-from raftd.shared.transport.tls.refusal_log import RefusalLog
 from tests.shared.http import get
 from tests.shared.service import BOUND_S, UNARY, Host, call, hosting
 
@@ -129,8 +129,8 @@ async def test_a_server_that_hangs_is_unavailable(monkeypatch):
 def test_alpn_is_offered():
     """Go's clients refuse a server without it."""
     from clientctl.internal.certificate_authority import Authority
-    from raftd.shared.transport.tls import contexts
-    from raftd.shared.transport.tls.identity import Role
+    from raftd.shared.tls import contexts
+    from raftd.shared.tls.identity import Role
     from tests.shared.certificates import issue, period
 
     authority = Authority.make("both", period())

@@ -4,7 +4,7 @@ import functools
 
 from trio.lowlevel import currently_ki_protected
 
-from raftd.shared.transport.interrupts import uninterrupted
+from raftd.shared.tasks.interrupts import uninterrupted
 
 
 async def test_ctrl_c_waits_for_a_function() -> None:

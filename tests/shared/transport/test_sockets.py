@@ -7,9 +7,9 @@ import trio
 from trio.testing import assert_checkpoints, assert_no_checkpoints
 
 from clientctl.internal.certificate_authority import Authority
+from raftd.shared.tls.contexts import client_context, server_context
 from raftd.shared.transport.server.listener import ACCEPTS_PER_ROUND, listen
 from raftd.shared.transport.sockets import Socket, handshake
-from raftd.shared.transport.tls.contexts import client_context, server_context
 from tests.shared.certificates import issue, period
 
 

@@ -12,6 +12,9 @@ from google.protobuf.descriptor import MethodDescriptor
 
 from raftd.shared.errors import DEADLINE_EXCEEDED, NOT_DONE_OUTCOME, UNAVAILABLE, Status
 from raftd.shared.settings.unix_urls import server_name, socket_path
+from raftd.shared.tls.contexts import client_context
+from raftd.shared.tls.credentials import TlsCredentials
+from raftd.shared.tls.handshake_errors import FAILED, explained
 from raftd.shared.transport.call import NOT_CONNECTED_TEXT
 from raftd.shared.transport.client.addresses import connect_to_any, resolve
 from raftd.shared.transport.client.connection import DialedConnection, DialedStream, NotTaken
@@ -26,9 +29,6 @@ from raftd.shared.transport.options import (
 )
 from raftd.shared.transport.service import Method
 from raftd.shared.transport.sockets import Socket, detach_socket, handshake
-from raftd.shared.transport.tls.contexts import client_context
-from raftd.shared.transport.tls.credentials import TlsCredentials
-from raftd.shared.transport.tls.handshake_errors import FAILED, explained
 
 _Result = TypeVar("_Result")
 CredentialsSource = TlsCredentials | Callable[[], Awaitable[TlsCredentials]] | None

@@ -16,10 +16,10 @@ from raftd.shared.http2.flow_control import Stream
 from raftd.shared.http2.frames import ErrorCode
 from raftd.shared.http2.grpc import Metadata, request_block, timeout_header
 from raftd.shared.http2.header_blocks import encoded
+from raftd.shared.tasks.interrupts import uninterrupted
 from raftd.shared.transport.call import OUTCOME_TRAILER, text_metadata
 from raftd.shared.transport.client.ping_backoff import COMPLAINT, complained, ping_pause_s
 from raftd.shared.transport.http2_stream import StreamMessages
-from raftd.shared.transport.interrupts import uninterrupted
 from raftd.shared.transport.options import CALL_BLOCK_CACHE_SIZE, Liveness
 from raftd.shared.transport.service import Method
 from raftd.shared.transport.sockets import REPLIES_READ_BYTES, Socket

@@ -6,11 +6,11 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from raftd.shared.errors import UNAVAILABLE, Status
+from raftd.shared.tls.limits import CERTIFICATES_POLL_S
 from raftd.shared.transport.call import Call
-from raftd.shared.transport.options import CERTIFICATES_POLL_S
 
 if TYPE_CHECKING:  # it imports the certificate library, which a plaintext client does not need
-    from raftd.shared.transport.tls.access_control import Guard
+    from raftd.shared.tls.access_control import Guard
 
 
 STOPPING_TEXT: Final = "the server is stopping"

@@ -4,9 +4,9 @@ because every call updates them; `raftd.shared.process.metrics` turns them into 
 from collections.abc import Iterator
 from typing import Protocol
 
-from raftd.shared.clients.registry import Clients
 from raftd.shared.errors import CODE_NAMES
 from raftd.shared.transport.service import Method
+from raftd.shared.usage.registry import Clients
 
 
 class MethodCalls:

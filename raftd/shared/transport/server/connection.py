@@ -6,11 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from raftd.shared.clients import limits
-from raftd.shared.clients.audit_log import Caller
-from raftd.shared.clients.client import CONNECTION, NOBODY, Client, address_of
-from raftd.shared.clients.eviction import Candidate
-from raftd.shared.clients.registry import Clients
+from raftd.shared.admission.eviction import Candidate
 from raftd.shared.errors import (
     CANCELLED,
     INTERNAL,
@@ -37,6 +33,10 @@ from raftd.shared.transport.server.http2_asgi import Page
 from raftd.shared.transport.server.served_call import ServedCall
 from raftd.shared.transport.sockets import Socket
 from raftd.shared.transport.write_coalescing import Output
+from raftd.shared.usage import limits
+from raftd.shared.usage.audit_log import Caller
+from raftd.shared.usage.client import CONNECTION, NOBODY, Client, address_of
+from raftd.shared.usage.registry import Clients
 
 if TYPE_CHECKING:
     from raftd.shared.transport.server.grpc_server import Server
@@ -175,7 +175,7 @@ class ServedConnection:
         return Candidate(self, name, bool(self._http2.streams), self._used_at)
 
     def evict(self) -> None:
-        """See `raftd.shared.clients.eviction.Closable`."""
+        """See `raftd.shared.admission.eviction.Closable`."""
         text = "this client holds too much of the limit of open connections"
         self._http2.go_away(self._http2.last_stream, ErrorCode.NO_ERROR, text)
         self._output.send()

@@ -9,7 +9,7 @@ from contextlib import suppress
 from enum import Enum
 from typing import Final
 
-from raftd.shared.process import memory
+from raftd.shared import budgets as memory
 
 RESERVED_MAX: Final = 512
 """The descriptors that clients cannot use; a quarter of the limit if that is less."""

@@ -1,6 +1,6 @@
 """A gRPC server on Trio's own sockets, which also serves HTTP/1.1 on the same ports.
 
-A task accepts each connection and detects its protocol. After that, `raftd.shared.transport.polling` calls
+A task accepts each connection and detects its protocol. After that, `raftd.shared.tasks.polling` calls
 the connection whenever it is readable. `raftd.shared.transport.call` is the handler's view of a call.
 """
 
@@ -13,13 +13,15 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import trio
 
-from raftd.shared.clients.client import HOST, address_of, host_of
-from raftd.shared.clients.eviction import Candidate
-from raftd.shared.clients.lanes import Lane
-from raftd.shared.clients.registry import is_long, name_of
+from raftd.shared.admission.eviction import Candidate
+from raftd.shared.admission.lanes import Lane
+from raftd.shared.budgets import scaled
 from raftd.shared.http2.frames import PREFACE
 from raftd.shared.log import get_logger
-from raftd.shared.process.memory import scaled
+from raftd.shared.tls.contexts import server_context
+from raftd.shared.tls.handshake_errors import explained
+from raftd.shared.tls.identity import Identity
+from raftd.shared.tls.limits import CERTIFICATES_POLL_S
 from raftd.shared.transport import options
 from raftd.shared.transport.call import LogFailure
 from raftd.shared.transport.server.active_calls import Calls
@@ -33,12 +35,11 @@ from raftd.shared.transport.server.listener import Listener, listen
 from raftd.shared.transport.server.send_buffers import SendBuffers
 from raftd.shared.transport.service import Handler, Method, Service, Start
 from raftd.shared.transport.sockets import Socket, detach_socket, handshake
-from raftd.shared.transport.tls.contexts import server_context
-from raftd.shared.transport.tls.handshake_errors import explained
-from raftd.shared.transport.tls.identity import Identity
+from raftd.shared.usage.client import HOST, address_of, host_of
+from raftd.shared.usage.registry import is_long, name_of
 
 if TYPE_CHECKING:  # it imports the certificate library, which a plaintext client does not need
-    from raftd.shared.transport.tls.access_control import Guard
+    from raftd.shared.tls.access_control import Guard
 
 TLS_RECORD: Final = b"\x16\x03"
 """The first bytes of a client that speaks TLS."""
@@ -301,7 +302,7 @@ class Server:
         """Until cancelled: close connections gracefully before their clients' certificates expire."""
         guard = self.guard
         while guard is not None and guard.certificates is not None:
-            with trio.move_on_after(options.CERTIFICATES_POLL_S):
+            with trio.move_on_after(CERTIFICATES_POLL_S):
                 await guard.certificates.changed.wait()
             for served in list(self.connections):
                 if guard.expires_soon(served.certificate):

@@ -87,7 +87,7 @@ class Http1Connection:
         return self._idle is not None
 
     def evict(self) -> None:
-        """See `raftd.shared.clients.eviction.Closable`."""
+        """See `raftd.shared.admission.eviction.Closable`."""
         self.close()
         self._socket.close()  # the descriptor is needed now
 

@@ -13,7 +13,7 @@ import trio
 
 from raftd.shared.log import get_logger
 from raftd.shared.settings.unix_urls import socket_path
-from raftd.shared.transport.options import REFUSAL_WINDOW_S
+from raftd.shared.tls.limits import REFUSAL_WINDOW_S
 from raftd.shared.transport.server.descriptors import Priority, first_reserved
 
 ACCEPTS_PER_ROUND: Final = 16

@@ -4,15 +4,15 @@ import math
 import time
 from typing import TYPE_CHECKING
 
-from raftd.shared.clients import limits
-from raftd.shared.clients.client import limit_reached
-from raftd.shared.clients.lanes import Lane, Waiter
-from raftd.shared.clients.operations import is_read
-from raftd.shared.clients.registry import Clients
-from raftd.shared.clients.reply_budget import Deferred
+from raftd.shared.admission.lanes import Lane, Waiter
+from raftd.shared.admission.unsent import Deferred
 from raftd.shared.http2.flow_control import Stream
 from raftd.shared.limits import MIB
 from raftd.shared.transport.call import Call, Metadata
+from raftd.shared.usage import limits
+from raftd.shared.usage.client import limit_reached
+from raftd.shared.usage.operations import is_read
+from raftd.shared.usage.registry import Clients
 
 if TYPE_CHECKING:
     from raftd.shared.transport.server.connection import ServedConnection

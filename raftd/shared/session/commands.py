@@ -1,0 +1,393 @@
+"""Tracks pending commands by session, as a state machine without I/O.
+
+Each command arrives with the sequence number that its session assigned. It is retried under that number, on
+one stream after another, until its result arrives or its deadline passes. Called by
+`raftd.shared.session.pending`.
+
+Invariants:
+- A pending command is in exactly one of its session's `unsent` and `sent`; a finished one is in neither.
+- A session is in `_ready` if it has unsent commands, and in `_sessions` if it has any commands.
+- A command gets exactly one result, unless it is withdrawn. It goes to the session's latest `finish`.
+- A failure is reported as "not done" only if no attempt can have entered the log. A server's "not done"
+  covers one attempt, and says nothing about earlier ones.
+- Retrying a command under its number is always safe: the cluster executes each number at most once, and never
+  one below a `first_outstanding` that it has seen.
+"""
+
+from collections import OrderedDict
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field
+from itertools import chain, groupby, islice
+from operator import attrgetter, itemgetter
+from typing import Final
+
+from raftd.shared import errors
+from raftd.shared.session.deadlines import is_too_late_to_retry, remaining_ms
+from raftd.shared.session.limits import COMMAND_BYTES_OVERHEAD, PipelineLimits
+from raftd.shared.session.messages import Batch, Kind, Outcome, Result, Written
+from raftd.shared.session.totals import ReplySummary, Totals
+
+PendingCommand = tuple[int, int, bytes, float]
+"""A pending command: sequence number, kind, serialized request, deadline (inf for none)."""
+Results = Sequence[Result] | Written
+"""Individual results, or the results of several puts packed into one `Written`."""
+Finish = Callable[[Results], None]
+"""A callback that receives one session's results. An empty `Written` means that another callback has replaced
+this one, and no more results will follow."""
+Ended = tuple[Finish, Results]
+"""A callback and its results. Delivery is deferred until the state is consistent, because the callback may
+add commands."""
+
+_DEFINITE: Final = int(Outcome.DEFINITE)
+_SESSION: Final = attrgetter("session")
+# The fields of `PendingCommand`.
+_NUMBER: Final = itemgetter(0)
+_DEADLINE: Final = itemgetter(3)
+
+# Rejections with these codes are deterministic: every node would give the same one at any time. So they prove
+# that no other node executed the command.
+_REFUSED_EVERYWHERE = frozenset(
+    {
+        errors.INVALID_ARGUMENT,
+        errors.OUT_OF_RANGE,
+        errors.FAILED_PRECONDITION,
+        errors.NOT_FOUND,
+        errors.PERMISSION_DENIED,
+        errors.UNAUTHENTICATED,
+        errors.UNIMPLEMENTED,
+    }
+)
+
+
+@dataclass(slots=True, eq=False)
+class _Session:
+    """A session that has pending commands. The dictionaries are keyed by sequence number."""
+
+    id: int
+    finish: Finish
+    stream_number: int
+    user: str = ""
+    first_outstanding: int = 0
+    unsent: dict[int, PendingCommand] = field(default_factory=dict)
+    sent: dict[int, PendingCommand] = field(default_factory=dict)
+    # For each command that has any, the number of earlier attempts that may have entered the log.
+    uncertain_attempts: dict[int, int] = field(default_factory=dict)
+
+
+class PendingCommands:
+    """The pending commands of all sessions. `sent` and `unsent` count them."""
+
+    def __init__(self, limits: PipelineLimits, totals: Totals) -> None:
+        self.sent = self.unsent = 0
+        self._limits = limits
+        self._totals = totals
+        self._sessions: dict[int, _Session] = {}
+        self._ready: OrderedDict[_Session, None] = OrderedDict()
+        self._registering: dict[int, tuple[Callable[[Result], None], str]] = {}
+        """The callback and the user of each pending registration."""
+        self._next_registration = 1
+
+    def waiting_for(self, session_id: int, finish: Finish) -> int:
+        """Return the number of pending commands of this session whose results will go to `finish`."""
+        session = self._sessions.get(session_id)
+        if session is None or session.finish != finish:
+            return 0
+        return len(session.sent) + len(session.unsent)
+
+    # Adding and withdrawing
+
+    def take(
+        self,
+        session_id: int,
+        first_outstanding: int,
+        commands: Iterable[PendingCommand],
+        finish: Finish,
+        stream_number: int = 0,
+        user: str = "",
+    ) -> None:
+        """Add one or more commands of a session. From now on, all of the session's results go to `finish`.
+
+        A client that reconnects resends its pending commands on a new stream, with a higher `stream_number`.
+        Commands with a lower one are ignored, because the client no longer reads that stream.
+
+        A sequence number that is already pending is not queued twice; the later deadline applies. The
+        session's `first_outstanding` never decreases.
+        """
+        session = self._sessions.get(session_id)
+        if session is None:
+            session = self._sessions[session_id] = _Session(session_id, finish, stream_number, user)
+        if stream_number < session.stream_number:
+            return
+        if session.finish != finish:
+            previous, session.finish, session.stream_number = session.finish, finish, stream_number
+            previous(Written(session.id, (), 0))
+        if first_outstanding > session.first_outstanding:
+            session.first_outstanding = first_outstanding
+        unsent, sent, totals = session.unsent, session.sent, self._totals
+        new = {_NUMBER(command): command for command in commands}
+        for waiting in (sent, unsent):
+            for number in waiting.keys() & new.keys():
+                _, kind, request, deadline = waiting[number]
+                waiting[number] = (number, kind, request, max(deadline, _DEADLINE(new.pop(number))))
+        if new:
+            unsent.update(new)
+            self._ready[session] = None
+            self.unsent += len(new)
+            totals.operations += len(new)
+            totals.size += COMMAND_BYTES_OVERHEAD * len(new) + sum(
+                [len(request) for _, _, request, _ in new.values()]
+            )
+            totals.nearest = min(totals.nearest, *map(_DEADLINE, new.values()))
+
+    def resume(self, session_id: int, number: int, finish: Finish) -> None:
+        """Record that a command, which has not been added yet, may already have entered the log."""
+        self._sessions[session_id] = _Session(session_id, finish, 0, uncertain_attempts={number: 1})
+
+    def register(self, deadline: float, finish: Callable[[Result], None], user: str = "") -> int:
+        """Queue a session registration. Returns its sequence number in session 0, for `withdraw`."""
+        number = self._next_registration
+        self._next_registration += 1
+        self._registering[number] = finish, user
+        self.take(0, 0, [(number, Kind.REGISTER, b"", deadline)], self._finish_registrations)
+        return number
+
+    def _finish_registrations(self, results: Results) -> None:
+        for result in each_of(results):
+            finish, _ = self._registering.pop(result.sequence)
+            finish(result)
+
+    def withdraw(self, session_id: int, number: int) -> None:
+        """Drop a command whose caller has given up. It is not sent or retried."""
+        session = self._sessions.get(session_id)
+        if session is not None and (number in session.sent or number in session.unsent):
+            self._remove(session, [number])
+
+    def withdraw_all(self, session_id: int, finish: Finish) -> None:
+        """Drop all commands of a session whose results would go to `finish`."""
+        session = self._sessions.get(session_id)
+        if session is not None and session.finish == finish:
+            self._remove(session, [*session.sent, *session.unsent])
+
+    # Sending
+
+    def next_batches(self, now: float, used: int) -> tuple[list[Batch], int]:
+        """Return unsent commands for the next message, one Batch per session, and the message's new size.
+
+        The commands are marked as sent. `used` is the size of the message so far. Sessions are served
+        round-robin, so that none starves the others.
+        """
+        batches: list[Batch] = []
+        capacity = self._limits.message_operations_max
+        while self._ready and capacity:
+            session = next(iter(self._ready))
+            batch, used = self._next_batch(session, now, used, capacity)
+            count = len(batch.kinds)
+            if not count and session.unsent:
+                break
+            capacity -= count
+            batches += [batch] if session.id else [batch.between(index, index + 1) for index in range(count)]
+            self._ready.pop(session)
+            if session.unsent:
+                self._ready[session] = None
+                break
+        return batches, used
+
+    def user_of(self, batch: Batch) -> str:
+        """Return the user of a batch that `next_batches` has just returned."""
+        return (
+            self._sessions[batch.session].user if batch.session else self._registering[batch.sequences[0]][1]
+        )
+
+    def _next_batch(self, session: _Session, now: float, used: int, capacity: int) -> tuple[Batch, int]:
+        """Return up to `capacity` commands of one session that fit in the message, and the message's new
+        size.
+
+        An empty message gets at least one command, however large.
+        """
+        waiting = list(islice(session.unsent.values(), capacity))
+        count_min = 0 if used else 1
+        used += sum([len(request) for _, _, request, _ in waiting]) + COMMAND_BYTES_OVERHEAD * len(waiting)
+        while used > self._limits.message_bytes_max and len(waiting) > count_min:
+            _, _, left_out, _ = waiting.pop()
+            used -= len(left_out) + COMMAND_BYTES_OVERHEAD
+        numbers, kinds, requests, deadlines = zip(*waiting, strict=True) if waiting else [()] * 4
+        left_ms = {deadline: remaining_ms(deadline, now) for deadline in set(deadlines)}
+        if len(waiting) == len(session.unsent):
+            session.sent.update(session.unsent)
+            session.unsent.clear()
+        else:
+            for number in numbers:
+                session.sent[number] = session.unsent.pop(number)
+        self.sent += len(waiting)
+        self.unsent -= len(waiting)
+        remaining = tuple(map(left_ms.__getitem__, deadlines))
+        return Batch(session.id, session.first_outstanding, numbers, bytes(kinds), requests, remaining), used
+
+    # Receiving
+
+    def receive(
+        self, results: Sequence[Result], written: Sequence[Written], now: float, summary: ReplySummary
+    ) -> list[Ended]:
+        """Process results from the current stream, ignoring those for commands that were not sent on it."""
+        deliveries: list[Ended] = []
+        others: list[Result] = []
+        for puts in written:
+            session = self._sessions.get(puts.session)
+            numbers = set(puts.sequences)
+            if session is not None and session.sent.keys() >= numbers and len(numbers) == len(puts.sequences):
+                self._remove(session, puts.sequences)
+                summary.served = True
+                deliveries.append((session.finish, puts))
+            else:
+                others += puts.results()
+        for session_id, session_results in groupby(chain(results, others), _SESSION):
+            session = self._sessions.get(session_id)
+            if session is not None and (ended := self._receive(session, session_results, now, summary)):
+                deliveries.append((session.finish, ended))
+        return deliveries
+
+    def _receive(
+        self, session: _Session, results: Iterable[Result], now: float, summary: ReplySummary
+    ) -> list[Result]:
+        """Return the final results, and requeue the other commands for a retry."""
+        ended: list[Result] = []
+        retries: dict[int, PendingCommand] = {}
+        for result in results:
+            _, number, code, text, _, outcome = result
+            command = session.sent.pop(number, None)
+            if command is None:
+                continue
+            _, _, request, _ = command
+            if outcome == _DEFINITE:
+                summary.served = True
+            elif (final := _final_result(session, command, result, now)) is None:
+                summary.send_again(text, is_unavailable=code == errors.UNAVAILABLE)
+                retries[number] = command
+                continue
+            else:
+                summary.unavailable |= final.code == errors.UNAVAILABLE
+                summary.served |= final.code != errors.UNAVAILABLE
+                result = final
+            self._totals.size -= len(request) + COMMAND_BYTES_OVERHEAD
+            ended.append(result)
+        self._totals.operations -= len(ended)
+        self.sent -= len(ended) + len(retries)
+        if retries:
+            self.unsent += len(retries)
+            session.unsent = retries | session.unsent
+            self._ready[session] = None
+        for _, number, _, _, _, _ in ended if session.uncertain_attempts else ():
+            session.uncertain_attempts.pop(number, None)
+        self._remove_if_idle(session)
+        return ended
+
+    # Failures and timeouts
+
+    def stream_ended(self, *, unprocessed: bool) -> None:
+        """Requeue the unanswered commands for the next stream, in order.
+
+        `unprocessed` means that the server certainly did not read them.
+        """
+        for session in self._sessions.values():
+            if session.sent:
+                for number in () if unprocessed else session.sent:
+                    session.uncertain_attempts[number] = session.uncertain_attempts.get(number, 0) + 1
+                session.unsent, session.sent = session.sent | session.unsent, {}
+                self._ready[session] = None
+        self.unsent, self.sent = self.unsent + self.sent, 0
+
+    def expire(self, now: float) -> list[Ended]:
+        """Fail the commands whose deadlines have passed: as not done if no attempt can have run, else as
+        unknown.
+
+        A command with an unknown outcome cannot run arbitrarily late. The session's `first_outstanding` moves
+        past its number (see `Numbering`), and once a command carrying that value has run, no server executes
+        it.
+        """
+        due: list[tuple[_Session, list[int]]] = []
+        for session in self._sessions.values():
+            waiting = [*session.sent.values(), *session.unsent.values()]
+            numbers = [number for number, _, _, deadline in waiting if deadline <= now]
+            if numbers:
+                due.append((session, numbers))
+            if len(numbers) < len(waiting):
+                nearest = min(deadline for _, _, _, deadline in waiting if deadline > now)
+                self._totals.nearest = min(self._totals.nearest, nearest)
+        return [self._end(session, numbers, *errors.TIMEOUT) for session, numbers in due]
+
+    def end_all(self, code: int, text: str) -> list[Ended]:
+        """Fail all commands with `code` and `text`, as not done or unknown."""
+        return [
+            self._end(session, [*session.sent, *session.unsent], code, text)
+            for session in list(self._sessions.values())
+        ]
+
+    def expire_sessions(self, code: int, text: str) -> list[Ended]:
+        """Fail the commands of all sessions, as if those had expired. Registrations remain."""
+        return [
+            self._end(session, [*session.sent, *session.unsent], code, text, Outcome.SESSION_EXPIRED)
+            for session in list(self._sessions.values())
+            if session.id
+        ]
+
+    def _end(
+        self,
+        session: _Session,
+        numbers: Sequence[int],
+        code: int,
+        text: str,
+        if_not_done: Outcome = Outcome.NOT_DONE,
+    ) -> Ended:
+        results = []
+        for number in numbers:
+            is_uncertain = number in session.sent or number in session.uncertain_attempts
+            outcome = Outcome.UNKNOWN if is_uncertain else if_not_done
+            results.append(Result(session.id, number, code, text, outcome=outcome))
+        self._remove(session, numbers)
+        return session.finish, results
+
+    def _remove(self, session: _Session, numbers: Sequence[int]) -> None:
+        for number in numbers:
+            command = session.sent.pop(number, None)
+            if command is not None:
+                self.sent -= 1
+            else:
+                command = session.unsent.pop(number)
+                self.unsent -= 1
+            _, _, request, _ = command
+            self._totals.size -= len(request) + COMMAND_BYTES_OVERHEAD
+            session.uncertain_attempts.pop(number, None)
+        self._totals.operations -= len(numbers)
+        self._remove_if_idle(session)
+
+    def _remove_if_idle(self, session: _Session) -> None:
+        """Remove the session if it has no pending commands."""
+        if not session.unsent:
+            self._ready.pop(session, None)
+            if not session.sent:
+                del self._sessions[session.id]
+
+
+def each_of(results: Results) -> Sequence[Result]:
+    """Unpack `results` into individual results."""
+    return results.results() if isinstance(results, Written) else results
+
+
+def _final_result(session: _Session, command: PendingCommand, result: Result, now: float) -> Result | None:
+    """For a response other than DEFINITE, return the result to report to the caller, or None to retry."""
+    _, number, code, text, body, outcome = result
+    uncertain_attempts = session.uncertain_attempts.get(number, 0)
+    if outcome == Outcome.UNKNOWN and code == errors.UNAVAILABLE:
+        # Deduplication makes a retry safe, and the next response may have a definite outcome.
+        session.uncertain_attempts[number] = uncertain_attempts + 1
+        return None
+    if outcome == Outcome.NOT_DONE:
+        if uncertain_attempts and code not in _REFUSED_EVERYWHERE:
+            return None
+        # A registration (session 0) is shared by several callers, so it is retried right up to its deadline.
+        if code == errors.UNAVAILABLE and not (session.id and is_too_late_to_retry(_DEADLINE(command), now)):
+            return None
+    if outcome == Outcome.SESSION_EXPIRED and uncertain_attempts:
+        # An earlier attempt may have run before the session expired.
+        outcome = Outcome.UNKNOWN
+    return Result(session.id, number, code, text, body, outcome)

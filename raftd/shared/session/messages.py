@@ -1,0 +1,221 @@
+"""The payloads of the session stream (`proto/session.proto`), as tuples that are packed and unpacked in C.
+
+Both ends of the stream use this module. Incoming messages are checked here against the type annotations
+below; the receiver validates their meaning.
+"""
+
+from collections.abc import Iterable, Sequence
+from itertools import repeat
+from types import GenericAlias
+from typing import Annotated, Any, Final, NamedTuple, TypeVar, get_type_hints
+
+import msgspec
+
+from raftd.shared.encoding.msgpack_packer import pack
+from raftd.shared.errors import INTERNAL, OK, Status
+from raftd.shared.pb.session_pb2 import NotLeader, Reply, Request
+from raftd.shared.session.fast_codec import headers_only
+from raftd.shared.session.kinds import Kind as Kind
+from raftd.shared.session.kinds import Outcome as Outcome
+
+Number = Annotated[int, msgspec.Meta(ge=0)]
+_Row = TypeVar("_Row", bound=tuple[Any, ...])
+
+
+def named(kind: type[_Row], rows: Iterable[tuple[Any, ...]]) -> list[_Row]:
+    """Convert complete plain tuples to a NamedTuple type, twice as fast as calling its constructor."""
+    return list(map(tuple.__new__, repeat(kind), rows))
+
+
+class Command(NamedTuple):
+    sequence: int
+    kind: int
+    request: bytes = b""
+    """The serialized etcd request, passed unchanged all the way to every node's disk."""
+    remaining_ms: int = 0
+    """The time left until the caller's deadline; 0 for no deadline."""
+
+
+class Batch(NamedTuple):
+    """Commands of one session in columnar form. Columns are packed, unpacked and processed in C; a tuple per
+    command would double the cost at every hop."""
+
+    session: Number
+    """0 only for a batch whose one command is a REGISTER."""
+    first_outstanding: Number
+    """The lowest sequence number whose result the client has not seen. Results below it may be discarded, and
+    numbers below it are never executed."""
+    sequences: tuple[Number, ...]
+    kinds: bytes
+    requests: tuple[bytes, ...]
+    remaining_ms: tuple[Number, ...]
+
+    @classmethod
+    def of(cls, session: int, first_outstanding: int, commands: Sequence[Command]) -> "Batch":
+        sequences, kinds, requests, remaining_ms = zip(*commands, strict=True) if commands else [()] * 4
+        return cls(session, first_outstanding, sequences, bytes(kinds), requests, remaining_ms)
+
+    @property
+    def commands(self) -> list[Command]:
+        columns = zip(self.sequences, self.kinds, self.requests, self.remaining_ms, strict=True)
+        return named(Command, columns)
+
+    def between(self, start: int, end: int) -> "Batch":
+        """Return a batch with the commands at the indexes from `start` up to `end`."""
+        return Batch._make((*self[:2], *(column[start:end] for column in self[2:])))
+
+    def in_parts(self, commands_max: int) -> Sequence["Batch"]:
+        """Split into batches of at most `commands_max` commands. A batch that is small enough is returned as
+        it is."""
+        count = len(self.kinds)
+        if count <= commands_max:
+            return (self,)
+        return [self.between(start, start + commands_max) for start in range(0, count, commands_max)]
+
+
+class Read(NamedTuple):
+    id: Number
+    """The sender's correlation number on this stream."""
+    request: bytes
+    """A serialized etcdserverpb.RangeRequest, or with `txn` a serialized read-only TxnRequest."""
+    txn: bool = False
+    min_revision: Number = 0
+    """Serve only from a state of at least this revision (read-your-writes)."""
+    remaining_ms: Number = 0
+    client: Number = 0
+    """The sender's id for the requesting client. Clients are served round-robin, so one with many reads
+    delays only itself."""
+
+
+class Result(NamedTuple):
+    """The result of a command. `code` is a gRPC status code; if it is 0 (OK), `body` is the serialized etcd
+    response."""
+
+    session: Number = 0
+    sequence: Number = 0
+    code: Number = 0
+    text: str = ""
+    body: bytes = b""
+    outcome: Number = Outcome.DEFINITE
+
+
+class Written(NamedTuple):
+    """A compact form for the results of successive single-key puts of one session. All succeeded, at
+    consecutive revisions, and their replies hold nothing but a header."""
+
+    session: Number
+    sequences: tuple[Number, ...]
+    first_revision: Number
+    header: bytes = b""
+    """The serialized header fields other than the revision. Empty in results that come from the log, which
+    are identical on all nodes."""
+
+    @property
+    def size_bytes(self) -> int:
+        """An upper bound on the encoded size."""
+        return len(self.header) + _NUMBER_BYTES_MAX * len(self.sequences)
+
+    @property
+    def last_revision(self) -> int:
+        return self.first_revision + len(self.sequences) - 1
+
+    def results(self) -> list[Result]:
+        """Expand into individual results."""
+        bodies = headers_only(self.first_revision, len(self.sequences))
+        session, header, ok, definite = self.session, self.header, int(OK), int(Outcome.DEFINITE)
+        results = [
+            (session, sequence, ok, "", header + body, definite)
+            for sequence, body in zip(self.sequences, bodies, strict=True)
+        ]
+        return named(Result, results)
+
+
+class ReadResult(NamedTuple):
+    id: Number = 0
+    code: Number = 0
+    text: str = ""
+    body: bytes = b""
+
+
+BATCHES_MAX: Final = 4_096
+"""The most batches in one message. Each blocks the receiver for a few microseconds. Our own programs send at
+most `PipelineLimits.message_operations_max`."""
+
+_NUMBER_BYTES_MAX: Final = 9
+
+
+def _decoder(shape: type) -> msgspec.msgpack.Decoder[list[Any]]:
+    """Return a decoder for plain tuples with every field of `shape`. Decoding into `shape` itself would
+    accept rows that omit fields with defaults."""
+    fields = tuple(get_type_hints(shape, include_extras=True).values())
+    rows: Any = GenericAlias(list, (GenericAlias(tuple, fields),))
+    return msgspec.msgpack.Decoder(rows)
+
+
+_batches: Final = _decoder(Batch)
+_reads: Final = _decoder(Read)
+_results: Final = _decoder(Result)
+_written: Final = _decoder(Written)
+_read_results: Final = _decoder(ReadResult)
+
+
+def encode_request(batches: Sequence[Batch] = (), reads: Sequence[Read] = ()) -> Request:
+    return Request(batches=_packed(batches), reads=_packed(reads))
+
+
+def encode_reply(
+    results: Sequence[Result] = (),
+    read_results: Sequence[ReadResult] = (),
+    not_leader: NotLeader | None = None,
+    written: Sequence[Written] = (),
+) -> Reply:
+    return Reply(
+        results=_packed(results),
+        read_results=_packed(read_results),
+        not_leader=not_leader,
+        written=_packed(written),
+    )
+
+
+def batches_of(request: Request) -> list[Batch]:
+    """Return the batches of a message. Raises Status if it is malformed."""
+    encoded = _unpacked(_batches, request.batches)
+    if len(encoded) > BATCHES_MAX:
+        raise _malformed()
+    batches = named(Batch, encoded)
+    for _, _, sequences, kinds, requests, remaining_ms in batches:
+        if not len(sequences) == len(kinds) == len(requests) == len(remaining_ms):
+            raise _malformed()
+    return batches
+
+
+def reads_of(request: Request) -> list[Read]:
+    """Return the reads of a message. Raises Status if it is malformed, as do the next three functions."""
+    return named(Read, _unpacked(_reads, request.reads))
+
+
+def results_of(reply: Reply) -> list[Result]:
+    return named(Result, _unpacked(_results, reply.results))
+
+
+def written_of(reply: Reply) -> list[Written]:
+    return named(Written, _unpacked(_written, reply.written))
+
+
+def read_results_of(reply: Reply) -> list[ReadResult]:
+    return named(ReadResult, _unpacked(_read_results, reply.read_results))
+
+
+def _packed(rows: Sequence[tuple[Any, ...]]) -> bytes:
+    return pack(rows) if rows else b""
+
+
+def _unpacked(decoder: msgspec.msgpack.Decoder[list[Any]], packed: bytes) -> list[Any]:
+    try:
+        return decoder.decode(packed) if packed else []
+    except msgspec.DecodeError:
+        raise _malformed() from None
+
+
+def _malformed() -> Status:
+    return Status(INTERNAL, "the message cannot be decoded")

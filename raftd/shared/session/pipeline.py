@@ -1,0 +1,405 @@
+"""Sends pending operations on a session stream, and resends unanswered ones on the next stream.
+
+Three Trio tasks serve all operations: one receives, one waits for the nearest deadline, and one sends
+whatever could not be sent immediately. The caller that fills a message sends it directly. Streams are opened
+elsewhere: to an endpoint by `clientctl.connection.pipeline_driver`, and to the leader by proxies and nodes.
+"""
+
+import math
+import random
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import TypeVar, cast
+
+import outcome
+import trio
+
+from raftd.shared import errors
+from raftd.shared.errors import Status, never_sent
+from raftd.shared.pb.session_pb2 import NotLeader, Reply, Request
+from raftd.shared.session.commands import Finish, PendingCommand
+from raftd.shared.session.limits import COMMAND_BYTES_OVERHEAD, READ_BATCH_MIN, PipelineLimits
+from raftd.shared.session.messages import ReadResult, Result
+from raftd.shared.session.pending import PendingOperations
+from raftd.shared.session.reads import FinishReads, WaitingRead
+from raftd.shared.transport.stream import MessageStream, StreamEnded
+
+_Result = TypeVar("_Result")
+
+
+@dataclass(frozen=True, slots=True)
+class DriveResult:
+    """Why `Pipeline.drive` returned. If no field is set, the stream ended cleanly, which says nothing about
+    the outcome of its operations.
+
+    `unavailable`: the server responded UNAVAILABLE (only with `leave_when_unavailable`). `served`: the server
+    had served at least one operation before.
+    """
+
+    not_leader: NotLeader | None = None
+    error: Status | None = None
+    unavailable: bool = False
+    served: bool = False
+
+
+class Pipeline:
+    """A queue of pending operations, bounded in count and bytes, and the stream that currently carries them.
+
+    `run` must be running: it enforces deadlines, with or without a stream. `drive` serves one stream at a
+    time. Unanswered operations are resent on the next stream, commands under their original sequence numbers.
+    A read that gets UNAVAILABLE is retried with `keep_reads`, and fails otherwise.
+
+    Deadlines are on Trio's clock. An expired operation fails as not done if no attempt can have taken effect,
+    and otherwise as unknown.
+
+    Results are passed to callbacks in batches, from a pipeline task. Callbacks must not block, but may add
+    operations. Before adding operations, callers check `has_capacity`, and reject requests larger than
+    `limits.request_bytes_max`.
+    """
+
+    def __init__(
+        self,
+        limits: PipelineLimits | None = None,
+        *,
+        keep_reads: bool = True,
+        jitter: Callable[[], float] | None = None,
+    ) -> None:
+        self.limits = limits or PipelineLimits()
+        self._pending = PendingOperations(self.limits, jitter or _jitter, keep_reads=keep_reads)
+        self._work = trio.Event()
+        # Set when an operation has an earlier deadline than the one that `run` waits for, `_nearest`.
+        self._earlier_deadline = trio.Event()
+        self._nearest = math.inf
+        self._capacity_waiters = trio.lowlevel.ParkingLot()
+        self._stream: MessageStream | None = None
+        """The stream that `drive` serves; None between streams."""
+        # True while the callbacks for a reply are running.
+        self._is_receiving = False
+        self._send_timer = trio.CancelScope()
+        self._held_until = math.inf
+        """When the commands that wait for a larger batch are sent anyway."""
+        self.replies_served = 0
+        """How many replies have served an operation."""
+        self.has_capacity = self._pending.has_capacity
+
+    def __len__(self) -> int:
+        """Return the number of pending operations."""
+        return self._pending.totals.operations
+
+    @property
+    def size(self) -> int:
+        """The total size of the pending requests."""
+        return self._pending.totals.size
+
+    @property
+    def connected(self) -> bool:
+        """True while there is a stream."""
+        return self._stream is not None
+
+    @property
+    def unavailable_reason(self) -> str:
+        """The text of the current server's latest UNAVAILABLE; empty while it serves."""
+        return self._pending.unavailable_reason
+
+    @property
+    def refusal(self) -> tuple[int, str] | None:
+        """The code and text with which new operations are rejected after `shut`; None until then."""
+        return self._pending.refusal
+
+    # Backpressure
+
+    async def wait_for_capacity(self, size: int) -> None:
+        """Wait until an operation of `size` bytes fits, or until the pipeline is shut.
+
+        Woken callers run one at a time, and each rechecks the remaining capacity.
+        """
+        while not self.has_capacity(size) and self.refusal is None:
+            await self._capacity_waiters.park()
+
+    async def wait_for_work(self) -> None:
+        """Wait until an operation is pending. Called between streams by the task that opens them."""
+        while not len(self):
+            self._work = trio.Event()
+            await self._work.wait()
+
+    # Commands
+
+    def take(
+        self,
+        session: int,
+        first_outstanding: int,
+        commands: Sequence[PendingCommand],
+        finish: Finish,
+        stream_number: int = 0,
+        user: str = "",
+    ) -> None:
+        """Add commands of one session. See `PendingCommands.take`."""
+        self._pending.commands.take(session, first_outstanding, commands, finish, stream_number, user)
+        self._on_added()
+
+    def resume(self, session: int, number: int, finish: Finish) -> None:
+        """Record that a command, which has not been added yet, may already have been sent."""
+        self._pending.commands.resume(session, number, finish)
+
+    def register(self, deadline: float, finish: Callable[[Result], None], user: str = "") -> int:
+        """Register a session; the result's body is a `Registered`. Returns a sequence number in session 0,
+        for `withdraw`."""
+        number = self._pending.commands.register(deadline, finish, user)
+        self._on_added()
+        return number
+
+    def waiting_for(self, session: int, finish: Finish) -> int:
+        """Return the number of pending commands of this session whose results will go to `finish`."""
+        return self._pending.commands.waiting_for(session, finish)
+
+    def withdraw(self, session: int, number: int) -> None:
+        """Drop a command whose caller has given up. It is not sent or retried."""
+        self._pending.commands.withdraw(session, number)
+        self._on_capacity_freed()
+
+    def withdraw_all(self, session: int, finish: Finish) -> None:
+        """Drop all commands of a session whose results would go to `finish`."""
+        self._pending.commands.withdraw_all(session, finish)
+        self._on_capacity_freed()
+
+    # Reads
+
+    def take_reads(self, reads: Sequence[WaitingRead], finish: FinishReads) -> int:
+        """Add reads; their results carry the ids given here. Returns a number with which the last read can be
+        withdrawn."""
+        at_once = len(self) == 0 or len(reads) >= READ_BATCH_MIN
+        number = self._pending.reads.take(reads, finish)
+        self._on_added(at_once=at_once)
+        return number
+
+    async def read(
+        self, request: bytes, deadline: float, *, txn: bool = False, min_revision: int = 0
+    ) -> ReadResult:
+        """Execute one read and return its result, first waiting for capacity if the pipeline is full.
+
+        `request` is a serialized RangeRequest or, with `txn`, a read-only TxnRequest. Raises only
+        `trio.Cancelled`.
+        """
+        if len(request) > self.limits.request_bytes_max:
+            return ReadResult(0, *errors.REQUEST_TOO_LARGE)
+        size = len(request) + COMMAND_BYTES_OVERHEAD
+        if not self.has_capacity(size):
+            with trio.CancelScope(deadline=deadline):
+                await self.wait_for_capacity(size)
+        if not self.has_capacity(size):
+            return ReadResult(0, *(self.refusal or errors.TIMEOUT))
+
+        def begin(finish: Callable[[ReadResult], None]) -> Callable[[], None]:
+            read = WaitingRead(0, request, txn, min_revision, deadline)
+            number = self.take_reads([read], lambda results: finish(results[0]))
+            return lambda: self._withdraw_read(number)
+
+        return await result_of(begin)
+
+    def _withdraw_read(self, number: int) -> None:
+        self._pending.reads.withdraw(number)
+        self._on_capacity_freed()
+
+    # All operations
+
+    def end_all(self, code: int, text: str) -> None:
+        """Fail all operations with `code` and `text`, as not done or unknown."""
+        self._pending.end_all(code, text)
+        self._on_capacity_freed()
+
+    def expire_sessions(self, code: int, text: str) -> None:
+        """Fail the commands of all sessions: as unknown if they may have run, else as SESSION_EXPIRED."""
+        self._pending.expire_sessions(code, text)
+        self._on_capacity_freed()
+
+    def drop_min_revisions(self) -> None:
+        """Between streams: let the pending reads be served at any revision."""
+        self._pending.reads.drop_min_revisions()
+
+    def shut(self, code: int, text: str) -> None:
+        """Fail all pending and future operations with `code` and `text`."""
+        self._pending.refusal = (code, text)
+        self._pending.end_all(code, text)
+        self._capacity_waiters.unpark_all()
+
+    # Tasks
+
+    async def run(self) -> None:
+        """Fail operations at their deadlines, until cancelled."""
+        while True:
+            self._earlier_deadline = trio.Event()
+            self._nearest = self._pending.totals.nearest
+            with trio.CancelScope(deadline=self._pending.nearest_deadline()):
+                await self._earlier_deadline.wait()
+            self._pending.expire(trio.current_time())
+            self._on_capacity_freed()
+
+    async def drive(self, stream: MessageStream, *, leave_when_unavailable: bool = False) -> DriveResult:
+        """Send and receive on `stream` until it ends or fails, or its server reports that it is not the
+        leader.
+
+        With `leave_when_unavailable`, also return when the server responds UNAVAILABLE. Only one stream is
+        driven at a time; cancel this call to switch streams. The caller closes the stream.
+        """
+        assert self._stream is None, "a pipeline drives one stream at a time"
+        self._stream = stream
+        end = DriveResult()
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._send, stream)
+                end = await self._receive(stream, leave_when_unavailable)
+                nursery.cancel_scope.cancel()
+        finally:
+            self._stream = None
+            self._pending.stream_ended(unprocessed=_was_never_read(end))
+            self._on_capacity_freed()
+        return end
+
+    async def _send(self, stream: MessageStream) -> None:
+        # If sending fails, `_receive` gets the same error after it has processed all earlier replies.
+        with suppress(StreamEnded, Status):
+            while True:
+                self._work = trio.Event()
+                now = trio.current_time()
+                is_due = self._pending.should_send() or now >= self._held_until
+                if is_due and (request := self._next_request(now)) is not None:
+                    await stream.send(request)
+                    await trio.lowlevel.checkpoint()
+                    await stream.idle()
+                    continue
+                paused_until = self._pending.paused_until
+                self._hold(max(now, paused_until))
+                with trio.CancelScope(
+                    deadline=paused_until if paused_until > now else self._held_until
+                ) as self._send_timer:
+                    await self._work.wait()
+
+    def _next_request(self, now: float) -> Request | None:
+        if self._held_until != math.inf:
+            self._held_until = math.inf
+            if now >= self._pending.paused_until:
+                self._send_timer.deadline = math.inf
+        return self._pending.next_request(now)
+
+    def _hold(self, since: float) -> None:
+        """Start the timer for unsent commands, if there are any and it is not running."""
+        if self._pending.commands.unsent and self._held_until == math.inf:
+            self._held_until = since + self.limits.hold_max_s
+            self._send_timer.deadline = min(self._send_timer.deadline, self._held_until)
+
+    async def _receive(self, stream: MessageStream, leave_when_unavailable: bool) -> DriveResult:
+        served = False
+        ends: list[DriveResult] = []
+
+        def take(reply: Reply) -> None:
+            nonlocal served
+            self._is_receiving = True
+            try:
+                summary = self._pending.receive(reply, trio.current_time())
+            finally:
+                self._is_receiving = False
+            served = served or summary.served
+            self.replies_served += summary.served
+            self._on_capacity_freed()
+            if summary.not_leader is not None:
+                ends.append(DriveResult(not_leader=summary.not_leader, served=served))
+            elif summary.unavailable and leave_when_unavailable:
+                ends.append(DriveResult(unavailable=True, served=served))
+            elif summary.unavailable or summary.again:
+                self._work.set()
+
+        def handle_single(replies: Sequence[Reply]) -> Sequence[Reply] | None:
+            if len(replies) > 1:
+                return replies
+            take(replies[0])
+            return () if ends else None
+
+        try:
+            while not ends:
+                for reply in await stream.pass_all(handle_single):
+                    take(reply)
+                    if ends:
+                        break
+                    # Let the callers send their next operations before the next reply is processed.
+                    await trio.lowlevel.checkpoint()
+        except StreamEnded:
+            return DriveResult(served=served)
+        except Status as error:
+            return DriveResult(error=error, served=served)
+        return ends[0]
+
+    # Waking
+
+    def _on_added(self, *, at_once: bool = True) -> None:
+        """Send new operations `at_once`, or batched with the others from this turn of the event loop."""
+        if not at_once:
+            self._work.set()
+        # Operations added by callbacks are sent together after the reply's last callback.
+        elif not self._is_receiving:
+            self._send_now()
+        if self._pending.totals.nearest < self._nearest:
+            self._earlier_deadline.set()
+
+    def _send_now(self) -> None:
+        while self._pending.should_send():
+            if self._stream is None or not self._stream.takes_now():
+                self._work.set()
+                return
+            request = self._next_request(trio.current_time())
+            if request is None:
+                self._work.set()  # `_send` waits for the backoff to end
+                return
+            try:
+                self._stream.offer(request)
+            except (StreamEnded, Status):
+                return  # `_receive` gets the same error after the earlier replies
+        if self._pending.commands.unsent:
+            self._hold(trio.current_time())
+
+    def _on_capacity_freed(self) -> None:
+        self._send_now()
+        if self._capacity_waiters and (free := self.limits.operations_max - len(self)) > 0:
+            self._capacity_waiters.unpark(count=free)
+
+
+async def result_of(begin: Callable[[Callable[[_Result], None]], Callable[[], None]]) -> _Result:
+    """Start a callback-based operation, and wait for its result.
+
+    `begin` receives the callback, and returns a function that withdraws the operation. That function is
+    called if the waiting task is cancelled.
+    """
+    task = trio.lowlevel.current_task()
+    is_waiting = False
+    results: list[_Result] = []
+
+    def finish(result: _Result) -> None:
+        if is_waiting:
+            trio.lowlevel.reschedule(task, outcome.Value(result))
+        else:
+            results.append(result)
+
+    withdraw = begin(finish)
+    if results:  # it failed inside `begin`, because its deadline had passed
+        await trio.lowlevel.cancel_shielded_checkpoint()
+        return results[0]
+    is_waiting = True
+
+    def abort(_: object) -> trio.lowlevel.Abort:
+        withdraw()
+        return trio.lowlevel.Abort.SUCCEEDED
+
+    return cast(_Result, await trio.lowlevel.wait_task_rescheduled(abort))
+
+
+def _was_never_read(end: DriveResult) -> bool:
+    """True if no server read anything from the stream: there was no connection, no such service, or the
+    credentials were rejected."""
+    if end.served or end.error is None:
+        return False
+    is_refused = (end.error.code, end.error.text) in errors.SIGN_IN_NEEDED
+    return is_refused or never_sent(end.error) or end.error.code == errors.UNIMPLEMENTED
+
+
+def _jitter() -> float:
+    return random.uniform(0.5, 1.0)

@@ -1,0 +1,176 @@
+"""A poller that runs a callback for each readable socket, without a task per connection.
+
+A task per connection would cost a wake-up and two more system calls for each request. Here all readable
+sockets are served in one round, and the resulting output is sent at the end of the round.
+"""
+
+import select
+from collections.abc import Callable, Iterable
+from typing import Final, Protocol
+
+import trio
+
+from raftd.shared.tasks.interrupts import uninterrupted
+
+_LATER_S: Final = 0.02
+_SOCKETS_PER_ROUND: Final = 256
+"""After this many sockets, other tasks get to run."""
+
+
+class Watched(Protocol):
+    """A socket, or anything else with a file descriptor."""
+
+    def fileno(self) -> int: ...
+
+
+_Ready = Callable[[Iterable[tuple[int, int]]], None]
+"""Receives the readable sockets as (file descriptor, events) pairs, as epoll returns them."""
+
+
+class _EpollWaiter:
+    """Waits for all sockets with one epoll instance."""
+
+    def __init__(self, ready: _Ready) -> None:
+        self._ready = ready
+        self._epoll = select.epoll()
+        trio.lowlevel.spawn_system_task(self._run)
+
+    def watch(self, watched: Watched) -> None:
+        self._epoll.register(watched, select.EPOLLIN)
+
+    def forget(self, watched: Watched) -> None:
+        if not self._epoll.closed:
+            self._epoll.unregister(watched)
+
+    def serve(self) -> bool:
+        found = [] if self._epoll.closed else self._epoll.poll(0, _SOCKETS_PER_ROUND)
+        self._ready(found)
+        return bool(found)
+
+    async def _run(self) -> None:
+        try:
+            while True:
+                await trio.lowlevel.wait_readable(self._epoll.fileno())
+                self.serve()
+        finally:
+            self._epoll.close()
+
+
+class _TaskWaiter:
+    """Waits for each socket in its own task, which is slower; for systems without epoll."""
+
+    def __init__(self, ready: _Ready) -> None:
+        self._ready = ready
+        self._waiting: dict[int, trio.CancelScope] = {}
+
+    def watch(self, watched: Watched) -> None:
+        scope = self._waiting[watched.fileno()] = trio.CancelScope()
+        trio.lowlevel.spawn_system_task(self._run, watched, scope)
+
+    def forget(self, watched: Watched) -> None:
+        self._waiting.pop(watched.fileno()).cancel()
+
+    async def _run(self, watched: Watched, scope: trio.CancelScope) -> None:
+        with scope:
+            while not scope.cancel_called:
+                await trio.lowlevel.wait_readable(watched)
+                self._ready([(watched.fileno(), 0)])
+
+
+class Poller:
+    """One per Trio run; `get` returns it. An exception in a callback is only logged, because it concerns one
+    connection and the poller serves all."""
+
+    _current: Final[trio.lowlevel.RunVar["Poller | None"]] = trio.lowlevel.RunVar("Poller", None)
+
+    def __init__(self) -> None:
+        self._readers: dict[int, Callable[[], None]] = {}
+        self._due: list[Callable[[], object]] = []
+        self._due_later: set[Callable[[], None]] = set()
+        self._later = trio.Event()
+        self._is_in_round = False
+        self._idle: trio.lowlevel.Task | None = None
+        self._sockets = (_EpollWaiter if hasattr(select, "epoll") else _TaskWaiter)(self._read)
+
+    @classmethod
+    @uninterrupted
+    def get(cls) -> "Poller":
+        poller = cls._current.get()
+        if poller is None:
+            poller = cls()
+            cls._current.set(poller)
+            trio.lowlevel.spawn_system_task(poller._end_turns)
+            trio.lowlevel.spawn_system_task(poller._call_late)
+        return poller
+
+    def watch(self, watched: Watched, readable: Callable[[], None]) -> None:
+        """Call `readable` in each round in which the socket has data or has reached its end."""
+        self._readers[watched.fileno()] = readable
+        self._sockets.watch(watched)
+
+    def forget(self, watched: Watched) -> None:
+        """Stop watching a socket. Idempotent."""
+        if self._readers.pop(watched.fileno(), None) is not None:
+            self._sockets.forget(watched)
+
+    def serve_readable(self) -> bool:
+        """Run a round now, without waiting for the poller's task. Return False if it served no socket."""
+        return isinstance(self._sockets, _EpollWaiter) and self._sockets.serve()
+
+    @uninterrupted
+    def call_soon(self, function: Callable[[], object]) -> None:
+        """Call a function at the end of this round, or once all tasks that are ready now have run."""
+        self._due.append(function)
+        if self._idle is not None and not self._is_in_round:
+            idle, self._idle = self._idle, None
+            trio.lowlevel.reschedule(idle)
+
+    def call_later(self, function: Callable[[], None]) -> None:
+        """Call a function within `_LATER_S`. Repeated requests are coalesced."""
+        self._due_later.add(function)
+        self._later.set()
+
+    async def _call_late(self) -> None:
+        while True:
+            await self._later.wait()
+            await trio.sleep(_LATER_S)
+            self._later = trio.Event()
+            due, self._due_later = self._due_later, set()
+            for function in due:
+                _call(function)
+
+    def _read(self, found: Iterable[tuple[int, int]]) -> None:
+        self._is_in_round = True
+        for number, _ in found:
+            # One callback may close another's socket.
+            if (readable := self._readers.get(number)) is not None:
+                _call(readable)
+        self._is_in_round = False
+        self._call_due()
+
+    async def _end_turns(self) -> None:
+        def abort(_: object) -> trio.lowlevel.Abort:
+            self._idle = None
+            return trio.lowlevel.Abort.SUCCEEDED
+
+        while True:
+            self._call_due()
+            self._idle = trio.lowlevel.current_task()
+            await trio.lowlevel.wait_task_rescheduled(abort)
+
+    def _call_due(self) -> None:
+        while self._due:
+            due, self._due = self._due, []
+            for function in due:
+                _call(function)
+
+
+def _call(function: Callable[[], object]) -> None:
+    try:
+        function()
+    except Exception as error:
+        # Imported lazily: structlog costs a command-line client 60 ms.
+        from raftd.shared.log import get_logger
+
+        name = getattr(function, "__qualname__", repr(function))
+        get_logger().error("unexpected error in a connection", function=name, exc_info=error)

@@ -1,0 +1,54 @@
+"""Builds Python's SSL contexts for HTTP/2 servers and clients."""
+
+import os
+import ssl
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import lru_cache
+
+from raftd.shared.tls.credentials import TlsCredentials
+
+
+@lru_cache(maxsize=16)
+def server_context(credentials: TlsCredentials) -> ssl.SSLContext:
+    """Return a server's context. It requires a client certificate if the credentials have authorities."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.verify_mode = ssl.CERT_NONE if credentials.authorities is None else ssl.CERT_REQUIRED
+    # Load balancers offer both protocols and need h2 for gRPC; either works for JSON.
+    context.set_alpn_protocols(["h2", "http/1.1"])
+    return _with(context, credentials)
+
+
+@lru_cache(maxsize=16)
+def client_context(credentials: TlsCredentials) -> ssl.SSLContext:
+    """Return a client's context. It verifies the server's certificate against the dialed host name."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    if credentials.authorities is None:
+        context.load_default_certs()
+    context.set_alpn_protocols(["h2"])
+    return _with(context, credentials)
+
+
+def _with(context: ssl.SSLContext, credentials: TlsCredentials) -> ssl.SSLContext:
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    if credentials.authorities is not None:
+        context.load_verify_locations(cadata=credentials.authorities.decode())
+    if credentials.chain is not None and credentials.key is not None:
+        with _as_file(credentials.key + b"\n" + credentials.chain) as path:
+            context.load_cert_chain(path)
+    return context
+
+
+@contextmanager
+def _as_file(content: bytes) -> Iterator[str]:
+    """Yield a temporary path with this content, for a library that accepts only files. The file is in memory
+    if possible, and otherwise readable only by its owner."""
+    in_memory = hasattr(os, "memfd_create") and os.path.exists("/proc/self/fd")
+    with (
+        open(os.memfd_create("certificate"), "wb", buffering=0)
+        if in_memory
+        else tempfile.NamedTemporaryFile(buffering=0)
+    ) as file:
+        file.write(content)
+        yield f"/proc/self/fd/{file.fileno()}" if in_memory else file.name

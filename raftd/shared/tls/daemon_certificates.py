@@ -1,0 +1,37 @@
+"""All certificates of one daemon."""
+
+import trio
+
+from raftd.shared.tls.refusal_log import RefusalLog
+from raftd.shared.tls.reloader import Certificates
+
+
+class DaemonCertificates:
+    """Keeps a daemon's certificates up to date with their files. Each is passed under the name of the counter
+    that reports its expiry. `refusals` is shared by the guards of the daemon's ports."""
+
+    def __init__(self, **by_counter: Certificates | None) -> None:
+        self._in_use = {counter: it for counter, it in by_counter.items() if it is not None}
+        self.refusals = RefusalLog()
+
+    async def run(self) -> None:
+        """Reload the files when they change, until cancelled."""
+        async with trio.open_nursery() as nursery:
+            for certificates in self._in_use.values():
+                nursery.start_soon(certificates.run)
+
+    async def reload(self) -> None:
+        """Read the files now."""
+        for certificates in self._in_use.values():
+            await certificates.reload()
+
+    def counters(self) -> dict[str, int]:
+        expiries = {counter: certificates.expires_s for counter, certificates in self._in_use.items()}
+        for counter, certificates in self._in_use.items():
+            if validity := certificates.material.authority_validity:
+                expiries[counter.replace("certificate", "authority")] = int(validity[1].timestamp())
+        return {"calls_refused": self.refusals.count, **expiries}
+
+    def warnings(self) -> list[str]:
+        """Return problems that need an operator's attention, for Maintenance.Status."""
+        return [warning for certificates in self._in_use.values() if (warning := certificates.warning)]

@@ -1,0 +1,25 @@
+"""The intervals and limits of certificate handling."""
+
+from typing import Final
+
+CERTIFICATES_POLL_S: Final = 5.0
+"""How often certificate files are checked for changes, and open streams for expired or revoked certificates.
+A revocation takes full effect within twice this."""
+RECONNECT_BEFORE_EXPIRY_S: Final = 3 * CERTIFICATES_POLL_S
+"""A client is made to reconnect this long before its certificate expires, so that it presents a renewed
+one."""
+
+RENEWAL_DUE: Final = 1 / 3
+"""A certificate with less than this fraction of its lifetime left triggers a warning, and is renewed by
+`clientctl certs renew`."""
+
+EXPIRY_REPEAT_S: Final = 3600.0
+"""The interval between warnings about the same certificate."""
+
+REFUSAL_LINES: Final = 20
+REFUSAL_WINDOW_S: Final = 10.0
+"""At most this many distinct refusals are logged per window, and the rest are only counted, so that
+unauthorized clients cannot flood the log."""
+
+CERTIFICATE_CACHE_SIZE: Final = 1024
+"""The size of the cache of parsed client certificates."""

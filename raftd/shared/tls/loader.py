@@ -1,0 +1,273 @@
+"""Loads and validates a program's certificate files: its own certificate and key, and the authorities that it
+trusts.
+
+Any problem raises `CertificateRefused`, with one line that names the file and says what to do.
+"""
+
+import os
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from enum import StrEnum
+from pathlib import Path
+from typing import Final
+
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+from cryptography.hazmat.primitives import serialization
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
+from raftd.shared.settings.configuration import ConfigurationError
+from raftd.shared.settings.secret_files import mode_if_exposed
+from raftd.shared.tls.credentials import TlsCredentials
+from raftd.shared.tls.identity import Identity, NoIdentity
+from raftd.shared.tls.options import CertificateFiles
+
+
+class CertificateRefused(ConfigurationError):
+    """These files cannot be used."""
+
+
+class NotValidYet(CertificateRefused):
+    """The certificate is not valid yet; this machine's clock is probably behind."""
+
+
+class Usage(StrEnum):
+    """The side of a connection on which a certificate is used."""
+
+    SERVING = "serving"
+    CALLING = "calling"
+
+
+_PURPOSES: Mapping[Usage, x509.ObjectIdentifier] = {
+    Usage.SERVING: ExtendedKeyUsageOID.SERVER_AUTH,
+    Usage.CALLING: ExtendedKeyUsageOID.CLIENT_AUTH,
+}
+
+_CRL_BEGIN: Final = b"-----BEGIN X509 CRL-----"
+
+Serial = tuple[bytes, int]
+"""Identifies a certificate: its issuer's name in DER, and its serial number."""
+
+
+@dataclass(frozen=True, slots=True)
+class Revocations:
+    """All revoked certificates, and the earliest next-update time of the revocation lists."""
+
+    serials: frozenset[Serial] = frozenset()
+    next_update: datetime | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Material:
+    """Loaded certificate files. `credentials` are passed to TLS; the other fields describe the program's own
+    certificate. `identity` is None if it has no raftd URI."""
+
+    credentials: TlsCredentials
+    identity: Identity | None
+    serial: Serial
+    not_before: datetime
+    not_after: datetime
+    revocations: Revocations
+    authority_validity: tuple[datetime, datetime] | None = None
+    """The start and end of the trusted authority that lasts longest; an older one is being phased out."""
+
+
+def load(
+    files: CertificateFiles, usages: Iterable[Usage], now: datetime, *, needs_identity: bool = True
+) -> Material:
+    """Load and validate the files. Raises CertificateRefused."""
+    key = _read_key(files.key)
+    chain = _read(files.certificate)
+    certificate = _certificates(files.certificate, chain)[0]
+    _check_match(files.certificate, files.key, certificate, key)
+    _check_time(files.certificate, certificate, now)
+    for usage in usages:
+        _check_usage(files.certificate, certificate, usage)
+    identity = None
+    try:
+        identity = identity_of(certificate)
+    except ValueError as error:
+        if needs_identity or not isinstance(error, NoIdentity):
+            text = f"{files.certificate}: {error}; see clientctl certs issue --help"
+            raise CertificateRefused(text) from None
+    authorities, trusted = _read_authorities(files.authorities)
+    newest = max(trusted, key=lambda it: it.not_valid_after_utc, default=None)
+    return Material(
+        authority_validity=(newest.not_valid_before_utc, newest.not_valid_after_utc) if newest else None,
+        credentials=TlsCredentials(chain, key, authorities),
+        identity=identity,
+        serial=serial_of(certificate),
+        not_before=certificate.not_valid_before_utc,
+        not_after=certificate.not_valid_after_utc,
+        revocations=_revocations(files.revoked, trusted) if files.revoked else Revocations(),
+    )
+
+
+def load_caller(authorities: Path | None, certificate: Path | None, key: Path | None) -> TlsCredentials:
+    """Load a client's credentials for any etcd-compatible server; no raftd identity is required. Raises
+    CertificateRefused."""
+    trusted, _ = _read_authorities(authorities)
+    if certificate is None or key is None:
+        return TlsCredentials(authorities=trusted)
+    key_pem, chain = _read_key(key), _read(certificate)
+    own = _certificates(certificate, chain)[0]
+    _check_match(certificate, key, own, key_pem)
+    _check_time(certificate, own, datetime.now(UTC))
+    _check_usage(certificate, own, Usage.CALLING)
+    return TlsCredentials(chain, key_pem, trusted)
+
+
+def identity_of(certificate: x509.Certificate) -> Identity:
+    """Return a certificate's identity. Raises NoIdentity, or ValueError if it is malformed."""
+    try:
+        names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    except x509.ExtensionNotFound:
+        return Identity.of(())
+    return Identity.of(names.get_values_for_type(x509.UniformResourceIdentifier))
+
+
+def common_name_of(certificate: x509.Certificate) -> str:
+    """Return the last common name, which is the one that etcd uses; empty if there is none."""
+    names = certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
+    return str(names[-1].value) if names else ""
+
+
+def serial_of(certificate: x509.Certificate) -> Serial:
+    return certificate.issuer.public_bytes(), certificate.serial_number
+
+
+def parse_certificate(pem: bytes) -> x509.Certificate:
+    """Raises ValueError."""
+    return x509.load_pem_x509_certificate(pem)
+
+
+def validity_error(not_before: datetime, not_after: datetime, now: datetime) -> str:
+    """Return why a certificate is not valid at `now`; empty if it is."""
+    if now < not_before:
+        return f"it is not valid before {as_text(not_before)}"
+    if now > not_after:
+        return f"it expired at {as_text(not_after)}"
+    return ""
+
+
+def as_text(when: datetime) -> str:
+    return when.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+
+
+# Reading.
+
+
+def _read(path: Path) -> bytes:
+    try:
+        return path.read_bytes()
+    except OSError as error:
+        raise CertificateRefused(f"cannot read {path}: {error.strerror}") from None
+
+
+def _read_authorities(path: Path | None) -> tuple[bytes | None, list[x509.Certificate]]:
+    if path is None:
+        return None, []
+    pem = _read(path)
+    return pem, _certificates(path, pem)
+
+
+def _read_key(path: Path) -> bytes:
+    """Read a private key, refusing one that anyone but its owner can read. If we cannot read it at all,
+    systemd may have provided a copy."""
+    try:
+        with path.open("rb") as file:
+            owner = os.fstat(file.fileno()).st_uid
+            if owner not in (os.geteuid(), 0):
+                raise CertificateRefused(f"key file {path} belongs to user {owner}, not to us; chown it")
+            if mode := mode_if_exposed(file.fileno()):
+                raise CertificateRefused(
+                    f"key file {path} is accessible to others (mode {mode}); chmod 600 it, or take a "
+                    "new key if others had access"
+                )
+            return file.read()
+    except PermissionError:
+        copy = _systemd_copy(path)
+        if copy is None:
+            raise CertificateRefused(
+                f"cannot read {path}: permission denied; check its owner and mode"
+            ) from None
+        return copy
+    except OSError as error:
+        raise CertificateRefused(f"cannot read {path}: {error.strerror}") from None
+
+
+def _systemd_copy(path: Path) -> bytes | None:
+    """Return the copy that systemd made at startup through LoadCredential=tls:/etc/raftd/tls in our units.
+    Its name joins the credential's name and the file's."""
+    directory = os.environ.get("CREDENTIALS_DIRECTORY")
+    copy = Path(directory or "/nonexistent") / f"{path.parent.name}_{path.name}"
+    return copy.read_bytes() if copy.is_file() else None
+
+
+def _certificates(path: Path, pem: bytes) -> list[x509.Certificate]:
+    try:
+        return x509.load_pem_x509_certificates(pem)
+    except ValueError:
+        raise CertificateRefused(f"{path} holds no certificate in PEM") from None
+
+
+def _check_match(path: Path, key_path: Path, certificate: x509.Certificate, key: bytes) -> None:
+    try:
+        private = serialization.load_pem_private_key(key, password=None)
+    except (ValueError, TypeError, UnsupportedAlgorithm):
+        raise CertificateRefused(f"{key_path} holds no unencrypted PEM key") from None
+    form = (serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
+    if private.public_key().public_bytes(*form) != certificate.public_key().public_bytes(*form):
+        copied = not os.access(key_path, os.R_OK)
+        remedy = "restart: systemd hands over keys at a start only" if copied else "give the two together"
+        raise CertificateRefused(f"{key_path} is not the key of {path}; {remedy}")
+
+
+def _check_time(path: Path, certificate: x509.Certificate, now: datetime) -> None:
+    if why := validity_error(certificate.not_valid_before_utc, certificate.not_valid_after_utc, now):
+        if now < certificate.not_valid_before_utc:
+            raise NotValidYet(f"{path}: {why}; is this machine's clock behind?")
+        raise CertificateRefused(
+            f"{path}: {why}; renew it (with clientctl certs renew, if it was issued by clientctl)"
+        )
+
+
+def _check_usage(path: Path, certificate: x509.Certificate, usage: Usage) -> None:
+    try:
+        purposes = certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
+    except x509.ExtensionNotFound:
+        return  # no restriction
+    if _PURPOSES[usage] not in purposes:
+        side = "the server's" if usage is Usage.SERVING else "the client's"
+        raise CertificateRefused(f"{path} is not made for {side} side of a connection; give another one")
+
+
+def _revocations(path: Path, authorities: list[x509.Certificate]) -> Revocations:
+    """Read the revocation lists: any number in PEM, or one in DER as cfssl writes it. Each must be signed by
+    one of the authorities."""
+    content = _read(path)
+    parts = [_CRL_BEGIN + part for part in content.split(_CRL_BEGIN)[1:]]
+    serials: set[Serial] = set()
+    updates = []
+    for part in parts or [content]:
+        try:
+            listed = x509.load_pem_x509_crl(part) if parts else x509.load_der_x509_crl(part)
+        except ValueError:
+            raise CertificateRefused(f"{path} is not a list of revoked certificates in PEM or DER") from None
+        if not any(_is_signed_by(listed, authority) for authority in authorities):
+            raise CertificateRefused(f"{path} is not signed by one of the trusted authorities")
+        issuer = listed.issuer.public_bytes()
+        serials.update((issuer, revoked.serial_number) for revoked in listed)
+        if listed.next_update_utc is not None:
+            updates.append(listed.next_update_utc)
+    return Revocations(frozenset(serials), min(updates, default=None))
+
+
+def _is_signed_by(listed: x509.CertificateRevocationList, authority: x509.Certificate) -> bool:
+    if listed.issuer != authority.subject:
+        return False
+    try:
+        return bool(listed.is_signature_valid(authority.public_key()))  # type: ignore[arg-type]
+    except (TypeError, InvalidSignature, UnsupportedAlgorithm):
+        return False

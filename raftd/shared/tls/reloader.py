@@ -1,0 +1,178 @@
+"""A program's current certificate: loaded at startup, reloaded when its files change, and with a warning
+before it expires.
+
+If the new files are invalid, the error is logged and the old certificate stays in use. Used by raftd, proxyd
+and clientctl.
+"""
+
+from collections.abc import Callable, Iterable
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import trio
+
+from raftd.shared.log import get_logger
+from raftd.shared.tls.credentials import TlsCredentials
+from raftd.shared.tls.identity import Identity
+from raftd.shared.tls.limits import CERTIFICATES_POLL_S, EXPIRY_REPEAT_S, RENEWAL_DUE
+from raftd.shared.tls.loader import CertificateRefused, Material, NotValidYet, Usage, as_text, load
+from raftd.shared.tls.options import CertificateFiles
+from raftd.shared.tls.steady_clock import SteadyWallClock
+
+log = get_logger()
+
+AUTHORITY_WARNING = timedelta(days=180)
+"""How long before its end an authority is warned of: replacing one takes an operator three steps."""
+
+_Stamps = tuple[tuple[int, int, int] | None, ...]
+
+
+class Certificates:
+    """`material` is the certificate in use; `changed` is set, and replaced, after a reload. `objection`
+    returns why an identity is wrong for this program, or an empty string. Without `needs_identity`, the
+    certificate need not have one.
+
+    The constructor raises CertificateRefused. It reads files, so do not call it on the Trio thread of a
+    program that is already serving.
+    """
+
+    def __init__(
+        self,
+        files: CertificateFiles,
+        usages: Iterable[Usage],
+        objection: Callable[[Identity], str],
+        *,
+        needs_identity: bool = True,
+    ) -> None:
+        self._files = files
+        self._usages = tuple(usages)
+        self._objection = objection
+        self._needs_identity = needs_identity
+        self._stamps = stamps_of(files.all)
+        self._warned_at_s = float("-inf")
+        self.steady_time = SteadyWallClock()
+        self.material = self._load()
+        self.changed = trio.Event()
+
+    @classmethod
+    def given(
+        cls,
+        files: CertificateFiles | None,
+        usages: Iterable[Usage],
+        objection: Callable[[Identity], str],
+        *,
+        needs_identity: bool = True,
+    ) -> "Certificates | None":
+        """Load the certificates, or return None for plaintext if no files are given."""
+        return None if files is None else cls(files, usages, objection, needs_identity=needs_identity)
+
+    async def credentials(self) -> TlsCredentials:
+        """Return the current credentials, for a new connection."""
+        return self.material.credentials
+
+    async def run(self) -> None:
+        """Watch the files for changes and the certificate for expiry, until cancelled."""
+        while True:
+            self._warn()
+            await trio.sleep(CERTIFICATES_POLL_S)
+            self.steady_time.follow()
+            stamps = await trio.to_thread.run_sync(stamps_of, self._files.all)
+            if stamps != self._stamps:
+                await self.reload()
+
+    async def reload(self) -> None:
+        """Reload the files now. Errors are logged, not raised."""
+        self._stamps = await trio.to_thread.run_sync(stamps_of, self._files.all)
+        try:
+            material = await trio.to_thread.run_sync(self._load_again)
+        except CertificateRefused as refused:
+            log.error("certificates not reloaded: the old ones stay in use", reason=str(refused))
+            if isinstance(refused, NotValidYet):  # the issuer's clock is ahead: the same files will do soon
+                self._stamps = ()
+            return
+        if material == self.material:
+            return
+        self.material = material
+        log.info(
+            "certificates reloaded",
+            certificate=str(self._files.certificate),
+            identity=str(material.identity or ""),
+            expires=as_text(material.not_after),
+            revoked=len(material.revocations.serials),
+        )
+        self._warned_at_s = float("-inf")
+        self._warn()
+        changed, self.changed = self.changed, trio.Event()
+        changed.set()
+
+    @property
+    def expires_s(self) -> int:
+        """The expiry time, in seconds since 1970."""
+        return int(self.material.not_after.timestamp())
+
+    @property
+    def warning(self) -> str:
+        """A problem that will soon need an operator's attention; empty if there is none."""
+        material, now = self.material, datetime.now(UTC)
+        # First, because no certificate outlives its authority, so renewing would not help.
+        if material.authority_validity is not None:
+            start, end = material.authority_validity
+            if end - now < min(AUTHORITY_WARNING, RENEWAL_DUE * (end - start)):
+                verb = "expires" if end > now else "expired"
+                return f"authority {self._files.authorities} {verb} at {as_text(end)}"
+        if warning := expiry_warning(self._files.certificate, material.not_before, material.not_after, now):
+            return warning
+        update = material.revocations.next_update
+        if update is not None and update < now:
+            return f"the list {self._files.revoked} should have been renewed at {as_text(update)}"
+        return ""
+
+    def _warn(self) -> None:
+        if (warning := self.warning) and trio.current_time() - self._warned_at_s >= EXPIRY_REPEAT_S:
+            self._warned_at_s = trio.current_time()
+            log.warning("certificates need renewal", reason=warning)
+
+    def _load(self) -> Material:
+        files = self._files
+        material = load(files, self._usages, datetime.now(UTC), needs_identity=self._needs_identity)
+        if material.identity is None:
+            return material
+        if objection := self._objection(material.identity):
+            raise CertificateRefused(f"{files.certificate} is for {material.identity}, {objection}")
+        if files.authorities is None:
+            given, _, missing = files.flags
+            raise CertificateRefused(
+                f"--{given} is given without --{missing}; TLS needs all three, because "
+                f"{files.certificate} is for {material.identity}, whose clients have such names, too"
+            )
+        return material
+
+    def _load_again(self) -> Material:
+        material = self._load()
+        if (material.identity is None) is not (self.material.identity is None):
+            change = "no identity any more" if material.identity is None else "an identity now"
+            raise CertificateRefused(
+                f"{self._files.certificate} has {change}, which changes who may call; restart if that is "
+                "intended"
+            )
+        return material
+
+
+def expiry_warning(path: Path | str, not_before: datetime, not_after: datetime, now: datetime) -> str:
+    """Return a warning if the certificate at `path` is due for renewal; otherwise an empty string."""
+    if not_after - now > RENEWAL_DUE * (not_after - not_before):
+        return ""
+    return f"certificate {path} {'expires' if not_after > now else 'expired'} at {as_text(not_after)}"
+
+
+def stamps_of(files: Iterable[Path]) -> _Stamps:
+    """Return a fingerprint that changes when a file is written or replaced, with None for a missing file."""
+    stamps: list[tuple[int, int, int] | None] = []
+    for file in files:
+        try:
+            status = file.stat()
+        except OSError:
+            stamps.append(None)
+        else:
+            stamps.append((status.st_ino, status.st_size, status.st_mtime_ns))
+    return tuple(stamps)

@@ -1,0 +1,77 @@
+"""What a server knows about one client."""
+
+import math
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Final
+
+from raftd.shared import errors
+from raftd.shared.errors import Status
+
+if TYPE_CHECKING:
+    from raftd.shared.usage.registry import Clients
+
+USER: Final = "user "
+CERTIFICATE: Final = "certificate "
+CONNECTION: Final = "connection "
+PROXY: Final = "proxy "
+HOST: Final = "host "
+"""The beginnings of clients' names."""
+
+
+class Client:
+    """A user, else a certificate, else a connection. The counters are plain integers, because every call
+    updates them. `registry` is None for the server's own calls."""
+
+    def __init__(self, name: str, registry: "Clients | None" = None) -> None:
+        self.name = name
+        self.registry = registry
+        self.address = ""
+        """Where it last called from."""
+        self.is_proxy = name.startswith(PROXY)
+        """A proxy's shared streams carry many clients' calls, which the proxy has already scheduled."""
+        self.in_flight = 0
+        """Unary calls and operations of session streams, including queued ones."""
+        self.queued_bytes = 0
+        self.streams = 0
+        self.watches = 0
+        self.watched_keys: dict[object, Callable[[], Iterable[bytes]]] = {}
+        """For each watch stream, a function that returns the keys of its watches."""
+        self.demanding_at = -math.inf
+        """When it was last seen not to be modest."""
+        self.calls = 0
+        self.received_bytes = 0
+        self.sent_bytes = 0
+        self.refusals = 0
+        self.previous = (0, 0, 0, 0)
+        """These four counters in the previous window."""
+
+    @property
+    def user(self) -> str:
+        """The user's name; empty if it is not a user."""
+        return self.name.removeprefix(USER) if self.name.startswith(USER) else ""
+
+    def next_window(self) -> bool:
+        """Start a new window of the counters. Return False if the client can be forgotten."""
+        self.previous = (self.calls, self.received_bytes, self.sent_bytes, self.refusals)
+        self.calls = self.received_bytes = self.sent_bytes = self.refusals = 0
+        return bool(any(self.previous) or self.in_flight or self.streams)
+
+
+NOBODY: Final = Client("this server")
+
+
+def limit_reached(limit: str) -> Status:
+    """Return the error for a client that is above its share of a limit. It begins with etcd's text."""
+    code, text = errors.TOO_MANY_REQUESTS
+    return Status(
+        code, f"{text}: this client holds too much of the limit of {limit}", errors.NOT_DONE_OUTCOME
+    )
+
+
+def address_of(peer: str) -> str:
+    """Return "host:port" for gRPC's "ipv4:host:port"."""
+    return peer.partition(":")[2] or peer
+
+
+def host_of(address: str) -> str:
+    return address.rpartition(":")[0] or address

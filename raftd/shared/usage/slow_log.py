@@ -1,0 +1,50 @@
+"""Logs slow requests and slowly applied entries, at a limited rate."""
+
+import math
+import time
+from collections import Counter
+from typing import Final
+
+from raftd.shared.log import get_logger
+from raftd.shared.usage import limits
+
+log = get_logger()
+
+UNARY_REQUEST_S: Final = 0.3
+APPLY_S: Final = 0.1
+"""etcd's defaults."""
+
+
+class SlowLog:
+    """Lines named `event`, for whatever takes longer than `threshold_s`; 0 disables it. `count` is their
+    total. No client can use up a window's lines, and the next line says how many were suppressed."""
+
+    def __init__(self, event: str, threshold_s: float) -> None:
+        self.threshold_s = threshold_s or math.inf
+        self.count = 0
+        self._event = event
+        self._window_began = -math.inf
+        self._lines: Counter[str] = Counter()
+        self._suppressed = 0
+
+    def is_due(self, client: str) -> bool:
+        """Count a slow request, and return True if it is to be written."""
+        self.count += 1
+        now = time.monotonic()
+        if now - self._window_began >= limits.SLOW_WINDOW_S:
+            self._window_began = now
+            self._lines.clear()
+        if self._lines[client] >= limits.SLOW_LINES_PER_CLIENT or self._lines.total() >= limits.SLOW_LINES:
+            self._suppressed += 1
+            return False
+        self._lines[client] += 1
+        return True
+
+    def write(self, took_s: float, fields: dict[str, object]) -> None:
+        if self._suppressed:
+            fields["not_logged_before"], self._suppressed = self._suppressed, 0
+        log.warning(self._event, took_ms=milliseconds(took_s), **fields)
+
+
+def milliseconds(seconds: float) -> float:
+    return round(seconds * 1000, 1)

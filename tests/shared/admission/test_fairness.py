@@ -1,0 +1,159 @@
+"""The rules by which clients share bounds, lanes, descriptors and memory."""
+
+import math
+import time
+from collections import deque
+
+import pytest
+import trio
+from trio.testing import wait_all_tasks_blocked
+
+from raftd.shared import budgets as memory
+from raftd.shared.admission.eviction import Candidate, choose_victims
+from raftd.shared.admission.lanes import Lanes, Waiter
+from raftd.shared.admission.shares import has_share
+from raftd.shared.pb.rpc_pb2 import PutRequest
+from raftd.shared.usage import limits
+from raftd.shared.usage.client import Client
+from raftd.shared.usage.samples import PrefixSamples
+from raftd.shared.usage.slow_log import SlowLog
+
+
+def test_a_lone_client_gets_the_whole_bound_and_each_later_one_half_of_the_rest():
+    total, taken = 0, []
+    for _ in range(4):
+        held = 0
+        while has_share(held, total, 1000):
+            held, total = held + 1, total + 1
+        taken.append(held)
+    assert taken == [1000, 100, 50, 25]
+
+
+@pytest.fixture
+def clock(monkeypatch):
+    now = [1000.0]
+    monkeypatch.setattr(time, "monotonic", lambda: now[0])
+    return now
+
+
+async def test_large_requests_take_turns_by_bytes(clock):
+    lane, started = Lanes().large, []
+    assert lane.try_enter(10**6, clock[0])
+    for name, size, count in (("flood", 500_000, 3), ("other", 100_000, 6)):
+        client = Client(name)
+        for _ in range(count):
+            lane.enqueue(Waiter(client, size, size, lambda name=name: started.append(name)))
+    while len(started) < 9:
+        lane.leave(lane.in_flight, math.nan, clock[0])
+        await wait_all_tasks_blocked()
+    assert started == ["other"] * 4 + ["flood"] + ["other"] * 2 + ["flood"] * 2
+
+
+@pytest.mark.parametrize("network_s", [0.001, 0.1])
+@pytest.mark.parametrize("is_contended", [True, False])
+async def test_the_window_keeps_the_server_busy_and_its_queue_short(clock, network_s, is_contended):
+    """A flood of 2,000 calls in flight, at a server that does 1,000 per second."""
+    lanes, flood, in_server = Lanes(), Client("flood"), deque()
+    lanes.contended_until = math.inf if is_contended else -math.inf
+    lane, free_at, latencies = lanes.of_method["Put"], [0.0], []
+
+    def start():
+        free_at[0] = max(free_at[0], clock[0]) + 0.001
+        in_server.append((clock[0], free_at[0] + network_s))
+
+    def call():
+        if lane.try_enter(1, clock[0]):
+            start()
+        else:
+            lane.enqueue(Waiter(flood, 1, 1, start))
+
+    for _ in range(2000):
+        call()
+    while len(latencies) < 4000:
+        entered_at, clock[0] = in_server.popleft()
+        latencies.append(clock[0] - entered_at)
+        lane.leave(1, entered_at, clock[0])
+        lane._start_waiting()
+        call()
+    assert clock[0] - 1000 < 4.1 + 15 * network_s, "all but the rounds of the probe and the slow start"
+    if is_contended:
+        assert max(latencies[-1000:]) < network_s + 3 * limits.QUEUING_DELAY_S
+    else:
+        assert not lanes.delayed, "a client alone may use everything"
+
+
+async def test_a_wait_ends_and_leaves_nothing_behind(clock):
+    lanes, client = Lanes(), Client("c")
+    assert lanes.large.try_enter(10**6, clock[0])
+    refused = Waiter(client, 1, 7, pytest.fail, lambda: lanes.large.withdraw(refused))
+    lanes.large.enqueue(refused)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(lanes.large.enter, client, 5, 5)
+        await wait_all_tasks_blocked()
+        assert (client.queued_bytes, lanes.queued_bytes) == (12, 12)
+        lanes.expire(clock[0] + limits.QUEUED_S + 1)
+    assert (client.queued_bytes, lanes.queued_bytes, lanes.large.in_flight) == (0, 0, 10**6 + 5)
+
+
+def connections(owner, count, *, has_calls):
+    return [Candidate(None, owner, has_calls, float(number)) for number in range(count)]
+
+
+def test_the_client_with_the_most_connections_loses_its_idle_ones_first():
+    others = connections("a", 20, has_calls=False)
+    idle, busy = connections("leak", 16, has_calls=False), connections("leak", 16, has_calls=True)
+    assert choose_victims(others + busy + idle) == idle[:2]
+    assert choose_victims(others[:9] + busy) == busy[-1:]
+    assert (
+        choose_victims(busy + connections("a", 15, has_calls=True) + connections("b", 15, has_calls=True))
+        == []
+    )
+    assert choose_victims(idle[:15]) == choose_victims([]) == []
+
+
+def test_samples_estimate_a_periodic_load_in_bounded_memory():
+    samples, calls = PrefixSamples(), 300_000
+    for number in range(calls):
+        samples.countdown -= 1
+        if samples.countdown <= 0:
+            key = b"/hot/%d" % number if number % 4 == 0 else b"/cold/%d/k" % number
+            samples.add("c", "Put", PutRequest(key=key).SerializeToString(), 0, False)
+    assert samples.current[b"/hot/", "c"][0] == pytest.approx(calls / 4, rel=0.15)
+    assert len(samples.current) <= limits.MAX_SAMPLED_PREFIXES
+    assert samples._taken < calls / 50
+
+
+def test_no_client_uses_up_the_slow_log(clock):
+    log = SlowLog("slow", 1.0)
+    assert sum(log.is_due("flood") for _ in range(1000)) == limits.SLOW_LINES_PER_CLIENT
+    assert log.is_due("other")
+    assert sum(log.is_due(str(number)) for number in range(1000)) < limits.SLOW_LINES
+    clock[0] += limits.SLOW_WINDOW_S
+    assert log.is_due("flood")
+
+
+@pytest.mark.parametrize(
+    ("cgroup", "files", "found"),
+    [
+        ("0::/a/b\n", {"a/b/memory.max": "max\n", "a/memory.max": "5\n", "a/b/memory.high": "7"}, [7, 5]),
+        ("0::/\n", {"memory.max": "536870912\n"}, [536870912]),
+        ("4:cpu:/x\n3:memory:/docker/x\n", {"memory/memory.limit_in_bytes": "9\n"}, [9]),
+        ("0::/\n", {}, []),
+    ],
+)
+def test_the_limits_of_the_cgroup_and_its_ancestors(tmp_path, cgroup, files, found):
+    for name, text in {
+        "proc/self/cgroup": cgroup,
+        **{f"sys/fs/cgroup/{k}": v for k, v in files.items()},
+    }.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+    assert memory.cgroup_limits(tmp_path) == found
+
+
+@pytest.mark.parametrize(
+    ("limit", "size"), [(1 << 20, 100), (512 << 20, 100), (2 << 30, 400), (1 << 40, 800)]
+)
+def test_buffers_shrink_with_the_memory(monkeypatch, limit, size):
+    monkeypatch.setattr(memory, "limit_bytes", lambda: limit)
+    assert memory.scaled(800) == size

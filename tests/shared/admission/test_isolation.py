@@ -1,0 +1,211 @@
+"""One bad client and a good one, at a real node and through a proxy."""
+
+from contextlib import asynccontextmanager
+
+import pytest
+import trio
+
+from clientctl import Client
+from proxyd import config as proxy_config
+from raftd import config
+from raftd.shared import errors
+from raftd.shared.errors import Status
+from raftd.shared.http2.client import ClientConnection
+from raftd.shared.http2.grpc import request_block
+from raftd.shared.pb import rpc_pb2 as rpc
+from raftd.shared.transport.client.channel import connect
+from raftd.shared.transport.server import listener
+from raftd.shared.transport.service import path_of
+from raftd.shared.usage import limits, registry
+from tests.auth.test_authentication import a_server
+from tests.node.serving import BOUND_S, KV, until
+
+WATCH = rpc.DESCRIPTOR.services_by_name["Watch"].methods_by_name["Watch"]
+LIST = rpc.RangeRequest(key=b"/d/", range_end=b"/d0")
+pytestmark = pytest.mark.parametrize("via", ["node", "proxy"])
+
+
+@pytest.fixture
+def server(tmp_path, via, monkeypatch):
+    """Return a context that yields the address, its server's `Clients`, and the good client's channel."""
+    made, init = [], registry.Clients.__init__
+
+    def remember(self, *arguments):
+        init(self, *arguments)
+        made.append(self)
+
+    monkeypatch.setattr(registry.Clients, "__init__", remember)
+
+    @asynccontextmanager
+    async def serve():
+        with trio.fail_after(BOUND_S):
+            async with a_server(tmp_path, via) as (address, _), connect(address, isolated=True) as good:
+                await good.unary(KV["Put"], rpc.PutRequest(key=b"k"), wait_for_ready=True)
+                yield address, made[-1], good
+
+    return serve
+
+
+async def fill(channel):
+    for number in range(4):
+        await channel.unary(KV["Put"], rpc.PutRequest(key=b"/d/%d" % number, value=bytes(100_000)))
+
+
+async def frozen_lister(address, count):
+    """Return a connection that has asked for lists and opens no window for them."""
+    host, _, port = address.rpartition(":")
+    raw, http2 = await trio.open_tcp_stream(host, int(port)), ClientConnection(1 << 30)
+    for _ in range(count):
+        stream = http2.open(request_block(path_of(KV["Range"]), "localhost", "http", ()))
+        http2.send(stream, LIST.SerializeToString())
+        http2.end(stream)
+    data = http2.data_to_send()
+    settings = 24 + 9 + int.from_bytes(data[24:27], "big")
+    await raw.send_all(data[:24] + bytes((0, 0, 0, 4, 0, 0, 0, 0, 0)) + data[settings:])
+    return raw
+
+
+async def test_a_frozen_lister_holds_only_its_share(server, monkeypatch):
+    monkeypatch.setattr(limits, "REPLIES_BYTES", 2_000_000)
+    async with server() as (address, clients, good):
+        await fill(good)
+        async with await frozen_lister(address, 12):
+            await until(lambda: sum(map(len, clients.replies.deferred.values())) >= 8)
+            (frozen,) = clients.replies.deferred
+            assert frozen.held_bytes < 1_500_000
+            assert len((await good.unary(KV["Range"], LIST)).kvs) == 4
+        await until(lambda: not clients.replies.deferred)
+        await until(lambda: not any(client.in_flight for client in clients.by_name.values()))
+
+
+async def test_many_frozen_listers_are_evicted(server, monkeypatch):
+    monkeypatch.setattr(limits, "REPLIES_BYTES", 1_000_000)
+    monkeypatch.setattr(limits, "STALLED_S", 0.05)
+    async with server() as (address, clients, good):
+        await fill(good)
+        frozen = [await frozen_lister(address, 1) for _ in range(8)]
+        await until(lambda: clients.refusals >= 4)
+        monkeypatch.setattr(limits, "STALLED_S", 0.5)  # the good client must not look stalled
+        assert len((await good.unary(KV["Range"], LIST)).kvs) == 4
+        for raw in frozen:
+            await raw.aclose()
+
+
+async def test_a_client_that_reads_gets_all_replies_however_small_the_budget(server, monkeypatch):
+    monkeypatch.setattr(limits, "REPLIES_BYTES", 100_000)
+    monkeypatch.setattr(limits, "STALLED_S", BOUND_S)
+    counts = []
+    async with server() as (_, _, good):
+        await fill(good)
+
+        async def read(method, request):
+            counts.append((await good.unary(KV[method], request)).ByteSize() // 100_000)
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(8):
+                nursery.start_soon(read, "Range", LIST)
+                nursery.start_soon(read, "Range", rpc.RangeRequest(key=b"/d/0"))
+                nursery.start_soon(read, "Txn", rpc.TxnRequest(success=[rpc.RequestOp(request_range=LIST)]))
+                put = rpc.PutRequest(key=b"/d/1", value=bytes(100_000), prev_kv=True)
+                nursery.start_soon(read, "Txn", rpc.TxnRequest(success=[rpc.RequestOp(request_put=put)]))
+        assert sorted(counts) == [1] * 16 + [4] * 16
+        (pair,) = (await good.unary(KV["Range"], rpc.RangeRequest(key=b"/d/1"))).kvs
+        assert pair.version == 9, "a write is never executed again"
+
+
+@pytest.mark.parametrize("sender", ["stock", "library"])
+async def test_a_put_overtakes_a_flood_of_large_ones(server, sender):
+    async with server() as (address, clients, good), connect(address, isolated=True) as stock:
+        async with Client([address], timeout=BOUND_S) as library, trio.open_nursery() as nursery:
+            for _ in range(40):
+                if sender == "stock":
+                    nursery.start_soon(stock.unary, KV["Put"], rpc.PutRequest(key=b"f", value=bytes(300_000)))
+                else:
+                    nursery.start_soon(library.put, "f", bytes(300_000))
+            await until(lambda: clients.lanes.delayed)
+            revision = (await good.unary(KV["Put"], rpc.PutRequest(key=b"k"))).header.revision
+        assert revision < 30
+        assert (await good.unary(KV["Range"], rpc.RangeRequest(key=b"f"))).kvs[0].version == 40
+        assert (clients.lanes.large.in_flight, clients.lanes.queued_bytes) == (0, 0)
+
+
+async def test_a_flood_beyond_the_queue_is_refused_by_name_and_not_done(server, monkeypatch):
+    monkeypatch.setattr(limits, "QUEUED_BYTES", 1 << 20)
+    refusals = []
+    async with server() as (_, _, good):
+
+        async def put():
+            try:
+                await good.unary(KV["Put"], rpc.PutRequest(key=b"f", value=bytes(200_000)))
+            except Status as refused:
+                refusals.append((refused.code, refused.text.rpartition("limit of ")[2], refused.outcome))
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(60):
+                nursery.start_soon(put)
+        assert set(refusals) == {(errors.RESOURCE_EXHAUSTED, "1 MiB of queued requests", "not-done")}
+        assert (await good.unary(KV["Range"], rpc.RangeRequest(key=b"f"))).kvs[0].version == 60 - len(
+            refusals
+        )
+
+
+async def watches(stream, count):
+    """Create watches, and return the reason for each refusal, or ""."""
+    creates = [rpc.WatchCreateRequest(key=b"/%d/%d" % (count, number)) for number in range(count)]
+    await stream.send_all([rpc.WatchRequest(create_request=create) for create in creates])
+    reasons = []
+    while len(reasons) < count:
+        reasons += [response.cancel_reason for response in await stream.receive_all()]
+    return reasons
+
+
+async def test_leaked_watches_leave_some_for_others(server, monkeypatch):
+    monkeypatch.setattr(config, "MAX_WATCHES", 50)
+    monkeypatch.setattr(proxy_config, "MAX_FEEDS", 50)
+    async with server() as (address, clients, good), connect(address, isolated=True) as bad:
+        async with bad.stream(WATCH) as leak, good.stream(WATCH) as stream:
+            reasons = await watches(leak, 70)
+            assert reasons[:50] == [""] * 50
+            assert all("this client holds too much of the limit" in reason for reason in reasons[50:])
+            assert await watches(stream, 3) == [""] * 3
+            assert sorted(client.watches for client in clients.by_name.values())[-2:] == [3, 50]
+        await until(lambda: not any(client.watches for client in clients.by_name.values()))
+
+
+async def test_leaked_streams_leave_some_for_others(server, monkeypatch):
+    monkeypatch.setattr(limits, "MAX_STREAMS", 20)
+    refusals = []
+
+    async def leak(bad):
+        try:
+            async with bad.stream(WATCH) as stream:
+                await stream.receive_all()
+        except Status as refused:
+            refusals.append(refused.text)
+
+    async with server() as (address, _, good), connect(address, isolated=True) as bad:
+        async with trio.open_nursery() as nursery:
+            for _ in range(25):
+                nursery.start_soon(leak, bad)
+            await until(lambda: len(refusals) == 5)
+            async with good.stream(WATCH) as stream:
+                assert await watches(stream, 1) == [""]
+            nursery.cancel_scope.cancel()
+    assert "limit of 20 open streams" in refusals[0]
+
+
+async def test_leaked_connections_make_room_for_a_new_client(server, monkeypatch):
+    async with server() as (address, clients, good):
+        before = len(clients.open_connections())
+        leaked = [await frozen_lister(address, 0) for _ in range(32)]
+        await until(lambda: len(clients.open_connections()) == before + 32)
+        highest = max(raw.socket.fileno() for raw in leaked)
+        bounds = iter([highest])
+        monkeypatch.setattr(listener, "first_reserved", lambda _: next(bounds, float("inf")))
+        async with connect(address, isolated=True) as new:
+            await new.unary(KV["Put"], rpc.PutRequest(key=b"k"))
+        assert clients.evicted == 2
+        assert any(it.used_at > 0 and not it.has_calls for it in clients.open_connections())
+        await good.unary(KV["Put"], rpc.PutRequest(key=b"k"))
+        for raw in leaked:
+            await raw.aclose()
