@@ -70,7 +70,7 @@ BUGS = {
         "raftd.shared.session", "Outcome.UNKNOWN if is_uncertain else if_not_done", "if_not_done"
     ),
     "proxy-calls-an-unknown-outcome-not-done": Bug(
-        "raftd.shared.unary", "UNKNOWN_OUTCOME if result.outcome == Outcome.UNKNOWN else", "None or"
+        "raftd.shared.frontend", "UNKNOWN_OUTCOME if result.outcome == Outcome.UNKNOWN else", "None or"
     ),
     "proxy-never-returns-to-a-node": Bug("proxyd", "self._maintained.remove(address)", "pass"),
     "proxy-resumes-a-watch-too-late": Bug(
