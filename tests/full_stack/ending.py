@@ -2,7 +2,7 @@
 and the history is checked."""
 
 import math
-from functools import cache, partial
+from functools import partial
 
 from tests.full_stack.addresses import ROOT_CLIENT
 from tests.full_stack.clients import Client
@@ -57,8 +57,8 @@ def end(stage: Stage) -> None:
 def _check_backup(stage: Stage) -> None:
     stage.expect("a healed cluster has no leader", lambda: stage.cluster.leader)
     cluster_id = stage.cluster.servers[stage.cluster.leader].membership.cluster_id
-    revisions_of = cache(lambda cluster_id: stage.replicas.timelines[cluster_id].revisions())
-    stage.uploader.begin(partial(stage.uploader.check, cluster_id, revisions_of))
+    timelines = stage.replicas.timelines
+    stage.uploader.begin(partial(stage.uploader.check, cluster_id, lambda it: timelines[it].revisions()))
     stage.finish_steps("a continuous backup does not catch up")
 
 

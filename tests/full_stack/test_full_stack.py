@@ -152,6 +152,7 @@ def test_two_holders_of_a_lock_are_noticed(bug: str) -> None:
         "sign_in_at_restarted_node",
         "token_revoked_while_checked",
         "suspect_watch_renewed",
+        "expiry_during_backup_check",
     ],
 )
 def test_a_story_that_once_failed(name: str) -> None:

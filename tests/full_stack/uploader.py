@@ -6,7 +6,7 @@ import math
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
+from functools import cache, partial
 
 import trio
 
@@ -230,14 +230,12 @@ class BackupService(Actor):
     async def check(self, cluster_id: int, revisions_of: Callable[[int], Revisions]):
         """Wait until a default restore gives the last revision of the cluster with this id, and stop. Then
         compare all restores, and some of earlier revisions, with the history of their cluster id."""
-        revisions, self._current = revisions_of(cluster_id), None
-        while (
-            not self._current
-            or self._current[0].cluster_id != cluster_id
-            or self._current[1] < revisions.last
-        ):
+        last, self._current = revisions_of(cluster_id).last, None
+        while not self._current or self._current[0].cluster_id != cluster_id or self._current[1] < last:
             await trio.sleep(RETRY_S)
         self._stop()
+        revisions_of = cache(revisions_of)  # not earlier: a lease may have expired during the wait
+        revisions = revisions_of(cluster_id)
         own = [it for it in self._repository.timelines() if it.id.cluster_id == cluster_id]
         (timeline,) = (it for it in own if it.id == self._current[0])
         is_undisturbed = not self._volume.had_accident and not self._expires
