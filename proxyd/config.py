@@ -20,6 +20,9 @@ REDIAL_JITTER: Final = (0.8, 1.2)
 REFUSED_REDIAL_S: Final = 5.0
 """The pause before redialing an address that answered but is not a valid endpoint: a proxyd, another
 cluster's node, or some other server."""
+FORMER_MEMBERS_S: Final = 24 * 3600.0
+"""For this long after a recovery, the replaced cluster's members are dialed whenever no node is reachable,
+since the operator may undo the recovery. Later, their addresses may have been reused."""
 FIRST_UPDATE_TIMEOUT_S: Final = 1.0
 SILENCE_ELECTION_TIMEOUTS: Final = 3
 SILENCE_MIN_S: Final = 1.0

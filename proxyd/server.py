@@ -69,9 +69,8 @@ def _proxies(
     )
     proxy.table.read_from = configuration.read_from
     if successor is not None:  # or a stale node of the former cluster might be seen first
-        proxy.table.observe(successor.address, successor.update, trio.current_time())
-        proxy.table.lost(successor.address)
-        proxy.table.seen_at |= successor.seen_at
+        address, update, previous = successor
+        proxy.table.succeed(previous, address, update, configuration.addresses, trio.current_time())
     users = UserProxies(proxy, lambda user: Proxy((), dial, log, security, user=user))
     proxy.clients.user_of = users.user_name
     return proxy, users

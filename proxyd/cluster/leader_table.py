@@ -20,7 +20,7 @@ import trio
 from proxyd.cluster.dial import address_of_url
 from proxyd.cluster.nearest import AUTO, nearest
 from proxyd.cluster.node_view import NodeView as NodeView
-from proxyd.config import DEFAULT_ELECTION_TIMEOUT_MS, MAX_ENTRIES_BEHIND
+from proxyd.config import DEFAULT_ELECTION_TIMEOUT_MS, FORMER_MEMBERS_S, MAX_ENTRIES_BEHIND
 from raftd.shared.history import History
 from raftd.shared.pb.table_pb2 import TableAlarms, TableMember, TableUpdate
 
@@ -35,6 +35,14 @@ class Leader:
 
     member_id: int
     term: int
+
+
+@dataclass(frozen=True, slots=True)
+class _FormerMember:
+    """The replaced cluster that an address belonged to, and until when that is remembered."""
+
+    cluster_id: int
+    until: float
 
 
 class ForeignCluster(Exception):
@@ -73,30 +81,50 @@ class LeaderTable:
     write_network_s: float = 0.0
     """The network's share of the time for a linearizable read, and for a write."""
     reads_by_member: Counter[int] = field(default_factory=Counter)
-    seen_at: set[str] = field(default_factory=set)
-    """The watched addresses at which a member has answered, of this cluster or one that it has replaced."""
     changed: trio.Event = field(default_factory=trio.Event)
     """Set, and replaced, when `wait_change` returns."""
     _views: dict[str, NodeView] = field(default_factory=dict)
+    _seen_at: set[str] = field(default_factory=set)
+    """The watched addresses at which a member has answered, and the endpoints of replaced clusters."""
+    _former: dict[str, _FormerMember] = field(default_factory=dict)
+    """The other addresses of replaced clusters' members, the most recent first."""
+    _found_at: str = ""
+    """The address at which the previous table found this cluster, until a watch of it has ended."""
     _members_at: tuple[int, int] = (0, 0)
     _leader_term: int = 0
     _conditions: dict[trio.CancelScope, Callable[[], bool]] = field(default_factory=dict)
 
     # Updates, from the watch streams.
 
+    def succeed(
+        self, previous: "LeaderTable", address: str, update: TableUpdate, endpoints: Sequence[str], now: float
+    ) -> None:
+        """Start over with the cluster whose update at `address` made the previous table raise Replaced."""
+        self.observe(address, update, now)
+        self.lost(address)
+        self._found_at = address
+        for known in sorted({*previous._member_addresses(), *previous._seen_at}):
+            if known in endpoints:
+                self._seen_at.add(known)
+            else:
+                self._former[known] = _FormerMember(previous.cluster_id, now + FORMER_MEMBERS_S)
+        for known, former in previous._former.items():
+            if now < former.until:
+                self._former.setdefault(known, former)
+
     def observe(self, address: str, update: TableUpdate, now: float) -> None:
         """Apply one update. Raises ForeignCluster, without changing anything; or its subclass Replaced if
         that cluster has succeeded this one."""
         if update.cluster_id:
             if self.cluster_id not in (0, update.cluster_id):
-                kind = Replaced if self._is_successor(address, update) else ForeignCluster
+                kind = Replaced if self._is_successor(address, update, now) else ForeignCluster
                 raise kind(
                     f"cluster {update.cluster_id:x}, but this proxyd serves cluster {self.cluster_id:x}"
                 )
             self.cluster_id = update.cluster_id
             if update.HasField("history"):
                 self.history = History.of_table(update)
-        self.seen_at.add(address)
+        self._seen_at.add(address)
         view = self._views.setdefault(address, NodeView(address))
         notable = not view.live or view.member_id != update.member_id or view.leaving != update.leaving
         view.live, view.silent, view.heard_at = True, False, now
@@ -118,14 +146,23 @@ class LeaderTable:
         view.was_usable = usable
         self._recompute(notable)
 
-    def _is_successor(self, address: str, update: TableUpdate) -> bool:
+    def _is_successor(self, address: str, update: TableUpdate, now: float) -> bool:
         """True if the foreign cluster at `address` has replaced this one. A copy that runs beside a working
         cluster has not, and neither has a stranger at an address that never was a member's."""
-        if History.of_table(update).shared_with(self.cluster_id):
-            return self.leader is None  # a lost minority may still be running
-        listed = [address_of_url(url) for member in self.members for url in member.client_urls]
+        history = History.of_table(update)
+        is_descendant = history.shared_with(self.cluster_id) > 0
         is_ancestor = self.history is not None and self.history.shared_with(update.cluster_id) > 0
-        return (address in self.seen_at or address in listed or is_ancestor) and not self.live_nodes()
+        is_own = address in self._seen_at or address in self._member_addresses()
+        former = None if is_own else self._former.get(address)
+        if former is not None:
+            # Nobody has configured this address, so a stranger or a lost minority may be running there.
+            is_related = is_descendant or is_ancestor or history.shared_with(former.cluster_id) > 0
+            return is_related and update.leader != 0 and now < former.until and not self.live_nodes()
+        if is_descendant:
+            return self.leader is None  # a lost minority may still be running
+        if self._found_at not in ("", address):
+            return False  # a stale node of the previous cluster may merely have answered first
+        return (is_own or is_ancestor) and not self.live_nodes()
 
     def measured(self, address: str, round_trip_s: float) -> None:
         """Record the round trip to this address. It takes effect with the next update."""
@@ -144,6 +181,9 @@ class LeaderTable:
 
     def lost(self, address: str) -> None:
         """Record that this address's stream has ended. Its member id is kept."""
+        if address == self._found_at:
+            self._found_at = ""
+            self._recompute(True)
         view = self._views.get(address)
         if view is not None and view.live:
             view.live = view.was_usable = False
@@ -153,7 +193,7 @@ class LeaderTable:
         """Forget an address that is no longer watched."""
         self.lost(address)
         self._views.pop(address, None)
-        self.seen_at.discard(address)
+        self._seen_at.discard(address)
 
     # Queries.
 
@@ -256,6 +296,18 @@ class LeaderTable:
         unknown = [member for member in self.members if member.id not in claimed]
         addresses = [address_of_url(url) for member in unknown for url in member.client_urls]
         return [address for address in dict.fromkeys(addresses) if address not in besides]
+
+    def addresses_after_recovery(self, now: float) -> list[str]:
+        """Return where else to look for the cluster: where it was found and, once no node is reachable, where
+        the clusters that it has replaced were."""
+        if self._found_at:
+            return [self._found_at]
+        if self.live_nodes():
+            return []
+        return [address for address, former in self._former.items() if now < former.until]
+
+    def _member_addresses(self) -> list[str]:
+        return [address_of_url(url) for member in self.members for url in member.client_urls]
 
     def name_of(self, member_id: int) -> str:
         for member in self.members:

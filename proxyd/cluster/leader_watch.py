@@ -51,8 +51,8 @@ class Successor(NamedTuple):
 
     address: str
     update: TableUpdate
-    seen_at: frozenset[str]
-    """See `LeaderTable.seen_at`."""
+    previous: LeaderTable
+    """The table of the replaced cluster."""
 
 
 class LeaderWatch:
@@ -103,9 +103,11 @@ class LeaderWatch:
             self._log.info("leader changed", leader=name, term=leader.term, address=address)
 
     def _reconcile(self, nursery: trio.Nursery) -> None:
-        """Watch the configured addresses, and any members that they do not cover."""
+        """Watch the configured addresses, any members that they do not cover, and where a recovery may have
+        moved the cluster."""
         wanted = [*self._configured, *self._table.addresses_of_unknown_members(self._configured)]
-        wanted = wanted[: config.MAX_ENDPOINTS]
+        wanted += self._table.addresses_after_recovery(trio.current_time())
+        wanted = list(dict.fromkeys(wanted))[: config.MAX_ENDPOINTS]
         for address in wanted:
             if address not in self._watches:
                 self._watches[address] = _Watch(trio.CancelScope())
@@ -217,7 +219,7 @@ class LeaderWatch:
             try:
                 self._table.observe(address, update, now)
             except Replaced:
-                self.successor = Successor(address, update, frozenset(self._table.seen_at))
+                self.successor = Successor(address, update, self._table)
                 self.is_replaced.set()
                 raise
 

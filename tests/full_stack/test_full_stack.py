@@ -219,3 +219,10 @@ def test_a_proxy_follows_a_new_cluster_at_endpoints_that_only_an_ancestor_used()
     story = simulate("--replay", STORIES / "refounded_at_former_members.txt", "--log")
     assert "n5 is forced" in story
     assert story.count("the cluster was replaced by another one") == 2
+
+
+@pytest.mark.slow
+def test_a_proxy_follows_an_undone_restore_to_a_node_that_is_no_endpoint():
+    story = simulate("--replay", STORIES / "undone_at_a_former_member.txt")
+    signs = ("n4 is forced", "they get their former directories back")
+    assert [sign for sign in signs if sign not in story] == []
