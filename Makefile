@@ -14,7 +14,7 @@ help:
 	@echo 'make demo    a cluster on this machine, its leader killed under load'
 	@echo 'make test    the tests in process, a sample of each simulation and one real cluster: under three minutes'
 	@echo 'make test-slow   the seeds, matrices and seeded bugs that make test only samples: some three minutes'
-	@echo 'make test-processes   the tests of real programs, installations and stock clients: some 15 minutes'
+	@echo 'make test-processes   the tests of real programs, installations and stock clients: some 25 minutes'
 	@echo 'make test-oldest   some of them with the oldest versions of all dependencies that setup.cfg allows'
 	@echo 'make campaign MINUTES=30   new random simulations and examples, exhaustive searches, comparisons with etcd'
 	@echo 'make torture MINUTES=30   as root: real clusters on links and disks that fail, and power losses of the store'

@@ -8,31 +8,40 @@ There are three certificate authorities, one per purpose: serving clients (`serv
     p1/      server.crt .key   client.crt .key   client-ca.crt client.crl   server-ca.crt
     alice/   client.crt .key                                                server-ca.crt
 
-Used by `clientctl certs` and `bench cluster --tls`.
+Used by `clientctl setup`, `clientctl certs` and `bench cluster --tls`.
 """
 
 import fcntl
 import json
 import os
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
 
 from cryptography import x509
-from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import pkcs12
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from clientctl.internal.certificate_authority import Authority, CertificatesRefused, Period, general_name
 from clientctl.internal.output_file import write_output
 from raftd.shared.tls.identity import Identity, Role
 from raftd.shared.tls.limits import RENEWAL_DUE
+from raftd.shared.tls.loader import identity_of
 
 CERTIFICATE_DAYS: Final = 30
 AUTHORITY_DAYS: Final = 5 * 365
+
+DESCRIPTION_FILE: Final = "cluster.toml"
+OPERATOR: Final = "root"
+"""The user that operators' certificates name, and the holder whose key stays with the authorities. That user
+exists, with all rights, whenever authentication is on."""
+OPERATOR_FOLDER: Final = "operator"
+"""Within a server's folder: the certificate for `clientctl` on that machine."""
 
 SERVER, CLIENT, PEER = "server", "client", "peer"
 AUTHORITIES: Final = (SERVER, CLIENT, PEER)
@@ -80,13 +89,30 @@ class CertificateDirectory:
         self.directory = directory
         self._register = directory / "register.json"
 
+    @property
+    def exists(self) -> bool:
+        """True once the authorities have been created."""
+        return self._register.exists()
+
+    @property
+    def cluster(self) -> str:
+        return str(self._load()["cluster"])
+
+    def holders(self, *, revoked: bool = False) -> list[Holder]:
+        """Return the valid holders, or the revoked ones."""
+        return [
+            Holder(name, Role(known["role"]), tuple(known["hosts"]))
+            for name, known in self._load()["holders"].items()
+            if known["revoked"] == revoked
+        ]
+
     def init(
         self, cluster: str, holders: Sequence[Holder], days: float, authority_days: float = AUTHORITY_DAYS
     ) -> None:
         """Create the authorities, and issue certificates to each holder."""
         if self._register.exists():
             raise CertificatesRefused(f"{self.directory} has authorities already; use certs issue, or renew")
-        _check(holders)
+        check_holders(holders)
         if not cluster:
             raise CertificatesRefused("the cluster needs a name; give the nodes' --initial-cluster-token")
         period = Period.from_now(authority_days)
@@ -106,7 +132,7 @@ class CertificateDirectory:
 
     def issue(self, holder: Holder, days: float) -> None:
         """Write all files that `holder` needs to its folder, replacing any existing ones."""
-        _check([holder])
+        check_holders([holder])
         register = self._load()
         known = register["holders"].get(holder.name)
         if known is not None and known["role"] != holder.role:
@@ -129,13 +155,35 @@ class CertificateDirectory:
         # Save the register first: only certificates that are recorded in it can be revoked.
         self._save(register)
         folder = self.directory / holder.name
-        _private_directory(folder)
         for name, (certificate, key) in made.items():
-            # Write the key first. A program that reads between the two writes sees that the key does not
-            # match the old certificate, and retries.
-            write_output(folder / f"{name}.key", _key_pem(key), 0o600)
-            write_output(folder / f"{name}.crt", _certificate_pem(certificate), 0o644)
+            _write_pair(folder, name, certificate, key)
         self._distribute(holder.name, holder.role)
+        if _has_own_operator(folder):
+            self.issue_operator(holder.name, days)
+
+    def issue_operator(self, name: str, days: float) -> None:
+        """Give a server an administrator's certificate for the user root. It is renewed and revoked with the
+        server's other certificates."""
+        register = self._load()
+        identity = Identity(register["cluster"], Role.ADMIN, name, user=OPERATOR)
+        certificate, key = self.authority(CLIENT).issue(
+            identity, (), _PURPOSES[CLIENT], Period.from_now(days)
+        )
+        self._holder(register, name)["serials"].setdefault(CLIENT, []).append(certificate.serial_number)
+        self._save(register)
+        _write_pair(self.directory / name / OPERATOR_FOLDER, CLIENT, certificate, key)
+        self._distribute(f"{name}/{OPERATOR_FOLDER}", Role.ADMIN)
+
+    def shared_operator_folders(self) -> list[Path]:
+        """Return the servers' copies of the certificate of `OPERATOR`, which earlier releases gave them."""
+        copies = sorted(self.directory.glob(f"*/{OPERATOR_FOLDER}/{CLIENT}.crt"))
+        return [it.parent for it in copies if not _has_own_operator(it.parent.parent)]
+
+    def refresh_shared_operator(self) -> None:
+        """Copy the current certificate of `OPERATOR` into `shared_operator_folders`."""
+        for folder in self.shared_operator_folders():
+            for file in (self.directory / OPERATOR / f"{CLIENT}.{ending}" for ending in ("key", "crt")):
+                write_output(folder / file.name, file.read_bytes(), file.stat().st_mode & 0o777)
 
     def renew(self, names: Sequence[str], days: float, *, all_of_them: bool = False) -> list[str]:
         """Renew the certificates of `names`, or of all holders that are due. Returns the renewed holders'
@@ -148,7 +196,7 @@ class CertificateDirectory:
         for name, known in register["holders"].items():
             if known["revoked"] or (names and name not in names):
                 continue
-            if names or all_of_them or self._is_due(name, Role(known["role"])):
+            if names or all_of_them or self.is_due(name, Role(known["role"])):
                 self.issue(Holder(name, Role(known["role"]), tuple(known["hosts"])), days)
                 renewed.append(name)
         return renewed
@@ -177,6 +225,8 @@ class CertificateDirectory:
                 raise CertificatesRefused(f"{path}: {refused}") from None
         for path, certificate in extended.items():
             write_output(path, _certificate_pem(certificate), 0o644)
+        if _has_own_operator(folder):
+            self.extend(folder / OPERATOR_FOLDER, days)
         return True
 
     def folders(self) -> list[Path]:
@@ -188,7 +238,8 @@ class CertificateDirectory:
         register = self._load()
         known = self._holder(register, name)
         revoked = register["revoked"]
-        for kind in HOLDINGS[Role(known["role"])]:
+        kinds = [it for it in AUTHORITIES if it in (*HOLDINGS[Role(known["role"])], *known["serials"])]
+        for kind in kinds:
             # Move the serials to the revoked list, so that they stay revoked if the holder gets new
             # certificates.
             serials = known["serials"].pop(kind, [])
@@ -199,12 +250,11 @@ class CertificateDirectory:
         # write lists that omit this one.
         self._save(register)
         changed = [
-            self._write_crl(kind, self.authority(kind), revoked[kind])
-            for kind in HOLDINGS[Role(known["role"])]
-            if kind in REVOCABLE
+            self._write_crl(kind, self.authority(kind), revoked[kind]) for kind in kinds if kind in REVOCABLE
         ]
         for other, holder in register["holders"].items():
-            self._distribute(other, Role(holder["role"]))
+            if (self.directory / other).is_dir():  # a deleted folder must not keep the lists from the others
+                self._distribute(other, Role(holder["role"]))
         return changed
 
     def show(self) -> list[tuple[str, str, Identity, datetime, str]]:
@@ -273,10 +323,35 @@ class CertificateDirectory:
         finally:
             os.close(descriptor)
 
-    # Files and register
-
-    def _is_due(self, name: str, role: Role) -> bool:
+    def is_due(self, name: str, role: Role) -> bool:
+        """True if one of the holder's certificates has less than a third of its lifetime left."""
         return any(_state(self._certificate(name, kind)) != "valid" for kind in HOLDINGS[role])
+
+    def export(self, name: str, password: str) -> bytes:
+        """Return a person's certificate and key as an encrypted PKCS #12 file, which browsers import."""
+        known = self._holder(self._load(), name)
+        if known["revoked"] or known["role"] not in (Role.ADMIN, Role.CLIENT):
+            state = "revoked" if known["revoked"] else f"a {known['role']}"
+            raise CertificatesRefused(f"{name} is {state}; add a person with clientctl setup --admin NAME")
+        certificate, path = self._certificate(name, CLIENT), self.directory / name / f"{CLIENT}.key"
+        if _state(certificate) == "expired":
+            raise CertificatesRefused(f"the certificate of {name} has expired; run clientctl setup first")
+        # macOS and older Windows read no stronger cipher in this format.
+        encryption = (
+            serialization.PrivateFormat.PKCS12.encryption_builder()
+            .key_cert_algorithm(pkcs12.PBES.PBESv1SHA1And3KeyTripleDESCBC)
+            .hmac_hash(hashes.SHA1())
+            .build(password.encode())
+        )
+        with suppress(ValueError, TypeError):
+            key = serialization.load_pem_private_key(path.read_bytes(), None)
+            if isinstance(key, ec.EllipticCurvePrivateKey):
+                return pkcs12.serialize_key_and_certificates(
+                    name.encode(), key, certificate, None, encryption
+                )
+        raise CertificatesRefused(f"{path} is damaged; certs renew {name} recreates it")
+
+    # Files and register
 
     def _certificate(self, name: str, kind: str) -> x509.Certificate:
         return _read_certificate(self.directory / name / f"{kind}.crt", f"certs renew {name} recreates it")
@@ -314,7 +389,7 @@ class CertificateDirectory:
             register = json.loads(self._register.read_text())
         except FileNotFoundError:
             raise CertificatesRefused(
-                f"{self.directory} has no authorities; give --dir, or create them with certs init"
+                f"{self.directory} has no authorities; give --dir, or create them with clientctl setup"
             ) from None
         except ValueError:
             register = None
@@ -329,14 +404,15 @@ class CertificateDirectory:
 # Building and writing
 
 
-def _check(holders: Sequence[Holder]) -> None:
+def check_holders(holders: Sequence[Holder]) -> None:
+    """Raise CertificatesRefused unless certificates can be issued to all of them."""
     names = [holder.name for holder in holders]
     for holder in holders:
         if names.count(holder.name) > 1:
             raise CertificatesRefused(f"{holder.name} is named twice; every holder needs a name of its own")
         if (
             not holder.name.isprintable()
-            or holder.name in ("", "authorities", "register.json")
+            or holder.name in ("", "authorities", "register.json", DESCRIPTION_FILE)
             or holder.name.startswith(".")
             or "/" in holder.name
         ):
@@ -372,6 +448,24 @@ def _is_listed(certificate: x509.Certificate, path: Path) -> bool:
     except ValueError:
         raise CertificatesRefused(f"{path} is damaged; restore it from a backup") from None
     return listed.get_revoked_certificate_by_serial_number(certificate.serial_number) is not None
+
+
+def _has_own_operator(folder: Path) -> bool:
+    """True if a holder's folder has an operator's certificate that no other machine has."""
+    if not (path := folder / OPERATOR_FOLDER / f"{CLIENT}.crt").exists():
+        return False
+    certificate = _read_certificate(path, "delete it, and run clientctl setup")
+    return identity_of(certificate).name != OPERATOR
+
+
+def _write_pair(
+    folder: Path, kind: str, certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey
+) -> None:
+    _private_directory(folder)
+    # Write the key first. A program that reads between the two writes sees that the key does not match the
+    # old certificate, and retries.
+    write_output(folder / f"{kind}.key", _key_pem(key), 0o600)
+    write_output(folder / f"{kind}.crt", _certificate_pem(certificate), 0o644)
 
 
 def _certificate_pem(certificate: x509.Certificate) -> bytes:

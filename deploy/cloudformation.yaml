@@ -35,7 +35,13 @@ Parameters:
     Default: 20
     MinValue: 4
     MaxValue: 16384
-    Description: Size of each node's gp3 data volume.
+    Description: Size of each node's gp3 data volume. An update can enlarge it.
+  ClientVolumeGiB:
+    Type: Number
+    Default: 40
+    MinValue: 8
+    MaxValue: 16384
+    Description: Size of the client instance's root volume, on which the backup is verified. Give twice DataVolumeGiB.
   SecondProxy:
     Type: String
     Default: "no"
@@ -274,6 +280,8 @@ Resources:
             Action: secretsmanager:GetSecretValue
             Resource: !Sub "arn:${AWS::Partition}:secretsmanager:${AWS::Region}:${AWS::AccountId}:secret:\
               ${SecretPrefix}/${!aws:PrincipalTag/raftd-name}-??????"
+          # AmazonSSMManagedInstanceCore would let it read the account's whole Parameter Store.
+          - {Effect: Deny, Action: ["ssm:GetParameter", "ssm:GetParameters"], Resource: "*"}
   VolumePolicy:
     Type: AWS::IAM::ManagedPolicy
     Properties:
@@ -299,6 +307,13 @@ Resources:
             Resource: !Sub "arn:${AWS::Partition}:ec2:${AWS::Region}:${AWS::AccountId}:volume/*"
             Condition:
               StringEquals: {"ec2:CreateAction": CreateVolume}
+          # The tag that keeps a volume from being formatted again. An instance cannot remove it.
+          - Effect: Allow
+            Action: ec2:CreateTags
+            Resource: !Sub "arn:${AWS::Partition}:ec2:${AWS::Region}:${AWS::AccountId}:volume/*"
+            Condition:
+              StringEquals: {"aws:ResourceTag/raftd-owner": !Sub "${AWS::StackName}-${!aws:PrincipalTag/raftd-name}"}
+              ForAllValues:StringEquals: {"aws:TagKeys": [raftd-formatted]}
   RenewalPolicy:
     Type: AWS::IAM::ManagedPolicy
     Condition: RenewsCertificates
@@ -310,6 +325,10 @@ Resources:
           - Effect: Allow
             Action: ["secretsmanager:GetSecretValue", "secretsmanager:PutSecretValue"]
             Resource: !Sub "arn:${AWS::Partition}:secretsmanager:${AWS::Region}:${AWS::AccountId}:secret:${SecretPrefix}/*"
+          - Effect: Deny
+            Action: secretsmanager:PutSecretValue
+            Resource: !Sub "arn:${AWS::Partition}:secretsmanager:${AWS::Region}:${AWS::AccountId}:secret:\
+              ${SecretPrefix}/authorities-??????"
   Node1Role:
     Type: AWS::IAM::Role
     Properties:
@@ -321,6 +340,7 @@ Resources:
         - !Sub "arn:${AWS::Partition}:iam::aws:policy/AmazonSSMManagedInstanceCore"
         - !Ref InstancePolicy
         - !Ref VolumePolicy
+        - !Ref RestorePolicy
       Tags: [{Key: raftd-name, Value: n1}]
   Node1Profile:
     Type: AWS::IAM::InstanceProfile
@@ -337,6 +357,7 @@ Resources:
         - !Sub "arn:${AWS::Partition}:iam::aws:policy/AmazonSSMManagedInstanceCore"
         - !Ref InstancePolicy
         - !Ref VolumePolicy
+        - !Ref RestorePolicy
       Tags: [{Key: raftd-name, Value: n2}]
   Node2Profile:
     Type: AWS::IAM::InstanceProfile
@@ -353,6 +374,7 @@ Resources:
         - !Sub "arn:${AWS::Partition}:iam::aws:policy/AmazonSSMManagedInstanceCore"
         - !Ref InstancePolicy
         - !Ref VolumePolicy
+        - !Ref RestorePolicy
       Tags: [{Key: raftd-name, Value: n3}]
   Node3Profile:
     Type: AWS::IAM::InstanceProfile
@@ -439,7 +461,20 @@ Resources:
             Resource: !Sub "arn:${AWS::Partition}:s3:::${BackupBucket}"
           - Effect: Allow
             Action: ["s3:GetObject", "s3:PutObject", "s3:DeleteObject", "s3:AbortMultipartUpload"]
-            Resource: !Sub "arn:${AWS::Partition}:s3:::${BackupBucket}/cluster/*"
+            Resource:
+              - !Sub "arn:${AWS::Partition}:s3:::${BackupBucket}/cluster/*"
+              - !Sub "arn:${AWS::Partition}:s3:::${BackupBucket}/restore/*"
+  # No security group lets the client reach a node, so a restored snapshot travels through the bucket.
+  RestorePolicy:
+    Type: AWS::IAM::ManagedPolicy
+    Properties:
+      Description: Lets a node of a raftd cluster download a snapshot that the client instance has restored
+      PolicyDocument:
+        Version: "2012-10-17"
+        Statement:
+          - Effect: Allow
+            Action: s3:GetObject
+            Resource: !Sub "arn:${AWS::Partition}:s3:::${BackupBucket}/restore/*"
 
   # The stack is complete when every instance has signalled that its services run. The log of an instance's first boot is
   # its /var/log/cloud-init-output.log.
@@ -749,7 +784,7 @@ Resources:
         MetadataOptions: {HttpTokens: required, HttpPutResponseHopLimit: 1}
         BlockDeviceMappings:
           - DeviceName: /dev/xvda
-            Ebs: {VolumeType: gp3, VolumeSize: 8, Encrypted: true, DeleteOnTermination: true}
+            Ebs: {VolumeType: gp3, VolumeSize: !Ref ClientVolumeGiB, Encrypted: true, DeleteOnTermination: true}
         UserData:
           Fn::Base64: !Sub
             - |

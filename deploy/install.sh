@@ -2,7 +2,7 @@
 # Installs raftd, proxyd, clientctl and bench on this machine, upgrades them in place, or removes them. Run as root.
 #
 #   install.sh                       install or upgrade; running services keep their release until rolling-restart.sh
-#   install.sh FOLDER                the same, and configure and start this machine from its folder of `clientctl setup`
+#   install.sh FOLDER                the same, and configure and start this machine from its folder, without `clientctl deliver`
 #   install.sh --uninstall           stop the services and remove the programs; keep data, configuration and user
 #   install.sh --uninstall --purge   remove data, configuration and user as well
 #   install.sh --build DIR           only build the wheel, into DIR, for --wheel on other machines; needs no root
@@ -48,7 +48,7 @@ while (($#)); do
         -*) fail "unknown option $1; see install.sh --help" 2 ;;
         *)
             [[ ! $folder ]] || fail "give one folder, not $folder and $1" 2
-            [[ -f $1/clientctl.toml && -f $1/ssh-destination ]] || fail "$1 is not a machine's folder of \`clientctl setup\`" 2
+            [[ -f $1/clientctl.toml && $(realpath "$1") != */certs/root ]] || fail "$1 is not a machine's folder of \`clientctl setup\`" 2
             folder=$1
             shift
             ;;
@@ -205,79 +205,14 @@ install_files() {
     systemd daemon-reload
 }
 
-# Installs the certificates of folder $1 in $2, unless those there are the same ones, extended since the folder was copied.
-install_certificates() {
-    local file
-    install -d -m 755 "$2"
-    for file in "$1"/*.key; do
-        file=$(basename "$file" .key)
-        if cmp --silent "$1/$file.key" "$2/$file.key" && ends_later "$2/$file.crt" "$1/$file.crt"; then
-            echo "install.sh: kept $2, whose certificates are newer"
-            return
-        fi
-    done
-    install -m 640 "$1"/*.key "$2"
-    [[ $root ]] || chgrp raftd "$2"/*.key
-    install -m 644 "$1"/*.cr[tl] "$2"
-}
-
-# Succeeds if the certificate $1 expires after $2.
-ends_later() {
-    "$base/releases/$release/bin/python" - "$1" "$2" 2>/dev/null <<'END'
-import pathlib, sys
-from cryptography import x509
-
-first, second = (x509.load_pem_x509_certificate(pathlib.Path(it).read_bytes()) for it in sys.argv[1:])
-sys.exit(first.not_valid_after_utc <= second.not_valid_after_utc)
-END
-}
-
-# Checks backup.env, hides its keys from other users, and lets the sandboxed service write to the directory that it names.
-prepare_backup() {
-    local url drop_in=$units/raftd-backup.service.d/directory.conf
-    chmod go-rwx "$configuration/backup.env"
-    url=$("$base/releases/$release/bin/python" -I -m clientctl.backup.service_check "$configuration/backup.env") ||
-        fail 'the backup cannot start; correct that, and run install.sh again'
-    rm -f "$drop_in"
-    if [[ $url == /* && $url/ != /var/lib/raftd-backup/* ]]; then
-        [[ -d $root$(dirname "$url") ]] || fail "the backup needs the directory $(dirname "$url"); mount or create it, and run install.sh again"
-        [[ -d $root$url ]] || mkdir -m 700 "$root$url"
-        if [[ ! $root ]]; then
-            # A directory with other files keeps its owner.
-            [[ $(find "$url/" -mindepth 1 -maxdepth 1 -not -name lost+found -print -quit) ]] || chown raftd: "$url" || true
-            runuser -u raftd -- test -w "$url" || fail "the user raftd cannot write to $url; allow that, and run install.sh again"
-        fi
-        mkdir -p "${drop_in%/*}"
-        printf '[Unit]\nRequiresMountsFor="%s"\n\n[Service]\nReadWritePaths="%s"\n' "${url//%/%%}" "${url//%/%%}" >"$drop_in"
-    fi
+# Lets the sandboxed renewal write to the directory that a drop-in of the operator's names.
+allow_renewal() {
+    local directory drop_in=$units/raftd-renewal.service.d/directory.conf
+    directory=$(systemd show --value --property=Environment raftd-renewal.service | xargs -n 1 | sed -n 's/^CERTS=//p')
+    [[ $directory && $directory != /etc/raftd/certs ]] || return 0
+    mkdir -p "${drop_in%/*}"
+    printf '[Service]\nReadWritePaths="%s"\n' "${directory//%/%%}" >"$drop_in"
     systemd daemon-reload
-}
-
-# Configures this machine from the folder $1 of `clientctl setup`, and starts its services. Existing configuration files stay.
-set_up_from() {
-    local file name services=()
-    install_certificates "$1" "$configuration/tls"
-    [[ ! -d $1/operator ]] || install_certificates "$1/operator" "$configuration/operator"
-    for file in "$1"/*.toml "$1/backup.env"; do
-        [[ -e $file ]] || continue
-        name=$(basename "$file")
-        if [[ ! -e $configuration/$name ]]; then
-            install -m "$([[ $name == backup.env ]] && echo 600 || echo 644)" "$file" "$configuration"
-        elif ! cmp --silent "$file" "$configuration/$name"; then
-            echo "install.sh: kept $configuration/$name, which differs from $file; delete it to take the folder's"
-        fi
-        case $name in
-            clientctl.toml) ;;
-            proxyd.toml) services+=(proxyd.service) ;;
-            backup.env) services+=(raftd-backup.service) ;;
-            *) services+=("raftd@${name%.toml}.service") ;;
-        esac
-    done
-    mkdir -p "${profile%/*}"
-    echo 'export CLIENTCTL_CONFIG_FILE=/etc/raftd/clientctl.toml' >"$profile"
-    [[ ! -e $configuration/backup.env ]] || prepare_backup
-    ((${#services[@]} == 0)) || systemd enable --quiet --now "${services[@]}"
-    echo "install.sh: release $release is installed, and configured from $1; services: ${services[*]:-none}"
 }
 
 remove_everything() {
@@ -295,7 +230,7 @@ remove_everything() {
     rm -rf "$base"
     systemd daemon-reload
     if [[ $purge ]]; then
-        rm -rf "$configuration" "$units"/{raftd@,raftd-backup,proxyd@,proxyd.}*.service.d
+        rm -rf "$configuration" "$units"/{raftd@,raftd-backup,raftd-renewal,proxyd@,proxyd.}*.service.d
         # The directory may be a mount point, which cannot be removed.
         [[ ! -d $root/var/lib/raftd ]] || find "$root/var/lib/raftd" -mindepth 1 -delete
         rmdir "$root/var/lib/raftd" 2>/dev/null || true
@@ -330,9 +265,13 @@ make_release "$wheel"
 install_files
 switch_to "$release"
 remove_old_releases
+allow_renewal
+if [[ $folder || -e $configuration/backup.env ]]; then
+    "$base/releases/$release/bin/python" -I -m clientctl.machines.receiver "$root" "$folder" ||
+        fail 'correct that, and run install.sh again'
+fi
 if [[ $folder ]]; then
-    set_up_from "$folder"
+    echo "install.sh: release $release is installed, and configured from $folder"
 else
-    [[ ! -e $configuration/backup.env ]] || prepare_backup
-    echo "install.sh: release $release is installed; configure it as in $configuration/*.example"
+    echo "install.sh: release $release is installed; configure it by clientctl deliver, or as in $configuration/*.example"
 fi

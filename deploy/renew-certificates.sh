@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Renews a cluster's certificates, and delivers them by SSH. raftd-renewal.timer runs it every day on the machine that keeps the
-# authorities' keys. Keys stay the same, so only public files travel.
+# authorities' keys. Unlike `clientctl deliver`, it sends only public files and changes no settings, so its SSH key can be restricted.
 #
 #   renew-certificates.sh send DIRECTORY [FLAG…]   extend all certificates in DIRECTORY, with these flags of `clientctl certs
 #                                                  extend`, and deliver each folder that has a file ssh-destination
@@ -19,7 +19,17 @@ send() {
     shift
     extended=$("$clientctl" certs extend --dir "$directory" "$@")
     while read -r folder; do
-        [[ -e $folder/ssh-destination ]] || continue
+        if [[ ! -e $folder/ssh-destination ]]; then
+            [[ -e $folder/server.crt ]] || continue
+            # `clientctl setup` writes a folder with settings but no destination only on request.
+            if [[ -e $folder/clientctl.toml ]]; then
+                echo "renew-certificates.sh: $folder has no ssh-destination; deliver it yourself" >&2
+            else
+                echo "renew-certificates.sh: could not deliver $folder to an unknown address; run clientctl setup --dir $directory" >&2
+                status=1
+            fi
+            continue
+        fi
         destination=$(tr -d '[:space:]' <"$folder/ssh-destination")
         # shellcheck disable=SC2086
         if (cd "$folder" && tar --create -- *.cr[tl] operator/*.crt) |
@@ -59,7 +69,7 @@ receive() {
         key=$(target_of "${file%.*}.key" "$configuration")
         # With a certificate for another key, the service could not start again.
         if [[ $file == *.crt && $file != *-ca.crt ]] && ! { [[ -e $key ]] && fits "$file" "$key"; }; then
-            echo "renew-certificates.sh: $file is not for $key; copy the whole folder, and run install.sh FOLDER" >&2
+            echo "renew-certificates.sh: $file is not for $key; run clientctl deliver, which brings the keys too" >&2
             status=1
             continue
         fi

@@ -131,6 +131,8 @@ class Proxy:
         self.watch = Watch(self.shared_watches, table)
         self.table_service = TableService(table, self.id, self.counters, self.endpoints)
         self.table_service.warnings, self.table_service.backup_age = warnings, self.backup_age
+        if self._security is not None:
+            self.table_service.revocation_lists = self._security.revocation_lists
 
     async def run(self) -> None:
         """Run until cancelled. A failed task is restarted, since a proxy has no state that an error could

@@ -82,6 +82,7 @@ IDENTIFY_RETRY_S: Final = 0.1
 # Members (raftd.duties.member_changes, raftd.peers.joining).
 MAX_MEMBERS: Final = 15
 """Each member costs its leader messages for every entry."""
+MAX_EXPECTED_NAME_CHARACTERS: Final = 128
 CAUGHT_UP_ENTRIES: Final = 1_000
 """A member that is fewer entries behind can be promoted without slowing down commits."""
 PROMOTION_CHECK_S: Final = 0.2

@@ -7,7 +7,15 @@ from typing import Any, TypeVar
 import click
 from click.core import ParameterSource
 
-from clientctl.cli.settings import ETCDCTL, FLAGS, Settings, merged, settings_from, variables_of
+from clientctl.cli.settings import (
+    ETCDCTL,
+    FLAGS,
+    Settings,
+    merged,
+    read_config_file,
+    settings_from,
+    variables_of,
+)
 
 _Decorated = TypeVar("_Decorated", bound=Callable[..., Any] | click.Command)
 
@@ -60,10 +68,15 @@ def _store_value(name: str, context: click.Context, parameter: click.Parameter, 
         meta.setdefault(_VARIABLES, {})[name] = other  # another variable may hold that user's password
 
 
-def settings_of(context: click.Context) -> Settings:
-    """Return the effective settings for a command."""
+def settings_of(context: click.Context, default_file: str = "") -> Settings:
+    """Return the effective settings for a command. `default_file` is read if they name no cluster."""
     root = context.find_root()
     variables, given = (dict(root.meta.get(source, {})) for source in (_VARIABLES, _GIVEN))
     file = merged(variables, given).get("config_file", {})
     given = merged(merged(file, variables), given)
+    if default_file and not given.keys() & {"endpoints", "cacert", "cert", "config_file"}:
+        try:
+            given = merged(read_config_file(default_file), given)
+        except ValueError as error:
+            raise click.UsageError(str(error)) from None
     return settings_from(given, as_etcdctl=root.info_name == ETCDCTL)

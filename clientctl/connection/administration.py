@@ -286,14 +286,19 @@ class Administration:
         return reply
 
     async def member_add(
-        self, peer_urls: Sequence[str], *, learner: bool = False, timeout: Duration | None = None
+        self,
+        peer_urls: Sequence[str],
+        *,
+        learner: bool = False,
+        name: str = "",
+        timeout: Duration | None = None,
     ) -> MemberAddResponse:
         """Add a member that its peers will reach at `peer_urls`. Start its node afterwards.
 
         It becomes a voter automatically once it has caught up. A `learner` does so only through
-        `member_promote`.
+        `member_promote`. Status pages show it as `name` until it has joined.
         """
-        request = MemberAddRequest(peerURLs=peer_urls, isLearner=learner)
+        request = MemberAddRequest(peerURLs=peer_urls, isLearner=learner, name=name)
         return await self._change_membership("MemberAdd", request, MemberAddResponse, timeout)
 
     async def member_remove(self, member_id: int, *, timeout: Duration | None = None) -> MemberRemoveResponse:

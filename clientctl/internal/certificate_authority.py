@@ -68,14 +68,15 @@ class Authority:
         purposes: Sequence[x509.ObjectIdentifier],
         period: Period,
     ) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
-        """Issue a certificate and its key. The certificate expires no later than the authority.
+        """Issue a certificate and its key. The certificate expires no later than the authority. Its common
+        name is the identity's user, or else its name.
 
         Raises CertificatesRefused if the authority has expired.
         """
         period = self._within_lifetime(period)
         key = ec.generate_private_key(ec.SECP256R1())
         issuer = self.certificate.subject
-        builder = _builder(_common_name(identity.name), issuer, key.public_key(), period)
+        builder = _builder(_common_name(identity.user or identity.name), issuer, key.public_key(), period)
         names = [x509.UniformResourceIdentifier(str(identity)), *map(general_name, hosts)]
         authority_key = x509.AuthorityKeyIdentifier.from_issuer_public_key(self.key.public_key())
         for extension, critical in (
@@ -105,7 +106,7 @@ class Authority:
         end = self.certificate.not_valid_after_utc
         if end <= max(period.start, datetime.now(UTC)):
             raise CertificatesRefused(
-                f"the authority expired at {end:%Y-%m-%dT%H:%M:%SZ}; create new ones with certs init in "
+                f"the authority expired at {end:%Y-%m-%dT%H:%M:%SZ}; create new ones with clientctl setup in "
                 "another directory"
             )
         return Period(period.start, min(period.end, end))

@@ -8,6 +8,8 @@
 set -Eeuo pipefail
 readonly tls=/etc/raftd/tls
 readonly instances=(n1 n2 n3 p1 p2 client)
+# A first boot that fails renews every five minutes, and that would exhaust a secret's quota of versions.
+readonly fresh_minutes=360
 
 # Unpacks the secret $1 into the directory $2.
 download() {
@@ -30,6 +32,8 @@ renew() {
         if ! download "$1/$name" "$work/$name" 2>"$work/errors"; then
             # There need not be a second proxy.
             [[ $name == p2 ]] || { cat "$work/errors" >&2 && status=1; }
+        elif [[ ! $(find "$work/$name" -name '*.crt' -not -name '*-ca.crt' -not -mmin "-$fresh_minutes") ]]; then
+            echo "certificates.sh: $1/$name was renewed in the last $fresh_minutes minutes"
         elif /opt/raftd/venv/bin/clientctl certs extend --dir "$work" "$work/$name" >/dev/null &&
             tar --create --gzip --file "$work/folder.tar.gz" --directory "$work/$name" . &&
             aws secretsmanager put-secret-value --secret-id "$1/$name" --secret-binary "fileb://$work/folder.tar.gz" >/dev/null; then

@@ -2,9 +2,11 @@
 # Uploads what the instances of deploy/cloudformation.yaml download: the software and their certificates. Run it on your own
 # machine, with the AWS CLI and credentials. `software` also needs Python with venv.
 #
-#   release.sh software BUCKET                   build this tree and upload it as s3://BUCKET/raftd/release.tar.gz
-#   release.sh certificates DIRECTORY [PREFIX]   store each folder that `clientctl certs` created in DIRECTORY as the secret
-#                                                PREFIX/FOLDER (raftd/n1 and so on). authorities/ is not uploaded.
+#   release.sh software BUCKET                   build this tree, and upload it with its dependencies as
+#                                                s3://BUCKET/raftd/release.tar.gz
+#   release.sh certificates DIRECTORY [PREFIX]   store the certificates of each folder that `clientctl setup` created in
+#                                                DIRECTORY as the secret PREFIX/FOLDER (raftd/n1 and so on), except for
+#                                                authorities/ and the operator's own key
 #   release.sh authorities DIRECTORY [PREFIX]    store the authorities, with their keys, as the secret PREFIX/authorities, with
 #                                                which the client instance renews all certificates
 set -Eeuo pipefail
@@ -14,8 +16,20 @@ scratch=$(mktemp -d)
 readonly scratch
 trap 'rm -rf "$scratch"' EXIT
 
+# Downloads the dependencies into $1, for Python 3.11 on Amazon Linux 2023 (glibc 2.34) with either processor.
+download_wheels() {
+    local processor
+    python3 -m venv "$scratch/venv"
+    for processor in x86_64 aarch64; do
+        "$scratch/venv/bin/python" -m pip download --quiet --disable-pip-version-check --no-deps --require-hashes \
+            --only-binary :all: --python-version 3.11 --platform={manylinux2014,manylinux_2_{17..34}}_"$processor" \
+            --requirement "$deploy/requirements.txt" --dest "$1"
+    done
+}
+
 publish_software() {
     "$deploy/install.sh" --build "$scratch/release"
+    download_wheels "$scratch/release/wheels"
     cp -R "$deploy" "$scratch/release"
     cp -R "$deploy/../docs" "$scratch/release"
     tar --create --gzip --file "$scratch/release.tar.gz" --directory "$scratch/release" .
@@ -41,7 +55,7 @@ write_secret() {
 publish_certificates() {
     local folder name
     [[ -e $1/register.json ]] || {
-        echo "release.sh: $1 has no certificates; create them with clientctl certs init --dir $1" >&2
+        echo "release.sh: $1 has no certificates; create them with clientctl setup --dir $1" >&2
         exit 2
     }
     # The secrets are extended every day, but this directory is not.
@@ -52,7 +66,9 @@ publish_certificates() {
     for folder in "$1"/*/; do
         name=$(basename "$folder")
         [[ $name != authorities ]] || continue
-        tar --create --gzip --file "$scratch/folder.tar.gz" --directory "$folder" .
+        [[ $name != root || ! -e $folder/clientctl.toml ]] || continue
+        tar --create --gzip --file "$scratch/folder.tar.gz" --directory "$folder" \
+            --exclude={operator,'*.toml',backup.env,ssh-destination} .
         write_secret "$2/$name" "$scratch/folder.tar.gz"
         echo "release.sh: stored $folder as secret $2/$name"
     done
@@ -60,7 +76,7 @@ publish_certificates() {
 
 publish_authorities() {
     [[ -e $1/authorities/peer-ca.key ]] || {
-        echo "release.sh: $1 has no authorities; create them with clientctl certs init --dir $1" >&2
+        echo "release.sh: $1 has no authorities; create them with clientctl setup --dir $1" >&2
         exit 2
     }
     tar --create --gzip --file "$scratch/folder.tar.gz" --directory "$1/authorities" .

@@ -21,6 +21,10 @@ readonly peer_port=2380
 # Instance names of the proxyds behind nginx, and their ports on loopback, as in deploy/nginx/passthrough.conf.
 readonly -A proxyd_ports=([1]=23791 [2]=23792)
 readonly volume_wait_s=300
+readonly package_attempts=10 package_pause_s=10
+# A volume has this tag from its first file system on.
+readonly formatted_tag=raftd-formatted
+readonly reason_characters=500
 
 role=${1:-}
 shift || true
@@ -42,7 +46,8 @@ done
 signal_stack() {
     [[ $signal ]] || return 0
     # The reason becomes a JSON string.
-    local reason=${2//[\\\"$'\n'$'\t']/ }
+    local reason=${2:0:reason_characters}
+    reason=${reason//[\\\"[:cntrl:]]/ }
     # The URL expires some time after the stack was created; a later run does not need it.
     curl --silent --show-error --fail --retry 5 --max-time 30 --request PUT --header 'Content-Type:' \
         --data "{\"Status\": \"$1\", \"UniqueId\": \"$name\", \"Data\": \"$role\", \"Reason\": \"$reason\"}" "$signal" ||
@@ -51,23 +56,31 @@ signal_stack() {
 
 fail() {
     echo "setup.sh: $1" >&2
-    signal_stack FAILURE "$role $name: $1"
     exit 1
 }
-trap 'fail "line $LINENO failed; see /var/log/cloud-init-output.log on this instance"' ERR
+
+# Runs a package manager until it succeeds. At a first boot, another program may hold its lock, such as an update of the SSM agent.
+retry() {
+    local attempt
+    for ((attempt = 1; attempt < package_attempts; attempt++)); do
+        "$@" && return
+        sleep "$package_pause_s"
+    done
+    "$@"
+}
 
 packages() {
     local needed
     if command -v dnf >/dev/null; then
         needed=(python3.11 e2fsprogs diffutils)
         [[ $role != proxy ]] || needed+=(nginx nginx-mod-stream)
-        rpm --query --quiet "${needed[@]}" || dnf install --quiet --assumeyes "${needed[@]}"
+        rpm --query --quiet "${needed[@]}" || retry dnf install --quiet --assumeyes "${needed[@]}"
     else
         needed=(python3-venv e2fsprogs curl)
         [[ $role != proxy ]] || needed+=(nginx-light libnginx-mod-stream)
         if ! dpkg --status "${needed[@]}" >/dev/null 2>&1; then
-            apt-get update -qq
-            DEBIAN_FRONTEND=noninteractive apt-get install -qq --yes --no-install-recommends "${needed[@]}"
+            retry apt-get update -qq
+            retry env DEBIAN_FRONTEND=noninteractive apt-get install -qq --yes --no-install-recommends "${needed[@]}"
         fi
     fi
 }
@@ -84,16 +97,33 @@ address_of() {
 initial_cluster() { sed -E "s/=([^,]+)/=https:\/\/\1:$peer_port/g" <<<"$members"; }
 endpoints() { sed -E "s/[^,=]+=([^,]+)/\1:$client_port/g" <<<"$members"; }
 
-# Mounts the data volume at $1, after format-volume.sh has formatted it if it is empty.
+# Formats the data volume, whose device is $1, if it has never held data.
+format_volume() {
+    local facts is_blank=False is_untagged=False flags=() said
+    # Without --attach, the instance may not ask AWS about volumes.
+    if [[ $attach ]]; then
+        facts=$(aws ec2 describe-volumes --volume-ids "$volume" --output text \
+            --query "Volumes[0].[!SnapshotId, !(Tags[?Key=='$formatted_tag'])]")
+        read -r is_blank is_untagged <<<"$facts"
+    fi
+    [[ $is_blank != True || $is_untagged != True ]] || flags=(--new)
+    "$release/deploy/ec2/format-volume.sh" "$1" "${flags[@]}"
+    # Before the volume is mounted, so that none has data without the tag. The roles of an earlier template may not set it.
+    if [[ $is_untagged == True ]] && ! said=$(aws ec2 create-tags --resources "$volume" --tags "Key=$formatted_tag,Value=yes" 2>&1); then
+        [[ $said == *UnauthorizedOperation* ]] || fail "cannot tag $volume: ${said//$'\n'/ }"
+        echo "setup.sh: may not tag $volume as formatted; update the stack to the current template" >&2
+    fi
+}
+
+# Mounts the data volume at $1.
 mount_volume() {
-    local device=/dev/disk/by-id/nvme-Amazon_Elastic_Block_Store_${volume/-/} waited=0 said uuid line
+    local device=/dev/disk/by-id/nvme-Amazon_Elastic_Block_Store_${volume/-/} waited=0 uuid line
     until [[ -b $device ]]; do
         ((waited++ < volume_wait_s)) ||
             fail "$volume was not attached within $volume_wait_s s ($device is missing); attach it, then run this again"
         sleep 1
     done
-    said=$("$release/deploy/ec2/format-volume.sh" "$device" 2>&1) || fail "$said"
-    [[ ! $said ]] || echo "$said"
+    format_volume "$device"
     mkdir -p "$1"
     # nofail: the machine still boots if its volume is missing, so that an operator can log in. raftd does not start then
     # (see AssertPathIsMountPoint below).
@@ -106,6 +136,8 @@ mount_volume() {
     fi
     # By device: with nofail, mount succeeds without mounting anything if udev does not know the UUID yet.
     mountpoint --quiet "$1" || mount --options noatime "$device" "$1"
+    # The volume may have been enlarged.
+    resize2fs "$device" || echo "setup.sh: the file system on $device keeps its size" >&2
 }
 
 set_up_node() {
@@ -113,7 +145,7 @@ set_up_node() {
     address=$(address_of "$name")
     if [[ $attach ]]; then
         IFS=, read -r owner zone gib <<<"$attach"
-        volume=$(trap - ERR && "$release/deploy/ec2/attach-volume.sh" "$volume" "$owner" "$zone" "$gib")
+        volume=$("$release/deploy/ec2/attach-volume.sh" "$volume" "$owner" "$zone" "$gib")
     fi
     mount_volume "$state"
     install -d "/etc/systemd/system/raftd@$name.service.d"
@@ -203,10 +235,23 @@ case $role in
         exit 2
         ;;
 esac
-packages
-"$release/deploy/install.sh" --wheel "$release"/raftd-*.whl
-install -d -m 755 "$configuration"
-"$release/deploy/ec2/certificates.sh" install "$secret" "$renew"
-"set_up_$role"
+log=$(mktemp)
+trap 'rm -f "$log"' EXIT
+exec 3>&1
+set +e
+(
+    set -e
+    trap 'echo "setup.sh: line $LINENO failed" >&2' ERR
+    packages
+    "$release/deploy/ec2/install-release.sh"
+    install -d -m 755 "$configuration"
+    "$release/deploy/ec2/certificates.sh" install "$secret" "$renew"
+    "set_up_$role"
+) 2>&1 >&3 | tee "$log" >&2
+if ((PIPESTATUS[0])); then
+    # A rollback destroys this instance and its log, so the reason has to say why.
+    signal_stack FAILURE "$role $name: $(grep -vE '^(setup.sh: line [0-9]+ failed|\s*)$' "$log" | tail -n 1)"
+    exit 1
+fi
 echo "setup.sh: $role $name is set up"
 signal_stack SUCCESS "$role $name is set up"

@@ -53,9 +53,9 @@ done < <(aws cloudformation describe-stack-resources --stack-name "$stack" --out
 
 for name in "${!instances[@]}"; do
     echo "upgrade.sh: installing on $name; its services keep running"
-    on "${instances[$name]}" "export AWS_DEFAULT_REGION=$region; cd /opt/raftd-release; rm -f raftd-*.whl; \
+    on "${instances[$name]}" "export AWS_DEFAULT_REGION=$region; cd /opt/raftd-release; rm -rf raftd-*.whl wheels; \
 aws s3 cp --only-show-errors s3://$bucket/raftd/release.tar.gz /root/release.tar.gz; \
-tar -xzf /root/release.tar.gz; deploy/install.sh --wheel raftd-*.whl"
+tar -xzf /root/release.tar.gz; deploy/ec2/install-release.sh"
 done
 # Runs on a proxy instance, which the security groups let connect to all nodes.
 readonly caught_up="/opt/raftd/venv/bin/clientctl --config-file /etc/raftd/clientctl.toml --timeout 5m endpoint caught-up --cluster"

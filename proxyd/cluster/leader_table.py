@@ -312,7 +312,7 @@ class LeaderTable:
     def name_of(self, member_id: int) -> str:
         for member in self.members:
             if member.id == member_id:
-                return member.name or f"{member_id:x}"
+                return member.name or member.expected_name or f"{member_id:x}"
         return f"{member_id:x}"
 
     @property

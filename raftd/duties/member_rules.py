@@ -68,7 +68,8 @@ def _added(cluster: ClusterIdentity, change: MemberChange, new_id: int) -> tuple
         )
     urls = _free_urls(cluster, new_id, change.peer_urls)
     role = MemberRole.LEARNER if change.is_learner else MemberRole.JOINING
-    return cluster.with_member(Member(new_id, "", urls, (), role)), new_id
+    name = change.name[: config.MAX_EXPECTED_NAME_CHARACTERS]
+    return cluster.with_member(Member(new_id, "", urls, (), role, expected_name=name)), new_id
 
 
 def _joined(
@@ -95,6 +96,7 @@ def _joined(
     joined = replace(
         awaited[0],
         name=change.name,
+        expected_name="",
         client_urls=tuple(change.client_urls),
         directory_id=change.directory_id,
     )
@@ -152,7 +154,7 @@ def _replaced(
     _check_majority(after, situation)
     new_urls = _free_urls(after, situation.new_id, change.peer_urls)
     role = MemberRole.LEARNER if member.role is MemberRole.LEARNER else MemberRole.JOINING
-    added = Member(situation.new_id, "", new_urls, (), role)
+    added = Member(situation.new_id, "", new_urls, (), role, expected_name=member.name)
     return after.with_member(added), added.id
 
 

@@ -406,7 +406,7 @@ class Server:
             self._quorum_round_trip_s,
             self._reporter.report,
         )
-        table.warnings = self._security.warnings
+        table.warnings, table.revocation_lists = self._security.warnings, self._security.revocation_lists
         return table
 
     def _load(self) -> dict[str, object]:

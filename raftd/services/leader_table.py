@@ -11,7 +11,7 @@ from raftd.shared.history import History
 from raftd.shared.pb import table_pb2
 from raftd.shared.pb.rpc_pb2 import AlarmMember
 from raftd.shared.transport.call import Call
-from raftd.store import Member
+from raftd.store import Member, MemberRole
 
 
 class LeaderTable(TableFrontend):
@@ -72,5 +72,10 @@ class LeaderTable(TableFrontend):
 
 def _to_proto(member: Member) -> table_pb2.TableMember:
     return table_pb2.TableMember(
-        id=member.id, name=member.name, client_urls=member.client_urls, peer_urls=member.peer_urls
+        id=member.id,
+        name=member.name,
+        client_urls=member.client_urls,
+        peer_urls=member.peer_urls,
+        expected_name=member.expected_name,
+        joining=member.role is MemberRole.JOINING or not member.has_joined,
     )

@@ -171,7 +171,7 @@ def test_impossible_requests_are_reported(
 
 
 def test_without_authorities_nothing_is_issued(tmp_path: Path, directory: Path) -> None:
-    with pytest.raises(CertificatesRefused, match="create them with certs init"):
+    with pytest.raises(CertificatesRefused, match="create them with clientctl setup"):
         CertificateDirectory(tmp_path).renew([], 1)
     (directory / "authorities" / "client-ca.key").unlink()
     with pytest.raises(CertificatesRefused, match="is missing"):

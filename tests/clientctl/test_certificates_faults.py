@@ -265,7 +265,7 @@ def test_damage_is_named(made: Certs) -> None:
 def test_an_absent_directory_is_named(certs: Certs) -> None:
     for subcommand in (("show",), ("renew",), ("revoke", "alice"), ("issue", "--client", "alice")):
         assert certs(*subcommand)[0] == 3
-        assert "certs init" in certs.stderr
+        assert "clientctl setup" in certs.stderr
     assert not certs.directory.exists()
 
 

@@ -180,7 +180,7 @@ def test_each_instance_is_closed(resources: Mapping[str, Any]) -> None:
         for disk in properties["BlockDeviceMappings"]:
             assert disk["Ebs"]["Encrypted"]
             # EC2 replaces a root volume only with one that is at least as large; Amazon Linux's has 8 GiB.
-            assert disk["Ebs"]["VolumeSize"] == 8
+            assert disk["Ebs"]["VolumeSize"] == ({"Ref": "ClientVolumeGiB"} if name == "Client" else 8)
     for subnet in of_type(resources, "AWS::EC2::Subnet").values():
         assert "MapPublicIpOnLaunch" not in subnet["Properties"]
 
@@ -223,11 +223,11 @@ def test_a_terminated_instance_comes_back_with_its_address_and_volume(stack: Sta
 
 
 def test_an_update_may_not_touch_nodes(resources: Mapping[str, Any]) -> None:
-    """It would replace or stop all of them at once."""
+    """It would replace or stop all of them at once. Volumes may only grow."""
     allow, fixed, kept = json.loads((DEPLOY / "ec2" / "stack-policy.json").read_text())["Statement"]
     assert (allow["Effect"], fixed["Effect"], kept["Effect"]) == ("Allow", "Deny", "Deny")
     assert (fixed["Action"], kept["Action"]) == ("Update:*", ["Update:Replace", "Update:Delete"])
-    for statement, parts in ((fixed, ("Volume", "Interface")), (kept, ("",))):
+    for statement, parts in ((fixed, ("Interface",)), (kept, ("", "Volume"))):
         wanted = {f"{node}{part}" for node in NODES for part in parts}
         assert wanted <= set(resources)
         assert {each.removeprefix("LogicalResourceId/") for each in statement["Resource"]} == wanted
@@ -240,9 +240,40 @@ def test_only_the_client_may_renew_and_only_if_asked_to(resources: Mapping[str, 
     assert resources["RenewalPolicy"]["Condition"] == "RenewsCertificates"
 
 
+def statements(resources, policy):
+    return resources[policy]["Properties"]["PolicyDocument"]["Statement"]
+
+
+def test_parameters_and_the_authorities_are_protected(resources):
+    for name in ALL:
+        assert {"Ref": "InstancePolicy"} in resources[f"{name}Role"]["Properties"]["ManagedPolicyArns"]
+    denial = {"Effect": "Deny", "Action": ["ssm:GetParameter", "ssm:GetParameters"], "Resource": "*"}
+    assert denial in statements(resources, "InstancePolicy")
+    (denial,) = (it for it in statements(resources, "RenewalPolicy") if it["Effect"] == "Deny")
+    assert denial["Action"] == "secretsmanager:PutSecretValue"
+    assert denial["Resource"]["Fn::Sub"].endswith(":secret:${SecretPrefix}/authorities-??????")
+
+
+def test_a_restored_snapshot_can_travel_from_the_client_to_the_nodes(resources):
+    (reading,), (_, writing) = statements(resources, "RestorePolicy"), statements(resources, "BackupPolicy")
+    assert reading["Action"] == "s3:GetObject"
+    assert reading["Resource"]["Fn::Sub"].endswith("${BackupBucket}/restore/*")
+    assert reading["Resource"] in writing["Resource"]
+    for name in NODES:
+        assert {"Ref": "RestorePolicy"} in resources[f"{name}Role"]["Properties"]["ManagedPolicyArns"]
+
+
+def test_the_client_has_space_to_verify_the_backup():
+    parameters = template()["Parameters"]
+    assert parameters["ClientVolumeGiB"]["Default"] == 2 * parameters["DataVolumeGiB"]["Default"]
+
+
 def test_each_instance_reads_its_own_secret_only(stack: Stack, resources: Mapping[str, Any]) -> None:
-    statements = resources["InstancePolicy"]["Properties"]["PolicyDocument"]["Statement"]
-    [secrets] = [each for each in statements if each["Action"] == "secretsmanager:GetSecretValue"]
+    [secrets] = [
+        each
+        for each in statements(resources, "InstancePolicy")
+        if each["Action"] == "secretsmanager:GetSecretValue"
+    ]
     assert secrets["Resource"]["Fn::Sub"].endswith(
         ":secret:${SecretPrefix}/${!aws:PrincipalTag/raftd-name}-??????"
     )

@@ -1,6 +1,7 @@
 """deploy/ec2/format-volume.sh on image files: only an empty volume is formatted."""
 
 import os
+import random
 import subprocess
 from pathlib import Path
 
@@ -46,9 +47,9 @@ def write(volume: Path, offset: int, data: bytes) -> None:
         file.write(data)
 
 
-def assert_refused(volume: Path) -> None:
+def assert_refused(volume: Path, *flags: str) -> None:
     before = volume.stat()
-    done = format_volume(volume)
+    done = format_volume(volume, *flags)
     assert done.returncode == 1
     (line,) = done.stderr.splitlines()
     assert "so it was not formatted" in line
@@ -110,6 +111,37 @@ def test_another_file_system_is_named(volume: Path) -> None:
     tool("mkswap", volume)
     assert "holds swap but no intact ext4" in format_volume(volume).stderr
     assert_refused(volume)
+
+
+@pytest.fixture
+def encrypted(volume):
+    """As a new encrypted volume reads, at least where file systems keep their signatures."""
+    for offset in (0, 128 * MIB, 384 * MIB, SIZE - 16 * MIB):
+        write(volume, offset, random.Random(offset).randbytes(16 * MIB))
+    return volume
+
+
+def test_random_bytes_are_formatted_only_if_the_volume_is_new(encrypted):
+    assert_refused(encrypted)
+    assert format_volume(encrypted, "--new").returncode == 0
+    identity = tool("blkid", "--probe", encrypted)
+    assert 'TYPE="ext4"' in identity
+    assert format_volume(encrypted, "--new").returncode == 0
+    assert tool("blkid", "--probe", encrypted) == identity
+
+
+@pytest.mark.parametrize("block_size", ["1024", "4096"])
+@pytest.mark.parametrize("damaged", [(0,), (0, 8 * MIB, 128 * MIB)], ids=["primary", "first backup too"])
+def test_a_damaged_file_system_is_not_taken_for_new(encrypted, block_size, damaged):
+    tool("mkfs.ext4", "-q", "-F", "-b", block_size, encrypted)
+    for offset in damaged:
+        write(encrypted, offset, random.Random(1).randbytes(64 * KIB))
+    assert_refused(encrypted, "--new")
+
+
+def test_other_contents_are_not_taken_for_new(encrypted):
+    tool("mkswap", encrypted)
+    assert_refused(encrypted, "--new")
 
 
 def test_overwrite_formats_a_volume_that_holds_data(volume: Path) -> None:

@@ -58,7 +58,8 @@ def test_the_pinned_list_fits_setup_cfg_and_is_whole() -> None:
 
 @pytest.mark.needs("systemd-analyze")
 @pytest.mark.parametrize(
-    "unit", ["raftd@.service", "raftd-backup.service", "proxyd.service", "proxyd@.service"]
+    "unit",
+    ["raftd@.service", "raftd-backup.service", "raftd-renewal.service", "proxyd.service", "proxyd@.service"],
 )
 def test_the_sandbox_is_tight(unit: str) -> None:
     argv = [

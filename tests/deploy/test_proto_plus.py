@@ -8,7 +8,7 @@ from pathlib import Path
 import google.protobuf
 import pytest
 
-from tests.deploy.conftest import DEPLOY
+from tests.deploy.stack import DEPLOY
 
 pytestmark = pytest.mark.processes
 

@@ -41,7 +41,7 @@ class Administrator(Actor):
 
     async def insist_on_member(self, name: str, *, learner: bool = False) -> None:
         while name not in await self.list_members():
-            await self._try(self.connection.member_add([peer_url_of(name)], learner=learner))
+            await self._try(self.connection.member_add([peer_url_of(name)], learner=learner, name=name))
 
     @means("adds a learner")
     async def add_learner(self) -> None:

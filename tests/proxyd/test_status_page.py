@@ -13,13 +13,18 @@ import structlog
 import trio
 from trio.testing import MockClock
 
-from proxyd import config
+from clientctl.client import Client
+from proxyd import config, server
 from proxyd.monitoring import ProxyMonitoring
+from proxyd.options import ProxyConfiguration
 from proxyd.pages.status_page import StatusPage
 from proxyd.proxy import Proxy
 from raftd.shared.pb.rpc_pb2 import NOSPACE, AlarmMember, AlarmResponse, PutRequest, RangeRequest
 from raftd.shared.pb.table_pb2 import TableUpdate
+from raftd.shared.process.daemon import Daemon
+from raftd.shared.settings.configuration import load
 from raftd.shared.transport.client.channel import connect
+from tests.node.lifecycle.test_members import growing
 from tests.proxyd.conftest import Setting
 from tests.proxyd.fake_nodes import FakeCluster
 from tests.proxyd.test_server import BOUND_S, KV, cluster_and_proxy, until
@@ -165,3 +170,27 @@ async def test_a_browser_shows_names_as_text(tmp_path: Path, monkeypatch: pytest
     assert headline == "&lt;b&gt;n1&lt;/b&gt; leads, 1 of 3 members not healthy"
     assert dom.count("&lt;b&gt;n2&lt;/b&gt;<small>") == 1
     assert "<b>" not in dom
+
+
+async def test_an_added_member_is_joining_by_name_until_it_votes(tmp_path: Path) -> None:
+    async with growing(tmp_path, 2) as members, trio.open_nursery() as nursery:
+        first, second = members.all
+        daemon = Daemon({})
+        flags = ["--endpoints", first.address, "--listen-addr", "127.0.0.1:0"]
+        port = await nursery.start(server.run, load(ProxyConfiguration, "proxyd", "0", "", flags, {}), daemon)
+
+        async def until_shown(*wanted: tuple[str, str]) -> None:
+            with trio.fail_after(BOUND_S):
+                while True:
+                    shown = json.loads((await get(f"127.0.0.1:{port}", "/status.json")).text)["members"]
+                    if tuple((it["name"], it["state"]) for it in shown) == wanted:
+                        return
+                    await trio.sleep(0.02)
+
+        async with Client([f"127.0.0.1:{port}"]) as client:
+            added = await client.member_add(second.configuration.peer_urls, name="n2")
+        assert added.member.name == "", "etcd's clients take that for a member that has not started"
+        await until_shown(("n1", "healthy"), ("n2", "joining"))
+        members.start(second)
+        await until_shown(("n1", "healthy"), ("n2", "healthy"))
+        daemon.shutdown_requested.set()

@@ -13,6 +13,7 @@ PACKAGES = {
     "blkid": "util-linux",
     "chromium": "chromium",
     "curl": "curl",
+    "debootstrap": "debootstrap",
     "etcd": "etcd-server",
     "etcdctl": "etcd-client",
     "gcc": "gcc python3-dev",
@@ -30,7 +31,7 @@ PACKAGES = {
 }
 """Debian packages by program."""
 
-MODULES = {"boto3", "cfnlint", "jmespath", "moto"}
+MODULES = {"boto3", "cfnlint", "flask", "moto"}
 """Python modules that `make venv EXTRAS=dev,aws` installs."""
 
 PATH = f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin"

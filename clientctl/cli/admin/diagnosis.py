@@ -1,16 +1,16 @@
 """Finds the problems in the servers' reports, for `clientctl doctor`."""
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Iterator
 from typing import Final, NamedTuple
 
+from clientctl.cli.output.streams import plain_reason
 from clientctl.connection.endpoints import parse_endpoint
+from clientctl.members.survey import LAGGING_ENTRIES, Survey
 from raftd.shared.limits import BACKUP_REPORT_LASTS_S, MIB
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.table_pb2 import NodeReport, ServerReport, TableMember
 
-LAGGING_ENTRIES: Final = 1_000
 SLOW_SYNC_US: Final = 128_000
 """Above the 100 ms of the alert RaftdSlowDisk, at a bound of the nodes' histogram."""
 FULL_WITHIN_DAYS: Final = 14
@@ -31,43 +31,6 @@ class Diagnosis(NamedTuple):
     tolerated_failures: int
     """How many more voters may fail; -1 if there is no quorum now."""
     problems: list[Problem]
-
-
-@dataclass
-class Survey:
-    """What the servers have answered: `nodes` by member id, `proxies` and `failures` by endpoint."""
-
-    nodes: dict[int, ServerReport] = field(default_factory=dict)
-    proxies: dict[str, ServerReport] = field(default_factory=dict)
-    failures: dict[str, str] = field(default_factory=dict)
-    own_warning: str = ""
-    """About the caller's certificate."""
-
-    def add(self, endpoint: str, reports: Iterable[ServerReport]) -> None:
-        for report in reports:
-            if report.table.member_id:
-                self.nodes[report.table.member_id] = report
-            else:
-                self.proxies[endpoint] = report
-
-    @property
-    def members(self) -> Sequence[TableMember]:
-        """The newest membership that any server knows."""
-        tables = [it.table for it in (*self.nodes.values(), *self.proxies.values()) if it.table.members]
-        newest = max(tables, key=lambda it: (it.members_index, it.term), default=None)
-        return [] if newest is None else sorted(newest.members, key=lambda it: it.name)
-
-    @property
-    def leader(self) -> ServerReport | None:
-        leaders = [it for member, it in self.nodes.items() if it.table.leader == member]
-        return max(leaders, key=lambda it: it.table.term, default=None)
-
-    def name_of(self, member_id: int) -> str:
-        return next((it.name for it in self.members if it.id == member_id and it.name), f"{member_id:x}")
-
-    def servers(self) -> Iterator[tuple[str, ServerReport]]:
-        yield from sorted(((self.name_of(member), it) for member, it in self.nodes.items()), key=_first)
-        yield from ((f"proxy {endpoint}", it) for endpoint, it in sorted(self.proxies.items(), key=_first))
 
 
 def diagnose(survey: Survey, *, expects_backup: bool = True) -> Diagnosis:
@@ -98,6 +61,7 @@ def diagnose(survey: Survey, *, expects_backup: bool = True) -> Diagnosis:
         problems += (_certificate(name, warning) for warning in report.warnings)
     if survey.own_warning:
         problems.append(_certificate("this client", survey.own_warning))
+    problems += _revocation_lists(survey)
     problems += _releases(survey)
     problems += _backup(survey) if expects_backup else ()
     state = (
@@ -125,7 +89,8 @@ def _endpoints(survey: Survey) -> Iterator[Problem]:
     of_members = {parse_endpoint(url) for member in survey.members for url in member.client_urls}
     for endpoint, reason in sorted(survey.failures.items()):
         if parse_endpoint(endpoint) not in of_members:
-            yield Problem(endpoint, f"does not answer ({reason})", "start it, or correct the endpoints")
+            problem = f"does not answer ({plain_reason(reason)})"
+            yield Problem(endpoint, problem, "start it, or correct the endpoints")
 
 
 def _newest(survey: Survey) -> str:
@@ -160,9 +125,8 @@ def _member(survey: Survey, member: TableMember, view: NodeReport) -> Iterator[P
     name, report, leader = survey.name_of(member.id), survey.nodes.get(member.id), survey.leader
     behind = view.entries_behind.get(member.id)
     if not member.name:
-        yield Problem(
-            name, "was added, but has not started", f"start it, or run `clientctl member remove {name}`"
-        )
+        remedy = f"start it, or run `clientctl member remove {member.id:x}`"
+        yield Problem(name, "was added, but has not started", remedy)
     elif member.id in view.joining:
         yield Problem(name, "is joining, and does not vote yet", "wait; if this lasts, read its log")
     elif report is None and behind is not None:
@@ -255,6 +219,17 @@ def _certificate(name: str, warning: str) -> Problem:
     return Problem(name, warning, "renew it; `journalctl -u raftd-renewal` says why the timer has not")
 
 
+def _revocation_lists(survey: Survey) -> Iterator[Problem]:
+    """Yield the servers that have an older list of an authority than another server or the caller."""
+    newest: dict[bytes, tuple[int, int]] = {}
+    for it in (*survey.own_lists, *(it for _, report in survey.servers() for it in report.revocation_lists)):
+        newest[it.issuer] = max(newest.get(it.issuer, (0, 0)), (it.issued_s, it.entries))
+    for name, report in survey.servers():
+        if any((it.issued_s, it.entries) < newest[it.issuer] for it in report.revocation_lists):
+            problem = "its revocation list is out of date, so it may accept revoked certificates"
+            yield Problem(name, problem, "run `clientctl deliver`, or copy the .crl files to it")
+
+
 def _releases(survey: Survey) -> Iterator[Problem]:
     names: defaultdict[str, list[str]] = defaultdict(list)
     for name, report in survey.servers():
@@ -284,7 +259,3 @@ def _backup(survey: Survey) -> Iterator[Problem]:
         yield Problem(
             "backup", f"is {min(ages_ms) // 60_000} minutes old", "see `journalctl -u raftd-backup`"
         )
-
-
-def _first(pair: tuple[str, ServerReport]) -> str:
-    return pair[0]

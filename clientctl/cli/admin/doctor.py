@@ -1,19 +1,25 @@
 """The `doctor` command: collects the servers' reports, and prints what `diagnosis` finds in them."""
 
+import os
 from typing import TYPE_CHECKING
 
 import click
 
 from clientctl.cli.command import subcommand, with_client
+from clientctl.cli.global_flags import settings_of
 from clientctl.cli.output.formats import refuse_formats
 from clientctl.cli.output.streams import DONE, NEGATIVE, write
 from clientctl.cli.settings import Settings
 
 if TYPE_CHECKING:
-    from clientctl.cli.admin.diagnosis import Survey
-    from clientctl.client import Client
+    from raftd.shared.pb.table_pb2 import RevocationList
 
-REPORT_TIMEOUT_S = 3.0
+OWN_SETTINGS = (
+    "certs/root/clientctl.toml",
+    "/etc/raftd/certs/root/clientctl.toml",
+    "/etc/raftd/clientctl.toml",
+)
+"""Where `setup` and `deliver` leave the settings of an administrator's machine and of the cluster's."""
 
 
 def add_commands(group: click.Group) -> None:
@@ -26,15 +32,20 @@ def _doctor(settings: Settings, no_backup: bool) -> int:
     """Check the cluster, and print each problem with its remedy.
 
     Exits with 0 if all is well, and with 1 otherwise. It needs no quorum and no user, and a proxy is enough
-    as an endpoint.
+    as an endpoint. Without endpoints and certificates, it takes those that `setup` has written in ./certs or
+    /etc/raftd/certs, or else this machine's.
     """
     from clientctl.cli.admin.diagnosis import diagnose
     from clientctl.cli.output import replies
+    from clientctl.members.survey import survey
 
     refuse_formats(settings, "table", "fields", "protobuf")
+    default_file = next((it for it in OWN_SETTINGS if os.access(it, os.R_OK)), "")
+    settings = settings_of(click.get_current_context(), default_file)
     # Without the user: signing in needs a quorum, or a long wait.
     found = with_client(settings._replace(user="", password=""), survey)
     found.own_warning = _own_certificate_warning(settings.cert)
+    found.own_lists = _own_revocation_lists(settings.cert)
     diagnosis = diagnose(found, expects_backup=not no_backup)
     if settings.write_out == "json":
         problems = [problem._asdict() for problem in diagnosis.problems]
@@ -47,47 +58,23 @@ def _doctor(settings: Settings, no_backup: bool) -> int:
     return NEGATIVE if diagnosis.problems else DONE
 
 
-async def survey(client: "Client") -> "Survey":
-    """Ask the endpoints, and then the members on which none of them has reported."""
-    import trio
+def _own_revocation_lists(certificate: str) -> "list[RevocationList]":
+    """Return the authorities' lists, if the caller's certificate is in the directory that has them."""
+    from contextlib import suppress
+    from pathlib import Path
 
-    from clientctl.cli.admin.diagnosis import Survey
+    from cryptography import x509
 
-    found = Survey()
-    async with trio.open_nursery() as nursery:
-        for endpoint in client.endpoints:
-            nursery.start_soon(_ask, client, endpoint, found)
-    async with trio.open_nursery() as nursery:
-        for member in found.members:
-            if member.id not in found.nodes and member.client_urls:
-                nursery.start_soon(_ask, client, member.client_urls[0], found)
-    return found
+    from raftd.shared.pb.table_pb2 import RevocationList
+    from raftd.shared.tls.loader import version_of
 
-
-async def _ask(client: "Client", endpoint: str, found: "Survey") -> None:
-    from clientctl.cli.output.streams import plain_reason
-    from clientctl.connection.link import LEADER_TABLE
-    from clientctl.errors import KeyValueError
-    from raftd.shared import errors
-    from raftd.shared.pb.table_pb2 import ReportRequest, ServerReport
-
-    try:
-        try:
-            method = LEADER_TABLE["Report"]
-            reply = await client.call_once(
-                method, ReportRequest(), endpoint=endpoint, timeout=REPORT_TIMEOUT_S
-            )
-            found.add(endpoint, reply.servers)
-        except KeyValueError as error:
-            if error.code not in (errors.UNIMPLEMENTED, errors.PERMISSION_DENIED):
-                raise
-            # An earlier release, or an etcd.
-            if table := await client.leader_table(endpoint, timeout=REPORT_TIMEOUT_S):
-                found.add(endpoint, [ServerReport(table=table)])
-            else:
-                found.failures[endpoint] = "it is not a raftd or a proxyd"
-    except (KeyValueError, ValueError) as error:
-        found.failures[endpoint] = plain_reason(str(error))
+    lists = []
+    for path in Path(certificate).absolute().parent.parent.glob("authorities/*.crl") if certificate else ():
+        with suppress(OSError, ValueError):  # the servers are still compared with each other
+            authority = x509.load_pem_x509_certificate(path.with_name(f"{path.stem}-ca.crt").read_bytes())
+            version = version_of(x509.load_pem_x509_crl(path.read_bytes()), authority)
+            lists.append(RevocationList(**version._asdict()))
+    return lists
 
 
 def _own_certificate_warning(path: str) -> str:

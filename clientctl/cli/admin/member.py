@@ -11,7 +11,7 @@ from clientctl.cli.options import parse_text
 from clientctl.cli.output.formats import refuse_formats, write_reply
 from clientctl.cli.output.streams import DONE
 from clientctl.cli.output.tables import printable
-from clientctl.cli.settings import Settings
+from clientctl.cli.settings import Settings, is_text
 
 if TYPE_CHECKING:
     from clientctl.client import Client
@@ -68,10 +68,12 @@ def _add(settings: Settings, name: str, peer_urls: str, learner: bool) -> int:
 
     refuse_formats(settings, "table")
 
+    shown = name if is_text(name) else ""
+
     async def add(client: "Client") -> Any:
         if not settings.as_etcdctl:
             _check_new(name, await client.member_list())
-        return await client.member_add(peer_urls.split(","), learner=learner)
+        return await client.member_add(peer_urls.split(","), learner=learner, name=shown)
 
     reply = with_client(settings, add, writes=True)
     part = " as learner " if learner else " "
@@ -97,7 +99,7 @@ def _start_settings(settings: Settings, name: str, added: "Member", members: "Se
     """Return the etcd environment variables for starting the new member. Unless this runs as etcdctl, the
     same settings follow for a configuration file, as comments, so that a shell can still evaluate the
     lines."""
-    from clientctl.machine_folders import as_toml
+    from clientctl.machines.toml_text import as_toml
 
     cluster = [
         f"{name if member.ID == added.ID else member.name}={url}"
@@ -171,7 +173,7 @@ async def replaced(client: "Client", lost: "Member") -> "MemberAddResponse":
     from raftd.shared.pb.rpc_pb2 import MemberAddRequest, MemberAddResponse
 
     removed = await client.member_remove(lost.ID)
-    request = MemberAddRequest(peerURLs=lost.peerURLs)
+    request = MemberAddRequest(peerURLs=lost.peerURLs, name=lost.name)
     endpoints = _other_endpoints(client.endpoints, lost, removed.members)
     for endpoint in endpoints:
         try:

@@ -1,4 +1,4 @@
-"""The `certs` commands (init, issue, renew, extend, revoke, show), which manage a cluster's certificates.
+"""The `certs` commands, which manage a cluster's certificates.
 
 They need no server, and run on the machine that holds the certificate authorities' keys.
 """
@@ -18,9 +18,11 @@ from clientctl.cli.settings import Settings
 
 if TYPE_CHECKING:
     from clientctl.certificates import CertificateDirectory, Holder
+    from clientctl.machines.folders import Change
 
 _Decorated = TypeVar("_Decorated", bound=Callable[..., Any])
 
+_PASSWORD_BYTES = 12
 _DAYS = click.option("--days", type=DAYS, default="30d", show_default=True, help="Lifetime.")
 
 
@@ -49,6 +51,8 @@ def add_commands(group: click.Group) -> None:
     folders = click.argument("folders", metavar="[FOLDER]...", nargs=-1, type=click.Path(path_type=Path))
     subcommand(certs, "extend")(_directory(folders(_DAYS(_extend))))
     subcommand(certs, "revoke")(_directory(click.argument("name")(_revoke)))
+    file = click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
+    subcommand(certs, "export")(_directory(click.argument("name")(file(_export))))
     subcommand(certs, "show")(_directory(_show))
 
 
@@ -94,7 +98,10 @@ def _init(
     days: float,
     authority_days: float,
 ) -> int:
-    """Create the certificate authorities of a new cluster, and issue certificates to the given holders."""
+    """Create the certificate authorities of a new cluster, and issue certificates to the given holders.
+
+    This writes certificates only. For machines with systemd, use `setup`.
+    """
     holders = _parse_holders(node, proxy, client, admin)
 
     def init(certificates: "CertificateDirectory") -> None:
@@ -114,30 +121,48 @@ def _issue(
     admin: tuple[str, ...],
     days: float,
 ) -> int:
-    """Issue certificates to new holders, or reissue them to existing ones, for example with other hosts."""
+    """Issue certificates to new holders, or reissue them to existing ones, for example with other hosts.
+
+    In a directory of `setup`, this also adds them to cluster.toml, and updates all folders.
+    """
+    from clientctl.certificates import OPERATOR
+    from clientctl.machines.description import DescriptionFile
+    from clientctl.machines.folders import Folders, set_up
+
     holders = _parse_holders(node, proxy, client, admin)
     if not holders:
         raise click.UsageError("give --node, --proxy, --client or --admin")
 
     def issue(certificates: "CertificateDirectory") -> None:
+        file = DescriptionFile(directory)
+        if file.exists:
+            for holder in holders:
+                if holder.name != OPERATOR:
+                    file.add(holder)
+            Folders(certificates, file.description(), days).changes()  # may refuse, before anything changes
         for holder in holders:
             certificates.issue(holder, days)
             _print_folders(directory, [holder.name])
+        if file.exists:
+            print_changes(set_up(certificates, file, days))
 
     return run_in_directory(directory, issue)
 
 
 def _renew(settings: Settings, directory: Path, names: tuple[str, ...], renew_all: bool, days: float) -> int:
-    """Renew the certificates of the holders NAME, or of all with less than a third of their lifetime left."""
+    """Renew the certificates of the holders NAME, or of all with less than a third of their lifetime left.
 
-    from clientctl.machine_folders import copy_operator
+    They get new keys, so their whole folders must be delivered. `extend` keeps the keys.
+    """
 
     def renew(certificates: "CertificateDirectory") -> None:
         renewed = certificates.renew(names, days, all_of_them=renew_all)
-        copy_operator(directory)
+        certificates.refresh_shared_operator()
         _print_folders(directory, renewed)
         if not renewed:
             say("No certificate is due.")
+        elif any((directory / name / "ssh-destination").exists() for name in renewed):
+            say("The keys have changed: raftd-renewal fails until you run `clientctl deliver`.")
 
     return run_in_directory(directory, renew)
 
@@ -148,28 +173,63 @@ def _extend(settings: Settings, directory: Path, folders: tuple[Path, ...], days
     Only the .crt files change, and they are public. Revoked holders are skipped.
     """
 
-    from clientctl.machine_folders import copy_operator
-
     def extend(certificates: "CertificateDirectory") -> None:
         for folder in folders or certificates.folders():
             if certificates.extend(folder, days):
                 write_line(f"{folder}")
             else:
                 say(f"{folder} is revoked, and was not extended.")
-        copy_operator(directory)
+        certificates.refresh_shared_operator()
 
     return run_in_directory(directory, extend)
 
 
 def _revoke(settings: Settings, directory: Path, name: str) -> int:
-    """Revoke all certificates of the holder NAME, and write new revocation lists for nodes and proxies."""
+    """Revoke all certificates of the holder NAME, and write new revocation lists for nodes and proxies.
+
+    NAME also leaves cluster.toml. Unlike `setup --remove`, this revokes a node while it is still a member.
+    """
+    from clientctl.certificates import OPERATOR, OPERATOR_FOLDER
+    from clientctl.machines.description import DescriptionFile
 
     def revoke(certificates: "CertificateDirectory") -> None:
         for path in certificates.revoke(name):
             write_line(f"{path}")
-        say("Copy client.crl and peer.crl to the nodes and proxies, which then read them within seconds.")
+        file = DescriptionFile(directory)
+        if file.exists:
+            file.remove(name)
+            file.save()
+            say("Run `clientctl setup` and `clientctl deliver`, so that the servers learn of it.")
+        elif directory / name / OPERATOR_FOLDER in certificates.shared_operator_folders():
+            say(
+                f"{name} also has the operator's key of {OPERATOR}, which all servers share, and that is "
+                "still valid. Run `clientctl setup` and `clientctl deliver`, which replace it."
+            )
+        else:
+            say("Copy client.crl and peer.crl to the nodes and proxies, which then read them within seconds.")
 
     return run_in_directory(directory, revoke)
+
+
+def _export(settings: Settings, directory: Path, name: str, file: Path) -> int:
+    """Write the certificate and key of the person NAME to FILE, such as alice.p12, for a browser.
+
+    The file is in PKCS #12 format, and its password is printed.
+    """
+    import secrets
+
+    from clientctl.internal.output_file import names_standard_output, write_output
+
+    if names_standard_output(file):
+        raise click.UsageError("standard output is for the password; name a file")
+
+    def export(certificates: "CertificateDirectory") -> None:
+        password = secrets.token_hex(_PASSWORD_BYTES)
+        write_output(file, certificates.export(name, password), 0o600)
+        say(f"Import {file} into the browser, and trust {directory / name}/server-ca.crt. The password is:")
+        write_line(password)
+
+    return run_in_directory(directory, export, changes=False)
 
 
 def _show(settings: Settings, directory: Path) -> int:
@@ -194,6 +254,15 @@ def _show(settings: Settings, directory: Path) -> int:
 
 def _row(name: str, kind: str, identity: object, expires: datetime, state: str) -> list[str]:
     return [name, kind, str(identity), expires.strftime("%Y-%m-%dT%H:%M:%SZ"), state]
+
+
+def print_changes(changes: "Iterable[Change]") -> None:
+    """Say what has changed, in one line for each folder."""
+    by_name: dict[str, list[str]] = {}
+    for change in changes:
+        by_name.setdefault(change.name, []).append(change.text)
+    for name, texts in by_name.items():
+        say(f"{name}: {'; '.join(texts)}")
 
 
 def _print_folders(directory: Path, names: Iterable[str]) -> None:

@@ -63,7 +63,9 @@ class Cluster:
     async def member_add(self, request: rpc_pb2.MemberAddRequest, call: Call) -> rpc_pb2.MemberAddResponse:
         """Add a member. Unless it is added as a learner, it is promoted automatically once it has joined and
         caught up."""
-        change = _Change(action=_Change.ADD, peer_urls=request.peerURLs, is_learner=request.isLearner)
+        change = _Change(
+            action=_Change.ADD, peer_urls=request.peerURLs, is_learner=request.isLearner, name=request.name
+        )
         member_id = await self._change(change, call)
         members = self._members()
         member = next((member for member in members if member_id == member.ID), None)

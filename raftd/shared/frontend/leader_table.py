@@ -14,6 +14,7 @@ from raftd.shared.frontend.backup_age import BackupAge
 from raftd.shared.pb import table_pb2
 from raftd.shared.pb.table_pb2 import CountersReply, CountersRequest, TableUpdate, WatchTableRequest
 from raftd.shared.settings.installed_version import installed_release
+from raftd.shared.tls.loader import ListVersion
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
 
@@ -24,6 +25,7 @@ class TableFrontend(ABC):
     def __init__(self, counters: Callable[[], dict[str, int]]) -> None:
         self.warnings: Callable[[], list[str]] = list
         """Returns the server's problems with its certificates."""
+        self.revocation_lists: Callable[[], list[ListVersion]] = list
         self.backup_age = BackupAge()
         self._counters = counters
 
@@ -52,6 +54,8 @@ class TableFrontend(ABC):
             warnings=self.warnings(),
             table=self._view(with_members=True),
         )
+        for it in self.revocation_lists():
+            own.revocation_lists.add(issuer=it.issuer, issued_s=it.issued_s, entries=it.entries)
         if (age_s := self.backup_age.seconds()) is not None:
             own.backup_age_ms = int(age_s * 1000)
             own.backup_report_age_ms = int(self.backup_age.report_age_s() * 1000)

@@ -41,8 +41,14 @@ class TableMember(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     CLIENT_URLS_FIELD_NUMBER: _builtins.int
     PEER_URLS_FIELD_NUMBER: _builtins.int
+    EXPECTED_NAME_FIELD_NUMBER: _builtins.int
+    JOINING_FIELD_NUMBER: _builtins.int
     id: _builtins.int
     name: _builtins.str
+    expected_name: _builtins.str
+    """While `name` is empty: the name under which it was added, if one was given."""
+    joining: _builtins.bool
+    """It has not started yet, or becomes a voter when it has caught up."""
     @_builtins.property
     def client_urls(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -54,10 +60,12 @@ class TableMember(_message.Message):
         name: _builtins.str = ...,
         client_urls: _abc.Iterable[_builtins.str] | None = ...,
         peer_urls: _abc.Iterable[_builtins.str] | None = ...,
+        expected_name: _builtins.str = ...,
+        joining: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["client_urls", b"client_urls", "id", b"id", "name", b"name", "peer_urls", b"peer_urls"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["client_urls", b"client_urls", "expected_name", b"expected_name", "id", b"id", "joining", b"joining", "name", b"name", "peer_urls", b"peer_urls"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -336,6 +344,7 @@ class ServerReport(_message.Message):
     BACKUP_REPORT_AGE_MS_FIELD_NUMBER: _builtins.int
     TABLE_FIELD_NUMBER: _builtins.int
     NODE_FIELD_NUMBER: _builtins.int
+    REVOCATION_LISTS_FIELD_NUMBER: _builtins.int
     release: _builtins.str
     """The version and a digest of the sources. Empty for a node of a release that cannot report."""
     backup_age_ms: _builtins.int
@@ -354,6 +363,10 @@ class ServerReport(_message.Message):
     def node(self) -> Global___NodeReport:
         """Absent for a proxy."""
 
+    @_builtins.property
+    def revocation_lists(self) -> _containers.RepeatedCompositeFieldContainer[Global___RevocationList]:
+        """The revocation lists in use. None from earlier releases."""
+
     def __init__(
         self,
         *,
@@ -363,16 +376,44 @@ class ServerReport(_message.Message):
         backup_report_age_ms: _builtins.int = ...,
         table: Global___TableUpdate | None = ...,
         node: Global___NodeReport | None = ...,
+        revocation_lists: _abc.Iterable[Global___RevocationList] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms", "backup_age_ms", b"backup_age_ms", "node", b"node", "table", b"table"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms", "backup_age_ms", b"backup_age_ms", "backup_report_age_ms", b"backup_report_age_ms", "node", b"node", "release", b"release", "table", b"table", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms", "backup_age_ms", b"backup_age_ms", "backup_report_age_ms", b"backup_report_age_ms", "node", b"node", "release", b"release", "revocation_lists", b"revocation_lists", "table", b"table", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__backup_age_ms: _TypeAlias = _typing.Literal["backup_age_ms"]  # noqa: Y015
     _WhichOneofArgType__backup_age_ms: _TypeAlias = _typing.Literal["_backup_age_ms", b"_backup_age_ms"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType__backup_age_ms) -> _WhichOneofReturnType__backup_age_ms | None: ...
 
 Global___ServerReport: _TypeAlias = ServerReport  # noqa: Y015
+
+@_typing.final
+class RevocationList(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ISSUER_FIELD_NUMBER: _builtins.int
+    ISSUED_S_FIELD_NUMBER: _builtins.int
+    ENTRIES_FIELD_NUMBER: _builtins.int
+    issuer: _builtins.bytes
+    """The SHA-1 of the authority's public key."""
+    issued_s: _builtins.int
+    """In seconds since 1970."""
+    entries: _builtins.int
+    def __init__(
+        self,
+        *,
+        issuer: _builtins.bytes = ...,
+        issued_s: _builtins.int = ...,
+        entries: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["entries", b"entries", "issued_s", b"issued_s", "issuer", b"issuer"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RevocationList: _TypeAlias = RevocationList  # noqa: Y015
 
 @_typing.final
 class NodeReport(_message.Message):

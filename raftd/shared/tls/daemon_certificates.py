@@ -2,6 +2,7 @@
 
 import trio
 
+from raftd.shared.tls.loader import ListVersion
 from raftd.shared.tls.refusal_log import RefusalLog
 from raftd.shared.tls.reloader import Certificates
 
@@ -31,6 +32,9 @@ class DaemonCertificates:
             if validity := certificates.material.authority_validity:
                 expiries[counter.replace("certificate", "authority")] = int(validity[1].timestamp())
         return {"calls_refused": self.refusals.count, **expiries}
+
+    def revocation_lists(self) -> list[ListVersion]:
+        return [version for it in self._in_use.values() for version in it.material.revocations.versions]
 
     def warnings(self) -> list[str]:
         """Return problems that need an operator's attention, for Maintenance.Status."""

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from enum import StrEnum
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
@@ -50,12 +50,21 @@ Serial = tuple[bytes, int]
 """Identifies a certificate: its issuer's name in DER, and its serial number."""
 
 
+class ListVersion(NamedTuple):
+    """Tells a revocation list from the earlier and later ones of its authority."""
+
+    issuer: bytes
+    issued_s: int
+    entries: int
+
+
 @dataclass(frozen=True, slots=True)
 class Revocations:
     """All revoked certificates, and the earliest next-update time of the revocation lists."""
 
     serials: frozenset[Serial] = frozenset()
     next_update: datetime | None = None
+    versions: tuple[ListVersion, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -229,7 +238,8 @@ def _check_time(path: Path, certificate: x509.Certificate, now: datetime) -> Non
         if now < certificate.not_valid_before_utc:
             raise NotValidYet(f"{path}: {why}; is this machine's clock behind?")
         raise CertificateRefused(
-            f"{path}: {why}; renew it (with clientctl certs renew, if it was issued by clientctl)"
+            f"{path}: {why}; renew it (if clientctl issued it: systemctl start raftd-renewal, on the machine "
+            "that has the authorities)"
         )
 
 
@@ -250,18 +260,26 @@ def _revocations(path: Path, authorities: list[x509.Certificate]) -> Revocations
     parts = [_CRL_BEGIN + part for part in content.split(_CRL_BEGIN)[1:]]
     serials: set[Serial] = set()
     updates = []
+    versions = []
     for part in parts or [content]:
         try:
             listed = x509.load_pem_x509_crl(part) if parts else x509.load_der_x509_crl(part)
         except ValueError:
             raise CertificateRefused(f"{path} is not a list of revoked certificates in PEM or DER") from None
-        if not any(_is_signed_by(listed, authority) for authority in authorities):
+        if (signer := next((it for it in authorities if _is_signed_by(listed, it)), None)) is None:
             raise CertificateRefused(f"{path} is not signed by one of the trusted authorities")
         issuer = listed.issuer.public_bytes()
         serials.update((issuer, revoked.serial_number) for revoked in listed)
+        versions.append(version_of(listed, signer))
         if listed.next_update_utc is not None:
             updates.append(listed.next_update_utc)
-    return Revocations(frozenset(serials), min(updates, default=None))
+    return Revocations(frozenset(serials), min(updates, default=None), tuple(versions))
+
+
+def version_of(listed: x509.CertificateRevocationList, authority: x509.Certificate) -> ListVersion:
+    # By its key, because an authority and its successor have the same name.
+    issuer = x509.SubjectKeyIdentifier.from_public_key(authority.public_key()).digest
+    return ListVersion(issuer, int(listed.last_update_utc.timestamp()), len(listed))
 
 
 def _is_signed_by(listed: x509.CertificateRevocationList, authority: x509.Certificate) -> bool:

@@ -41,6 +41,8 @@ class Member:
     role: MemberRole = MemberRole.VOTER
     directory_id: int = 0
     """The random id of the data directory that joined as this member; 0 if it equals the member's id."""
+    expected_name: str = ""
+    """The name under which it was added, until it joins. It is only shown: any name may join."""
 
     @property
     def has_joined(self) -> bool:
@@ -95,15 +97,18 @@ def form_cluster(token: str, members: Iterable[Member], payload_format: int = 0)
 
 def encode_membership(cluster: ClusterIdentity) -> bytes:
     """Return the payload of a MEMBERSHIP entry: [format, cluster id, members, removed ids]. A member is [id,
-    name, peer urls, client urls, role, directory id]. The format level follows if it is known; earlier
-    releases ignore it. Format 1 omits the removed ids and a member's last two fields."""
+    name, peer urls, client urls, role, directory id]. The format level follows if it is known, and then the
+    [id, expected name] of members that have one; earlier releases ignore both. Format 1 omits the removed ids
+    and a member's last two fields."""
     members = [[m.id, m.name, list(m.peer_urls), list(m.client_urls)] for m in cluster.members]
     document: list[Any] = [1, cluster.cluster_id, members]
+    expected = [[it.id, it.expected_name] for it in cluster.members if it.expected_name]
     if cluster.removed or cluster.payload_format or any(it.role or it.directory_id for it in cluster.members):
         for fields, member in zip(members, cluster.members, strict=True):
             fields += [int(member.role), member.directory_id]
         document = [MEMBERSHIP_FORMAT, cluster.cluster_id, members, list(cluster.removed)]
-        document += [cluster.payload_format] if cluster.payload_format else []
+        document += [cluster.payload_format] if cluster.payload_format or expected else []
+        document += [expected] if expected else []
     encoded: bytes = msgpack.packb(document)
     return encoded
 
@@ -115,7 +120,9 @@ def decode_membership(payload: bytes, table: str, index: int | str) -> ClusterId
         if version not in (1, MEMBERSHIP_FORMAT):
             raise CorruptRecord(table, index, f"membership format {version!r} is not known")
         removed, payload_format = tuple(rest[0]) if rest else (), int(rest[1]) if len(rest) > 1 else 0
-        return ClusterIdentity(cluster_id, tuple(_member(*it) for it in members), removed, payload_format)
+        expected = dict(rest[2]) if len(rest) > 2 else {}
+        decoded = tuple(replace(_member(*it), expected_name=str(expected.get(it[0], ""))) for it in members)
+        return ClusterIdentity(cluster_id, decoded, removed, payload_format)
     except (ValueError, TypeError, AssertionError) as error:
         raise CorruptRecord(table, index, f"the membership cannot be read ({error})") from error
 

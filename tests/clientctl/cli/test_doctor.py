@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from clientctl.cli.admin.diagnosis import Survey, diagnose
-from clientctl.cli.admin.doctor import survey
+from clientctl.cli.admin.diagnosis import diagnose
 from clientctl.client import Client
+from clientctl.members.survey import Survey, survey
 from raftd.monitoring.report import growth_per_day
 from raftd.shared.limits import MIB
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.pb.table_pb2 import NodeReport, ServerReport, TableMember, TableUpdate
+from raftd.shared.pb.table_pb2 import NodeReport, RevocationList, ServerReport, TableMember, TableUpdate
 from tests.node.serving import proxy_of, serving, until
 
 
@@ -64,7 +64,22 @@ def test_a_good_report_at_a_former_leader_does_not_hide_a_lost_backup(report_age
     assert ("backup" in [it.subject for it in diagnose(found).problems]) == is_reported
 
 
+def revocation_lists(found: Survey, *issued_s: int) -> None:
+    """The proxy has the list of another authority, and that is older."""
+    for node, second in zip(found.nodes.values(), issued_s, strict=True):
+        node.revocation_lists.add(issuer=b"ours", issued_s=second)
+    found.proxies["p:1"].revocation_lists.add(issuer=b"other", issued_s=1)
+
+
+def test_the_callers_revocation_list_shows_that_all_servers_are_behind():
+    revocation_lists(found := healthy(), 5, 5, 5)
+    assert not diagnose(found).problems
+    found.own_lists = [RevocationList(issuer=b"ours", issued_s=5, entries=1)]
+    assert [it.subject for it in diagnose(found).problems] == ["n1", "n2", "n3"]
+
+
 CASES = {
+    "n2: its revocation list is out of date": (lambda it: revocation_lists(it, 6, 5, 6), 1),
     "n2: does not answer": (down, 0),
     "n2: is cut off": (cut_off, 0),
     "n2: is 5000 entries behind": (lambda it: it.nodes[1].node.entries_behind.update({2: 5000}), 0),

@@ -4,9 +4,9 @@ import pytest
 import trio
 
 from clientctl.cli.admin.diagnosis import diagnose
-from clientctl.cli.admin.doctor import survey
 from clientctl.client import Client
 from clientctl.connection.link import KV, WATCH
+from clientctl.members.survey import survey
 from clientctl.user import AUTH
 from proxyd import server as proxyd
 from proxyd.options import ProxyConfiguration

@@ -1,10 +1,9 @@
-"""`clientctl setup`, `certs extend`, and their delivery by `renew-certificates.sh`."""
+"""`clientctl certs extend`, and its delivery by `renew-certificates.sh`."""
 
 import os
 import shutil
 import subprocess
 import sys
-import tomllib
 from pathlib import Path
 
 import pytest
@@ -12,16 +11,14 @@ import trio
 from cryptography import x509
 
 from clientctl.main import run
-from proxyd.options import ProxyConfiguration
-from raftd.options import PEER_TLS, NodeConfiguration
-from raftd.shared.settings.configuration import load
+from raftd.options import PEER_TLS
 from raftd.shared.tls import reloader
 from raftd.shared.tls.loader import Usage
 from raftd.shared.tls.options import CertificateFiles
+from tests.clientctl.machines.conftest import certificate
 from tests.node.serving import until
 
-RENEW = Path(__file__).parents[2] / "deploy" / "renew-certificates.sh"
-NODES = ("--node", "n1=10.0.0.1", "--node", "n2=n2.example.org,10.0.0.2", "--node", "n3=[fd00::3]")
+RENEW = Path(__file__).parents[3] / "deploy" / "renew-certificates.sh"
 SSH = """#!/bin/sh
 # Stands in for ssh -- DESTINATION COMMAND: each machine is a folder beside this file.
 machine=$(dirname "$0")/$2
@@ -29,70 +26,13 @@ machine=$(dirname "$0")/$2
 """
 
 
-@pytest.fixture
-def made(tmp_path: Path) -> Path:
-    others = ("--proxy", "p1=10.0.0.4", "--client", "app=10.0.0.5", "--backup", "s3://bucket/one")
-    assert run(["setup", "--dir", str(tmp_path / "certs"), "--days", "1", *NODES, *others]) == 0
-    return tmp_path / "certs"
-
-
-def certificate(path: Path) -> x509.Certificate:
-    return x509.load_pem_x509_certificate(path.read_bytes())
-
-
-@pytest.mark.parametrize("days", ["7", "9999"])
-def test_setup_states_the_lifetime_that_the_authorities_allow(tmp_path, capfd, days):
-    assert run(["setup", "--dir", str(tmp_path / "certs"), "--days", days, *NODES]) == 0
-    issued = certificate(tmp_path / "certs/n1/server.crt")
-    lifetime = issued.not_valid_after_utc - issued.not_valid_before_utc
-    assert f"Certificates last {lifetime.days} days" in "".join(capfd.readouterr())
-
-
-def test_each_server_accepts_its_configuration(made: Path) -> None:
-    for name in ("n1", "n2", "n3"):
-        flags = ["--config-file", str(made / name / f"{name}.toml"), "--name", name]
-        node = load(NodeConfiguration, "raftd", "0", "", flags, {})
-        assert node.members["n3"] == "https://[fd00::3]:2380"
-        assert node.retention is not None
-        assert all((made / name / it.name).exists() for it in node.peer_certificates.all)
-    proxy = load(ProxyConfiguration, "proxyd", "0", "", ["--config-file", str(made / "p1/proxyd.toml")], {})
-    assert proxy.addresses == ("10.0.0.1:2379", "n2.example.org:2379", "[fd00::3]:2379")
-    assert [it.parent.name for it in made.glob("*/backup.env")] == ["p1"]
-    assert (made / "p1" / "backup.env").stat().st_mode & 0o077 == 0
-    assert tomllib.loads((made / "app/clientctl.toml").read_text())["endpoints"] == "https://10.0.0.4:5379"
-    assert sorted(it.parent.name for it in made.glob("*/operator")) == ["n1", "n2", "n3", "p1"]
-
-
-@pytest.mark.parametrize(
-    "flags",
-    [
-        ("--proxy", "p1=10.0.0.4"),
-        ("--node", "n1"),
-        ("--node", "n1=10.0.0.1:2379"),
-        ("--node", "root=10.0.0.1"),
-        ("--node", "a b=10.0.0.1"),
-        ("--node", 'n1=a"b'),
-        ("--node", "n1=10.0.0.1", "--node", "n1=10.0.0.2"),
-        ("--node", "n1=10.0.0.1", "--proxy", "p1=10.0.0.1"),
-        ("--node", "n1=10.0.0.1", "--backup", "a\nb"),
-        ("--node", "n1=10.0.0.1", "--backup", "ftp://host/path"),
-        ("--node", "n1=10.0.0.1", "--backup", "relative"),
-        ("--node", "n1=10.0.0.1", "--backup", "/home/ann/backup"),
-        ("--node", "n1=10.0.0.1", "--backup", "/var/tmp"),
-        ("--node", "n1=10.0.0.311"),
-    ],
-)
-def test_a_bad_plan_writes_nothing(tmp_path: Path, flags: tuple, capsys: pytest.CaptureFixture) -> None:
-    assert run(["setup", "--dir", str(tmp_path / "certs"), *flags]) == 3
-    assert len(capsys.readouterr().err.splitlines()) == 1
-    assert not (tmp_path / "certs").exists()
-
-
 @pytest.mark.parametrize("verb", [("extend",), ("renew", "--all")])
-def test_a_renewal_refreshes_the_operators_copies(made: Path, verb: tuple) -> None:
-    before = (made / "n1/operator/client.crt").read_bytes()
+def test_a_renewal_includes_the_operators_keys(made: Path, verb: tuple) -> None:
+    before = certificate(made / "n1/operator/client.crt")
     assert run(["certs", *verb, "--dir", str(made)]) == 0
-    assert before != (made / "n1/operator/client.crt").read_bytes() == (made / "root/client.crt").read_bytes()
+    after = certificate(made / "n1/operator/client.crt")
+    assert after.not_valid_after_utc > before.not_valid_after_utc
+    assert list(after.extensions) == list(before.extensions)
 
 
 def test_a_revocation_covers_extensions_made_elsewhere(made: Path, tmp_path: Path) -> None:
@@ -115,6 +55,25 @@ def test_a_foreign_certificate_is_not_extended(made: Path, tmp_path: Path) -> No
     assert run(["certs", "extend", "--dir", str(made), str(tmp_path / "other/eve")]) == 3
 
 
+def send(directory):
+    ssh = directory.parent / "ssh"
+    ssh.write_text(SSH.format(renew=RENEW))
+    ssh.chmod(0o755)
+    variables = {"RAFTD_SSH": str(ssh), "CLIENTCTL": str(Path(sys.executable).with_name("clientctl"))}
+    return subprocess.run(
+        [RENEW, "send", directory], env=os.environ | variables, capture_output=True, text=True
+    )
+
+
+@pytest.mark.processes
+def test_a_server_without_an_address_fails_the_renewal(tmp_path):
+    certs = tmp_path / "certs"
+    assert run(["certs", "init", f"--dir={certs}", "--node=n1=a", "--proxy=p1=b", "--admin=alice"]) == 0
+    done = send(certs)
+    assert done.returncode == 1
+    assert [line.split()[4] for line in done.stderr.splitlines()] == [f"{certs}/n1", f"{certs}/p1"]
+
+
 @pytest.mark.processes
 def test_delivery_reaches_every_machine_that_it_can(made: Path, tmp_path: Path) -> None:
     for name, host in (("n1", "10.0.0.1"), ("p1", "10.0.0.4")):
@@ -123,14 +82,10 @@ def test_delivery_reaches_every_machine_that_it_can(made: Path, tmp_path: Path) 
     n1, p1 = tmp_path / "root@10.0.0.1", tmp_path / "root@10.0.0.4"
     assert run(["certs", "renew", "--dir", str(made), "p1"]) == 0  # new keys, which were not copied
     before = (p1 / "tls/server.crt").read_bytes()
-    ssh = tmp_path / "ssh"
-    ssh.write_text(SSH.format(renew=RENEW))
-    ssh.chmod(0o755)
-    variables = {"RAFTD_SSH": str(ssh), "CLIENTCTL": str(Path(sys.executable).with_name("clientctl"))}
-    done = subprocess.run([RENEW, "send", made], env=os.environ | variables, capture_output=True, text=True)
+    done = send(made)
     assert (done.returncode, done.stderr.count("could not deliver")) == (1, 4)
     assert certificate(n1 / "tls/peer.crt") == certificate(made / "n1/peer.crt")
-    assert certificate(n1 / "operator/client.crt") == certificate(made / "root/client.crt")
+    assert certificate(n1 / "operator/client.crt") == certificate(made / "n1/operator/client.crt")
     assert "server.crt is not for" in done.stderr
     assert (p1 / "tls/server.crt").read_bytes() == before
 

@@ -3,20 +3,21 @@ removal. The tests share the machine and depend on their order."""
 
 import json
 import re
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from raftd.store.files.directory import FENCE_FILE
-from tests.deploy.conftest import Releases
-from tests.deploy.machine import Fleet, Machine, needs_machines, until, writing
 from tests.deploy.stack import DEPLOY
+from tests.machines import ON_MACHINES
+from tests.machines.commands import until
+from tests.machines.fleet import Machine
+from tests.machines.load import Load
 
-pytestmark = [needs_machines, pytest.mark.xdist_group("services")]
+pytestmark = ON_MACHINES
 
 NAMES = ("n1", "n2", "n3")
-INSTALL = "/release/deploy/install.sh"
+INSTALL = "/releases/present/deploy/install.sh"
 RELEASES = "/opt/raftd/releases"
 
 
@@ -39,19 +40,16 @@ def example_with_certificates() -> str:
 
 
 @pytest.fixture(scope="module")
-def machine(machines: Fleet, image: Machine, releases: Releases) -> Iterator[Machine]:
-    made = machines.machine("host", image)
-    made.install(releases.present)
+def machine(fleet, images) -> Machine:
+    release = images.present()
+    made = fleet.create("host", "10.0.1.1", release, images.next())
+    made.boot()
+    made.shell(release.installer)
     for name in NAMES:
-        made.write(f"/etc/raftd/{name}.toml", configuration(name).encode())
-    made.write("/etc/raftd/proxyd.toml", b'endpoints = "127.0.0.1:12379"\nlisten-addr = "127.0.0.1:5379"\n')
-    made.write("/etc/raftd/clientctl.toml", b'endpoints = "127.0.0.1:5379"\n')
-    with made.booted():
-        yield made
-
-
-def shown(machine: Machine, unit: str, what: str) -> str:
-    return machine.run("systemctl", "show", "--value", f"--property={what}", unit).strip()
+        made.write(f"/etc/raftd/{name}.toml", configuration(name))
+    made.write("/etc/raftd/proxyd.toml", 'endpoints = "127.0.0.1:12379"\nlisten-addr = "127.0.0.1:5379"\n')
+    made.write("/etc/raftd/clientctl.toml", 'endpoints = "127.0.0.1:5379"\n')
+    return made
 
 
 def journal(machine: Machine, *matches: str) -> list[dict[str, str]]:
@@ -62,7 +60,7 @@ def journal(machine: Machine, *matches: str) -> list[dict[str, str]]:
 
 def release_of(machine: Machine, unit: str) -> str:
     """The release that the service's process runs."""
-    command_line = machine.run("cat", f"/proc/{shown(machine, unit, 'MainPID')}/cmdline")
+    command_line = machine.run("cat", f"/proc/{machine.shown(unit, 'MainPID')}/cmdline")
     return command_line.removeprefix(f"{RELEASES}/").split("/")[0]
 
 
@@ -71,8 +69,7 @@ def until_led(machine: Machine) -> None:
     units = [f"raftd@{name}.service" for name in NAMES]
     until(
         lambda: all(
-            shown(machine, unit, "SubState") == "running"
-            and ", leader n" in shown(machine, unit, "StatusText")
+            machine.shown(unit, "SubState") == "running" and ", leader n" in machine.shown(unit, "StatusText")
             for unit in units
         )
     )
@@ -87,8 +84,8 @@ def test_the_units_are_sound_and_sandboxed(machine: Machine) -> None:
 def test_a_node_is_ready_before_its_peers_start(machine: Machine) -> None:
     """`systemctl start` of a cluster's first node returns before the others are started."""
     machine.run("systemctl", "start", "raftd@n1")
-    assert shown(machine, "raftd@n1", "ActiveState") == "active"
-    assert shown(machine, "raftd@n1", "StatusText") == "forming the cluster: waiting for its members"
+    assert machine.shown("raftd@n1", "ActiveState") == "active"
+    assert machine.shown("raftd@n1", "StatusText") == "forming the cluster: waiting for its members"
     machine.run("systemctl", "start", "raftd@n2", "raftd@n3", "proxyd")
     until_led(machine)
     machine.run("clientctl", "--endpoints=127.0.0.1:5379", "put", "k", "v")
@@ -119,11 +116,11 @@ def reload(machine: Machine, unit: str, event: str, count: int = 1) -> list[dict
 
 
 def test_reload_changes_the_log_level_and_no_process(machine: Machine) -> None:
-    pid = shown(machine, "raftd@n1", "MainPID")
-    machine.write("/etc/raftd/n1.toml", (configuration("n1") + 'log-level = "debug"\n').encode())
+    pid = machine.shown("raftd@n1", "MainPID")
+    machine.write("/etc/raftd/n1.toml", (configuration("n1") + 'log-level = "debug"\n'))
     (entry,) = reload(machine, "raftd@n1", "reloaded")
     assert entry["RAFTD_LOG_LEVEL"] == "debug"
-    assert shown(machine, "raftd@n1", "MainPID") == pid
+    assert machine.shown("raftd@n1", "MainPID") == pid
 
 
 def test_renewed_certificates(machine: Machine) -> None:
@@ -132,7 +129,7 @@ def test_renewed_certificates(machine: Machine) -> None:
     certs = ("clientctl", "certs")
     machine.run(*certs, "init", "--dir=/root/certs", "--node=t1=127.0.0.1", "--client=operator")
     machine.run("sh", "-c", "cp /root/certs/t1/* /etc/raftd/tls")
-    machine.write("/etc/raftd/t1.toml", example_with_certificates().encode())
+    machine.write("/etc/raftd/t1.toml", example_with_certificates())
     machine.run("systemctl", "start", "raftd@t1")
     folder = "/root/certs/operator"
     files = {"CACERT": "server-ca.crt", "CERT": "client.crt", "KEY": "client.key"}
@@ -148,7 +145,7 @@ def test_renewed_certificates(machine: Machine) -> None:
     refused = reload(machine, "raftd@t1", "certificates not reloaded: the old ones stay in use")
     assert "restart: systemd hands over keys at a start only" in refused[-1]["RAFTD_REASON"]
     machine.run(*operator, "/opt/raftd/venv/share/raftd/rolling-restart.sh", "raftd@t1")
-    pid = shown(machine, "raftd@t1", "MainPID")
+    pid = machine.shown("raftd@t1", "MainPID")
 
     machine.run("sh", "-c", "cd /etc/raftd/tls && chgrp raftd *.key && chmod 640 *.key")
     renew()
@@ -156,23 +153,23 @@ def test_renewed_certificates(machine: Machine) -> None:
     certificates = {entry["RAFTD_CERTIFICATE"] for entry in entries}
     assert certificates == {"/etc/raftd/tls/server.crt", "/etc/raftd/tls/peer.crt"}
     assert machine.run(*operator, "clientctl", "get", "k") == "k\nv\n"
-    assert shown(machine, "raftd@t1", "MainPID") == pid
+    assert machine.shown("raftd@t1", "MainPID") == pid
     machine.run("systemctl", "stop", "raftd@t1")
     machine.run("rm", "--recursive", "/etc/raftd/t1.toml", "/var/lib/raftd/t1")
 
 
 def test_a_node_that_was_killed_comes_back_and_one_whose_disk_failed_does_not(machine: Machine) -> None:
     machine.run("systemctl", "kill", "--signal=SIGKILL", "raftd@n3")
-    until(lambda: shown(machine, "raftd@n3", "NRestarts") == "1")
+    until(lambda: machine.shown("raftd@n3", "NRestarts") == "1")
     until_led(machine)
     # The service sees the kernel's boot ID in its own /proc, not the one that nspawn mounts over it.
     boot_id = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
-    machine.write(f"/var/lib/raftd/n3/{FENCE_FILE}", f"{boot_id}\nthe disk failed\n".encode(), "600")
+    machine.write(f"/var/lib/raftd/n3/{FENCE_FILE}", f"{boot_id}\nthe disk failed\n", 0o600)
     machine.run("chown", "raftd:raftd", f"/var/lib/raftd/n3/{FENCE_FILE}")
     machine.run("systemctl", "kill", "--signal=SIGKILL", "raftd@n3")
-    until(lambda: shown(machine, "raftd@n3", "ActiveState") == "failed")
-    assert shown(machine, "raftd@n3", "ExecMainStatus") == "4"
-    assert shown(machine, "raftd@n3", "SubState") == "failed"
+    until(lambda: machine.shown("raftd@n3", "ActiveState") == "failed")
+    assert machine.shown("raftd@n3", "ExecMainStatus") == "4"
+    assert machine.shown("raftd@n3", "SubState") == "failed"
     machine.run("rm", f"/var/lib/raftd/n3/{FENCE_FILE}")
     machine.run("systemctl", "reset-failed", "raftd@n3")
     machine.run("systemctl", "start", "raftd@n3")
@@ -181,12 +178,12 @@ def test_a_node_that_was_killed_comes_back_and_one_whose_disk_failed_does_not(ma
 
 def test_the_watchdog_kills_a_node_that_hangs(machine: Machine) -> None:
     drop_in = "/run/systemd/system/raftd@n2.service.d/watchdog.conf"
-    machine.write(drop_in, b"[Service]\nWatchdogSec=4s\nRestartSec=0\n")
+    machine.write(drop_in, "[Service]\nWatchdogSec=4s\nRestartSec=0\n")
     machine.run("systemctl", "daemon-reload")
     machine.run("systemctl", "restart", "raftd@n2")
-    until(lambda: shown(machine, "raftd@n2", "WatchdogTimestampMonotonic") not in ("", "0"))
+    until(lambda: machine.shown("raftd@n2", "WatchdogTimestampMonotonic") not in ("", "0"))
     machine.run("systemctl", "kill", "--kill-whom=main", "--signal=SIGSTOP", "raftd@n2")
-    until(lambda: shown(machine, "raftd@n2", "NRestarts") == "1")
+    until(lambda: machine.shown("raftd@n2", "NRestarts") == "1")
     # The journal has the stack of every thread.
     until(
         lambda: "Fatal Python error: Aborted" in machine.run("journalctl", "--unit=raftd@n2", "--output=cat")
@@ -196,34 +193,40 @@ def test_the_watchdog_kills_a_node_that_hangs(machine: Machine) -> None:
     until_led(machine)
 
 
-def test_an_upgrade_and_a_rolling_restart_lose_no_request(machine: Machine, releases: Releases) -> None:
+def test_an_upgrade_and_a_rolling_restart_lose_no_request(machine: Machine, images, tmp_path) -> None:
     until_led(machine)
     before = release_of(machine, "raftd@n1")
     state = ("sh", "-c", f"readlink /opt/raftd/venv; ls {RELEASES}")
     installed = machine.run(*state)
-    machine.install(releases.present)
+    machine.shell(images.present().installer)
     assert machine.run(*state) == installed, "installing the same release again changes nothing"
-    machine.install(releases.next)
-    assert machine.run("clientctl", "--version") == "clientctl 0.1.1\n"
+    machine.shell(images.next().installer)
+    assert machine.run("clientctl", "--version") == "clientctl 0.1.0.1\n"
     units = [f"raftd@{name}" for name in NAMES] + ["proxyd"]
     assert {release_of(machine, unit) for unit in units} == {before}, "what runs goes on"
 
-    with writing(machine, "127.0.0.1:5379"):
+    machine.environment["CLIENTCTL_CONFIG_FILE"] = "/etc/raftd/clientctl.toml"
+    load = Load(machine, tmp_path, "load/")
+    load.start()
+    try:
         said = machine.run("/opt/raftd/venv/share/raftd/rolling-restart.sh")
+        load.check()
+    finally:
+        load.stop()
     assert [line.split()[-1] for line in said.splitlines() if "restarting" in line] == [
         *("raftd@n3.service", "raftd@n2.service", "raftd@n1.service", "proxyd.service")
     ]
     now = {release_of(machine, unit) for unit in units}
     assert len(now) == 1
-    assert now.pop().startswith("0.1.1-")
+    assert now.pop().startswith("0.1.0.1-")
     assert len(machine.run("ls", RELEASES).split()) == 2, "the last one is kept"
 
 
 def test_stopping_hands_leadership_over(machine: Machine) -> None:
     until_led(machine)
-    leader = next(it for it in NAMES if shown(machine, f"raftd@{it}", "StatusText").startswith("leader,"))
+    leader = next(it for it in NAMES if machine.shown(f"raftd@{it}", "StatusText").startswith("leader,"))
     machine.run("systemctl", "stop", f"raftd@{leader}")
-    assert shown(machine, f"raftd@{leader}", "Result") == "success"
+    assert machine.shown(f"raftd@{leader}", "Result") == "success"
     (entry,) = journal(machine, "RAFTD_EVENT=stopping", "RAFTD_ROLE=leader")[-1:]
     after = journal(machine, "RAFTD_EVENT=stopped", f"_SYSTEMD_UNIT=raftd@{leader}.service")[-1]
     others = journal(machine, "RAFTD_EVENT=role changed", "RAFTD_ROLE=leader")[-1]
@@ -231,6 +234,19 @@ def test_stopping_hands_leadership_over(machine: Machine) -> None:
     # Compares the events' own timestamps: the journal may order events of different processes differently.
     began, led, ended = (json.loads(it["MESSAGE"])["timestamp"] for it in (entry, others, after))
     assert began < led < ended
+
+
+def test_the_renewal_may_write_to_the_directory_of_a_drop_in(machine: Machine, images) -> None:
+    machine.run("clientctl", "certs", "init", "--dir=/root/our certs", "--admin=alice", "--days=1")
+    before = machine.run("cat", "/root/our certs/alice/client.crt")
+    drop_in = '[Service]\nEnvironment="CERTS=/root/our certs"\n'
+    machine.write("/etc/systemd/system/raftd-renewal.service.d/override.conf", drop_in)
+    machine.run("systemctl", "daemon-reload")
+    assert machine.attempt("systemctl start raftd-renewal").returncode != 0, "the sandbox is read-only"
+    machine.shell(images.next().installer)
+    machine.run("systemctl", "start", "raftd-renewal")
+    assert machine.run("cat", "/root/our certs/alice/client.crt") != before
+    machine.run("rm", "--recursive", "/etc/systemd/system/raftd-renewal.service.d")
 
 
 def test_removal_leaves_data_and_purging_does_not(machine: Machine) -> None:

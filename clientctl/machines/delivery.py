@@ -1,0 +1,202 @@
+"""Delivers the folders to their machines, and changes the running cluster to match the description.
+
+Each stage begins with what the machines and the cluster report, so running it again resumes it.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Final
+
+import trio
+
+from clientctl.certificates import OPERATOR
+from clientctl.connection.administration import Administration
+from clientctl.internal.certificate_authority import CertificatesRefused
+from clientctl.machines import remote
+from clientctl.machines.configuration import operator_settings, peer_url
+from clientctl.machines.description import Machine
+from clientctl.machines.folders import Folders
+from clientctl.machines.receiver import BACKUP_UNIT, JOINING, MEMBER, read_folder
+from clientctl.members.reconciliation import Action, Blocked, Step, observe, reconcile, until_healthy
+from clientctl.members.survey import survey
+from clientctl.tls import Tls
+from raftd.shared.tls.identity import Role
+
+PARALLEL_MACHINES: Final = 8
+CALL_TIMEOUT_S: Final = 10.0
+CLUSTER: Final = "(cluster)"
+"""Takes the place of a machine's name in the outcome that concerns all nodes."""
+_DONE: Final = {Action.ADD: "joined the cluster", Action.REMOVE: "removed from the cluster"}
+
+
+@dataclass
+class Outcome:
+    """What has been done for a machine, and what has failed."""
+
+    changes: list[str] = field(default_factory=list)
+    error: str = ""
+    node: str = ""
+    stale: list[str] = field(default_factory=list)
+
+
+class Delivery:
+    """`wait_s` bounds each wait for the cluster. `progress` gets a line whenever a slow step begins."""
+
+    def __init__(self, folders: Folders, wait_s: float, progress: Callable[[str], None]) -> None:
+        self._folders = folders
+        self._description = folders.description
+        self._wait_s = wait_s
+        self._progress = progress
+        self._outcomes: defaultdict[str, Outcome] = defaultdict(Outcome)
+
+    def run(self) -> dict[str, Outcome]:
+        """Deliver, and return the outcomes by machine. Raises CertificatesRefused or OSError."""
+        if changes := self._folders.changes():
+            names = ", ".join(dict.fromkeys(it.name for it in changes))
+            raise CertificatesRefused(f"the folders of {names} are out of date; run `clientctl setup` first")
+        for machine in self._folders.in_service().machines:
+            self._outcomes[machine.name] = Outcome(
+                [] if machine.ssh else ["not delivered: copy its folder, and run deploy/install.sh FOLDER"]
+            )
+        in_use = {it.hosts[0] for it in self._description.machines}
+        revoked = self._folders.revoked()
+        self._stop_revoked(it for it in revoked if it.role is not Role.NODE and it.hosts[0] in in_use)
+        # Early, so that revocations take effect whatever the state of the cluster.
+        self._ask_all("install", self._folders.in_service().machines)
+        self._stop_revoked(it for it in self._folders.revoked() if it.role is not Role.NODE)
+        try:
+            if not self._cluster_exists():
+                self._prepare_founding()
+            self._ask_all("start", self._description.machines)
+            self._change_members()
+            self._restart_nodes()
+        except Blocked as blocked:
+            self._outcomes[CLUSTER].error = str(blocked)
+        self._restart_others()
+        return dict(self._outcomes)
+
+    def _cluster_exists(self) -> bool:
+        has_data = any(it.node in (JOINING, MEMBER) for it in self._outcomes.values())
+        return has_data or bool(trio.run(survey, self._client()).members)
+
+    def _prepare_founding(self) -> None:
+        """Leave all nodes with the same list of founders. Raises Blocked."""
+        # A node that was not reached may have the data of a cluster.
+        if failed := self._failed_nodes():
+            gone = [it.name for it in self._folders.retiring() if it.name in failed]
+            hint = f"; if {gone[0]} has no data, run `clientctl certs revoke {gone[0]}`" if gone else ""
+            raise Blocked(f"not started, because a new cluster needs {', '.join(failed)}{hint}")
+        self._retire_nodes(members=())
+        self._ask_all("stop", [it for it in self._description.of(Role.NODE) if self._outcomes[it.name].stale])
+
+    def _change_members(self) -> None:
+        """Raises Blocked, after it has retired the nodes whose members are gone."""
+        declared = {it.name: peer_url(it) for it in self._description.of(Role.NODE)}
+        former = (*self._folders.retiring(), *(it for it in self._folders.revoked() if it.role is Role.NODE))
+        retired = {it.name: peer_url(it) for it in former}
+
+        async def change() -> None:
+            await reconcile(
+                self._client(),
+                declared,
+                retired=retired,
+                timeout_s=self._wait_s,
+                before=self._before_step,
+                after=self._after_step,
+            )
+
+        try:
+            trio.run(change)
+        except Blocked:
+            with suppress(Blocked):
+                members = trio.run(observe, self._client()).members
+                self._retire_nodes({it.name_among(retired) for it in members})
+            raise
+        self._retire_nodes(members=())
+
+    async def _before_step(self, step: Step) -> None:
+        self._progress(f"{step}")
+        if step.action in (Action.ADD, Action.MOVE):
+            (node,) = (it for it in self._description.machines if it.name == step.name)
+            await trio.to_thread.run_sync(self._ask, "join" if step.action is Action.ADD else "restart", node)
+            if self._outcomes[node.name].error:
+                raise Blocked(f"the members stay as they are until {node.name} runs")
+
+    def _after_step(self, step: Step) -> None:
+        if step.action in _DONE:
+            self._outcomes[step.name].changes.append(_DONE[step.action])
+
+    def _retire_nodes(self, members: Iterable[str]) -> None:
+        """Revoke and stop the former nodes that are not among `members`, and tell the other machines."""
+        remaining = set(members)
+        if gone := [it for it in self._folders.retiring() if it.name not in remaining]:
+            for node in gone:
+                self._folders.certificates.revoke(node.name)
+                self._outcomes[node.name].changes.append("revoked")
+            self._folders.update()
+            self._ask_all("install", self._folders.in_service().machines)
+        revoked = self._folders.revoked()
+        self._stop_revoked(it for it in revoked if it.role is Role.NODE and it.name not in remaining)
+
+    def _stop_revoked(self, machines: Iterable[Machine]) -> None:
+        """Each is tried once only, because it may be gone for good."""
+        running = [it for it in machines if it.ssh]
+        self._ask_all("retire", running)
+        for machine in running:
+            self._folders.forget_destination(machine.name)
+            if (outcome := self._outcomes[machine.name]).error:
+                outcome.error = f"revoked, but not stopped, so switch it off yourself: {outcome.error}"
+
+    def _restart_nodes(self) -> None:
+        """Restart the nodes with outdated settings, each while all others are healthy. Raises Blocked."""
+        nodes = self._description.of(Role.NODE)
+        stale = [it for it in nodes if self._outcomes[it.name].stale]
+        if failed := self._failed_nodes():
+            if stale:
+                names = ", ".join(it.name for it in stale)
+                raise Blocked(f"{names} must restart, which waits until {', '.join(failed)} can be reached")
+            return
+        leader = trio.run(until_healthy, self._client(), self._wait_s).leader
+        for node in sorted(stale, key=lambda it: it.name == leader):
+            self._progress(f"restarting {node.name}")
+            self._ask("restart", node)
+            trio.run(until_healthy, self._client(), self._wait_s)
+
+    def _restart_others(self) -> None:
+        """Restart proxies and the uploader where their settings have changed, until one fails."""
+        for machine in self._description.machines:
+            outcome = self._outcomes[machine.name]
+            if outcome.stale and (machine.role is Role.PROXY or outcome.stale == [BACKUP_UNIT]):
+                had_failed = bool(outcome.error)
+                self._ask("restart", machine)
+                if outcome.error and not had_failed:
+                    return
+
+    def _failed_nodes(self) -> list[str]:
+        return [it.name for it in self._folders.in_service().of(Role.NODE) if self._outcomes[it.name].error]
+
+    def _client(self) -> Administration:
+        folder = self._folders.certificates.directory / OPERATOR
+        settings = operator_settings(self._folders.in_service(), str(folder))
+        tls = Tls(settings["cacert"], settings["cert"], settings["key"])
+        try:
+            return Administration(settings["endpoints"].split(","), CALL_TIMEOUT_S, tls=tls)
+        except ValueError as error:
+            raise Blocked(str(error)) from None
+
+    def _ask_all(self, action: str, machines: Iterable[Machine]) -> None:
+        with ThreadPoolExecutor(PARALLEL_MACHINES) as pool:
+            list(pool.map(lambda machine: self._ask(action, machine), machines))
+
+    def _ask(self, action: str, machine: Machine) -> None:
+        """Have a machine carry out an action, unless an earlier one has failed."""
+        outcome = self._outcomes[machine.name]
+        if outcome.error or not machine.ssh:
+            return
+        files = read_folder(self._folders.certificates.directory / machine.name)
+        reply = remote.ask(machine.ssh, action, f"{machine.name} of {self._description.cluster}", files)
+        outcome.changes += [it for it in reply.changes if it not in outcome.changes]
+        outcome.error, outcome.node, outcome.stale = reply.error, reply.node, list(reply.stale)

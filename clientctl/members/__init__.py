@@ -1,0 +1,1 @@
+"""A cluster's members: what they report, and how they change to a declared set."""

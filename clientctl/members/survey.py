@@ -1,0 +1,97 @@
+"""Collects the reports of a cluster's servers. That needs neither a quorum nor a user."""
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+import trio
+
+from clientctl.connection.administration import Administration
+from clientctl.connection.link import LEADER_TABLE
+from clientctl.errors import KeyValueError
+from raftd.shared import errors
+from raftd.shared.pb.table_pb2 import ReportRequest, RevocationList, ServerReport, TableMember
+
+REPORT_TIMEOUT_S: Final = 3.0
+LAGGING_ENTRIES: Final = 1_000
+"""A member that lacks this many entries is not healthy."""
+
+
+@dataclass
+class Survey:
+    """What the servers have answered: `nodes` by member id, `proxies` and `failures` by endpoint."""
+
+    nodes: dict[int, ServerReport] = field(default_factory=dict)
+    proxies: dict[str, ServerReport] = field(default_factory=dict)
+    failures: dict[str, str] = field(default_factory=dict)
+    own_warning: str = ""
+    """About the caller's certificate."""
+    own_lists: Sequence[RevocationList] = ()
+    """The authorities' current revocation lists, if the caller has them."""
+    sources: dict[int, str] = field(default_factory=dict)
+    """An endpoint through which each of `nodes` has reported."""
+
+    def add(self, endpoint: str, reports: Iterable[ServerReport]) -> None:
+        for report in reports:
+            if report.table.member_id:
+                self.nodes[report.table.member_id] = report
+                self.sources[report.table.member_id] = endpoint
+            else:
+                self.proxies[endpoint] = report
+
+    @property
+    def members(self) -> Sequence[TableMember]:
+        """The newest membership that any server knows."""
+        tables = [it.table for it in (*self.nodes.values(), *self.proxies.values()) if it.table.members]
+        newest = max(tables, key=lambda it: (it.members_index, it.term), default=None)
+        return [] if newest is None else sorted(newest.members, key=lambda it: it.name)
+
+    @property
+    def leader(self) -> ServerReport | None:
+        leaders = [it for member, it in self.nodes.items() if it.table.leader == member]
+        return max(leaders, key=lambda it: it.table.term, default=None)
+
+    def name_of(self, member_id: int) -> str:
+        names = (it.name or it.expected_name for it in self.members if it.id == member_id)
+        return next(names, "") or f"{member_id:x}"
+
+    def servers(self) -> Iterator[tuple[str, ServerReport]]:
+        yield from sorted(((self.name_of(member), it) for member, it in self.nodes.items()), key=_first)
+        yield from ((f"proxy {endpoint}", it) for endpoint, it in sorted(self.proxies.items(), key=_first))
+
+
+async def survey(client: Administration) -> Survey:
+    """Ask the endpoints, and then the members on which none of them has reported."""
+    found = Survey()
+    async with trio.open_nursery() as nursery:
+        for endpoint in client.endpoints:
+            nursery.start_soon(_ask, client, endpoint, found)
+    async with trio.open_nursery() as nursery:
+        for member in found.members:
+            if member.id not in found.nodes and member.client_urls:
+                nursery.start_soon(_ask, client, member.client_urls[0], found)
+    return found
+
+
+async def _ask(client: Administration, endpoint: str, found: Survey) -> None:
+    try:
+        try:
+            method = LEADER_TABLE["Report"]
+            reply = await client.call_once(
+                method, ReportRequest(), endpoint=endpoint, timeout=REPORT_TIMEOUT_S
+            )
+            found.add(endpoint, reply.servers)
+        except KeyValueError as error:
+            if error.code not in (errors.UNIMPLEMENTED, errors.PERMISSION_DENIED):
+                raise
+            # An earlier release, or an etcd.
+            if table := await client.leader_table(endpoint, timeout=REPORT_TIMEOUT_S):
+                found.add(endpoint, [ServerReport(table=table)])
+            else:
+                found.failures[endpoint] = "it is not a raftd or a proxyd"
+    except (KeyValueError, ValueError) as error:
+        found.failures[endpoint] = str(error)
+
+
+def _first(pair: tuple[str, ServerReport]) -> str:
+    return pair[0]

@@ -1,0 +1,102 @@
+"""What a delivery does to a machine's files. Each machine is a directory; `tests/machines` has real ones."""
+
+import sys
+import tomllib
+
+import pytest
+
+from clientctl.machines import receiver, remote
+from clientctl.main import run
+
+
+@pytest.fixture
+def ask(made, tmp_path, monkeypatch):
+    """Asks the machine in tmp_path/machine, through a stand-in for ssh."""
+    monkeypatch.setenv("RAFTD_SSH", f"sh -c 'echo Welcome; exec {sys.executable} -I - {tmp_path}/machine'")
+    return lambda name, action="install": remote.ask("there", action, name, receiver.read_folder(made / name))
+
+
+@pytest.fixture
+def etc(tmp_path):
+    return tmp_path / "machine/etc/raftd"
+
+
+def edit(path, old, new):
+    assert old in path.read_text()
+    path.write_text(path.read_text().replace(old, new))
+
+
+def test_a_folder_is_installed_once(ask, made, etc):
+    assert "wrote proxyd.toml" in ask("p1").changes
+    assert (etc / "operator/client.key").read_bytes() == (made / "p1/operator/client.key").read_bytes()
+    modes = [(etc / it).stat().st_mode & 0o777 for it in ("tls/server.key", "tls/client.crl", "backup.env")]
+    assert modes == [0o640, 0o644, 0o600]
+    assert ask("p1") == remote.Reply([], receiver.EMPTY, [])
+
+
+def test_local_settings_stay_unless_the_folder_changes_them(ask, made, etc):
+    ask("n1")
+    edit(etc / "n1.toml", '"24h"', '"1h"  # ours')
+    edit(etc / "n1.toml", ":2381", ":9999")
+    edit(made / "n1/n1.toml", ":2381", ":2382")
+    assert run(["setup", f"--dir={made}", "--node=n4=10.0.0.14"]) == 0
+    assert ask("n1").changes == ["updated clientctl.toml", "updated n1.toml"]
+    assert (etc / "n1.toml").read_text() == (made / "n1/n1.toml").read_text().replace('"24h"', '"1h"  # ours')
+
+
+def test_the_backups_credentials_survive_another_url(ask, made, etc):
+    ask("p1")
+    edit(etc / "backup.env", "\n", "\nAWS_PROFILE=ours\n")
+    assert run(["setup", f"--dir={made}", "--backup=s3://bucket/two"]) == 0
+    ask("p1")
+    assert (etc / "backup.env").read_text() == "BACKUP_URL=s3://bucket/two\nAWS_PROFILE=ours\n"
+
+
+def test_a_node_with_other_ports_is_not_broken(ask, made, etc):
+    etc.mkdir(parents=True)
+    text = (made / "n1/n1.toml").read_text().replace(":2380", ":7000")
+    (etc / "n1.toml").write_text(text)
+    assert "its peer URL is https://10.0.0.1:7000" in ask("n1").error
+    assert (etc / "n1.toml").read_text() == text
+
+
+def test_an_old_copy_of_a_folder_takes_nothing_back(ask, made, etc, tmp_path):
+    old = receiver.read_folder(made / "n1")
+    assert run(["certs", "extend", f"--dir={made}"]) == 0
+    assert run(["setup", f"--dir={made}", "--remove=p1"]) == 0
+    ask("n1")
+    receiver.Receiver(old, str(tmp_path / "machine")).install(updates=False)
+    for file in ("client.crl", "peer.crt"):
+        assert (etc / "tls" / file).read_text() == (made / "n1" / file).read_text() != old[file]
+    assert ":5379" not in tomllib.loads((etc / "clientctl.toml").read_text())["endpoints"]
+
+
+def test_a_machine_is_not_taken_for_another(ask, made, etc):
+    ask("n1")
+    assert "this machine is n1" in ask("n2").error
+    assert "left alone" in ask("n2", "retire").changes[0]
+    assert (etc / "tls/peer.key").read_bytes() == (made / "n1/peer.key").read_bytes()
+
+
+def test_a_retired_node_keeps_its_data_and_can_be_used_again(ask, etc, tmp_path):
+    ask("n1")
+    (data := tmp_path / "machine/var/lib/raftd/n1").mkdir(parents=True)
+    (data / "log.mdb").write_text("entries")
+    assert not ask("n1", "retire").error
+    assert not list(etc.rglob("*.*"))
+    assert [it.read_text() for it in data.parent.glob("n1.removed-*/log.mdb")] == ["entries"]
+    assert ask("n2").error == ""
+
+
+@pytest.mark.parametrize(
+    ("script", "words"),
+    [
+        ("echo Connection refused >&2; exit 255", "Connection refused"),
+        ("exit 127", "raftd is not installed at there"),
+        ("exec tar --list", "accepts only renewals"),
+        ("cat >/dev/null", "did not answer"),
+    ],
+)
+def test_no_reply_is_a_failure(ask, monkeypatch, script, words):
+    monkeypatch.setenv("RAFTD_SSH", f"sh -c '{script}'")
+    assert words in ask("n1").error

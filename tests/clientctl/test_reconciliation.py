@@ -1,0 +1,111 @@
+"""A cluster's members change to a declared set, one safe step at a time."""
+
+from dataclasses import replace
+
+import pytest
+import trio
+from hypothesis import given
+from hypothesis import strategies as st
+
+from clientctl.client import Client
+from clientctl.members import reconciliation
+from clientctl.members.reconciliation import Action, Blocked, ClusterState, MemberState, next_step, reconcile
+from tests.node.lifecycle.test_members import growing
+from tests.node.serving import BOUND_S
+
+DOWN = {"is_in_contact": False, "is_healthy": False}
+
+
+def urls(names):
+    return {name: f"https://{name}:2380" for name in names}
+
+
+def member(name, **fields):
+    return replace(MemberState(ord(name), name, (f"https://{name}:2380",)), **fields)
+
+
+@pytest.mark.parametrize(
+    ("others", "declared", "step"),
+    [
+        ([member("c", **DOWN)], "abc", "None"),
+        ([member("c")], "abd", "adding d"),
+        ([member("c", **DOWN)], "abd", "removing c"),
+        ([member("c", is_voter=False)], "abd", "removing c"),
+        ([member("c", is_voter=False)], "abcd", "promoting c"),
+        ([replace(member("c", is_voter=False, **DOWN), name="")], "abcd", "waiting for c to catch up"),
+        ([member("c", **DOWN), member("d")], "abc", "waiting for c to catch up"),
+        ([member("c")], "c", "removing b"),
+        ([member("c", peer_urls=("https://old:2380",))], "abc", "waiting for c to start at its new address"),
+        ([member("c", peer_urls=("https://d:2380",))], "abd", "removing c"),
+    ],
+)
+def test_the_next_step(others, declared, step):
+    assert str(next_step(ClusterState([member("a"), member("b"), *others], "a"), urls(declared))) == step
+
+
+def test_only_retired_members_are_removed_if_the_caller_names_them():
+    state = ClusterState([member("a"), member("b")], "a")
+    assert str(next_step(state, urls("a"), urls("b"))) == "removing b"
+    with pytest.raises(Blocked, match="member b is unknown"):
+        next_step(state, urls("a"), {})
+
+
+NAMES = st.sets(st.sampled_from("abcdefg"), min_size=1)
+
+
+@given(NAMES, NAMES, st.sets(st.sampled_from("abcdefg"), max_size=2))
+def test_no_step_costs_the_quorum_or_needless_redundancy(present, declared, down):
+    down = set(sorted(down & present)[: (len(present) - 1) // 2])
+    members = {name: member(name, **(DOWN if name in down else {})) for name in present}
+    least = min(len(present - down), len(declared - down))
+    while step := next_step(ClusterState(list(members.values()), ""), urls(sorted(declared))):
+        if step.action is Action.WAIT:
+            assert step.name in down & declared
+            return
+        if step.action is Action.REMOVE:
+            assert step.name not in declared
+            del members[step.name]
+        else:
+            members[step.name] = member(step.name, is_voter=step.action is Action.PROMOTE)
+        voters = [it for it in members.values() if it.is_voter]
+        assert len(members) - len(voters) <= 1
+        assert sum(it.is_healthy for it in voters) >= max(len(voters) // 2 + 1, least)
+    assert members.keys() == declared
+
+
+async def test_all_members_are_exchanged_by_calls_that_are_interrupted(tmp_path, monkeypatch):
+    monkeypatch.setattr(reconciliation, "POLL_S", 0.05)
+    async with growing(tmp_path, 3) as members:
+        nodes = {it.configuration.name: it for it in members.all}
+        first = nodes.pop("n1")
+        first.may_be_refused = True
+        await first.put(b"key", b"value")
+        declared = {name: it.configuration.peer_urls[0] for name, it in nodes.items()}
+        taken = []
+
+        def interrupt(step):
+            taken.append(str(step))
+            if step.action is Action.ADD:
+                members.start(nodes[step.name])
+            scope.cancel()
+
+        async with Client([it.address for it in members.all]) as client:
+            while True:
+                with trio.CancelScope() as scope:
+                    await reconcile(client, declared, timeout_s=BOUND_S, after=interrupt)
+                    break
+            listed = await client.member_list(endpoint=nodes["n2"].address)
+        assert [it for it in taken if it.startswith("adding")] == ["adding n2", "adding n3"]
+        assert sorted((it.name, it.isLearner) for it in listed.members) == [("n2", False), ("n3", False)]
+        assert await nodes["n3"].get(b"key") == b"value"
+
+
+async def test_a_node_that_never_starts_blocks_the_rest_and_can_be_taken_back(tmp_path, monkeypatch):
+    monkeypatch.setattr(reconciliation, "POLL_S", 0.05)
+    async with growing(tmp_path, 2) as members, Client([members.all[0].address]) as client:
+        kept, absent = ({it.configuration.name: it.configuration.peer_urls[0]} for it in members.all)
+        await client.member_add(list(absent.values()), name="n2")
+        with pytest.raises(Blocked, match="still waiting for n2 to catch up"):
+            await reconcile(client, absent, timeout_s=0.3)
+        await reconcile(client, kept, timeout_s=BOUND_S)
+        assert [it.name for it in (await client.member_list()).members] == ["n1"]

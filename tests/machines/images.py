@@ -1,0 +1,127 @@
+"""The read-only layers of the machines' file systems: Debian, and one for each release of raftd.
+
+Building them takes minutes. Set RAFTD_MACHINES_CACHE to a directory to keep them between runs.
+"""
+
+import hashlib
+import os
+import shutil
+import sys
+from dataclasses import dataclass
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from tests.machines import debian
+from tests.machines.commands import call
+from tests.support.programs import TESTS
+
+ROOT = TESTS.parent
+SOURCES = (
+    *("proto", "raftd", "proxyd", "clientctl", "bench", "deploy"),
+    *("setup.cfg", "setup.py", "pyproject.toml", "README.md", "LICENSE"),
+)
+EARLIER = "7c876be1"
+INSTALL = """
+mount -t overlay overlay -o "lowerdir=$1,upperdir=$2/upper,workdir=$2/work" "$2/root"
+mount --bind /dev "$2/root/dev"
+mount -t proc proc "$2/root/proc"
+exec env -i PATH=/usr/sbin:/usr/bin chroot "$2/root" sh -c "$3"
+"""
+
+
+@dataclass(frozen=True)
+class Release:
+    """A layer with a release in /releases/NAME, and packed in /releases/NAME.tar.gz. Nothing is installed,
+    but the release's virtual environment exists, so that install.sh need not create it on each machine."""
+
+    name: str
+    layer: Path
+
+    @property
+    def installer(self):
+        return f"/releases/{self.name}/deploy/install.sh --wheel /releases/{self.name}/raftd-*.whl"
+
+
+class Images:
+    def __init__(self, cache):
+        self._cache = cache
+        self._layers = {}
+        self.debian = self._cached("debian", [Path(debian.__file__)], debian.bootstrap)
+
+    def present(self):
+        return self._release("present", _sources(), lambda scratch: ROOT)
+
+    def next(self):
+        """This tree with a higher version."""
+
+        def copy(scratch):
+            (tree := scratch / "tree").mkdir()
+            call("cp", "-R", *SOURCES, "docs", tree, cwd=ROOT)
+            call("sed", "-i", "s/^version = .*/&.1/", tree / "setup.cfg")
+            return tree
+
+        return self._release("next", _sources(), copy)
+
+    def earlier(self):
+        archives = [TESTS / f"releases/{EARLIER}-{it}.tar.xz" for it in ("programs", "installer")]
+
+        def build(layer):
+            with TemporaryDirectory(dir=self._cache) as name:
+                scratch = Path(name)
+                (tree := scratch / "tree").mkdir()
+                for archive in archives:
+                    call("tar", "-xf", archive, "-C", tree)
+                release = scratch / f"upper/releases/{EARLIER}"
+                call(tree / "deploy/install.sh", "--build", release, "--python", sys.executable)
+                shutil.copytree(tree / "deploy", release / "deploy")
+                download = ("download", "--no-deps", "--only-binary=:all:", "--python-version=3.11")
+                wanted = ("--requirement", tree / "deploy/requirements.txt", "--dest", release / "wheels")
+                call(sys.executable, "-m", "pip", *download, *wanted)
+                command = f"{Release(EARLIER, layer).installer} --wheels /releases/{EARLIER}/wheels"
+                self._install(scratch, command, layer)
+
+        return Release(EARLIER, self._cached(EARLIER, archives, build))
+
+    def _release(self, name, sources, tree_in):
+        def build(layer):
+            with TemporaryDirectory(dir=self._cache) as directory:
+                scratch = Path(directory)
+                (release := scratch / f"upper/releases/{name}").mkdir(parents=True)
+                # In place of `aws s3 cp --only-show-errors FILE URL`.
+                (scratch / "aws").write_text(f'#!/bin/sh\nexec cp "$4" "{release}.tar.gz"\n')
+                (scratch / "aws").chmod(0o755)
+                path = f"{scratch}:{Path(sys.executable).parent}:{os.environ['PATH']}"
+                script = tree_in(scratch) / "deploy/ec2/release.sh"
+                call(script, "software", "bucket", env={**os.environ, "PATH": path})
+                call("tar", "-xzf", f"{release}.tar.gz", "-C", release)
+                self._install(scratch, f"/releases/{name}/deploy/ec2/install-release.sh", layer)
+
+        return Release(name, self._cached(name, sources, build))
+
+    def _install(self, scratch, command, layer):
+        """Run an installer on Debian without a network, and keep only the releases."""
+        for part in ("work", "root"):
+            (scratch / part).mkdir()
+        call("unshare", "--mount", "--net", "sh", "-ec", INSTALL, "sh", self.debian, scratch, command)
+        (layer / "opt/raftd").mkdir(parents=True)
+        for part in ("releases", "opt/raftd/releases"):
+            (scratch / "upper" / part).rename(layer / part)
+
+    def _cached(self, name, inputs, build):
+        # Even if the sources have changed since: machines may be running on it.
+        if name in self._layers:
+            return self._layers[name]
+        digest = hashlib.sha256(b"".join(path.read_bytes() for path in inputs)).hexdigest()[:12]
+        layer = self._cache / f"{name}-{digest}"
+        if not layer.exists():
+            for stale in self._cache.glob(f"{name}-*"):
+                shutil.rmtree(stale)
+            build(unfinished := self._cache / f"{name}-unfinished")
+            unfinished.rename(layer)
+        self._layers[name] = layer
+        return layer
+
+
+def _sources():
+    paths = (path for part in SOURCES for path in (ROOT / part, *(ROOT / part).rglob("*")))
+    return sorted(path for path in paths if path.is_file() and path.suffix != ".pyc")

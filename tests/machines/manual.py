@@ -1,0 +1,44 @@
+"""Follows the `console` blocks of the manual on machines."""
+
+from tests.machines.commands import until
+
+NODES = ("n1", "n2", "n3")
+REPORTS = ("systemctl status", "clientctl doctor")
+"""These exit with an error while they report a problem."""
+WAITS = (
+    "clientctl doctor",
+    "clientctl endpoint health",
+    "clientctl member add",
+    "clientctl backup verify",
+    "clientctl undelete app/ --prefix --yes --from",
+)
+"""A reader repeats these until a server that has just started is ready, or the backup has caught up."""
+
+
+def follow(fleet, steps, everywhere=()):
+    """Type each step on the machine that its prompt names, and check its output. `all#` means `everywhere`.
+    Returns what the steps have printed."""
+    groups = {"nodes": NODES, "all": everywhere}
+    return "".join(
+        _type(fleet.machines[name], step)
+        for step in steps
+        for name in groups.get(step.machine, [step.machine])
+    )
+
+
+def _type(machine, step):
+    attempts = []
+
+    def goes_as_printed():
+        attempts.append(done := machine.attempt(step.command))
+        is_report = step.command.startswith(REPORTS) and done.stdout and not step.output
+        return (done.returncode == 0 or is_report) and step.accepts(done.stdout)
+
+    def explain():
+        return f"{machine.name}# {step.command}\n{attempts[-1].stdout}{attempts[-1].stderr}"
+
+    if step.command.startswith(WAITS):
+        until(goes_as_printed, explain)
+    else:
+        assert goes_as_printed(), explain()
+    return attempts[-1].stdout
