@@ -6,7 +6,6 @@ import shutil
 import site
 import subprocess
 import sys
-import tarfile
 from pathlib import Path
 
 import pytest
@@ -68,8 +67,7 @@ def source(tools, tmp_path_factory):
         run("cp", "-R", DEPLOY.parent / part, tree, cwd=directory)
     run(sys.executable, "-c", BUILD % "sdist", cwd=tree, PYTHONPATH=tools)
     (archive,) = (tree / "dist").iterdir()
-    with tarfile.open(archive) as packed:
-        packed.extractall(directory, filter="data")
+    run("tar", "-xf", archive, cwd=directory)
     shutil.rmtree(tree)
     return directory / archive.name.removesuffix(".tar.gz")
 
