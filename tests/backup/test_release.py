@@ -1,7 +1,6 @@
 """The backup that release 7c876be1 wrote of a cluster with users, a lease and a compaction."""
 
 import hashlib
-import tarfile
 from pathlib import Path
 
 import pytest
@@ -12,6 +11,7 @@ from clientctl.backup.snapshot_file import SnapshotFile
 from clientctl.client import Client
 from tests.backup.test_continuous import cluster_from, problems, write
 from tests.backup.uploading import keys_in
+from tests.support.archives import unpack
 
 RELEASES = Path(__file__).parents[1] / "releases"
 DIGESTS = {193: (61, "5b2fe47bf7897443"), None: (63, "b76e75ca0e857580")}
@@ -20,8 +20,7 @@ DIGESTS = {193: (61, "5b2fe47bf7897443"), None: (63, "b76e75ca0e857580")}
 
 @pytest.fixture(autouse=True)
 def unpacked(tmp_path):
-    with tarfile.open(RELEASES / "7c876be1-backup.tar.xz") as archive:
-        archive.extractall(tmp_path, filter="data")
+    unpack(RELEASES / "7c876be1-backup.tar.xz", tmp_path)
 
 
 @pytest.mark.parametrize("revision", DIGESTS)

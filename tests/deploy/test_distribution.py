@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.deploy.stack import DEPLOY
+from tests.support.archives import unpack
 
 pytestmark = pytest.mark.processes
 
@@ -67,7 +68,7 @@ def source(tools, tmp_path_factory):
         run("cp", "-R", DEPLOY.parent / part, tree, cwd=directory)
     run(sys.executable, "-c", BUILD % "sdist", cwd=tree, PYTHONPATH=tools)
     (archive,) = (tree / "dist").iterdir()
-    run("tar", "-xf", archive, cwd=directory)
+    unpack(archive, directory)
     shutil.rmtree(tree)
     return directory / archive.name.removesuffix(".tar.gz")
 

@@ -1,8 +1,9 @@
 """Other builds of our programs than this checkout: an installation, or an earlier release."""
 
 import os
-import tarfile
 from pathlib import Path
+
+from tests.support.archives import unpack
 
 TESTS = Path(__file__).parents[1]
 
@@ -17,8 +18,7 @@ def installed_packages() -> Path | None:
 
 def unpack_release(commit: str, folder: Path) -> Path:
     """Unpack the packages of an earlier release below `folder`, and return their directory."""
-    with tarfile.open(TESTS / f"releases/{commit}-programs.tar.xz") as archive:
-        archive.extractall(folder / commit, filter="data")
+    unpack(TESTS / f"releases/{commit}-programs.tar.xz", folder / commit)
     return folder / commit
 
 

@@ -1,6 +1,5 @@
 """Tables of format 5 are migrated with their content unchanged, even if the migration is interrupted."""
 
-import tarfile
 from pathlib import Path
 
 import pytest
@@ -16,14 +15,14 @@ from raftd.store import Store, verify
 from raftd.store.bulk_load import rewrite
 from tests.kv.invariants import check_tables
 from tests.kv.replica import Replica
+from tests.support.archives import unpack
 
 ARCHIVE = Path(__file__).parents[2] / "releases" / "899ffae.tar.xz"
 
 
 @pytest.fixture
 def directory(tmp_path):
-    with tarfile.open(ARCHIVE) as archive:
-        archive.extractall(tmp_path, filter="data")
+    unpack(ARCHIVE, tmp_path)
     return tmp_path / "cluster" / "n1"
 
 

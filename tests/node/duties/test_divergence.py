@@ -1,6 +1,5 @@
 """Members whose tables do not fit the log: none exits, and no acknowledged write is dropped silently."""
 
-import tarfile
 from contextlib import suppress
 from pathlib import Path
 
@@ -8,7 +7,6 @@ import pytest
 import trio
 
 from clientctl.client import Client
-from raftd import config
 from raftd.core.messages import EntryKind
 from raftd.shared import errors
 from raftd.shared.errors import NOT_DONE_OUTCOME, Status
@@ -17,6 +15,7 @@ from tests.node.duties.test_corruption_check import MAINTENANCE, PUT, alarms, co
 from tests.node.duties.test_space import refused
 from tests.node.lifecycle.test_repair import read_until_served
 from tests.node.serving import BOUND_S, KV, serving, until
+from tests.support.archives import unpack
 
 RELEASES = Path(__file__).parents[2] / "releases"
 AUTHENTICATE = auth_pb2.DESCRIPTOR.services_by_name["Auth"].methods_by_name["Authenticate"]
@@ -24,8 +23,8 @@ AUTHENTICATE = auth_pb2.DESCRIPTOR.services_by_name["Auth"].methods_by_name["Aut
 
 @pytest.fixture(autouse=True)
 def quick_repairs(monkeypatch):
-    monkeypatch.setattr(config, "REPAIR_CHECK_S", 0.02)
-    monkeypatch.setattr(config, "COMPARISON_PAUSES", 0.0)
+    monkeypatch.setattr("raftd.duties.corruption_check.INTERVAL_S", 0.02)
+    monkeypatch.setattr("raftd.duties.corruption_check.COMPARISON_PAUSES", 0.0)
 
 
 def skip_entries_with(member, text):
@@ -68,7 +67,7 @@ async def test_members_that_lack_a_write_get_it_from_one_that_has_it(tmp_path, b
 
 async def test_a_diverged_majority_does_not_outvote_the_member_that_is_right(tmp_path, monkeypatch):
     """Neither after a restart, nor when one of them leads."""
-    monkeypatch.setattr(config, "REPAIR_CHECK_S", 3600.0)
+    monkeypatch.setattr("raftd.duties.corruption_check.INTERVAL_S", 3600.0)
     async with serving(tmp_path, 3) as members:
         right, wrong = await members.leader(), await members.followers()
         for member in wrong:
@@ -126,8 +125,7 @@ async def test_if_all_members_lack_a_write_the_operator_decides(tmp_path, size):
 
 async def test_a_cluster_that_490e3d1_has_wrecked_starts_with_all_acknowledged_writes(tmp_path):
     """Only its last leader has the puts that followed a change of their user's password in one entry."""
-    with tarfile.open(RELEASES / "490e3d1-diverged.tar.xz") as archive:
-        archive.extractall(tmp_path, filter="data")
+    unpack(RELEASES / "490e3d1-diverged.tar.xz", tmp_path)
     acknowledged = (tmp_path / "cluster/acknowledged.txt").read_bytes().split()
     request = rpc_pb2.RangeRequest(key=b"/ann/", range_end=b"/ann0", keys_only=True)
     async with serving(tmp_path / "cluster", 3) as members:

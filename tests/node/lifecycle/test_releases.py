@@ -5,7 +5,6 @@ Those of b274d73 have trimmed logs. One member has replaced another one and bega
 that names the members is gone from its log (hazard 55)."""
 
 import hashlib
-import tarfile
 from pathlib import Path
 from typing import NamedTuple
 
@@ -21,6 +20,7 @@ from raftd.shared.pb import rpc_pb2
 from raftd.store import Store
 from raftd.store.bulk_load import rewrite
 from tests.node.harness import nodes_of, submit
+from tests.support.archives import unpack
 
 RELEASES = Path(__file__).parents[2] / "releases"
 
@@ -64,8 +64,7 @@ def stored(store, revision):
 @pytest.mark.parametrize("release", CONTENTS)
 async def test_a_cluster_continues_with_the_data_of_an_earlier_release(tmp_path, release, autojump_clock):
     content, last = CONTENTS[release], max(CONTENTS[release].stored)
-    with tarfile.open(RELEASES / f"{release}.tar.xz") as archive:
-        archive.extractall(tmp_path, filter="data")
+    unpack(RELEASES / f"{release}.tar.xz", tmp_path)
     opened = [Store.open(directory, tables=TABLES) for directory in sorted((tmp_path / "cluster").glob("n?"))]
     for store in opened:
         rewrite(store, upgrade_step)
@@ -93,8 +92,7 @@ async def test_a_cluster_continues_with_the_data_of_an_earlier_release(tmp_path,
 async def test_evaluated_writes_of_an_earlier_release_are_applied(tmp_path, autojump_clock):
     """The nodes were killed while their tables lacked most of what the log has: puts, deletes and
     transactions as the leader had evaluated them."""
-    with tarfile.open(RELEASES / "fe33a1d.tar.xz") as archive:
-        archive.extractall(tmp_path, filter="data")
+    unpack(RELEASES / "fe33a1d.tar.xz", tmp_path)
     opened = [Store.open(directory, tables=TABLES) for directory in sorted((tmp_path / "cluster").glob("n?"))]
     for store in opened:
         _, entries = store.load_entries(store.state.applied_index + 1, 1 << 20)
@@ -116,8 +114,7 @@ async def test_evaluated_writes_of_an_earlier_release_are_applied(tmp_path, auto
 def test_an_unfinished_deletion_resumes(tmp_path, release, deleted, again):
     """Some of 300 keys were deleted at revision 5, and some of these are gone from the tables. Then some were
     put again."""
-    with tarfile.open(RELEASES / f"{release}.tar.xz") as archive:
-        archive.extractall(tmp_path, filter="data")
+    unpack(RELEASES / f"{release}.tar.xz", tmp_path)
     machine = StateMachine()
 
     def keys(reader, revision):
@@ -144,8 +141,7 @@ def test_an_unfinished_deletion_resumes(tmp_path, release, deleted, again):
 
 async def test_users_and_their_commands_are_there_again(tmp_path, autojump_clock):
     """The node was killed while its log had commands of a user that the tables lacked."""
-    with tarfile.open(RELEASES / "a260ad9.tar.xz") as archive:
-        archive.extractall(tmp_path, filter="data")
+    unpack(RELEASES / "a260ad9.tar.xz", tmp_path)
     store = Store.open(tmp_path / "cluster/n1", tables=TABLES)
     _, entries = store.load_entries(store.state.applied_index + 1, 1 << 20)
     assert "ann" in {user for it in entries if it.payload for user in decode_payload(it.payload).users}
@@ -165,8 +161,7 @@ async def test_users_and_their_commands_are_there_again(tmp_path, autojump_clock
 
 async def test_commands_of_users_with_a_token_key_are_there_again(tmp_path, autojump_clock):
     """The node was killed while its log had entries of payload 8 that the tables lacked."""
-    with tarfile.open(RELEASES / "7c876be1-tokens.tar.xz") as archive:
-        archive.extractall(tmp_path, filter="data")
+    unpack(RELEASES / "7c876be1-tokens.tar.xz", tmp_path)
     store = Store.open(tmp_path / "cluster/n1", tables=TABLES)
     _, entries = store.load_entries(store.state.applied_index + 1, 1 << 20)
     assert 8 in {it.payload[1] for it in entries if it.payload}
