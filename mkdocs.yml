@@ -38,6 +38,7 @@ nav:
       - reference/glossary.md
   - Design:
       - design/architecture.md
+      - design/serving.md
       - design/decisions.md
       - design/benchmarks.md
       - design/evidence.md

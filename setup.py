@@ -58,6 +58,7 @@ INTERPRETED = {
 COLD = (
     "proxyd/cluster/dial.py",
     "proxyd/cluster/leader_link.py",
+    "raftd/shared/session/driver.py",
     "proxyd/services/alarms.py",
     "proxyd/services/forwarded.py",
     "proxyd/services/keys.py",

@@ -18,11 +18,10 @@ from proxyd.pages.status_page import StatusPage
 from proxyd.proxy import Proxy
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.gateway.calls import own_call
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.process.metrics import counter, counters, gauge, gauges, histogram, of_security, of_traffic
-from raftd.shared.process.monitoring import SERIALIZABLE_READ, Check, Monitoring
-from raftd.shared.transport.options import CHECK_TIMEOUT_S
+from raftd.shared.process.monitoring import CHECK_TIMEOUT_S, SERIALIZABLE_READ, Check, Monitoring
+from raftd.shared.transport.local_calls import invoke, own_call
 from raftd.shared.transport.server.call_counters import Traffic
 
 
@@ -64,10 +63,10 @@ class ProxyMonitoring:
         table = self._proxy.table
         if table.leader is None and not (serializable and table.live_nodes()):
             return table.no_endpoint or errors.NO_LEADER.text
-        call = own_call("http:monitoring", trio.current_time() + CHECK_TIMEOUT_S)
+        call = own_call(trio.current_time() + CHECK_TIMEOUT_S)
         request = rpc_pb2.RangeRequest(key=b"health", keys_only=True, serializable=serializable)
         try:
-            await self._proxy.kv.range(request.SerializeToString(), call)
+            await invoke(self._proxy.kv.range, request.SerializeToString(), call)
         except Status as status:
             if (status.code, status.text) != errors.USER_EMPTY:  # authentication is on
                 raise
@@ -79,7 +78,7 @@ class ProxyMonitoring:
         yield from self._traffic(counts)
         yield from self._watches(counts)
         yield from of_security(counts)
-        yield from of_traffic(self.traffic)
+        yield from of_traffic(self.traffic, self._proxy.admission)
 
     def _cluster(self) -> Iterator[Metric]:
         table, now = self._proxy.table, trio.current_time()
@@ -118,15 +117,13 @@ class ProxyMonitoring:
         yield gauge("proxyd_commands_pending", "Commands that the leader has not answered.", pending)
 
     def _watches(self, counts: Mapping[str, int]) -> Iterator[Metric]:
-        shared_watches = self._proxy.shared_watches
         about = "Clients' watches, which share those at the nodes."
         yield gauge("etcd_grpc_proxy_watchers_coalescing_total", about, counts["watches"])
         yield gauge(
             "proxyd_watched_ranges", "Distinct ranges watched at the nodes.", counts["watched_ranges"]
         )
-        yield gauge(
-            "proxyd_watch_outbox_bytes", "Events that wait for clients.", shared_watches.backlog.size_bytes
-        )
+        outbox_bytes = sum(stream.backlog.size_bytes for stream in self._proxy.watch_streams())
+        yield gauge("proxyd_watch_outbox_bytes", "Events that wait for clients.", outbox_bytes)
         yield counter(
             "proxyd_watch_catch_ups_total",
             "Watches that caught up from the history.",

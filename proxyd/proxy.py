@@ -19,7 +19,6 @@ from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.leader_watch import LeaderWatch
 from proxyd.cluster.permanent_errors import Refused, ignore
 from proxyd.cluster.user_links import UserLinks
-from proxyd.cluster.user_streams import UserLeaderLink
 from proxyd.routing.connection_state import ConnectionStates
 from proxyd.routing.keepalives import KeepAlives
 from proxyd.routing.large_ranges import LargeRanges
@@ -32,11 +31,13 @@ from proxyd.services.alarms import Alarms
 from proxyd.services.backend import ClusterBackend
 from proxyd.services.forwarded import Forwarded
 from proxyd.services.keys import KeysService
+from proxyd.services.latency import Latencies
 from proxyd.services.leader_table import TableService
 from proxyd.services.relay import Relay
 from proxyd.services.usage import UsageService
 from proxyd.watch.shared_watches import SharedWatches
-from proxyd.watch.stream import Watch
+from proxyd.watch.stream import Watch, WatchStream
+from raftd.shared.admission.admission import FairAdmission
 from raftd.shared.frontend.backup_age import BackupAge
 from raftd.shared.frontend.health import Health
 from raftd.shared.frontend.kv import KV
@@ -45,7 +46,6 @@ from raftd.shared.frontend.reflection import with_reflection
 from raftd.shared.limits import WATCH_NOTIFY_S
 from raftd.shared.process.supervisor import supervise
 from raftd.shared.transport.service import Service
-from raftd.shared.usage.registry import Clients
 
 
 class UserOf(NamedTuple):
@@ -69,52 +69,60 @@ class Proxy:
         *,
         user: UserOf | None = None,
         notify_s: float = WATCH_NOTIFY_S,
-        clients: Clients | None = None,
+        admission: FairAdmission | None = None,
+        table: LeaderTable | None = None,
     ) -> None:
-        self.clients: Clients = (clients or Clients()) if user is None else user.proxy.clients
         self._links: LeaderWatch | UserLinks
-        self.leader_link: LeaderLink | UserLeaderLink
         if user is None:
+            self.admission: FairAdmission = admission or FairAdmission()
             # Random and never configured: it only distinguishes this process from every other one.
             self.id: str = secrets.token_hex(8)
-            self.table: LeaderTable = LeaderTable()
+            self.table: LeaderTable = table or LeaderTable()
             self.endpoints = self._links = LeaderWatch(addresses, self.table, dial, self.id, log)
-            self.leader_link = LeaderLink(self.table, dial)
+            self.read_durations: Latencies = Latencies()
+            self.write_durations: Latencies = Latencies()
+            self.backup_age: BackupAge = BackupAge()
         else:
-            self.id, self.table, self.endpoints = user.proxy.id, user.proxy.table, user.proxy.endpoints
+            whole = user.proxy
+            self.admission, self.id, self.table = whole.admission, whole.id, whole.table
+            self.endpoints, self.backup_age = whole.endpoints, whole.backup_age
+            self.read_durations, self.write_durations = whole.read_durations, whole.write_durations
             self._links = UserLinks(self.table, self.endpoints.links, user.credentials, user.refused)
-            self.leader_link = UserLeaderLink(self.table, self._links)
         self._security = security
         self.users: set[Proxy] = set()
         """The per-user proxies within this one."""
         self._ended_users: Counter[str] = Counter()
-        self._make_routing(user)
+        self._make_routing(ignore if user is None else user.refused)
         self._make_services(user, notify_s)
 
-    def _make_routing(self, user: UserOf | None) -> None:
+    def _make_routing(self, refused: Refused) -> None:
         links, security = self._links, self._security
+        self.leader_link = LeaderLink(self.table, links.links, refused)
         self.read_counters = ReadCounters(self.table)
         self.large_ranges: LargeRanges = LargeRanges(self.table, links, self.read_counters)
         self.reads = Reads(self.table, links.links, self.large_ranges, self.read_counters)
         connections = ConnectionStates()
         self.writes = Writes(self.table, self.leader_link.pipeline, connections)
         self.nodes = Nodes(self.table, links, forwards=security is not None and security.forwards)
-        self.keep_alives = KeepAlives(self.table, self.nodes, ignore if user is None else user.refused)
-        self.backend: ClusterBackend = ClusterBackend(
-            self.table, self.reads, self.writes, connections, self.large_ranges, self.nodes, self.keep_alives
+        self.keep_alives = KeepAlives(self.table, self.nodes, refused)
+        self.backend = ClusterBackend(
+            self.table,
+            self.reads,
+            self.writes,
+            connections,
+            self.large_ranges,
+            self.nodes,
+            self.keep_alives,
+            self.read_durations,
+            self.write_durations,
         )
-        if user is not None:
-            self.backend.read_durations = user.proxy.backend.read_durations
-            self.backend.write_durations = user.proxy.backend.write_durations
-        self.read_durations, self.write_durations = self.backend.read_durations, self.backend.write_durations
 
     def _make_services(self, user: UserOf | None, notify_s: float) -> None:
         table, links = self.table, self._links
-        self.kv = KV(self.backend, self.backend.kv_starts)
-        self.lease = Lease(self.backend, self.backend.lease_starts)
+        self.kv = KV(self.backend)
+        self.lease = Lease(self.backend)
         self.keys = KeysService(self.kv)
         warnings = list if self._security is None else self._security.warnings
-        self.backup_age: BackupAge = BackupAge() if user is None else user.proxy.backup_age
         self._forwarded = Forwarded(table, links, self.nodes, warnings, self.backup_age)
         self.alarms = Alarms(table, self.nodes)
         self.relay = Relay(
@@ -129,10 +137,9 @@ class Proxy:
                 table, self.reads, links.links, all_watches.notify_s, all_watches.common, user.refused
             )
         self.watch = Watch(self.shared_watches, table)
-        self.table_service = TableService(table, self.id, self.counters, self.endpoints)
-        self.table_service.warnings, self.table_service.backup_age = warnings, self.backup_age
-        if self._security is not None:
-            self.table_service.revocation_lists = self._security.revocation_lists
+        self.table_service = TableService(
+            table, self.id, self.counters, self._security, self.backup_age, self.endpoints
+        )
 
     async def run(self) -> None:
         """Run until cancelled. A failed task is restarted, since a proxy has no state that an error could
@@ -140,7 +147,6 @@ class Proxy:
         parts = (
             self._links,
             self.leader_link,
-            self.writes,
             self.reads,
             self.backend.unary_reads,
             self.shared_watches,
@@ -167,7 +173,7 @@ class Proxy:
         return [
             self.kv.service(),
             self.keys.service(),
-            UsageService(self.clients, self.table, self.nodes, self.backup_age).service(),
+            UsageService(self.admission, self.table, self.nodes, self.backup_age).service(),
             self.relay.service(),
             self.table_service.service(),
             self.watch.service(),
@@ -182,6 +188,10 @@ class Proxy:
             counters.update(proxy._own_counters())
         counters["leader_changes"] = self.table.leader_changes
         return {**counters, **({} if self._security is None else self._security.counters())}
+
+    def watch_streams(self) -> list[WatchStream]:
+        """Return the open watch streams of all users."""
+        return [stream for proxy in (self, *self.users) for stream in proxy.watch.streams]
 
     def remove_user(self, proxy: "Proxy") -> None:
         """Remove a user's proxy that has stopped, keeping its counts."""

@@ -7,7 +7,7 @@ from contextlib import AbstractAsyncContextManager
 
 from proxyd.options import ProxyConfiguration
 from raftd.shared.history import CLUSTER_METADATA
-from raftd.shared.limits import PROXY_METADATA
+from raftd.shared.metadata import PROXY_METADATA
 from raftd.shared.tls.access_control import Guard
 from raftd.shared.tls.daemon_certificates import DaemonCertificates
 from raftd.shared.tls.identity import CLIENT_ROLES, Identity, Role

@@ -4,19 +4,21 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
 from functools import partial
+from typing import Final
 
 import structlog
 import trio
 
-from proxyd import config
 from proxyd.cluster.dial import Channel, address_of_url
+from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.leader_watch import Successor
 from proxyd.monitoring import ProxyMonitoring
 from proxyd.options import ProxyConfiguration
 from proxyd.proxy import Proxy
 from proxyd.security import Security
-from proxyd.services.usage import account
+from proxyd.services.usage import Reporter
 from proxyd.user_proxies import UserProxies
+from raftd.shared.admission.admission import FairAdmission
 from raftd.shared.gateway.application import Gateway
 from raftd.shared.gateway.client_port import ClientPort
 from raftd.shared.gateway.routes import routes
@@ -27,6 +29,11 @@ from raftd.shared.process.supervisor import supervise
 from raftd.shared.tasks.events import any_of
 from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.usage.registry import Clients
+
+SHUTDOWN_STREAMS_S: Final = 1.5
+"""Time for the pending operations of relayed streams."""
+SHUTDOWN_DRAIN_S: Final = 2.5
+"""Time for unary calls after that. The sum must stay below the 5 s that the daemon allows."""
 
 
 async def run(
@@ -56,23 +63,25 @@ def _proxies(
     successor: Successor | None,
 ) -> tuple[Proxy, UserProxies]:
     def dial(address: str) -> AbstractAsyncContextManager[Channel]:
-        return security.dial(address, proxy.table.cluster_id)
+        return security.dial(address, table.cluster_id)
 
-    clients = Clients(configuration.slow_request_s, configuration.audit_log)
-    proxy: Proxy = Proxy(
+    table = LeaderTable(read_from=configuration.read_from)
+    if successor is not None:  # or a stale node of the former cluster might be seen first
+        address, update, previous = successor
+        table.succeed(previous, address, update, configuration.addresses, trio.current_time())
+    clients = Clients(
+        configuration.slow_request_s, configuration.audit_log, lambda call: users.user_name(call)
+    )
+    proxy = Proxy(
         configuration.addresses,
         dial,
         log,
         security,
         notify_s=configuration.notify_s,
-        clients=clients,
+        admission=FairAdmission(clients),
+        table=table,
     )
-    proxy.table.read_from = configuration.read_from
-    if successor is not None:  # or a stale node of the former cluster might be seen first
-        address, update, previous = successor
-        proxy.table.succeed(previous, address, update, configuration.addresses, trio.current_time())
-    users = UserProxies(proxy, lambda user: Proxy((), dial, log, security, user=user))
-    proxy.clients.user_of = users.user_name
+    users: UserProxies = UserProxies(proxy, lambda user: Proxy((), dial, log, security, user=user))
     return proxy, users
 
 
@@ -91,28 +100,28 @@ async def _serve(
     stopping = process.shutdown_requested.is_set
     watched = ProxyMonitoring(proxy, lambda: process.why_not_alive(), stopping, configuration)
     monitoring = watched.pages
-    clients = watched.traffic.clients = proxy.clients
-    gateway = Gateway(routes(services), monitoring.health, configuration.host_whitelist, clients)
+    gateway = Gateway(routes(services), monitoring.health, configuration.host_whitelist)
     async with trio.open_nursery() as nursery:
         async with trio.open_nursery() as serving:
             bind = partial(
                 serve,
                 application=ClientPort(gateway, monitoring),
                 guard=security.clients,
-                grace_s=config.SHUTDOWN_DRAIN_S,
+                grace_s=SHUTDOWN_DRAIN_S,
                 receive_bytes=LARGE_MESSAGE_BYTES_MAX,
                 traffic=watched.traffic,
+                admission=proxy.admission,
             )
             (port,) = await serving.start(bind, [configuration.listen_addr], services)
             host, _, _ = configuration.listen_addr.rpartition(":")
             log.info("serving", clients=f"{host}:{port}", endpoints=",".join(configuration.endpoints))
             if configuration.listen_http_addr:
                 http_port = await serving.start(
-                    serve_http,
+                    partial(serve_http, admission=proxy.admission),
                     gateway,
                     configuration.listen_http_addr,
                     process.shutdown_requested.wait,
-                    config.SHUTDOWN_STREAMS_S,
+                    SHUTDOWN_STREAMS_S,
                 )
                 host, _, _ = configuration.listen_http_addr.rpartition(":")
                 log.info("serving JSON", clients=f"http://{host}:{http_port}")
@@ -123,13 +132,14 @@ async def _serve(
             nursery.start_soon(security.run)
             nursery.start_soon(proxy.run)
             nursery.start_soon(users.run)
-            nursery.start_soon(supervise, partial(account, clients, proxy.endpoints))
+            nursery.start_soon(supervise, proxy.admission.run)
+            nursery.start_soon(supervise, Reporter(proxy.admission, proxy.endpoints).run)
             nursery.start_soon(_report_status, proxy, process)
             process.ready()
             started(port)
             await any_of(process.shutdown_requested, proxy.endpoints.is_replaced)
             await _end_streams(users, proxy.endpoints.successor)
-            gateway.stop(config.SHUTDOWN_DRAIN_S)
+            gateway.stop(SHUTDOWN_DRAIN_S)
             serving.cancel_scope.cancel()  # lets unary calls finish
         if process.shutdown_requested.is_set():
             await users.close()
@@ -140,7 +150,7 @@ async def _serve(
 async def _end_streams(users: UserProxies, successor: Successor | None) -> None:
     """Let the clients' streams finish or, if the cluster was replaced, cancel the watches that cannot resume
     in its successor."""
-    with trio.move_on_after(config.SHUTDOWN_STREAMS_S):
+    with trio.move_on_after(SHUTDOWN_STREAMS_S):
         await (users.drain() if successor is None else users.cancel_forked_watches(successor.update))
 
 

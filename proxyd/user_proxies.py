@@ -17,20 +17,23 @@ import trio
 
 from proxyd import config
 from proxyd.proxy import Proxy, UserOf
-from proxyd.watch.stream import WatchStream
 from raftd.shared import errors
+from raftd.shared.admission.admission import identify_again
 from raftd.shared.admission.shares import has_share
 from raftd.shared.errors import Status
 from raftd.shared.etcd.token_format import TOKEN_METADATA, named_in, token_in
 from raftd.shared.frontend.watch_rules import METHOD as WATCH_METHOD
 from raftd.shared.frontend.watch_rules import refuse_watches
 from raftd.shared.history import History
+from raftd.shared.http2.chunks import Serialized
+from raftd.shared.limits import ATTEMPT_S, HOUSEKEEPING_S, REQUEST_TIMEOUT_S
 from raftd.shared.pb import auth_pb2
 from raftd.shared.pb.table_pb2 import TableUpdate
 from raftd.shared.process.supervisor import supervise
 from raftd.shared.tls.identity import Identity, forwarded
-from raftd.shared.transport.call import Call
-from raftd.shared.transport.service import Handler, Service, Start
+from raftd.shared.transport.call import Call, Start
+from raftd.shared.transport.local_calls import invoke
+from raftd.shared.transport.service import Method, Service
 
 _USER_GET: Final = auth_pb2.DESCRIPTOR.services_by_name["Auth"].methods_by_name["UserGet"]
 _PUBLIC_SERVICES: Final = frozenset(
@@ -49,36 +52,33 @@ _Credentials = str | Identity
 
 
 class _User:
-    """One user's proxy, its handlers by method path, and its calls in flight."""
+    """One user's proxy, its implementations by method path, and its open streams."""
 
     def __init__(self, proxy: Proxy) -> None:
         self.proxy = proxy
-        self.handlers: dict[str, Handler] = {}
-        self.starts: dict[str, Start] = {}
-        for service in proxy.checked_services():
-            for name, (method, handler) in service.methods.items():
-                if handler is not None:
-                    self.handlers[method.path] = handler
-                if name in service.starts:
-                    self.starts[method.path] = service.starts[name]
-        self.calls: dict[Call, None] = {}
+        self.starts = {
+            method.path: start for it in proxy.checked_services() for method, start in it.methods.values()
+        }
+        self.streams: dict[Call, None] = {}
+        self.used_at = trio.current_time()
+
+    def stream_ended(self, call: Call) -> None:
+        del self.streams[call]
         self.used_at = trio.current_time()
 
     def end_streams(self) -> None:
-        for call in list(self.calls):
-            if call.method.is_stream:
-                call.fail(Status(*errors.USERS_CHANGED))
+        for call in list(self.streams):
+            call.fail(Status(*errors.USERS_CHANGED))
 
     async def wait_until_idle(self) -> None:
-        while (idle_at := self.used_at + config.USER_IDLE_S) > trio.current_time():
+        while (idle_at := self.used_at + HOUSEKEEPING_S) > trio.current_time():
             await trio.sleep_until(idle_at)
             if self._is_busy():
                 self.used_at = trio.current_time()
 
     def _is_busy(self) -> bool:
-        """True if a call is in flight. Calls without a task are not in `calls`, and may wait indefinitely for
-        a leader."""
-        return bool(self.calls or len(self.proxy.leader_link.pipeline) or len(self.proxy.reads))
+        """True if a stream is open, or a call waits for a leader."""
+        return bool(self.streams or len(self.proxy.leader_link.pipeline) or len(self.proxy.reads))
 
 
 class UserProxies:
@@ -97,7 +97,8 @@ class UserProxies:
 
     def services(self) -> list[Service]:
         """Return the services, with handlers that dispatch by user."""
-        return [self._per_user(service) for service in self._anonymous.proxy.services()]
+        services = self._anonymous.proxy.services()
+        return [it if it.name in _PUBLIC_SERVICES else it.wrapped(self._per_user) for it in services]
 
     async def run(self) -> None:
         """Run the users' proxies until cancelled."""
@@ -107,7 +108,7 @@ class UserProxies:
                 had_users = self._table.has_users
                 await self._table.wait_change()
                 if self._table.has_users != had_users:
-                    self._anonymous.proxy.clients.forget_callers()
+                    self._anonymous.proxy.admission.clients.forget_callers()
                 if self._table.has_users and not had_users:
                     self._anonymous.end_streams()
 
@@ -115,7 +116,7 @@ class UserProxies:
         """Stop accepting requests on session streams, tell watchers where to resume, and return once
         everything is answered."""
         async with trio.open_nursery() as nursery:
-            for stream in self._watch_streams():
+            for stream in self._anonymous.proxy.watch_streams():
                 stream.notify_resume_points()
                 nursery.start_soon(stream.flushed)
             for proxy in self._proxies():
@@ -125,7 +126,7 @@ class UserProxies:
         """Cancel the watches that have passed a revision which the succeeding cluster may lack, and return
         once their clients are told. Stock clients would otherwise resume them, and miss events."""
         shared_revision = History.of_table(successor).shared_with(self._table.cluster_id)
-        streams = self._watch_streams()
+        streams = self._anonymous.proxy.watch_streams()
         for stream in streams:
             stream.cancel_beyond(shared_revision, successor)
         for stream in streams:
@@ -140,51 +141,46 @@ class UserProxies:
     def _proxies(self) -> list[Proxy]:
         return [self._anonymous.proxy, *self._anonymous.proxy.users]
 
-    def _watch_streams(self) -> list[WatchStream]:
-        return [stream for proxy in self._proxies() for stream in proxy.watch.streams]
+    def _per_user(self, method: Method, start: Start) -> Start:
+        return start if method.path == "/etcdserverpb.Auth/Authenticate" else self._dispatch
 
-    def _per_user(self, service: Service) -> Service:
-        if service.name in _PUBLIC_SERVICES:
-            return service
-        for name, (method, handler) in service.methods.items():
-            if handler is None or method.path == "/etcdserverpb.Auth/Authenticate":
-                continue
-            service.methods[name] = method, partial(self._answer, method.path)
-            if name in service.starts:
-                service.starts[name] = partial(self._start, method.path)
-        return service
+    def _dispatch(self, request: Any, call: Call) -> None:
+        if (user := self._known_user(call)) is None:
+            call.spawn(partial(self._identify, call), partial(self._start, request, call))
+        else:
+            self._start(request, call, user)
 
-    def _start(self, path: str, request: Any, call: Call) -> bool:
-        user = self._known_user(call)
-        if user is not self._anonymous:
-            if user is None or call.method.is_stream:
-                return False
-            user.used_at = trio.current_time()
-        return user.starts[path](request, call)
-
-    async def _answer(self, path: str, *arguments: Any) -> Any:
-        call: Call = arguments[-1]
+    async def _identify(self, call: Call) -> _User:
         try:
-            if (user := self._known_user(call)) is None:
-                user = await self._checked_user(call)
-                call.identify_again()
+            user = await self._checked_user(call)
         except Status as refused:
-            if path != WATCH_METHOD:
+            if call.method.path != WATCH_METHOD:
                 raise
-            return await refuse_watches(call, refused)
-        user.calls[call] = None
-        try:
-            reply = await user.handlers[path](*arguments)
-        finally:
-            del user.calls[call]
+            await refuse_watches(call, refused)
+        identify_again(call)
+        return user
+
+    def _start(self, request: Any, call: Call, user: _User) -> None:
+        path = call.method.path
+        if user is not self._anonymous:
             user.used_at = trio.current_time()
-        if path in _SWITCHES:  # the caller's next call is routed by the leader table
-            await self._table_shows(has_users=_SWITCHES[path])
+        if call.method.is_stream:
+            user.streams[call] = None
+            call.at_end = partial(user.stream_ended, call)
+        if path in _SWITCHES:
+            call.spawn(partial(self._switch, user.starts[path], request, call))
+        else:
+            user.starts[path](request, call)
+
+    async def _switch(self, start: Start, request: bytes, call: Call) -> Serialized:
+        """Enable or disable authentication. The caller's next call is routed by the leader table."""
+        reply = await invoke(start, request, call)
+        await self._table_shows(has_users=_SWITCHES[call.method.path])
         return reply
 
     async def _table_shows(self, *, has_users: bool) -> bool:
         """Wait briefly until the leader table shows authentication as on or off. Return True if it does."""
-        with trio.move_on_after(config.AUTH_SWITCH_S):
+        with trio.move_on_after(ATTEMPT_S):
             while self._table.has_users != has_users:
                 await self._table.wait_change()
         return self._table.has_users == has_users
@@ -230,7 +226,7 @@ class UserProxies:
     async def _check(self, name: str, metadata: Mapping[str, str]) -> None:
         """Raise Status unless the nodes accept this metadata as this user's credentials."""
         request = auth_pb2.AuthUserGetRequest(name=name).SerializeToString()
-        deadline = trio.current_time() + config.TOKEN_CHECK_TIMEOUT_S
+        deadline = trio.current_time() + REQUEST_TIMEOUT_S
         try:
             await self._anonymous.proxy.nodes.ask_as(_USER_GET, request, metadata, deadline)
         except Status as refused:

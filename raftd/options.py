@@ -45,6 +45,10 @@ from raftd.shared.usage.options import audit_log_option, check_audit_log, slow_r
 from raftd.shared.usage.slow_log import APPLY_S
 from raftd.store.limits import KEPT_ENTRIES, MAP_SIZE_BYTES
 
+HEARTBEATS_PER_ELECTION_TIMEOUT: Final = 5
+"""The election timeout must span at least this many heartbeats, as in etcd."""
+PRIORITY_MAX: Final = 1_000
+
 ANY_NUMBER: Final = 1 << 62
 CLIENT_TLS: Final = CLIENT_PORT_TLS
 PEER_TLS: Final = ("peer-cert-file", "peer-key-file", "peer-trusted-ca-file")
@@ -236,7 +240,7 @@ class NodeConfiguration(Configuration):
     )
     leader_priority: int = option(
         "leader-priority",
-        integer(-config.PRIORITY_MAX, config.PRIORITY_MAX),
+        integer(-PRIORITY_MAX, PRIORITY_MAX),
         "The leader hands over to a healthy member with a higher priority. Give an arbiter a negative one.",
         "NUMBER",
         default=0,
@@ -344,7 +348,7 @@ class NodeConfiguration(Configuration):
     @property
     def quota_bytes(self) -> int:
         """The quota for the data; by default, the maximum size of the database."""
-        return self.quota_backend_bytes or config.QUOTA_BYTES
+        return self.quota_backend_bytes or MAP_SIZE_BYTES
 
     @property
     def limits(self) -> Limits:
@@ -440,7 +444,7 @@ class NodeConfiguration(Configuration):
             )
 
     def _check_times(self) -> None:
-        least = config.HEARTBEATS_PER_ELECTION_TIMEOUT * self.heartbeat_interval_ms
+        least = HEARTBEATS_PER_ELECTION_TIMEOUT * self.heartbeat_interval_ms
         if self.election_timeout_ms < least:
             raise ConfigurationError(
                 f"--election-timeout {self.election_timeout_ms} is not well above --heartbeat-interval "

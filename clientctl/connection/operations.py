@@ -127,7 +127,7 @@ class Operations:
         batch = [
             (kind, request, deadline, partial(self._finish_write, callback)) for request, callback in writes
         ]
-        return len(self._session.begin_all(batch))
+        return self._session.begin_all(batch)
 
     def _finish_write(self, callback: Callback, result: Result) -> None:
         _, _, code, _, body, outcome = result

@@ -11,6 +11,7 @@ from clientctl.connection.shared_link import SharedLink
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.history import CLUSTER_METADATA, differ
+from raftd.shared.session.driver import Attempt, keep_driving
 from raftd.shared.session.pipeline import DriveResult, Pipeline
 from raftd.shared.session.session import Session
 
@@ -30,6 +31,7 @@ class PipelineDriver:
         self._session = session
         self._seen = seen
         self._wanted = trio.Event()
+        self._current: Link | None = None
 
     def timeout_reason(self) -> str:
         """Return a reason for an operation that timed out."""
@@ -46,22 +48,15 @@ class PipelineDriver:
 
     async def run(self) -> None:
         """Drive the pipeline until cancelled, or until a server has no sessions."""
-        while not self.lacks_sessions:
-            if len(self._pipeline) == 0:
-                await self._wanted.wait()
-            self._wanted = trio.Event()
-            link = await self.link.get()
-            self._on_stream_ended(link, await self._drive(link))
+        await keep_driving(self._pipeline, self)
 
-    async def _drive(self, link: Link) -> DriveResult:
-        try:
-            metadata = await self._adopt_history(link)
-            async with link.stream(SESSION_STREAM, metadata=metadata) as stream:
-                return await self._pipeline.drive(
-                    stream, leave_when_unavailable=self.link.has_several_addresses
-                )
-        except Status as error:
-            return DriveResult(error=error)
+    async def next_attempt(self) -> Attempt:
+        if len(self._pipeline) == 0:
+            await self._wanted.wait()
+        self._wanted = trio.Event()
+        self._current = link = await self.link.get()
+        stream = link.stream(SESSION_STREAM, metadata=await self._adopt_history(link))
+        return Attempt(stream, leave_when_unavailable=self.link.has_several_addresses)
 
     async def _adopt_history(self, link: Link) -> Mapping[str, str] | None:
         """Drop what the client remembers of histories other than the server's. Return the metadata with
@@ -76,7 +71,12 @@ class PipelineDriver:
         seen.history(history.id)
         return {CLUSTER_METADATA: str(history.id)}
 
-    def _on_stream_ended(self, link: Link, end: DriveResult) -> None:
+    async def attempt_ended(self, result: DriveResult) -> bool:
+        assert self._current is not None, "the shared link never fails to return one"
+        self._report(self._current, result)
+        return not self.lacks_sessions
+
+    def _report(self, link: Link, end: DriveResult) -> None:
         """Report how the stream ended to the link, which chooses the next server accordingly."""
         if end.served:
             self.link.served()

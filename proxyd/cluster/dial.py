@@ -17,10 +17,6 @@ from raftd.shared.transport.stream import MessageStream
 WATCH_TABLE: Final = table_pb2.DESCRIPTOR.services_by_name["LeaderTable"].methods_by_name["Watch"]
 WATCH: Final = rpc_pb2.DESCRIPTOR.services_by_name["Watch"].methods_by_name["Watch"]
 
-PROXY_METADATA: Final = "raftd-proxy"
-"""The metadata key under which a proxyd sends its random process id with LeaderTable.Watch, to detect
-forwarding loops."""
-
 
 class Channel(Protocol):
     """A connection to one node."""

@@ -20,9 +20,13 @@ import trio
 from proxyd.cluster.dial import address_of_url
 from proxyd.cluster.nearest import AUTO, nearest
 from proxyd.cluster.node_view import NodeView as NodeView
-from proxyd.config import DEFAULT_ELECTION_TIMEOUT_MS, FORMER_MEMBERS_S, MAX_ENTRIES_BEHIND
+from proxyd.config import FORMER_MEMBERS_S
 from raftd.shared.history import History
+from raftd.shared.limits import CAUGHT_UP_ENTRIES
 from raftd.shared.pb.table_pb2 import TableAlarms, TableMember, TableUpdate
+
+DEFAULT_ELECTION_TIMEOUT_MS: Final = 300
+"""Used until a node has reported its own."""
 
 HEALTHY: Final = "healthy"
 LEADERLESS: Final = "leaderless"
@@ -234,7 +238,7 @@ class LeaderTable:
             return "leaving"
         if view.silent or now - view.heard_at > self.election_timeout_s:
             return "silent"
-        if self.entries_behind(view) >= MAX_ENTRIES_BEHIND:
+        if self.entries_behind(view) >= CAUGHT_UP_ENTRIES:
             return "behind"
         return HEALTHY if self.leader is not None and view.leader == self.leader.member_id else LEADERLESS
 

@@ -14,11 +14,13 @@ import structlog
 import trio
 
 from proxyd import config
-from proxyd.cluster.dial import PROXY_METADATA, WATCH_TABLE, Channel, Dial
+from proxyd.cluster.dial import WATCH_TABLE, Channel, Dial
 from proxyd.cluster.leader_table import ForeignCluster, LeaderTable, Replaced
 from proxyd.cluster.node_link import NodeLink, redial_pause_s
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.limits import ATTEMPT_S, LEADERLESS_TIMEOUTS, SLOW_INTERVAL_S
+from raftd.shared.metadata import PROXY_METADATA
 from raftd.shared.pb.table_pb2 import TableUpdate, WatchTableRequest
 from raftd.shared.tls.handshake_errors import is_refusal
 from raftd.shared.transport.client.round_trips import measure_round_trips
@@ -133,7 +135,7 @@ class LeaderWatch:
                     if watch.last_logged != str(refused):
                         self._log.error("endpoint refused", address=address, reason=str(refused))
                     watch.up, watch.last_logged, watch.refusal = False, str(refused), str(refused)
-                    pause_s = config.REFUSED_REDIAL_S
+                    pause_s = SLOW_INTERVAL_S / 2
                 finally:
                     self._table.lost(address)
                 self._update_no_endpoint()
@@ -173,7 +175,7 @@ class LeaderWatch:
     async def _follow(
         self, address: str, watch: _Watch, channel: Channel, updates: MessageStream, nursery: trio.Nursery
     ) -> None:
-        self._observe(address, await _receive(updates, config.FIRST_UPDATE_TIMEOUT_S))
+        self._observe(address, await _receive(updates, ATTEMPT_S))
         watch.up, watch.last_logged, watch.refusal = True, "up", ""
         self._update_no_endpoint()
         self._log.info("node up", address=address, node=self._name(address))
@@ -208,7 +210,7 @@ class LeaderWatch:
             await trio.lowlevel.checkpoint()  # this process may have been the slow one: check again
         self._table.silent(address)
         link.give_up_reads()
-        limit_s = max(config.SILENCE_MIN_S, config.SILENCE_ELECTION_TIMEOUTS * timeout_s)
+        limit_s = max(ATTEMPT_S, LEADERLESS_TIMEOUTS * timeout_s)
         return await _receive(updates, limit_s - timeout_s)
 
     def _observe(self, address: str, updates: Sequence[TableUpdate]) -> None:

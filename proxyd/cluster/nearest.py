@@ -6,8 +6,16 @@ Each threshold is lower for entering the set than for leaving it, so that the ch
 from collections.abc import Sequence
 from typing import Final
 
-from proxyd import config
 from proxyd.cluster.node_view import NodeView
+
+EQUALLY_NEAR_S: Final = 0.0004
+EQUALLY_NEAR_PART: Final = 0.1
+"""A node shares the reads if its round trip exceeds the shortest by at most this time, or this fraction.
+Between a cloud's zones the difference is usually 0.5 ms or more."""
+LEADER_NEARER_S: Final = 0.003
+"""By default the leader gets the reads if every follower is this much further away."""
+HYSTERESIS: Final = 1.5
+"""The factor by which these thresholds favour the current choice."""
 
 AUTO: Final = "auto"
 """The nearest followers, or the leader if all of them are several milliseconds further away."""
@@ -28,12 +36,12 @@ def nearest(
         return frozenset(candidates)
     shortest_s = min(measured.values())
     if read_from == AUTO and leader is not None and leader.round_trip_s is not None:
-        lead_s = config.LEADER_NEARER_S / (config.HYSTERESIS if leader in before else 1)
+        lead_s = LEADER_NEARER_S / (HYSTERESIS if leader in before else 1)
         if len(measured) == len(followers) and shortest_s - leader.round_trip_s > lead_s:
             return frozenset([leader])
-    slack_s = max(config.EQUALLY_NEAR_S, config.EQUALLY_NEAR_PART * shortest_s)
+    slack_s = max(EQUALLY_NEAR_S, EQUALLY_NEAR_PART * shortest_s)
     return frozenset(
         view
         for view, round_trip_s in measured.items()
-        if round_trip_s - shortest_s <= slack_s * (config.HYSTERESIS if view in before else 1)
+        if round_trip_s - shortest_s <= slack_s * (HYSTERESIS if view in before else 1)
     )

@@ -1,14 +1,14 @@
-"""The data plane to one node: a session stream for reads, and unary calls.
+"""The data plane to one node: a connection, and a session stream for reads.
 
 A link lives as long as its node's watch is up (`proxyd.cluster.leader_watch` runs it). A read that the node
 does not answer fails with UNAVAILABLE, at once if the stream breaks, and `proxyd.routing.reads` retries it on
-another node. Writes have their own stream (`proxyd.cluster.leader_link`).
+another node. Writes have their own stream on it (`proxyd.cluster.leader_link`).
 """
 
 import math
 import random
 from collections.abc import Mapping, Sequence
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, suppress
 from typing import Any, Protocol
 
 import trio
@@ -20,9 +20,11 @@ from proxyd.cluster.dial import Channel, Dial
 from proxyd.cluster.permanent_errors import Refused, ignore, is_permanent
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.limits import SMALL_REPLIES
+from raftd.shared.limits import RETRY_S
+from raftd.shared.metadata import SMALL_REPLIES
+from raftd.shared.session.driver import Attempt, keep_driving
 from raftd.shared.session.limits import COMMAND_BYTES_OVERHEAD
-from raftd.shared.session.pipeline import Pipeline
+from raftd.shared.session.pipeline import DriveResult, Pipeline
 from raftd.shared.session.reads import FinishReads, WaitingRead
 from raftd.shared.transport.stream import MessageStream
 
@@ -44,7 +46,6 @@ class NodeLink:
         self._dial = dial
         self._pipeline = Pipeline(config.READ_LIMITS, keep_reads=False)
         self._channel: Channel | None = None
-        self._stream: MessageStream | None = None
         self._scope = trio.CancelScope()
 
     @property
@@ -54,7 +55,7 @@ class NodeLink:
     @property
     def received_bytes(self) -> int:
         """The bytes of read replies received, counted like `MessageStream.received_bytes`."""
-        return 0 if self._stream is None else self._stream.received_bytes
+        return self._pipeline.received_bytes
 
     def offer_reads(self, reads: Sequence[WaitingRead], finish: FinishReads) -> bool:
         """Queue reads, whose results go to `finish`. Return False if this link is full."""
@@ -74,10 +75,8 @@ class NodeLink:
         as_chunks: bool = False,
     ) -> Any:
         """Make one call and return its serialized reply. Raises Status, UNAVAILABLE without a connection."""
-        if self._channel is None:
-            raise Status(*MOVED)
         timeout = None if deadline == math.inf else max(0.001, deadline - trio.current_time())
-        return await self._channel.unary(
+        return await self._open_channel().unary(
             method, request, timeout=timeout, raw=True, metadata=metadata, as_chunks=as_chunks
         )
 
@@ -85,9 +84,12 @@ class NodeLink:
         self, method: MethodDescriptor, request: Any = None, *, metadata: Mapping[str, str] | None = None
     ) -> AbstractAsyncContextManager[MessageStream]:
         """Open a stream on this link's connection. Raises Status UNAVAILABLE if there is none."""
+        return self._open_channel().stream(method, request, metadata=metadata)
+
+    def _open_channel(self) -> Channel:
         if self._channel is None:
             raise Status(*MOVED)
-        return self._channel.stream(method, request, metadata=metadata)
+        return self._channel
 
     def give_up_reads(self) -> None:
         """Fail the pending reads, so that they are retried on other nodes."""
@@ -99,9 +101,13 @@ class NodeLink:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._pipeline.run)
                 while True:
-                    await self._connect_once()
+                    with suppress(Status, OSError):  # the node's watch reports the loss; just retry here
+                        async with self._dial(self.address) as self._channel:
+                            await keep_driving(self._pipeline, self)
+                    self._channel = None
                     self.give_up_reads()
                     await trio.sleep(redial_pause_s())
+        self._channel = None
         self.give_up_reads()
 
     def close(self) -> None:
@@ -109,25 +115,15 @@ class NodeLink:
         self._scope.cancel()
         self.give_up_reads()
 
-    async def _connect_once(self) -> None:
-        try:
-            async with self._dial(self.address) as channel:
-                # Enabling authentication ends the stream. The other calls on the connection must survive
-                # that.
-                while await self._drive(channel) == errors.USERS_CHANGED:
-                    self.give_up_reads()
-        except (Status, OSError):
-            return  # the node's watch reports the loss; just retry here
-        finally:
-            self._channel = self._stream = None
+    async def next_attempt(self) -> Attempt:
+        """See `raftd.shared.session.driver.Route`."""
+        return Attempt(self.stream(SESSION_STREAM, metadata={SMALL_REPLIES: "true"}))
 
-    async def _drive(self, channel: Channel) -> tuple[int, str] | None:
-        """Send reads on a new stream, and return the error that ends it."""
-        async with channel.stream(SESSION_STREAM, metadata={SMALL_REPLIES: "true"}) as stream:
-            self._channel, self._stream = channel, stream
-            error = (await self._pipeline.drive(stream)).error
-        end_if_refused(self._pipeline, error)
-        return None if error is None else (error.code, error.text)
+    async def attempt_ended(self, result: DriveResult) -> bool:
+        end_if_refused(self._pipeline, error := result.error)
+        self.give_up_reads()
+        # Enabling authentication ends the stream. The other calls on the connection must survive that.
+        return error is not None and (error.code, error.text) == errors.USERS_CHANGED
 
 
 def end_if_refused(pipeline: Pipeline, error: Status | None, refused: Refused = ignore) -> None:
@@ -139,4 +135,4 @@ def end_if_refused(pipeline: Pipeline, error: Status | None, refused: Refused = 
 
 def redial_pause_s() -> float:
     """Return a jittered pause, so that many proxies do not reconnect in lockstep."""
-    return config.REDIAL_S * random.uniform(*config.REDIAL_JITTER)
+    return RETRY_S * random.uniform(*config.REDIAL_JITTER)

@@ -2,12 +2,16 @@
 
 from collections.abc import Mapping
 from enum import IntEnum
+from typing import Final
 
 import trio
 
-from proxyd import config
 from proxyd.cluster.leader_table import LeaderTable, NodeView
+from proxyd.cluster.nearest import EQUALLY_NEAR_S
 from proxyd.cluster.node_link import NodeLink
+
+SPILL_OVER_S: Final = 0.002
+"""Reads spill over to the next node while they queue for this much longer than the detour would take."""
 
 
 class Rank(IntEnum):
@@ -89,7 +93,7 @@ def _best(ranks: dict[NodeView, Rank]) -> list[NodeView]:
 
 
 def _is_as_near(view: NodeView, other: NodeView) -> bool:
-    return (view.round_trip_s or 0.0) - (other.round_trip_s or 0.0) <= config.EQUALLY_NEAR_S
+    return (view.round_trip_s or 0.0) - (other.round_trip_s or 0.0) <= EQUALLY_NEAR_S
 
 
 def _spill_over(chosen: NodeView, ranks: dict[NodeView, Rank]) -> NodeView:
@@ -99,7 +103,7 @@ def _spill_over(chosen: NodeView, ranks: dict[NodeView, Rank]) -> NodeView:
         return chosen
     now = trio.current_time()
     other = min(others, key=lambda view: _answer_s(view, now))
-    return other if _answer_s(other, now) + config.SPILL_OVER_S < _answer_s(chosen, now) else chosen
+    return other if _answer_s(other, now) + SPILL_OVER_S < _answer_s(chosen, now) else chosen
 
 
 def _answer_s(view: NodeView, now: float) -> float:

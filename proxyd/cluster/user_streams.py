@@ -3,8 +3,8 @@
 An idle user thus costs no connection, no ping and no timer, and nothing wakes when the leader table changes.
 """
 
-from collections.abc import Callable, Mapping
-from contextlib import AbstractAsyncContextManager, suppress
+from collections.abc import Mapping
+from contextlib import AbstractAsyncContextManager
 from typing import Any
 
 import trio
@@ -13,13 +13,13 @@ from google.protobuf.descriptor import MethodDescriptor
 from clientctl.connection.link import SESSION_STREAM
 from proxyd.cluster.dial import Channel
 from proxyd.cluster.leader_table import LeaderTable
-from proxyd.cluster.node_link import MOVED, NodeLink, end_if_refused, redial_pause_s
+from proxyd.cluster.node_link import MOVED, NodeLink, end_if_refused
 from proxyd.cluster.permanent_errors import Refused
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.frontend.limits import WRITE_LIMITS
-from raftd.shared.limits import SMALL_REPLIES
-from raftd.shared.session.pipeline import Pipeline
+from raftd.shared.metadata import SMALL_REPLIES
+from raftd.shared.session.driver import Attempt, keep_driving
+from raftd.shared.session.pipeline import DriveResult
 from raftd.shared.transport.stream import MessageStream
 
 
@@ -69,55 +69,27 @@ class UserLink(NodeLink):
             raise Status(*MOVED)
         return link
 
-    async def drive(self, pipeline: Pipeline, is_wanted: Callable[[], bool]) -> None:
-        """Drive a pipeline on a new session stream, until it ends or the table makes `is_wanted` false."""
-        with suppress(Status, OSError), self._table.as_long_as(is_wanted):
-            async with self.stream(SESSION_STREAM, metadata={SMALL_REPLIES: "true"}) as stream:
-                end_if_refused(pipeline, (await pipeline.drive(stream)).error, self._refused)
-
     async def run(self) -> None:
         """Send reads until cancelled."""
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._pipeline.run)
-                while True:
-                    await self._pipeline.wait_for_work()
-                    await self._carry_reads()
-                    self.give_up_reads()
-                    await trio.lowlevel.checkpoint()
+                await keep_driving(self._pipeline, self)
         finally:
             self._pipeline.end_all(*errors.TIMEOUT)  # or the node would look overloaded forever
 
-    async def _carry_reads(self) -> None:
-        """Return when the stream ends or the node falls silent."""
-        was_silent = self._table.is_silent(self.address)
-        await self.drive(self._pipeline, lambda: self._table.is_silent(self.address) == was_silent)
+    async def next_attempt(self) -> Attempt:
+        """The attempt ends when the node falls silent."""
+        await self._pipeline.wait_for_work()
+        table, was_silent = self._table, self._table.is_silent(self.address)
+        stream = self.stream(SESSION_STREAM, metadata={SMALL_REPLIES: "true"})
+        return Attempt(stream, table.as_long_as(lambda: table.is_silent(self.address) == was_silent))
 
-
-class UserLeaderLink:
-    """Sends one user's commands to the leader, like `LeaderLink`."""
-
-    def __init__(self, table: LeaderTable, links: Mapping[str, UserLink]) -> None:
-        self.pipeline = Pipeline(WRITE_LIMITS)
-        self._table = table
-        self._links = links
-
-    async def run(self) -> None:
-        """Run until cancelled."""
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self.pipeline.run)
-            while True:
-                await self.pipeline.wait_for_work()
-                await self._try_leader()
-
-    async def _try_leader(self) -> None:
-        table, leader = self._table, self._table.leader
-        link = self._links.get(table.leader_address() or "")
-        if link is not None:
-            # While there is no leader, stay with the old one: it alone may know a command's outcome.
-            await link.drive(self.pipeline, lambda: table.leader in (None, leader))
-        with table.as_long_as(lambda: table.leader == leader):
-            await trio.sleep(redial_pause_s())
+    async def attempt_ended(self, result: DriveResult) -> bool:
+        end_if_refused(self._pipeline, result.error, self._refused)
+        self.give_up_reads()
+        await trio.lowlevel.checkpoint()
+        return True
 
 
 def _never_dial(address: str) -> AbstractAsyncContextManager[Channel]:

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from functools import partial
 
-from proxyd import config
+from raftd.shared.budgets import OPERATIONS
 from raftd.shared.session.fast_codec import revision_of
 
 
@@ -37,7 +37,7 @@ class ConnectionStates:
         connection = self._by_peer.get(peer)
         if connection is None:
             connection = self._by_peer[peer] = ConnectionState()
-            if len(self._by_peer) > config.MAX_CONNECTIONS_REMEMBERED:
+            if len(self._by_peer) > OPERATIONS // 4:
                 self._by_peer.popitem(last=False)
         else:
             self._by_peer.move_to_end(peer)

@@ -1,13 +1,14 @@
 """Bounds how long a request may wait, and chooses the error for a timeout."""
 
 import math
-from collections.abc import Mapping
 
 import trio
 
 from proxyd.cluster.leader_table import LeaderTable
 from raftd.shared import errors, limits
 from raftd.shared.frontend import backend
+from raftd.shared.transport.call import Call
+from raftd.shared.transport.stream import ServedStream
 
 
 def waiting_deadline(table: LeaderTable, deadline: float, now: float | None = None) -> float:
@@ -34,8 +35,8 @@ def timeout_error(table: LeaderTable) -> errors.Error:
     return errors.NO_LEADER if table.leader is None else errors.TIMEOUT
 
 
-def check_leader_wanted(table: LeaderTable, metadata: Mapping[str, str]) -> None:
+def check_leader_wanted(table: LeaderTable, call: Call | ServedStream) -> None:
     """Raise instead of waiting for a leader, if the client asked for that with the metadata `hasleader:
     true`."""
-    if not table.no_endpoint:  # otherwise the client gets that more specific error
-        backend.check_leader_wanted(table, metadata)
+    if table.leader is None and not table.no_endpoint:  # otherwise the client gets that more specific error
+        backend.check_leader_wanted(table, call.metadata)

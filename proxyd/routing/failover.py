@@ -12,6 +12,7 @@ from proxyd.cluster.leader_table import LeaderTable, NodeView
 from proxyd.routing.deadlines import timeout_error
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.limits import RETRY_S
 
 _T = TypeVar("_T")
 
@@ -24,7 +25,7 @@ def next_node(candidates: Iterable[NodeView], failed: Container[int]) -> NodeVie
 async def pause(table: LeaderTable, deadline: float = math.inf) -> None:
     """Wait before the next pass over the nodes. Return early if the leader table changes or the deadline
     passes."""
-    pause_s = config.RETRY_PAUSE_S * random.uniform(*config.REDIAL_JITTER)
+    pause_s = (RETRY_S / 2) * random.uniform(*config.REDIAL_JITTER)
     with trio.move_on_at(min(deadline, trio.current_time() + pause_s)):
         await table.wait_change()
 

@@ -6,35 +6,28 @@ Keepalives are idempotent, so unsent ones for the same lease are coalesced into 
 
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Protocol
 
 import trio
 
-from proxyd import config
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.node_link import NodeLink
 from proxyd.cluster.permanent_errors import Refused, ignore, is_permanent
 from proxyd.routing.deadlines import timeout_error
 from proxyd.routing.failover import pause
 from proxyd.routing.unary_calls import Nodes
-from raftd.shared import errors, limits
-from raftd.shared.admission.shares import has_share
+from raftd.shared import errors
+from raftd.shared.admission.shares import has_share, limit_reached
+from raftd.shared.budgets import OPERATIONS
 from raftd.shared.errors import Status
+from raftd.shared.limits import COMMANDS_AT_ONCE
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse
-from raftd.shared.transport.call import Call
 from raftd.shared.transport.stream import MessageStream, StreamEnded
-from raftd.shared.usage.client import limit_reached
 
 KEEP_ALIVE = rpc_pb2.DESCRIPTOR.services_by_name["Lease"].methods_by_name["LeaseKeepAlive"]
 
 
-class _Waiter(Protocol):
-    def answered(self, reply: LeaseKeepAliveResponse | Status) -> None:
-        """Receive the answer to one of this waiter's renewals."""
-
-
-class _Task:
+class _Waiter:
     """A task that waits until all its renewals are answered."""
 
     __slots__ = ("_answered", "_left")
@@ -46,46 +39,10 @@ class _Task:
     async def wait(self) -> None:
         await self._answered.wait()
 
-    def answered(self, reply: LeaseKeepAliveResponse | Status) -> None:
+    def answered(self) -> None:
         self._left -= 1
         if not self._left:
             self._answered.set()
-
-
-class _Started:
-    """A call without a task that waits for one renewal."""
-
-    __slots__ = ("_call", "_renewal", "_started", "since")
-
-    def __init__(self, call: Call, renewal: "_Renewal", started: "dict[_Started, None]") -> None:
-        self.since = trio.current_time()
-        self._call = call
-        self._renewal = renewal
-        self._started = started
-        started[self] = None
-        renewal.add(self)
-        call.withdraw = self.withdraw
-
-    def answered(self, reply: LeaseKeepAliveResponse | Status) -> None:
-        if self in self._started:
-            try:
-                self.withdraw()
-                if isinstance(reply, Status):
-                    self._call.end(reply)
-                else:
-                    self._call.answer_message(reply)
-            except Exception as error:
-                self._call.fail(error)
-
-    def withdraw(self) -> None:
-        """Stop waiting. Idempotent."""
-        if self in self._started:
-            del self._started[self]
-            self._renewal.waiting -= 1
-
-    def run_handler(self) -> None:
-        self.withdraw()
-        self._call.run_handler()
 
 
 class _Renewal:
@@ -107,7 +64,7 @@ class _Renewal:
     def settle(self, reply: LeaseKeepAliveResponse | Status) -> None:
         self.reply = reply
         for waiter in self._waiters:
-            waiter.answered(reply)
+            waiter.answered()
         if self._earlier is not None:
             self._earlier.settle(reply)
 
@@ -127,22 +84,11 @@ class KeepAlives:
         self._unsent: dict[int, _Renewal] = {}
         self._sent: dict[int, _Renewal] = {}
         self._work = trio.Event()
-        self._started: dict[_Started, None] = {}
-        """Oldest first."""
-        self._some_started = trio.Event()
-
-    def start(self, request: LeaseKeepAliveRequest, call: Call) -> bool:
-        """Answer one keepalive of a client's stream without a task. Return False if no leader is known."""
-        if self._table.leader is None:
-            return False
-        _Started(call, self._renewal(request.ID), self._started)
-        self._some_started.set()
-        return True
 
     async def renew(self, leases: Sequence[int], deadline: float) -> list[LeaseKeepAliveResponse]:
         """Return the leader's reply for each lease, up to the first refused one. Raises Status if the very
         first is refused, on timeout, or if too much is pending. `deadline` is finite, on Trio's clock."""
-        waiter = _Task(len(leases))
+        waiter = _Waiter(len(leases))
         renewals: list[_Renewal] = []
         try:
             for lease in leases:
@@ -166,37 +112,19 @@ class KeepAlives:
             replies.append(reply)
         return replies
 
-    def _renewal(self, lease: int, batch: int = 1) -> _Renewal:
+    def _renewal(self, lease: int, batch: int) -> _Renewal:
         """Return the unsent renewal of a lease, creating it if necessary. Raises Status if too much is
         pending, first for the streams that send a large `batch`."""
         renewal = self._unsent.get(lease)
         if renewal is None:
-            if not has_share(batch, len(self._unsent) + len(self._sent), config.MAX_KEEP_ALIVES):
-                raise limit_reached(f"{config.MAX_KEEP_ALIVES} keepalives in flight")
+            if not has_share(batch, len(self._unsent) + len(self._sent), OPERATIONS):
+                raise limit_reached(f"{OPERATIONS} keepalives in flight")
             renewal = self._unsent[lease] = _Renewal()
             self._work.set()
         return renewal
 
     async def run(self) -> None:
         """Run until cancelled."""
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._ask_leaders)
-            nursery.start_soon(self._promote_slow_calls)
-
-    async def _promote_slow_calls(self) -> None:
-        """Give a task to each call that has waited long without one, so that its deadline is enforced."""
-        while True:
-            await self._some_started.wait()
-            await trio.sleep(config.KEEP_ALIVE_LATE_S)
-            late_since = trio.current_time() - config.KEEP_ALIVE_LATE_S
-            for started in list(self._started):
-                if started.since > late_since:
-                    break
-                started.run_handler()
-            if not self._started:
-                self._some_started = trio.Event()
-
-    async def _ask_leaders(self) -> None:
         while True:
             while not self._unsent:
                 self._work = trio.Event()
@@ -252,7 +180,7 @@ class KeepAlives:
                     await self._work.wait()
                     continue
                 requests: list[LeaseKeepAliveRequest] = []
-                for lease in leases[: limits.KEEP_ALIVE_BATCH_MAX]:
+                for lease in leases[: COMMANDS_AT_ONCE // 4]:
                     renewal = self._unsent.pop(lease)
                     if renewal.waiting > 0:  # otherwise everyone has given up
                         self._sent[lease] = renewal

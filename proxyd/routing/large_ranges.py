@@ -12,7 +12,6 @@ from typing import Final
 
 import trio
 
-from proxyd import config
 from proxyd.cluster.leader_table import LeaderTable, NodeView
 from proxyd.cluster.node_link import HasLinks
 from proxyd.cluster.node_selection import NodeSelector
@@ -25,8 +24,11 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.etcd.token_format import CALLER_METADATA
 from raftd.shared.http2.chunks import Serialized, beginning
-from raftd.shared.limits import MIN_REVISION, RANGE_PARTS
+from raftd.shared.metadata import MIN_REVISION, RANGE_PARTS
 from raftd.shared.pb import rpc_pb2
+
+KEYS_OF_A_SMALL_RANGE: Final = 1000
+"""A range with a limit of up to this many keys is sent on the shared read stream."""
 
 _Read = rpc_pb2.RangeRequest | rpc_pb2.TxnRequest
 _KV: Final = rpc_pb2.DESCRIPTOR.services_by_name["KV"]
@@ -37,7 +39,7 @@ def may_have_many(request: _Read) -> bool:
     """Return True if the reply may contain many keys."""
     if isinstance(request, rpc_pb2.TxnRequest):
         return any(map(may_have_many, _reads_in(request)))
-    is_bounded = 0 < request.limit <= config.KEYS_OF_A_SMALL_RANGE
+    is_bounded = 0 < request.limit <= KEYS_OF_A_SMALL_RANGE
     return bool(request.range_end) and not (request.count_only or is_bounded)
 
 
@@ -81,8 +83,7 @@ class LargeRanges:
     ) -> Serialized:
         """Return the reply to a RangeRequest or, with `txn`, a TxnRequest. Raises Status.
 
-        Once a node has started, only the caller's deadline
-        limits the time.
+        Once a node has started, only the caller's deadline limits the time.
         """
         fetch = partial(self._fetch, connection, txn, serializable, caller_deadline)
         followers = len(self._selector.best())

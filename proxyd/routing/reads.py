@@ -28,6 +28,7 @@ from proxyd.routing.failover import next_node, pause
 from proxyd.routing.large_ranges import LargeRanges
 from proxyd.routing.read_counters import ReadCounters
 from raftd.shared import errors
+from raftd.shared.budgets import OPERATIONS
 from raftd.shared.errors import Status
 from raftd.shared.http2.chunks import Serialized, beginning
 from raftd.shared.limits import REQUEST_BYTES_MAX
@@ -116,20 +117,12 @@ class Reads:
         for first in range(0, len(reads), config.MAX_READS_TOGETHER):
             self._start(_Batch(reader, reads[first : first + config.MAX_READS_TOGETHER], serializable))
 
-    async def execute(
-        self,
-        request: bytes,
-        deadline: float,
-        connection: ConnectionState,
-        *,
-        txn: bool = False,
-        serializable: bool = False,
-    ) -> ReadResult:
-        """Run one read and wait for its result. Raises only unexpected errors."""
+    async def execute(self, request: bytes, deadline: float, *, txn: bool = False) -> ReadResult:
+        """Return the result of the proxy's own linearizable read. Raises only unexpected errors."""
         answer = Future[ReadResult | Exception]()
-        reader = Reader(connection, lambda results: answer.set(results[0]), answer.set)
-        read = WaitingRead(0, request, txn, 0, deadline, connection.number)
-        self.start(reader, [read], serializable=serializable)
+        reader = Reader(ConnectionState(), lambda results: answer.set(results[0]), answer.set)
+        read = WaitingRead(0, request, txn, 0, deadline, reader.connection.number)
+        self.start(reader, [read], serializable=False)
         try:
             result = await answer.wait()
         finally:
@@ -189,7 +182,7 @@ class Reads:
             _end(batch.reader, batch.reads, errors.TOO_MANY_REQUESTS)
 
     def _enqueue(self, batch: _Batch) -> None:
-        if self._waiting_reads + len(batch.reads) > config.MAX_WAITING_READS:
+        if self._waiting_reads + len(batch.reads) > OPERATIONS // 4:
             _end(batch.reader, batch.reads, errors.TOO_MANY_REQUESTS)
             return
         self._waiting.setdefault(batch.reader, []).append(batch)

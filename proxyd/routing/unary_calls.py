@@ -43,7 +43,7 @@ class Nodes:
         self, method: MethodDescriptor, request: bytes, call: Call, order: _Order | None = None
     ) -> bytes:
         """Make a call that any node can answer, preferring healthy ones."""
-        check_leader_wanted(self._table, call.metadata)
+        check_leader_wanted(self._table, call)
         return await self.ask_as(method, request, self.on_behalf_of(call), call.deadline, order)
 
     async def ask_as(
@@ -75,7 +75,7 @@ class Nodes:
     ) -> bytes:
         """Make a call to the leader that only the caller's deadline limits. With `again` it is retried at the
         next leader; otherwise a lost connection is reported to the caller."""
-        check_leader_wanted(self._table, call.metadata)
+        check_leader_wanted(self._table, call)
         while True:
             link = await self.leader_link(call)
             try:

@@ -3,12 +3,12 @@
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 
-from proxyd import config
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.routing.connection_state import ConnectionState, ConnectionStates
 from proxyd.routing.deadlines import waiting_deadline
 from proxyd.routing.reads import Reader, Reads
 from raftd.shared import errors
+from raftd.shared.admission.lanes import BUSY_CALLS
 from raftd.shared.errors import Status
 from raftd.shared.frontend.unary_reads import BatchedRead, ReadBatches, end_all
 from raftd.shared.http2.chunks import Serialized
@@ -40,7 +40,7 @@ def _finish_call(call: Call, results: Sequence[ReadResult]) -> None:
 class _Callers(Reader):
     """The callers of the reads in one message. A read's id is the index of its call."""
 
-    __slots__ = ("_answered", "_calls", "_connections", "_is_answered", "_missing")
+    __slots__ = ("_answered", "_calls", "_connections", "_gone", "_is_answered", "_missing")
 
     def __init__(
         self, calls: list[Call], connections: list[ConnectionState], answered: Callable[[], None]
@@ -52,6 +52,7 @@ class _Callers(Reader):
         """Called when the first results arrive."""
         self._is_answered = False
         self._missing = len(calls)
+        self._gone = 0
 
     def saw(self, results: Iterable[ReadResult]) -> None:
         for result in results:
@@ -62,6 +63,16 @@ class _Callers(Reader):
         self._connections[read_id].reads -= 1
         self._calls[read_id].finish(reply)
         self._finished(1)
+
+    def one_left(self) -> bool:
+        """Record that a caller has left. Return True if all have, before any result."""
+        self._gone += 1
+        if self._gone < len(self._calls) or self._is_answered:
+            return False
+        for connection in self._connections:
+            connection.reads -= 1
+        self._finished(self._gone)
+        return True
 
     def _finish(self, results: Sequence[ReadResult]) -> None:
         for index, code, text, body in results:
@@ -104,15 +115,12 @@ class UnaryReads(ReadBatches):
         self._reads = reads
         self._connections = connections
 
-    def start(self, request: bytes, call: Call, *, txn: bool, serializable: bool) -> bool:
-        """Start a read without a task. Return False if no leader is known."""
-        if self._table.leader is None:
-            return False
+    def start(self, request: bytes, call: Call, *, txn: bool, serializable: bool) -> None:
+        """Execute a read, and finish its call."""
         if serializable:  # it must go to its connection's node
             self._send_serializable(request, call, txn)
         else:
             self.add(request, call, txn)
-        return True
 
     def _send_serializable(self, request: bytes, call: Call, txn: bool) -> None:
         reader = _Caller(call, self._connections.of(call.peer))
@@ -133,6 +141,15 @@ class UnaryReads(ReadBatches):
         for index, (call, request, txn) in enumerate(batch):
             connection, deadline = connections[index], waiting_deadline(self._table, call.deadline, now)
             # Connections with few reads count as one client, so that a node reads their keys together.
-            client = connection.number if connection.reads > config.READS_OF_A_BUSY_CLIENT else 0
+            client = connection.number if connection.reads > BUSY_CALLS else 0
             reads.append(WaitingRead(index, request, txn, 0, deadline, client))
-        self._reads.start(_Callers(calls, connections, answered), reads, serializable=False)
+        callers = _Callers(calls, connections, answered)
+        withdraw = partial(self._withdraw, callers)
+        for call in calls:
+            call.withdraw = withdraw
+        self._reads.start(callers, reads, serializable=False)
+
+    def _withdraw(self, callers: _Callers) -> None:
+        """Drop the reads that wait for a node, once all callers of their batch have left."""
+        if callers.one_left():
+            self._reads.withdraw(callers)

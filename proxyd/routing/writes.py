@@ -5,11 +5,8 @@ from proxyd.routing.connection_state import ConnectionStates
 from proxyd.routing.deadlines import timeout_error, waiting_deadline
 from raftd.shared import errors
 from raftd.shared.frontend.unary_writes import UnaryWrites
-from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.session.fast_codec import revision_of
-from raftd.shared.session.messages import Kind
 from raftd.shared.session.pipeline import Pipeline
-from raftd.shared.transport.call import Call
 
 
 class Writes(UnaryWrites):
@@ -20,19 +17,8 @@ class Writes(UnaryWrites):
         self._table = table
         self._connections = connections
 
-    def start(self, kind: Kind, request: bytes, call: Call) -> bool:
-        """Start a write without a task. Return False if it needs one: no leader is known, or the request is
-        too large."""
-        if self._table.leader is None or len(request) > REQUEST_BYTES_MAX:
-            return False
-        self.add(kind, request, call)
-        return True
-
-    def _deadline(self, deadline: float, now: float) -> float:
-        return waiting_deadline(self._table, deadline, now)
-
-    def _network_s(self) -> float:
-        return self._table.write_network_s
+    def _deadline(self, deadline: float) -> float:
+        return waiting_deadline(self._table, deadline)
 
     def _timeout_error(self) -> errors.Error:
         return timeout_error(self._table)

@@ -5,12 +5,12 @@ from typing import Final
 import trio
 from google.protobuf.message import DecodeError
 
-from proxyd import config
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.routing.unary_calls import Nodes
 from raftd.shared.errors import Status
-from raftd.shared.gateway.calls import own_call
+from raftd.shared.limits import ATTEMPT_S
 from raftd.shared.pb import rpc_pb2
+from raftd.shared.transport.local_calls import own_call
 
 _ALARM: Final = rpc_pb2.DESCRIPTOR.services_by_name["Maintenance"].methods_by_name["Alarm"]
 _NAMES: Final[dict[int, str]] = {number: name for name, number in rpc_pb2.AlarmType.items()}
@@ -37,7 +37,7 @@ class Alarms:
         return None if alarms is None else [(it.member_id, it.alarm) for it in alarms.raised]
 
     async def _ask_leader(self) -> list[tuple[int, int]] | None:
-        call = own_call("http:alarms", trio.current_time() + config.ALARMS_TIMEOUT_S)
+        call = own_call(trio.current_time() + ATTEMPT_S / 2)
         try:
             reply = rpc_pb2.AlarmResponse.FromString(await self._nodes.ask_leader(_ALARM, b"", call))
         except (Status, DecodeError):

@@ -102,7 +102,7 @@ class Forwarded:
         return await self._nodes.ask_as(method, request, {CALLER_METADATA: call.peer}, call.deadline)
 
     async def _auth_status(self, method: MethodDescriptor, request: bytes, call: Call) -> bytes:
-        check_leader_wanted(self._table, call.metadata)
+        check_leader_wanted(self._table, call)
         report = {key: value for key, value in call.metadata.items() if key == BACKUP_AGE_METADATA}
         metadata = {**(self._nodes.on_behalf_of(call) or {}), **report}
         reply = await self._nodes.ask_as(method, request, metadata or None, call.deadline)

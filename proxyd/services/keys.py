@@ -3,8 +3,6 @@
 It uses etcd's API with the caller's credentials, so it can read and change only what the caller may.
 """
 
-from typing import Any
-
 from clientctl.folders import folders
 from clientctl.history import Differences, deletion, differences, take_back
 from clientctl.internal.durations import Duration
@@ -14,6 +12,8 @@ from raftd.shared.errors import Status
 from raftd.shared.frontend.kv import KV
 from raftd.shared.pb import keys_pb2
 from raftd.shared.pb.rpc_pb2 import RangeRequest, RangeResponse, TxnRequest, TxnResponse
+from raftd.shared.transport.call import Call
+from raftd.shared.transport.local_calls import invoke
 from raftd.shared.transport.service import Service
 
 _KEYS = keys_pb2.DESCRIPTOR.services_by_name["Keys"]
@@ -22,18 +22,20 @@ _KEYS = keys_pb2.DESCRIPTOR.services_by_name["Keys"]
 class _CallersKeys(Keys):
     """The KV interface, on behalf of one caller. The methods raise Status rather than `NotDone`."""
 
-    def __init__(self, kv: KV, call: Any) -> None:
+    def __init__(self, kv: KV, call: Call) -> None:
         self._kv = kv
         self._call = call
 
     async def execute_range(
         self, request: RangeRequest, *, min_revision: int = 0, timeout: Duration | None = None
     ) -> RangeResponse:
-        reply = await self._kv.range(request.SerializeToString(), self._call)
+        reply = await invoke(self._kv.range, request.SerializeToString(), self._call)
         return RangeResponse.FromString(bytes(reply))
 
     async def execute_txn(self, request: TxnRequest, *, timeout: Duration | None = None) -> TxnResponse:
-        return TxnResponse.FromString(bytes(await self._kv.txn(request.SerializeToString(), self._call)))
+        return TxnResponse.FromString(
+            bytes(await invoke(self._kv.txn, request.SerializeToString(), self._call))
+        )
 
 
 class KeysService:
@@ -45,7 +47,7 @@ class KeysService:
     def service(self) -> Service:
         return Service(_KEYS, {"Folders": self.folders, "Changed": self.changed, "TakeBack": self.take_back})
 
-    async def folders(self, request: keys_pb2.FoldersRequest, call: Any) -> keys_pb2.FoldersResponse:
+    async def folders(self, request: keys_pb2.FoldersRequest, call: Call) -> keys_pb2.FoldersResponse:
         page = await folders(
             _CallersKeys(self._kv, call),
             request.prefix,
@@ -59,7 +61,7 @@ class KeysService:
         ]
         return keys_pb2.FoldersResponse(entries=entries, next=page.next or b"")
 
-    async def changed(self, request: keys_pb2.ChangedRequest, call: Any) -> keys_pb2.ChangedResponse:
+    async def changed(self, request: keys_pb2.ChangedRequest, call: Call) -> keys_pb2.ChangedResponse:
         found = await self._differences(request, 0, call)
         keys = [
             keys_pb2.ChangedKey(
@@ -69,12 +71,12 @@ class KeysService:
         ]
         return keys_pb2.ChangedResponse(revision=found.revision, keys=keys)
 
-    async def take_back(self, request: keys_pb2.TakeBackRequest, call: Any) -> keys_pb2.TakeBackResponse:
+    async def take_back(self, request: keys_pb2.TakeBackRequest, call: Call) -> keys_pb2.TakeBackResponse:
         found = await self._differences(request, request.revision, call)
         return keys_pb2.TakeBackResponse(succeeded=await take_back(_CallersKeys(self._kv, call), found))
 
     async def _differences(
-        self, request: keys_pb2.ChangedRequest | keys_pb2.TakeBackRequest, revision: int, call: Any
+        self, request: keys_pb2.ChangedRequest | keys_pb2.TakeBackRequest, revision: int, call: Call
     ) -> Differences:
         """Return the keys that differ between the request's past revision and `revision`. Raises Status."""
         keys, where = _CallersKeys(self._kv, call), (request.key, request.range_end or None)

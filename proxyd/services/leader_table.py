@@ -10,20 +10,21 @@ from collections.abc import Callable
 import trio
 
 from proxyd import config
-from proxyd.cluster.dial import PROXY_METADATA
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.node_link import HasLinks, NodeLink
 from proxyd.cluster.node_view import NodeView
 from raftd.shared import errors
-from raftd.shared.admission.shares import has_share
+from raftd.shared.admission.admission import client_of
+from raftd.shared.admission.shares import has_share, limit_reached
 from raftd.shared.errors import Status
+from raftd.shared.frontend.backup_age import BackupAge
 from raftd.shared.frontend.leader_table import TableFrontend
+from raftd.shared.limits import ATTEMPT_S
+from raftd.shared.metadata import PROXY_METADATA
 from raftd.shared.pb.table_pb2 import DESCRIPTOR, ReportReply, ReportRequest, TableUpdate, WatchTableRequest
+from raftd.shared.tls.daemon_certificates import DaemonCertificates
 from raftd.shared.transport.call import Call
-from raftd.shared.usage.client import limit_reached
 
-REPORT_TIMEOUT_S = 1.0
-"""How long a report waits for nodes; less than `clientctl doctor` waits for the proxy."""
 _REPORT = DESCRIPTOR.services_by_name["LeaderTable"].methods_by_name["Report"]
 
 
@@ -33,9 +34,11 @@ class TableService(TableFrontend):
         table: LeaderTable,
         proxy_id: str,
         counters: Callable[[], dict[str, int]],
+        certificates: DaemonCertificates | None,
+        backup_age: BackupAge,
         nodes: HasLinks | None = None,
     ) -> None:
-        super().__init__(counters)
+        super().__init__(counters, certificates, backup_age)
         self._nodes = nodes
         self._table = table
         self._proxy_id = proxy_id
@@ -47,7 +50,7 @@ class TableService(TableFrontend):
             if watcher == self._proxy_id:
                 text = "a proxyd cannot be its own endpoint"
             raise Status(errors.FAILED_PRECONDITION, text)
-        if not has_share(call.client.streams, self._watchers, config.MAX_TABLE_WATCHERS):
+        if not has_share(client_of(call).streams, self._watchers, config.MAX_TABLE_WATCHERS):
             raise limit_reached(f"{config.MAX_TABLE_WATCHERS} watches of the leader table")
         self._watchers += 1
         try:
@@ -58,7 +61,7 @@ class TableService(TableFrontend):
     async def report(self, request: ReportRequest, call: Call) -> ReportReply:
         """Report on this proxy and on the nodes that answer, for callers that cannot reach nodes."""
         reply = await super().report(request, call)
-        deadline = trio.current_time() + REPORT_TIMEOUT_S
+        deadline = trio.current_time() + ATTEMPT_S
 
         async def ask(link: NodeLink, view: NodeView) -> None:
             try:

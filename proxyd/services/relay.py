@@ -19,9 +19,9 @@ from proxyd.routing.deadlines import timeout_error, waiting_deadline
 from proxyd.routing.reads import SERIALIZABLE_TAG, Reader, Reads
 from proxyd.services.latency import Latencies, StreamSample
 from raftd.shared import errors
+from raftd.shared.budgets import OPERATIONS
 from raftd.shared.errors import Status
 from raftd.shared.etcd.transactions import is_serializable
-from raftd.shared.frontend.session_replies import MemoryBudget
 from raftd.shared.frontend.session_stream import SessionFrontend
 from raftd.shared.history import check_history
 from raftd.shared.limits import REQUEST_BYTES_MAX
@@ -65,7 +65,6 @@ class Relay:
         self.table = table
         self.pipeline = pipeline
         self.reads = reads
-        self.memory_budget = MemoryBudget()
         self.relayed = 0
         self._opened = 0
         self._streams: set[RelayedStream] = set()
@@ -103,7 +102,7 @@ class RelayedStream(SessionFrontend):
     """
 
     def __init__(self, relay: Relay, stream: ServedStream, number: int) -> None:
-        super().__init__(stream, relay.memory_budget, config.MAX_COMMANDS_AT_ONCE)
+        super().__init__(stream)
         self._relay = relay
         self._number = number
         self._table, self._pipeline, self._router = relay.table, relay.pipeline, relay.reads
@@ -138,23 +137,22 @@ class RelayedStream(SessionFrontend):
         await self._ended.wait()
 
     async def _finish_pending(self) -> None:
-        while self._in_flight() or self._replies.size_bytes:
-            self._capacity_freed = trio.Event()
-            await self._capacity_freed.wait()
+        while self._in_flight() or self._replies.backlog.size_bytes:
+            await self._wait_change()
 
     def _is_full(self) -> bool:
-        return super()._is_full() or self._in_flight() >= config.MAX_STREAM_PENDING or bool(self._reader.held)
+        return super()._is_full() or self._in_flight() >= OPERATIONS // 8 or bool(self._reader.held)
 
     def _read_capacity(self) -> int:
         return config.MAX_STREAM_READS - self._reads
 
     @ends_its_call
     def _has_capacity(self) -> bool:
-        return self._replies.free_bytes >= 0
+        return self._replies.backlog.free_bytes >= 0
 
     def _on_reply_sent(self) -> None:
         if self._reader.held:
-            self._router.resume(self._reader, self._replies.free_bytes)
+            self._router.resume(self._reader, self._replies.backlog.free_bytes)
         super()._on_reply_sent()
 
     def _in_flight(self) -> int:
@@ -176,12 +174,11 @@ class RelayedStream(SessionFrontend):
 
     # Requests.
 
-    def _start_commands(self, batch: Batch) -> bool:
+    def _start_commands(self, batch: Batch) -> None:
         if batch.session:
             self._relay_commands(batch)
         else:
             self._take_registrations(batch.commands)
-        return True
 
     def _relay_commands(self, batch: Batch) -> None:
         """Queue the commands of one batch, which are sent to the leader together."""
@@ -232,7 +229,7 @@ class RelayedStream(SessionFrontend):
     def _refuse(self, session: int, number: int, error: errors.Error) -> None:
         self._reply([Result(session, number, *error, outcome=Outcome.NOT_DONE)])
 
-    def _start_reads(self, reads: Sequence[Read]) -> bool:
+    def _start_reads(self, reads: Sequence[Read]) -> None:
         deadlines = {ms: self._deadline(ms) for ms in {read.remaining_ms for read in reads}}
         client = self._reader.connection.number
         linearizable: list[WaitingRead] = []
@@ -244,7 +241,6 @@ class RelayedStream(SessionFrontend):
         self._reads += len(reads)
         self._router.start(self._reader, linearizable, serializable=False)
         self._router.start(self._reader, serializable, serializable=True)
-        return True
 
     def _deadline(self, remaining_ms: int) -> float:
         deadline = trio.current_time() + remaining_ms / 1000 if remaining_ms else float("inf")
@@ -265,7 +261,7 @@ class RelayedStream(SessionFrontend):
         self._recount(session)
         if isinstance(results, Written) and not results.sequences:
             # The client has resumed its session on another stream.
-            self._capacity_freed.set()
+            self._changed.set()
             return
         # The client's serializable reads must see its writes. The last result has the highest revision.
         if isinstance(results, Written):

@@ -8,15 +8,15 @@ from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.node_link import HasLinks, NodeLink
 from proxyd.routing.unary_calls import Nodes
 from raftd.shared import errors
+from raftd.shared.admission.admission import FairAdmission
 from raftd.shared.errors import Status
 from raftd.shared.frontend.backup_age import BackupAge
+from raftd.shared.limits import ATTEMPT_S
 from raftd.shared.pb import auth_pb2, usage_pb2
 from raftd.shared.pb.usage_pb2 import BackupAgeReport, ReportResponse, TopRequest, TopResponse
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
-from raftd.shared.usage import limits
-from raftd.shared.usage.registry import Clients
-from raftd.shared.usage.top import top
+from raftd.shared.usage.registry import WINDOW_S
 
 _USAGE: Final = usage_pb2.DESCRIPTOR.services_by_name["Usage"]
 _AUTH_STATUS: Final = auth_pb2.DESCRIPTOR.services_by_name["Auth"].methods_by_name["AuthStatus"]
@@ -25,9 +25,9 @@ _AUTH_STATUS: Final = auth_pb2.DESCRIPTOR.services_by_name["Auth"].methods_by_na
 class UsageService:
     """Handlers of raftd.usage.Usage."""
 
-    def __init__(self, clients: Clients, table: LeaderTable, nodes: Nodes, backup: BackupAge) -> None:
+    def __init__(self, admission: FairAdmission, table: LeaderTable, nodes: Nodes, backup: BackupAge) -> None:
         self._backup = backup
-        self._clients = clients
+        self._admission = admission
         self._table = table
         self._nodes = nodes
 
@@ -49,32 +49,25 @@ class UsageService:
     async def top(self, request: TopRequest, call: Call) -> TopResponse:
         if self._table.has_users or not self._table.members:
             await self._nodes.ask_any(_AUTH_STATUS, b"", call)  # only root may call it
-        return top(self._clients, request.rows)
+        return self._admission.top(request.rows)
 
     async def sizes(self, request: bytes, call: Call) -> bytes:
         return await self._nodes.ask_any(_USAGE.methods_by_name["Sizes"], request, call)
 
 
-async def account(clients: Clients, endpoints: HasLinks) -> None:
-    """Run a proxy's accounting of clients, and its reports, until cancelled."""
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(clients.run)
-        nursery.start_soon(Reporter(clients, endpoints).run)
-
-
 class Reporter:
     """Tells every node which clients are the busiest here, since most calls reach it on shared streams."""
 
-    def __init__(self, clients: Clients, endpoints: HasLinks) -> None:
-        self._clients = clients
+    def __init__(self, admission: FairAdmission, endpoints: HasLinks) -> None:
+        self._admission = admission
         self._endpoints = endpoints
         self._paused_until: dict[str, float] = {}
 
     async def run(self) -> None:
         """Run until cancelled."""
         while True:
-            await trio.sleep(limits.REPORT_INTERVAL_S)
-            report, now = top(self._clients, limits.TOP_ROWS), trio.current_time()
+            await trio.sleep(WINDOW_S)
+            report, now = self._admission.top(), trio.current_time()
             self._paused_until = {address: at for address, at in self._paused_until.items() if at > now}
             async with trio.open_nursery() as nursery:
                 for link in self._endpoints.links.values():
@@ -82,9 +75,9 @@ class Reporter:
                         nursery.start_soon(self._send, link, report.SerializeToString())
 
     async def _send(self, link: NodeLink, report: bytes) -> None:
-        deadline = trio.current_time() + limits.REPORT_TIMEOUT_S
+        deadline = trio.current_time() + ATTEMPT_S
         try:
             await link.unary(_USAGE.methods_by_name["Report"], report, deadline, None)
         except Status as status:
             if status.code not in (errors.UNAVAILABLE, errors.DEADLINE_EXCEEDED):  # an older release, say
-                self._paused_until[link.address] = trio.current_time() + limits.REPORT_PAUSE_S
+                self._paused_until[link.address] = trio.current_time() + 60 * WINDOW_S

@@ -18,6 +18,7 @@ from proxyd.watch.shared_watches import SharedWatches
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.frontend.watch_rules import INVALID_WATCH_ID, refusal_of
+from raftd.shared.limits import POLL_S
 from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 from raftd.shared.transport.stream import MessageStream
 
@@ -88,7 +89,7 @@ class _CatchUp:
                     return
             if not self._awaits_progress:
                 # This node is behind the one that serves the feed.
-                await trio.sleep(config.WATCH_PROGRESS_RETRY_S * random.uniform(*config.REDIAL_JITTER))
+                await trio.sleep(POLL_S * random.uniform(*config.REDIAL_JITTER))
                 await self._ask_progress(stream)
 
     def _create(self) -> WatchRequest:

@@ -13,6 +13,7 @@ import trio
 
 from proxyd import config
 from proxyd.watch.events import EventBatch
+from raftd.shared.budgets import CACHE_BYTES
 from raftd.shared.frontend.watch_rules import PLAIN, EventOptions
 from raftd.shared.pb.rpc_pb2 import WatchResponse
 
@@ -238,7 +239,7 @@ class Feed:
         self._recent.append(batch)
         self._recent_bytes += batch.size_bytes
         self._kept.size_bytes += batch.size_bytes
-        if self._kept.size_bytes > config.WATCH_ALL_CACHES_BYTES:
+        if self._kept.size_bytes > CACHE_BYTES:
             self.drop_cache()
         while len(self._recent) > config.WATCH_CACHE_BATCHES or self._recent_bytes > config.WATCH_CACHE_BYTES:
             dropped = self._recent.popleft()

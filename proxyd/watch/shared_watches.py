@@ -14,19 +14,17 @@ from proxyd import config
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.node_link import NodeLink
 from proxyd.cluster.permanent_errors import Refused, ignore
-from proxyd.routing.connection_state import ConnectionState
 from proxyd.routing.reads import Reads
 from proxyd.watch.feed import ClientWatch, Feed, Kept, KeyRange
 from proxyd.watch.upstream import LOST_TEXT, Sources, Upstream
 from raftd.shared import errors, limits
-from raftd.shared.admission.shares import has_share
 from raftd.shared.errors import Status
-from raftd.shared.frontend.outbox import Backlog
 from raftd.shared.frontend.send_pacing import SendPacing
 from raftd.shared.frontend.watch_rules import METHOD, refusal_text
+from raftd.shared.limits import ATTEMPT_S, INTERVAL_S, POLL_S
 from raftd.shared.pb.rpc_pb2 import RangeRequest, RequestOp, TxnRequest
 from raftd.shared.session.fast_codec import revision_of
-from raftd.shared.transport.server.grpc_server import log_unexpected
+from raftd.shared.transport.local_calls import log_unexpected
 
 _ANY_READ = b""
 """An empty transaction: every user may send it, and its reply's header has the revision."""
@@ -48,7 +46,7 @@ class WatchLimits:
 
     def __init__(self) -> None:
         self.catch_ups = trio.CapacityLimiter(config.MAX_CATCH_UPS)
-        self.backlog = Backlog()
+        self.feeds = 0
         self.kept = Kept()
         self.progress_turn = trio.Lock()
 
@@ -72,8 +70,6 @@ class SharedWatches:
         self.upstream = Upstream(self.sources, self._compacted, self._failed, self._progressed)
         self.pacing = SendPacing(limits.WATCH_SENDS_PER_TURN, trio.lowlevel.checkpoint)
         self.catch_up_limit = self.common.catch_ups
-        self.backlog = self.common.backlog
-        """The bytes queued for all clients' streams."""
         self.watches = 0
         self.catch_ups = 0
         self.streams: dict[ProgressWaiter, None] = {}
@@ -119,8 +115,8 @@ class SharedWatches:
         Either is correct for a watch that starts now, because later commits have a higher revision.
         """
         if self._table.leader is not None:
-            deadline = trio.current_time() + config.WATCH_NOW_TIMEOUT_S
-            result = await self._reads.execute(_ANY_READ, deadline, ConnectionState(), txn=True)
+            deadline = trio.current_time() + ATTEMPT_S
+            result = await self._reads.execute(_ANY_READ, deadline, txn=True)
             if result.code == errors.OK:
                 self.saw_revision(revision_of(result.body))
         return self.known_revision
@@ -134,8 +130,8 @@ class SharedWatches:
         # Permissions are checked for both branches, but only the empty one is executed.
         unread = RangeRequest(key=key, range_end=range_end)
         probe = TxnRequest(failure=[RequestOp(request_range=unread)]).SerializeToString()
-        deadline = trio.current_time() + config.WATCH_NOW_TIMEOUT_S
-        result = await self._reads.execute(probe, deadline, ConnectionState(), txn=True)
+        deadline = trio.current_time() + ATTEMPT_S
+        result = await self._reads.execute(probe, deadline, txn=True)
         error = result.code, result.text
         is_refused = error == errors.PERMISSION_DENIED_ERROR or error in errors.SIGN_IN_NEEDED
         return refusal_text(Status(result.code, result.text)) if is_refused else ""
@@ -148,9 +144,9 @@ class SharedWatches:
         leader it relies on the table.
         """
         if self._table.leader is not None and revision >= self._compacted_revision:
-            deadline = trio.current_time() + config.WATCH_NOW_TIMEOUT_S
+            deadline = trio.current_time() + ATTEMPT_S
             read = RangeRequest(key=key, revision=revision).SerializeToString()
-            result = await self._reads.execute(read, deadline, ConnectionState())
+            result = await self._reads.execute(read, deadline)
             if (result.code, result.text) == errors.COMPACTED:
                 self._seen_compacted_revision = max(self._seen_compacted_revision, revision + 1)
             elif result.code == errors.PERMISSION_DENIED:
@@ -167,15 +163,6 @@ class SharedWatches:
     @property
     def feeds(self) -> int:
         return len(self._feeds)
-
-    def limit_reached(self, key_range: KeyRange, held: int) -> str:
-        """Return the limit that forbids one more watch of this range to a client that has `held` watches;
-        empty if none does."""
-        if not has_share(held, self.watches, config.MAX_WATCHES):
-            return f"{config.MAX_WATCHES} watches"
-        if key_range in self._feeds or has_share(held, len(self._feeds), config.MAX_FEEDS):
-            return ""
-        return f"{config.MAX_FEEDS} watched ranges"
 
     def attach(self, watch: ClientWatch, *, verify_first: bool = False) -> Feed | None:
         """Join the watch to its range's feed; it may be paused at once. If it must first catch up or ask a
@@ -214,6 +201,7 @@ class SharedWatches:
                 start = min(start, watch.next_revision)
             feed = Feed(watch.key_range, start, self._kept, prev_kv=watch.options.prev_kv)
             self._feeds[watch.key_range] = feed
+            self.common.feeds += 1
             self.upstream.add(feed)
             self._has_feeds.set()
         elif watch.options.prev_kv and not feed.prev_kv:
@@ -228,6 +216,7 @@ class SharedWatches:
     def _drop(self, feed: Feed) -> None:
         if self._feeds.get(feed.key_range) is feed:
             del self._feeds[feed.key_range]
+            self.common.feeds -= 1
             feed.drop_cache()
             self.upstream.remove(feed)
 
@@ -300,20 +289,20 @@ class SharedWatches:
     async def _wait_for_turn(self) -> None:
         """Wait until the feeds' periodic progress request is due. Users take turns, so thousands of them cost
         no more than fifty."""
-        await trio.sleep(config.WATCH_PROGRESS_S)
+        await trio.sleep(INTERVAL_S)
         if self.is_per_user:
             async with self.common.progress_turn:
-                await trio.sleep(config.WATCH_PROGRESS_TURN_S)
+                await trio.sleep(POLL_S)
 
     async def _ask_once(self) -> None:
         self._answered = trio.Event()
         request_number = self.upstream.ask_progress()
         self._asked_now = {**dict.fromkeys(self._asking, request_number), **self._asked_now}
         self._asking = {}
-        with trio.move_on_after(config.WATCH_PROGRESS_TIMEOUT_S):
+        with trio.move_on_after(ATTEMPT_S):
             await self._answered.wait()
         if self._asking:
-            await trio.sleep(config.WATCH_PROGRESS_RETRY_S * random.uniform(*config.REDIAL_JITTER))
+            await trio.sleep(POLL_S * random.uniform(*config.REDIAL_JITTER))
 
     def _drop_unwanted(self) -> None:
         for feed in [feed for feed in self._feeds.values() if not feed.is_wanted]:

@@ -5,6 +5,7 @@ A watch that must catch up gets its own task.
 
 import math
 from collections.abc import Iterable, Sequence
+from typing import Final
 
 import trio
 
@@ -20,7 +21,7 @@ from raftd.shared.errors import Status
 from raftd.shared.frontend.outbox import Outbox
 from raftd.shared.frontend.watch import WatchFrontend
 from raftd.shared.frontend.watch_rules import INVALID_WATCH_ID, control_response, event_options
-from raftd.shared.http2.chunks import Serialized, joined
+from raftd.shared.http2.chunks import joined
 from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.rpc_pb2 import ResponseHeader, WatchCreateRequest
@@ -29,8 +30,8 @@ from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
 from raftd.shared.transport.stream import ServedStream, ends_its_call
 
-TOO_MANY_TEXT = "proxyd: too many watches"
-STALLED_TEXT = f"proxyd: the client read no events for {config.WATCH_STALLED_S:.0f} s"
+FEED_WATCHES: Final = 3
+"""A watched range takes as much memory as this many watches."""
 
 
 class WatchStream(WatchFrontend):
@@ -38,7 +39,9 @@ class WatchStream(WatchFrontend):
     paused because the client reads too slowly (in `_paused`)."""
 
     def __init__(self, shared_watches: SharedWatches, table: LeaderTable, stream: ServedStream) -> None:
-        super().__init__(stream, table, table.election_timeout_s, shared_watches.pacing)
+        super().__init__(
+            stream, table, table.election_timeout_s, shared_watches.pacing, config.WATCH_OUTBOX_BYTES
+        )
         self._shared = shared_watches
         self._table = table
         self._watches: dict[int, ClientWatch] = {}
@@ -49,20 +52,19 @@ class WatchStream(WatchFrontend):
         self._owes_notifications = False
         self._refusal = ""
         """Why the user may not create the current watch; empty if they may."""
-        self._outbox = Outbox(self._wake_writer, self._send_at_once, shared_watches.backlog)
+        self._outbox = Outbox(self._wake_writer, self._send_at_once, self.backlog)
         self._lookup = _StoreLookup(shared_watches)
         self._catch_up_limit = trio.CapacityLimiter(config.MAX_CATCH_UPS)
         """Keeps this stream's backlog of catch-ups out of the queue that all streams share."""
 
     async def serve(self) -> None:
         """Serve until the client disconnects. Raises Status."""
-        check_leader_wanted(self._table, self._stream.metadata)
+        check_leader_wanted(self._table, self._stream)
         self._shared.streams[self] = None
         try:
             await self._serve(self._outbox, self._watches)
         finally:
             self._shared.leave(self)
-            self._outbox.clear()
             for watch in list(self._watches.values()):
                 self._end(watch)
 
@@ -70,6 +72,9 @@ class WatchStream(WatchFrontend):
 
     def _watched_keys(self) -> Iterable[bytes]:
         return [watch.key_range[0] for watch in self._watches.values()]
+
+    def _extra_watches(self) -> int:
+        return FEED_WATCHES * self._shared.common.feeds
 
     def _requests_arrived(self) -> None:
         self._lookup = _StoreLookup(self._shared)
@@ -96,8 +101,6 @@ class WatchStream(WatchFrontend):
     def _reason_to_refuse(self, request: WatchCreateRequest) -> str:
         if request.ByteSize() > REQUEST_BYTES_MAX:
             return errors.REQUEST_TOO_LARGE.text  # it shares a stream to the node with all other watches
-        if limit := self._shared.limit_reached(_key_range(request), self._stream.client.watches):
-            return f"{TOO_MANY_TEXT}: this client holds too much of the limit of {limit}"
         return self._refusal
 
     def _create(self, watch_id: int, request: WatchCreateRequest) -> None:
@@ -177,17 +180,8 @@ class WatchStream(WatchFrontend):
 
     # Methods for the feeds.
 
-    @property
-    def has_capacity(self) -> bool:
-        if self._outbox.size_bytes >= config.WATCH_OUTBOX_BYTES:
-            return False
-        return not len(self._outbox) or self._shared.backlog.size_bytes < config.WATCH_ALL_OUTBOXES_BYTES
-
     def has_capacity_for(self, size_bytes: int) -> bool:
-        return (
-            self._outbox.size_bytes + size_bytes <= config.WATCH_OUTBOX_BYTES
-            and self._shared.backlog.size_bytes + size_bytes <= config.WATCH_ALL_OUTBOXES_BYTES
-        )
+        return size_bytes <= self.backlog.free_bytes
 
     @ends_its_call
     def put_events(self, watch: ClientWatch, encoded: Sequence[bytes], last: int) -> None:
@@ -272,18 +266,8 @@ class WatchStream(WatchFrontend):
         return self._header(self._shared.known_revision)
 
     def _sent(self) -> None:
-        if self._outbox.size_bytes <= config.WATCH_OUTBOX_BYTES // 2:
+        if self.backlog.size_bytes <= config.WATCH_OUTBOX_BYTES // 2:
             self._resume_paused()
-
-    async def _send(self, messages: Sequence[Serialized]) -> None:
-        """Send messages. A client that stalls loses its paused watches and, after the same time again, its
-        stream."""
-        if await self._is_sent_within(messages, config.WATCH_STALLED_S):
-            return
-        for watch in list(self._paused):
-            self._cancel(watch, reason=STALLED_TEXT)
-        if not await self._is_sent_within(messages, config.WATCH_STALLED_S):
-            raise Status(errors.RESOURCE_EXHAUSTED, STALLED_TEXT)
 
     def _resume_paused(self) -> None:
         paused, self._paused = self._paused, {}

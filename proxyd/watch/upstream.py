@@ -5,6 +5,7 @@ starts at its own `next_revision`, so clients notice only a delay.
 """
 
 import random
+from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 
@@ -20,6 +21,7 @@ from proxyd.routing.deadlines import timeout_error
 from proxyd.watch.events import Fragments
 from proxyd.watch.feed import Feed
 from raftd.shared import errors
+from raftd.shared.budgets import STALL_S
 from raftd.shared.errors import Status
 from raftd.shared.frontend.watch_rules import INVALID_WATCH_ID, EventOptions, refusal_of
 from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
@@ -125,10 +127,10 @@ class Upstream:
         self._failed = failed
         self._progressed = progressed
         self._feeds: dict[Feed, None] = {}
-        self._to_create: dict[Feed, None] = {}
+        self._to_create: OrderedDict[Feed, None] = OrderedDict()
         self._suspects: dict[Feed, None] = {}
         """Feeds that may have crashed the last node. They are created after all others, one at a time."""
-        self._to_cancel: dict[int, None] = {}
+        self._to_cancel: OrderedDict[int, None] = OrderedDict()
         # Progress requests are numbered. Only one is in flight at a time, because a node may answer several
         # with one response.
         self._asked = self._sent = self._answered = 0
@@ -200,10 +202,10 @@ class Upstream:
                 if any(feed.expected and feed.lost_nodes for feed in self._feeds):
                     # A catch-up of the same range may have taken down another node at the same moment.
                     await trio.sleep(redial_pause_s())
-            if self._served > served or trio.current_time() - began_at > config.WATCH_PATIENCE_S:
+            if self._served > served or trio.current_time() - began_at > STALL_S / 2:
                 self._patience_s = 0.0
             else:
-                self._patience_s = min(2 * self._patience_s + 1, config.WATCH_PATIENCE_S)
+                self._patience_s = min(2 * self._patience_s + 1, STALL_S / 2)
             failed = "" if self._sources.has_better_node(view.address) else view.address
             self.resumptions += 1
 
@@ -225,7 +227,7 @@ class Upstream:
     def _begin(self) -> None:
         self._by_id.clear()
         self._to_cancel.clear()
-        self._to_create = {feed: None for feed in self._feeds if not feed.lost_nodes}
+        self._to_create = OrderedDict.fromkeys([feed for feed in self._feeds if not feed.lost_nodes])
         self._suspects = {feed: None for feed in self._feeds if feed.lost_nodes}
         self._sent = self._answered
         if self._suspects:  # the response shows that the other feeds are served
@@ -263,14 +265,12 @@ class Upstream:
 
     def _next_request(self) -> WatchRequest | None:
         if self._to_cancel:
-            watch_id = next(iter(self._to_cancel))
-            del self._to_cancel[watch_id]
+            watch_id, _ = self._to_cancel.popitem(last=False)
             request = WatchRequest()
             request.cancel_request.watch_id = watch_id
             return request
         if self._to_create:
-            feed = next(iter(self._to_create))
-            del self._to_create[feed]
+            feed, _ = self._to_create.popitem(last=False)
             return self._create(feed)
         if self._asked > self._sent == self._answered:
             self._sent = self._asked

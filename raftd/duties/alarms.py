@@ -23,6 +23,7 @@ from raftd.node.node import Node
 from raftd.peers.links import PeerLinks
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.limits import ATTEMPT_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
 from raftd.store import Space, Store, WriteTransaction
@@ -129,13 +130,13 @@ class Alarms:
         own_id = self._node.raft.node_id
         report = self._own_alarms()
         try:
-            reply = await self._links.alarm(leader, report, trio.current_time() + config.ALARM_CALL_S)
+            reply = await self._links.alarm(leader, report, trio.current_time() + ATTEMPT_S)
             if report.keeps_common and not reply.not_leader and CLUSTER_WIDE not in reply.raised:
                 # The leader runs an earlier release, which has only per-member alarms.
                 self._holds_cluster_wide = False
                 self.own.set_manually(raised=True)
                 report = self._own_alarms()
-                reply = await self._links.alarm(leader, report, trio.current_time() + config.ALARM_CALL_S)
+                reply = await self._links.alarm(leader, report, trio.current_time() + ATTEMPT_S)
         except Status as failed:
             if failed.code in NO_SUCH_CALL:
                 self._older_leader = leader, term
@@ -221,7 +222,7 @@ class Alarms:
     async def clear_cluster_wide(self, others: Iterable[int]) -> None:
         """Clear the cluster-wide alarm, on this member and on all `others`."""
         self._drop_cluster_wide()
-        deadline = trio.current_time() + config.ALARM_CALL_S
+        deadline = trio.current_time() + ATTEMPT_S
         async with trio.open_nursery() as nursery:
             for member in others:
                 nursery.start_soon(self._clear_cluster_wide_at, member, deadline)

@@ -1,9 +1,10 @@
 """The leader's part in compaction: it compacts according to the configured retention, and drives each
 compaction to its end with a series of bounded step commands."""
 
+from typing import Final
+
 import trio
 
-from raftd import config
 from raftd.core.messages import Entry
 from raftd.duties.retention import Retention
 from raftd.kv.auth.policy import ROOT
@@ -11,10 +12,18 @@ from raftd.kv.schema.log_entry import Applied, Kind, Result, single
 from raftd.node.node import Node
 from raftd.node.proposals import Refusal, execute
 from raftd.shared import errors
+from raftd.shared.limits import HOUSEKEEPING_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import rpc_pb2
 
 log = get_logger()
+
+COMPACTION_PAUSE_S: Final = 0.005
+"""Pause between two steps of a compaction."""
+COMPACTION_STEP_S: Final = 0.02
+"""One more step is proposed concurrently for each multiple of this that the last round took. So 25,000 old
+versions per second are removed, however slow the replies."""
+MAX_CONCURRENT_COMPACTION_STEPS: Final = 4
 
 
 class Compactor:
@@ -56,10 +65,10 @@ class Compactor:
                 started_at = trio.current_time()
                 has_failed = await self._propose_steps(steps)
                 # A busy cluster replies slowly and also creates the most old versions, so take more steps.
-                late = int((trio.current_time() - started_at) / config.COMPACTION_STEP_S)
-                steps = min(1 + late, config.MAX_CONCURRENT_COMPACTION_STEPS)
+                late = int((trio.current_time() - started_at) / COMPACTION_STEP_S)
+                steps = min(1 + late, MAX_CONCURRENT_COMPACTION_STEPS)
                 # Leave the writer to other commands for a while, and back off after a failure.
-                await trio.sleep(config.COMPACTION_RETRY_S if has_failed else config.COMPACTION_PAUSE_S)
+                await trio.sleep(HOUSEKEEPING_S if has_failed else COMPACTION_PAUSE_S)
 
     async def _propose_steps(self, steps: int) -> bool:
         """Propose this many steps concurrently. Return True if any failed."""

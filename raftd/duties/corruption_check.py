@@ -19,7 +19,6 @@ from typing import Final
 
 import trio
 
-from raftd import config
 from raftd.backup.snapshot_writer import write_snapshot
 from raftd.core.quorum import majority
 from raftd.duties.alarms import NO_SUCH_CALL, Alarms
@@ -30,6 +29,7 @@ from raftd.node.read import Budget, Cost, Read, read_nothing, run_read
 from raftd.peers.links import PeerLinks
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.limits import ATTEMPT_S, HOUSEKEEPING_S, INTERVAL_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
 from raftd.shared.pb.peer_pb2 import AGREES, DIFFERS, UNDECIDED, Verdict
@@ -39,6 +39,14 @@ from raftd.store import CorruptRecord, Store
 from raftd.store.files.directory import REPLACED_FILE, sync_data
 
 log = get_logger()
+
+RECONNECT_COMPARE_INTERVAL_S: Final = 600.0
+"""After a member reconnects, the members are compared unless they were within this time."""
+COMPARISON_PAUSES: Final = 4.0
+"""The pause between hashing steps, as a multiple of their duration: hashing uses a fifth of a CPU."""
+COMPARISON_TIMEOUT_S: Final = 3600.0
+COMPARISON_ATTEMPTS: Final = 3
+"""A concurrent compaction makes the hashes incomparable."""
 
 MemberHash = tuple[int, int]
 """The compacted revision and the hash, which depends on it."""
@@ -82,11 +90,9 @@ class CorruptionCheck:
     async def _compare_regularly(self) -> None:
         compared_at, arrivals = trio.current_time(), 0
         while True:
-            await trio.sleep(min(self._interval_s, config.RECOMPARE_INTERVAL_S))
+            await trio.sleep(min(self._interval_s, HOUSEKEEPING_S))
             has_returned = self._links.arrivals > arrivals
-            interval_s = min(
-                self._interval_s, config.RECONNECT_COMPARE_INTERVAL_S if has_returned else math.inf
-            )
+            interval_s = min(self._interval_s, RECONNECT_COMPARE_INTERVAL_S if has_returned else math.inf)
             is_due = trio.current_time() >= compared_at + interval_s
             if is_due:
                 compared_at = trio.current_time()
@@ -97,7 +103,7 @@ class CorruptionCheck:
     async def compare(self) -> bool:
         """Compare the voters' hashes and deliver the verdicts. Return True if all voters answered. Does
         nothing if one runs a release without this call."""
-        for _ in range(config.COMPARISON_ATTEMPTS):
+        for _ in range(COMPARISON_ATTEMPTS):
             voters, revision = self._node.raft.voters, self._node.revision
             if len(voters) == 1:
                 if not self._alarms.own_data.has_diverged:
@@ -119,7 +125,7 @@ class CorruptionCheck:
         answers: dict[int, MemberHash | Status] = {}
 
         async def ask(member: int) -> None:
-            deadline = trio.current_time() + config.COMPARISON_TIMEOUT_S
+            deadline = trio.current_time() + COMPARISON_TIMEOUT_S
             try:
                 if member == self._node.raft.node_id:
                     found = await self.hash(revision, deadline)
@@ -142,7 +148,7 @@ class CorruptionCheck:
         for member, verdict in found.items():
             if verdict != AGREES or member in known:
                 try:
-                    await self._alarms.judge(member, verdict, trio.current_time() + config.ALARM_CALL_S)
+                    await self._alarms.judge(member, verdict, trio.current_time() + ATTEMPT_S)
                 except Status as failed:
                     log.warning("could not deliver a verdict to a member", reason=failed.text)
 
@@ -170,7 +176,7 @@ class CorruptionCheck:
             while not found:
                 began = trio.current_time()
                 await run_read(self._node.read, read)
-                await trio.sleep(config.COMPARISON_PAUSES * (trio.current_time() - began))
+                await trio.sleep(COMPARISON_PAUSES * (trio.current_time() - began))
                 read = Read(step, linearizable=False, cost=Cost.SCAN, internal=True, deadline=deadline)
         return found[0]
 
@@ -187,7 +193,7 @@ class CorruptionCheck:
         """Fetch another member's data whenever this member's differs."""
         node, alarms = self._node, self._alarms
         while True:
-            await trio.sleep(config.REPAIR_CHECK_S)
+            await trio.sleep(INTERVAL_S)
             if self._has_damage and alarms.own_data.verdict != DIFFERS:
                 await alarms.judge(node.raft.node_id, DIFFERS, math.inf)
             if alarms.own_data.verdict != DIFFERS:

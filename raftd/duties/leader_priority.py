@@ -7,6 +7,7 @@ so that a new leader already knows who has been stable.
 import math
 from collections import deque
 from dataclasses import dataclass, field
+from typing import Final
 
 import trio
 
@@ -14,9 +15,18 @@ from raftd import config
 from raftd.core.progress import ProgressState
 from raftd.node.node import Node
 from raftd.peers.links import PeerLinks
+from raftd.shared.limits import CHECK_S
 from raftd.shared.log import get_logger
 
 log = get_logger()
+
+PRIORITY_STABLE_S: Final = 10.0
+"""A member must have been healthy for this long before the leader hands over to it."""
+FLAPPING_FAILURES: Final = 3
+FLAPPING_S: Final = 3600.0
+"""The leader does not hand over to a member that has failed this often within this time."""
+CHECKS_BETWEEN_FAILURES: Final = 4
+"""Failures with fewer healthy checks between them count as one."""
 
 
 @dataclass(slots=True)
@@ -25,7 +35,7 @@ class Health:
 
     arrivals: int = 0
     healthy_since: float = math.inf
-    failures: deque[float] = field(default_factory=lambda: deque(maxlen=config.FLAPPING_FAILURES))
+    failures: deque[float] = field(default_factory=lambda: deque(maxlen=FLAPPING_FAILURES))
     logged_failure: float | None = None
     """The latest failure when its flapping was last logged."""
 
@@ -34,16 +44,16 @@ class Health:
             self.healthy_since = min(self.healthy_since, now)
             return
         # One outage shows in several ways, and a member that is catching up comes and goes.
-        if now - self.healthy_since >= config.PRIORITY_CHECK_S * config.CHECKS_BETWEEN_FAILURES:
+        if now - self.healthy_since >= CHECK_S * CHECKS_BETWEEN_FAILURES:
             self.failures.append(now)
         self.healthy_since = math.inf
 
     def is_flapping(self, now: float) -> bool:
-        return len(self.failures) == self.failures.maxlen and now - self.failures[0] < config.FLAPPING_S
+        return len(self.failures) == self.failures.maxlen and now - self.failures[0] < FLAPPING_S
 
     def is_stable(self, now: float) -> bool:
         """True if it has been healthy for a while, and is not flapping."""
-        return now - self.healthy_since >= config.PRIORITY_STABLE_S and not self.is_flapping(now)
+        return now - self.healthy_since >= PRIORITY_STABLE_S and not self.is_flapping(now)
 
 
 class LeaderPriority:
@@ -64,7 +74,7 @@ class LeaderPriority:
     async def run(self) -> None:
         """Run until cancelled."""
         while True:
-            await trio.sleep(config.PRIORITY_CHECK_S)
+            await trio.sleep(CHECK_S)
             ready = self._check_health()
             now, priorities = trio.current_time(), self._links.priorities()
             preferred = [it for it in ready if priorities[it] > self._priority]
@@ -125,7 +135,7 @@ class LeaderPriority:
                 member=f"{member:x}",
                 name=self._node.name_of(member),
                 failures=len(health.failures),
-                retry_in_s=round(health.failures[0] + config.FLAPPING_S - now),
+                retry_in_s=round(health.failures[0] + FLAPPING_S - now),
             )
 
     async def _hand_over(self, member: int) -> None:

@@ -8,10 +8,10 @@ late, but never early.
 """
 
 from collections.abc import Sequence
+from typing import Final
 
 import trio
 
-from raftd import config
 from raftd.core.messages import Entry, EntryKind
 from raftd.duties.lease_countdown import LeaseCountdown
 from raftd.kv.schema.lease_rows import Lease, LeaseChange
@@ -21,10 +21,14 @@ from raftd.node.node import Node
 from raftd.node.proposals import Refusal, execute
 from raftd.node.read import Budget, Cost, Read, read_nothing, run_read
 from raftd.shared.errors import Status
+from raftd.shared.limits import RETRY_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import session_pb2
 
 log = get_logger()
+
+MAX_EXPIRED_LEASES: Final = 256
+"""Leases revoked by one command, and heap entries examined between two yields."""
 
 
 class Leases:
@@ -137,7 +141,7 @@ class Leases:
             await run_read(self._node.read, Read(load, cost=Cost.SCAN, internal=True))
         except Status as refused:
             log.warning("the leases could not be read yet", reason=str(refused))
-            await trio.sleep(config.EXPIRY_RETRY_S)
+            await trio.sleep(RETRY_S)
             return None
         # No lease could be renewed while loading, so add that time. Cluster time may go back in a new term.
         loaded[0].postpone(max(0, self._node.cluster_time_ms() - now_ms))
@@ -165,7 +169,7 @@ class Leases:
                 with trio.move_on_after((due_ms - now_ms) / 1000):
                     await changed.wait()
                 continue
-            due = clock.take_due(now_ms, config.MAX_EXPIRED_LEASES)
+            due = clock.take_due(now_ms, MAX_EXPIRED_LEASES)
             if due:
                 await self._expire(clock, due, self._term)
             else:
@@ -178,7 +182,7 @@ class Leases:
         command = single(Kind.LEASE_EXPIRE, expiry.SerializeToString())
         answer = await execute(self._node, command)
         if isinstance(answer, Refusal):
-            with trio.move_on_after(config.EXPIRY_RETRY_S):
+            with trio.move_on_after(RETRY_S):
                 await self._node.soft_state_changed.wait()
             clock.put_back(due, self._node.cluster_time_ms())
         else:

@@ -3,15 +3,16 @@ caught up, and keeps the cluster's format level current."""
 
 import math
 import random
-from collections.abc import Callable, Collection
 from contextlib import suppress
 from dataclasses import replace
+from typing import Final
 
 import trio
 
 from raftd import config
 from raftd.core.progress import ProgressState
 from raftd.core.proposal import ChangeInProgress, NotLeader, Overloaded, Proposed
+from raftd.duties.alarms import Alarms
 from raftd.duties.member_rules import Situation, changed
 from raftd.kv.schema.log_entry import COMMANDS_FORMAT
 from raftd.node.membership import Membership
@@ -19,6 +20,7 @@ from raftd.node.node import Node
 from raftd.peers.links import PeerLinks
 from raftd.shared import errors
 from raftd.shared.errors import NOT_DONE_OUTCOME, UNKNOWN_OUTCOME, Status
+from raftd.shared.limits import CAUGHT_UP_ENTRIES, INTERVAL_S, REQUEST_TIMEOUT_S, RETRY_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
 from raftd.shared.tasks.events import any_of
@@ -28,6 +30,8 @@ from raftd.store.meta.membership import encode_membership
 
 log = get_logger()
 
+PROMOTION_CHECK_S: Final = 0.2
+
 
 class MemberChanges:
     def __init__(
@@ -35,13 +39,11 @@ class MemberChanges:
         node: Node,
         membership: Membership,
         links: PeerLinks,
+        alarms: Alarms,
         election_timeout_ms: int,
         replace_after_s: float = 0.0,
     ) -> None:
-        self.corrupt: Callable[[], Collection[int]] = tuple
-        """Returns the members that have a CORRUPT alarm."""
-        self.lack_space: Callable[[], Collection[int]] = tuple
-        """Returns the members that must not be promoted yet because they are out of space."""
+        self._alarms = alarms
         self._node = node
         self._membership = membership
         self._links = links
@@ -60,11 +62,11 @@ class MemberChanges:
     async def _record_format(self) -> None:
         """Replicate the format that the members have announced, for leaders that have not seen them all."""
         while True:
-            with trio.move_on_after(config.FORMAT_CHECK_S if self._node.leads else math.inf):
+            with trio.move_on_after(INTERVAL_S if self._node.leads else math.inf):
                 await self._node.soft_state_changed.wait()
             if self._with_format() == self._membership.cluster or self._links.too_old_for_changes():
                 continue
-            deadline = trio.current_time() + config.PROMOTION_TIMEOUT_S
+            deadline = trio.current_time() + REQUEST_TIMEOUT_S
             with suppress(Status):  # the next check tries again
                 async with self._changing:
                     await self._wait_for_last_change(deadline)
@@ -90,12 +92,12 @@ class MemberChanges:
             if not joining:
                 await changed.wait()
                 continue
-            await trio.sleep(config.PROMOTION_CHECK_S)
+            await trio.sleep(PROMOTION_CHECK_S)
             for member_id in joining if self._node.leads else ():
                 if member_id in self._caught_up():
                     promote = peer_pb2.MemberChange(action=peer_pb2.MemberChange.PROMOTE, id=member_id)
                     try:
-                        await self.execute(promote, trio.current_time() + config.PROMOTION_TIMEOUT_S)
+                        await self.execute(promote, trio.current_time() + REQUEST_TIMEOUT_S)
                     except Status as failed:
                         log.warning(
                             "a member is not promoted yet",
@@ -153,12 +155,12 @@ class MemberChanges:
         new_id = random.SystemRandom().getrandbits(64) or 1
         silent_ms = {it.node_id: it.ticks_since_contact * config.TICK_MS for it in followers}
         for member_id, asked_at in self._asked_at.items():
-            # It asks once per JOIN_TIMEOUT_S, so its silence begins when the next request is due.
-            overdue_s = trio.current_time() - asked_at - config.JOIN_TIMEOUT_S
+            # It asks once per REQUEST_TIMEOUT_S, so its silence begins when the next request is due.
+            overdue_s = trio.current_time() - asked_at - REQUEST_TIMEOUT_S
             silent_ms[member_id] = min(silent_ms.get(member_id, 0), int(overdue_s * 1000))
         reachable = [self._node.raft.node_id, *in_contact]
         return Situation(
-            reachable, self._caught_up(), new_id, silent_ms, self._replace_after_ms, self.corrupt()
+            reachable, self._caught_up(), new_id, silent_ms, self._replace_after_ms, self._alarms.corrupt()
         )
 
     def _caught_up(self) -> list[int]:
@@ -167,9 +169,9 @@ class MemberChanges:
             follower.node_id
             for follower in status.followers
             if follower.state is ProgressState.REPLICATE
-            and follower.node_id not in self.lack_space()
+            and follower.node_id not in self._alarms.raised()
             and follower.ticks_since_contact < self._election_timeout_ticks
-            and status.commit_index - follower.match_index < config.CAUGHT_UP_ENTRIES
+            and status.commit_index - follower.match_index < CAUGHT_UP_ENTRIES
         ]
 
     def _check_releases(self) -> None:
@@ -212,5 +214,5 @@ class MemberChanges:
         with trio.move_on_at(deadline):
             while self._node.leads:
                 self._node.transfer_leadership()
-                with trio.move_on_after(config.TRANSFER_RETRY_S):
+                with trio.move_on_after(RETRY_S):
                     await self._node.soft_state_changed.wait()

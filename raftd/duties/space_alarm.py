@@ -1,7 +1,29 @@
 """etcd's NOSPACE alarm: decides whether this member is out of space."""
 
+from typing import Final
+
 from raftd import config
+from raftd.shared.limits import MIB
 from raftd.store import Space
+
+SPARE_DISK_BYTES: Final = 128 * MIB
+"""This much of it must be free on the file system: the log cannot use the tables' free pages, and a large
+value does not fit into scattered ones."""
+SPARE_DISK_DIVISOR: Final = 16
+"""On a small disk, it is the disk size divided by this."""
+SPACE_REGAINED_SHARE: Final = 0.9
+"""NOSPACE is cleared when the member is back below this share of its limits."""
+SPACE_CHECK_S: Final = 1.5
+"""How often a member checks its space and reports to the leader. In this time, a fast disk fills less than
+RESERVED_BYTES. When space is low, it checks more often."""
+SPACE_CHECK_MIN_S: Final = 0.05
+COMPACT_AT_SHARE: Final = 0.8
+"""Without a retention, history is compacted when the data reaches this share of the quota, or of the space
+that is left for a copy of it."""
+COMPACT_GROWTH_SHARE: Final = 0.1
+"""It is compacted again only after the data has grown by this share, or by less when close to NOSPACE."""
+WRITE_STALL_S: Final = 4.0
+"""How long writes wait for a compaction to make room, before NOSPACE is raised. Less than their timeout."""
 
 
 class SpaceAlarm:
@@ -29,16 +51,14 @@ class SpaceAlarm:
         was_raised = self._lacks_space and not self.is_reclaiming
         if not self._lacks_space:
             self._lacking_since = now
-        share = config.SPACE_REGAINED_SHARE if self._lacks_space else 1.0
+        share = SPACE_REGAINED_SHARE if self._lacks_space else 1.0
         self._lacks_space = (
             space.used_bytes > share * self.quota_bytes
             or share * space.available_bytes < _reserved_bytes(space)
             or share * space.free_bytes < _spare_disk_bytes(space)
         )
         may_help = can_compact and not was_raised and space.free_bytes >= _spare_disk_bytes(space)
-        self.is_reclaiming = (
-            self._lacks_space and may_help and now < self._lacking_since + config.WRITE_STALL_S
-        )
+        self.is_reclaiming = self._lacks_space and may_help and now < self._lacking_since + WRITE_STALL_S
 
     def headroom_bytes(self, space: Space) -> int:
         """Return how much the data can grow before the alarm is raised; negative beyond that."""
@@ -54,18 +74,18 @@ class SpaceAlarm:
         if space.free_bytes < _spare_disk_bytes(space):
             return False  # freed pages do not return to the disk, so compacting would not help
         is_short = (
-            space.used_bytes > config.COMPACT_AT_SHARE * self.quota_bytes
-            or space.used_bytes > config.COMPACT_AT_SHARE * (space.available_bytes - _reserved_bytes(space))
+            space.used_bytes > COMPACT_AT_SHARE * self.quota_bytes
+            or space.used_bytes > COMPACT_AT_SHARE * (space.available_bytes - _reserved_bytes(space))
         )
-        growth_bytes = min(config.COMPACT_GROWTH_SHARE * least_bytes, self.headroom_bytes(space) / 2)
+        growth_bytes = min(COMPACT_GROWTH_SHARE * least_bytes, self.headroom_bytes(space) / 2)
         return self._lacks_space or (is_short and space.used_bytes - least_bytes >= growth_bytes)
 
     def check_after_s(self, space: Space) -> float:
         """Return the delay until the next check: less than a fast disk needs to fill half the remaining
         space."""
         available_bytes = min(space.free_bytes, space.available_bytes, self.quota_bytes - space.used_bytes)
-        soon_s = config.SPACE_CHECK_S * available_bytes / (2 * config.RESERVED_BYTES)
-        return min(config.SPACE_CHECK_S, max(soon_s, config.SPACE_CHECK_MIN_S))
+        soon_s = SPACE_CHECK_S * available_bytes / (2 * config.RESERVED_BYTES)
+        return min(SPACE_CHECK_S, max(soon_s, SPACE_CHECK_MIN_S))
 
     def set_manually(self, *, raised: bool) -> None:
         """Raise or clear the alarm for an operator. After it is cleared, the next `update` raises it again
@@ -80,4 +100,4 @@ def _reserved_bytes(space: Space) -> int:
 
 
 def _spare_disk_bytes(space: Space) -> int:
-    return min(config.SPARE_DISK_BYTES, space.disk_bytes // config.SPARE_DISK_DIVISOR)
+    return min(SPARE_DISK_BYTES, space.disk_bytes // SPARE_DISK_DIVISOR)

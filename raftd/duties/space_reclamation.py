@@ -17,6 +17,7 @@ from raftd.node.node import Node
 from raftd.node.read import Cost, Read, read_nothing, run_read
 from raftd.peers.links import PeerLinks
 from raftd.shared.errors import Status
+from raftd.shared.limits import ATTEMPT_S, SLOW_INTERVAL_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb.peer_pb2 import ReclaimReply, ReclaimRequest
 from raftd.snapshots.defragmenter import Defragmenter
@@ -105,7 +106,7 @@ class SpaceReclamation:
     async def _defragment_when_fragmented(self) -> None:
         since = math.inf
         while True:
-            await trio.sleep(min(config.FRAGMENTATION_CHECK_S, self._defragment_after_s))
+            await trio.sleep(min(SLOW_INTERVAL_S, self._defragment_after_s))
             space, now = await trio.to_thread.run_sync(self._store.space), trio.current_time()
             since = min(since, now) if is_fragmented(space) else math.inf
             if now >= since + self._defragment_after_s and await self._has_turn():
@@ -134,8 +135,8 @@ class SpaceReclamation:
         if leader is None or self._node.leads:
             return await self.answer(request)
         try:
-            return await self._links.reclaim(leader, request, trio.current_time() + config.RECLAIM_CALL_S)
+            return await self._links.reclaim(leader, request, trio.current_time() + 2 * ATTEMPT_S)
         except Status as failed:
             log.debug("could not ask the leader for space", reason=failed.text)
-            await trio.sleep(config.RECLAIM_CALL_S)  # a leader of an earlier release logs each attempt
+            await trio.sleep(2 * ATTEMPT_S)  # a leader of an earlier release logs each attempt
             return ReclaimReply()

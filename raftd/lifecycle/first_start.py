@@ -6,13 +6,13 @@ from typing import TypeVar
 
 import trio
 
-from raftd import config
 from raftd.backup.revision_bump import adopt_revision
 from raftd.lifecycle.repair import other_members
 from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import ClusterExists, Dial, Introductions, address_of
 from raftd.peers.joining import ask_to_join
 from raftd.peers.links import PeerIdentity, PeerLinks
+from raftd.shared.limits import REQUEST_TIMEOUT_S
 from raftd.shared.log import get_logger
 from raftd.shared.process.daemon import Daemon
 from raftd.snapshots.fetcher import SnapshotFetcher
@@ -140,7 +140,7 @@ async def _join(configuration: NodeConfiguration, store: Store, me: Member, dial
             others = {it.id: address_of(it.peer_urls[0]) for it in cluster.members if it.id != reply.id}
             links.set_peers(others, dict.fromkeys(others, ""), 0, ())
             fetcher.need(reply.leader, reply.members_index)
-            with trio.move_on_after(config.JOIN_TIMEOUT_S):
+            with trio.move_on_after(REQUEST_TIMEOUT_S):
                 await fetcher.is_ready.wait()
         nursery.cancel_scope.cancel()
 

@@ -12,6 +12,7 @@ import time
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
+from typing import Final
 
 from raftd import config
 from raftd.backup.revision_bump import bumped
@@ -30,6 +31,9 @@ from raftd.store.files.fence import boot_id
 from raftd.store.meta.membership import decode_membership, encode_membership
 
 log = get_logger()
+
+FORCE_RETRY_S: Final = 3600.0
+"""A refused --force-new-cluster may be tried again for this long, unless the machine reboots."""
 
 
 def force_new_cluster(store: Store) -> None:
@@ -116,7 +120,7 @@ def _is_retry(mark: Path) -> bool:
     the configuration of a stopped node must not act after the next power cut."""
     boot, _, refused_at = mark.read_text("ascii", "replace").partition(" ")
     is_this_boot = boot == boot_id() and refused_at.isdecimal()
-    return is_this_boot and 0 <= time.monotonic() - int(refused_at) < config.FORCE_RETRY_S
+    return is_this_boot and 0 <= time.monotonic() - int(refused_at) < FORCE_RETRY_S
 
 
 def _write_mark(mark: Path, content: str) -> None:

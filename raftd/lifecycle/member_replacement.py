@@ -10,10 +10,10 @@ from pathlib import Path
 
 import trio
 
-from raftd import config
 from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import Dial, address_of
 from raftd.peers.joining import ask_members
+from raftd.shared.limits import REQUEST_TIMEOUT_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
 from raftd.store.salvage import member_id_of, schedule_wipe
@@ -49,7 +49,7 @@ async def replaced(
         log.warning(
             EVENT, reason=f"run `clientctl member replace {configuration.name}`, or upgrade the leader"
         )
-        await trio.sleep(config.JOIN_TIMEOUT_S)
+        await trio.sleep(REQUEST_TIMEOUT_S)
     await trio.to_thread.run_sync(schedule_wipe, directory)
     log.warning("this member restarts without its old data", member=f"{reply.id:x}")
     return replace(configuration, initial_cluster_state="existing", restore=None)

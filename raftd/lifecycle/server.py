@@ -1,6 +1,5 @@
 """Wires a node to its services and background tasks, runs them, and shuts them down gracefully."""
 
-import math
 import random
 from functools import partial
 
@@ -26,6 +25,7 @@ from raftd.monitoring.metrics import NodeMetrics
 from raftd.monitoring.report import Reporter
 from raftd.node.membership import Membership, read_members
 from raftd.node.node import Node
+from raftd.node.slow_work import SlowWork
 from raftd.node.writer_link import WriterThread
 from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import address_of
@@ -53,7 +53,9 @@ from raftd.services.unary_gets import UnaryGets
 from raftd.services.watch import Watch
 from raftd.services.writes import Writes
 from raftd.shared import limits
+from raftd.shared.admission.admission import FairAdmission
 from raftd.shared.errors import Status
+from raftd.shared.frontend.backup_age import BackupAge
 from raftd.shared.frontend.health import Health
 from raftd.shared.frontend.kv import KV
 from raftd.shared.frontend.lease import Lease
@@ -62,7 +64,7 @@ from raftd.shared.frontend.send_pacing import SendPacing
 from raftd.shared.gateway.application import Gateway
 from raftd.shared.gateway.client_port import ClientPort
 from raftd.shared.gateway.routes import routes
-from raftd.shared.limits import MIB
+from raftd.shared.limits import MIB, REQUEST_TIMEOUT_S, SHUTDOWN_STEP_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
 from raftd.shared.process.daemon import Daemon
@@ -141,6 +143,14 @@ class Server:
         self._links = self._peer_links(
             PeerIdentity(node_id, cluster.cluster_id, address, configuration.leader_priority)
         )
+        self.admission = FairAdmission(
+            Clients(
+                configuration.slow_request_s,
+                configuration.audit_log,
+                lambda call: self._authenticator.user_name(call),
+                self._load,
+            )
+        )
         self.node: Node = Node(
             _raft_config(configuration, node_id, cluster),
             recovered,
@@ -149,18 +159,20 @@ class Server:
             self._state_machine,
             self._links,
             random.Random(),
+            SlowWork(configuration.slow_apply_s),
+            self.admission.unsent,
+            self.membership.name_of,
         )
         self.node.applied.append(self.membership.applied)
-        self.node.name_of = self.membership.name_of
         self._update_peers()
+        self._make_duties()
+        self._make_data_checks()
+        self._make_client_paths()
+        self._make_link_duties()
+
+    def _make_duties(self) -> None:
+        configuration, store = self._config, self._store
         self._writes = Writes(self.node, self._links, configuration.election_timeout_ms, configuration.limits)
-        self._changes = MemberChanges(
-            self.node,
-            self.membership,
-            self._links,
-            configuration.election_timeout_ms,
-            configuration.auto_replace_after_s,
-        )
         self._compactor = Compactor(self.node, configuration.retention)
         self._leases = Leases(self.node, configuration.election_timeout_ms)
         self._renewals = KeepAliveForwarder(self.node, self._links, self._leases, renew=True)
@@ -171,13 +183,6 @@ class Server:
         self._fetcher = SnapshotFetcher(store, self._links)
         self.node.needs_snapshot = self._fetcher.need
         self._defragmenter = Defragmenter(self.node, store, self._links, self._fetcher)
-        self._make_data_checks()
-        hub = self._publisher.hub
-        self.metrics = NodeMetrics(
-            self.node, store, self._links, hub, security, self.membership, self._fetcher, self._alarms
-        )
-        self._make_client_paths()
-        self._make_link_duties()
 
     def _make_link_duties(self) -> None:
         timeout_ms = self._config.election_timeout_ms
@@ -192,7 +197,8 @@ class Server:
         space_alarm = SpaceAlarm(min(self._config.quota_bytes, store.capacity_bytes))
         compacts = self._config.auto_compaction_retention is None
         self._alarms = Alarms(node, links, store, space_alarm, compacts=compacts)
-        self._changes.lack_space, self._changes.corrupt = self._alarms.raised, self._alarms.corrupt
+        timeout_ms, replace_after_s = self._config.election_timeout_ms, self._config.auto_replace_after_s
+        self._changes = MemberChanges(node, self.membership, links, self._alarms, timeout_ms, replace_after_s)
         interval_s = self._config.corrupt_check_s
         self._comparison = CorruptionCheck(node, links, self._alarms, self._fetcher, store, interval_s)
         self._reporter = Reporter(self._config, node, self.membership, links, store, space_alarm)
@@ -208,18 +214,32 @@ class Server:
         )
 
     def _make_client_paths(self) -> None:
-        self.clients = self.metrics.traffic.clients = Clients(
-            self._config.slow_request_s, self._config.audit_log
-        )
-        self.clients.load = self._load
-        self.node.reads.slow_work.log.threshold_s = self._config.slow_apply_s or math.inf
         node, writes = self.node, self._writes
+        self.metrics = NodeMetrics(
+            node,
+            self._store,
+            self._links,
+            self._publisher.hub,
+            self._security,
+            self.membership,
+            self._fetcher,
+            self._alarms,
+            self.admission,
+        )
         self._pacing = SendPacing(limits.WATCH_SENDS_PER_TURN, trio.lowlevel.checkpoint)
         self._headers = headers = Headers(node, self.membership.cluster_id, node.raft.node_id)
         self._members = Cluster(node, self.membership, self._links, self._changes, writes, headers)
         self._streams = SessionStreams(node, writes, self._state_machine, headers, self.membership)
         self._session_writes = SessionWrites(node, self._links, writes, self._streams, headers)
         self._gets = UnaryGets(node, writes, headers, self._quorum_round_trip_s)
+        self._unary = Unary(node, writes, self._session_writes, headers)
+        self._authenticator = Authenticator(
+            node,
+            self._state_machine,
+            self._unary,
+            self._token_renewals,
+            self.admission.clients.forget_callers,
+        )
         self._watch = Watch(
             node,
             self._publisher,
@@ -245,7 +265,7 @@ class Server:
     async def run(self, daemon: Daemon, monitoring: Monitoring) -> None:
         """Serve until asked to stop, then shut down gracefully."""
         services = self._services()
-        gateway = Gateway(routes(services), monitoring.health, self._config.host_whitelist, self.clients)
+        gateway = Gateway(routes(services), monitoring.health, self._config.host_whitelist)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.node.run)
             daemon.why_not_alive = lambda: why_not_alive(self._store, self.node)
@@ -255,7 +275,7 @@ class Server:
                 *(*duties, self._renewals, self._ttl_queries, self._publisher, self._pacing),
                 *(self._copies, self._fetcher, self._defragmenter, self._reclamation, self._token_renewals),
                 *(self._reporter, self._session_writes, self._gets, self._priority, self._timer_advice),
-                self.clients,
+                self.admission,
             ):
                 nursery.start_soon(supervise, part.run, is_fatal_store_error)
             self._peer_service.parts = MemberParts(
@@ -278,8 +298,8 @@ class Server:
                     serve,
                     application=ClientPort(gateway, monitoring),
                     guard=self._security.clients,
-                    unsent=self.node.reads.send_buffers,
-                    grace_s=config.SHUTDOWN_DRAIN_S,
+                    admission=self.admission,
+                    grace_s=2 * SHUTDOWN_STEP_S,
                     traffic=self.metrics.traffic,
                     receive_bytes=max(RECEIVE_BYTES, self._config.limits.max_request_bytes + MIB),
                 )
@@ -296,7 +316,7 @@ class Server:
                 else:
                     self.node.is_removed = True
                     await trio.sleep(config.SHUTDOWN_SETTLE_S)  # let the removal's reply go out
-                gateway.stop(config.SHUTDOWN_DRAIN_S)
+                gateway.stop(2 * SHUTDOWN_STEP_S)
                 serving.cancel_scope.cancel()  # drains
             nursery.cancel_scope.cancel()
 
@@ -324,12 +344,12 @@ class Server:
             ):
                 return
             try:
-                await self._members.change(change, trio.current_time() + config.JOIN_TIMEOUT_S)
+                await self._members.change(change, trio.current_time() + REQUEST_TIMEOUT_S)
                 log.info("the cluster knows this member's new addresses")
                 return
             except Status as failed:
                 log.warning("the cluster does not know this member's new addresses yet", reason=failed.text)
-                await trio.sleep(config.JOIN_TIMEOUT_S)
+                await trio.sleep(REQUEST_TIMEOUT_S)
 
     def _update_peers(self) -> None:
         """Update the peer links to the current membership. Stops serving if this node is no longer a
@@ -350,7 +370,7 @@ class Server:
         node = self.node
         headers = self._headers
         state_machine = self._state_machine
-        unary = Unary(node, self._writes, self._session_writes, headers)
+        unary, backup_age = self._unary, BackupAge()
         queues = KeyQueues(unary, state_machine, self._publisher)
         backend = NodeBackend(
             node,
@@ -363,17 +383,17 @@ class Server:
             headers,
         )
         alarms = AlarmCalls(self._alarms, self._links, self.membership, self._writes, node.raft.node_id)
-        table = self._leader_table(alarms)
+        table = self._leader_table(alarms, backup_age)
         services = [
-            KV(backend, backend.kv_starts).service(),
-            Lease(backend, backend.lease_starts).service(),
+            KV(backend).service(),
+            Lease(backend).service(),
             Lock(queues).service(),
             Election(queues).service(),
             self._watch.service(),
             self._streams.service(),
             table.service(),
             self._members.service(),
-            Usage(self.clients, unary, state_machine, table.backup_age).service(),
+            Usage(self.admission, unary, state_machine, backup_age).service(),
             Maintenance(
                 node,
                 self._writes,
@@ -385,18 +405,13 @@ class Server:
                 self._defragmenter.defragment,
                 self._security.warnings,
             ).service(),
+            Auth(node, self._authenticator, unary, self._token_renewals, headers, backup_age).service(),
         ]
-        authenticator = Authenticator(node, state_machine, unary, self._token_renewals)
-        self.clients.user_of = authenticator.user_name
-        authenticator.policy_changed = self.clients.forget_callers
-        auth = Auth(node, authenticator, unary, self._token_renewals, headers)
-        auth.backup_age = table.backup_age
-        services.append(auth.service())
-        services = [authenticator.guarded(service) for service in services]
+        services = [service.wrapped(self._authenticator.guarded) for service in services]
         return with_reflection([*services, Health(node, services, lambda: node.leaving).service()])
 
-    def _leader_table(self, alarms: AlarmCalls) -> LeaderTable:
-        table = LeaderTable(
+    def _leader_table(self, alarms: AlarmCalls, backup_age: BackupAge) -> LeaderTable:
+        return LeaderTable(
             self.node,
             self.membership,
             self._history,
@@ -404,10 +419,10 @@ class Server:
             self._counters,
             alarms.raised,
             self._quorum_round_trip_s,
+            self._security,
+            backup_age,
             self._reporter.report,
         )
-        table.warnings, table.revocation_lists = self._security.warnings, self._security.revocation_lists
-        return table
 
     def _load(self) -> dict[str, object]:
         """Return what else may explain a slow request."""
@@ -434,11 +449,11 @@ class Server:
         log.info(event, name=self._config.name, role=self.node.soft_state.role.value)
         if self.node.leads and len(self.node.raft.voters) > 1:
             self.node.transfer_leadership(self._priority.successor())
-            with trio.move_on_after(config.SHUTDOWN_TRANSFER_S):
+            with trio.move_on_after(SHUTDOWN_STEP_S):
                 while self.node.soft_state.leader in (None, self.node.raft.node_id):
                     await self.node.soft_state_changed.wait()
             await trio.sleep(config.SHUTDOWN_SETTLE_S)
-        with trio.move_on_after(config.SHUTDOWN_WATCHES_S):
+        with trio.move_on_after(SHUTDOWN_STEP_S / 4):
             await self._watch.hand_over()
 
     async def _report_status(self, daemon: Daemon) -> None:

@@ -9,10 +9,10 @@ directory closed.
 import time
 from contextlib import closing, suppress
 from functools import partial
+from typing import Final
 
 import trio
 
-from raftd import config
 from raftd.backup.restore import restore, restored_from
 from raftd.backup.revision_bump import bump_as_adopted, proposed_revision
 from raftd.kv import TABLES
@@ -29,7 +29,9 @@ from raftd.options import NodeConfiguration
 from raftd.peers.bootstrap import Introductions, address_of
 from raftd.security import Security
 from raftd.services.peer import PeerService
-from raftd.shared.limits import LARGE_MESSAGE_BYTES_MAX
+from raftd.shared.admission.unsent import UnsentBytes
+from raftd.shared.budgets import STALL_S
+from raftd.shared.limits import CHECK_S, LARGE_MESSAGE_BYTES_MAX, POLL_S
 from raftd.shared.log import get_logger
 from raftd.shared.process.allocator import release_memory
 from raftd.shared.process.daemon import EXIT_FAILURE, EXIT_OK, Daemon
@@ -43,6 +45,11 @@ from raftd.store.limits import LOG_DISK_DIVISOR
 from raftd.store.snapshot import is_ready
 
 log = get_logger()
+
+UNFLUSHED_QUOTA_DIVISOR: Final = 16
+"""Space is measured only in flushed tables, so at most the quota divided by this stays unflushed."""
+MAX_NAMED_PROBLEMS: Final = 3
+"""How many problems of a damaged directory are listed in its one-line error."""
 
 
 async def run(configuration: NodeConfiguration, daemon: Daemon) -> int:
@@ -70,7 +77,7 @@ async def _stop_if_replaced(directory: PinnedDirectory, daemon: Daemon, scope: t
     with scope:
         with suppress(DirectoryReplaced):  # `_run_in` reports it
             while True:
-                await trio.sleep(config.DIRECTORY_CHECK_S)
+                await trio.sleep(CHECK_S)
                 await trio.to_thread.run_sync(directory.check, abandon_on_cancel=True)
         daemon.shutdown_requested.set()
 
@@ -124,10 +131,10 @@ async def _run_once(
     restarts = has_snapshot or bool(damage.reason or damage.lost)
     restarts = restarts and not daemon.shutdown_requested.is_set()
     if restarts and node is not None:
-        for _ in range(config.READERS_POLLS):
+        for _ in range(int(STALL_S / 2 / POLL_S)):
             if node.has_left_store:
                 break
-            await trio.sleep(config.READERS_POLL_S)
+            await trio.sleep(POLL_S)
     if node is None or node.has_left_store:
         await trio.to_thread.run_sync(store.close)
         if node is not None and node.is_removed:
@@ -141,15 +148,17 @@ async def _run_once(
 
 
 def _open_store(configuration: NodeConfiguration) -> Store:
-    store = Store.open(configuration.directory, tables=TABLES)
-    store.trimming.kept_entries = configuration.snapshot_count
-    quota_share = configuration.quota_bytes // config.UNFLUSHED_QUOTA_DIVISOR
-    store.max_unflushed_bytes = min(store.max_unflushed_bytes, quota_share)
+    store = Store.open(
+        configuration.directory,
+        tables=TABLES,
+        kept_entries=configuration.snapshot_count,
+        max_unflushed_bytes=configuration.quota_bytes // UNFLUSHED_QUOTA_DIVISOR,
+    )
     try:
         store.trimming.max_bytes = min(store.trimming.max_bytes, store.space().disk_bytes // LOG_DISK_DIVISOR)
         store.claim(_member_name(configuration, store), configuration.initial_cluster_token)
         if configuration.verify_data and (problems := verify(store).problems):
-            raise StoreRefused("; ".join(problem.text for problem in problems[: config.MAX_NAMED_PROBLEMS]))
+            raise StoreRefused("; ".join(problem.text for problem in problems[:MAX_NAMED_PROBLEMS]))
         _upgrade(store)
         if configuration.restore is not None:
             restore(store, configuration.restore, configuration.bump_revision)
@@ -241,11 +250,14 @@ async def _serve_as_member(
             urls = [address_of(url) for url in configuration.listen_metrics_urls]
             log.info("serving metrics", on=await nursery.start(monitoring.pages.serve, urls))
         addresses = [address_of(url) for url in configuration.listen_peer_urls]
+        unsent = UnsentBytes()
+        nursery.start_soon(unsent.run)
         # No grace period: when this is cancelled, the node has already stopped.
         serve_members = partial(
             serve,
             guard=security.peers,
             grace_s=0.0,
+            admission=unsent,
             receive_bytes=LARGE_MESSAGE_BYTES_MAX,
             priority=Priority.OPERATIONS,
         )

@@ -4,24 +4,24 @@ Only a hung disk or a stalled event loop fails it. A node without a leader or a 
 """
 
 import time
+from typing import Final
 
 import trio
 
-from raftd import config
 from raftd.node.node import Node
 from raftd.store import Store
+
+SYNC_OVERDUE_S: Final = 10.0
+TURN_OVERDUE_S: Final = 10.0
+"""A node takes a turn at least every three heartbeats."""
 
 
 def why_not_alive(store: Store, node: Node | None) -> str:
     """Return why the node should be restarted, or an empty string. `node` is None until the cluster has
     formed. Call this on the Trio thread."""
     began = store.commit_began_s
-    if began is not None and (took_s := time.monotonic() - began) > config.SYNC_OVERDUE_S:
+    if began is not None and (took_s := time.monotonic() - began) > SYNC_OVERDUE_S:
         return f"the disk hangs: a sync has been running for {took_s:.0f} s"
-    if (
-        node is not None
-        and node.runs
-        and (idle_s := trio.current_time() - node.turned_at) > config.TURN_OVERDUE_S
-    ):
+    if node is not None and node.runs and (idle_s := trio.current_time() - node.turned_at) > TURN_OVERDUE_S:
         return f"the node has made no turn for {idle_s:.0f} s"
     return ""

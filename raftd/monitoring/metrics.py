@@ -16,6 +16,7 @@ from raftd.node.membership import Membership
 from raftd.node.node import Node
 from raftd.peers.links import PeerLinks
 from raftd.security import Security
+from raftd.shared.admission.admission import FairAdmission
 from raftd.shared.process.metrics import counter, counters, gauge, gauges, histogram, of_security, of_traffic
 from raftd.shared.transport.server.call_counters import Traffic
 from raftd.snapshots.fetcher import SnapshotFetcher
@@ -55,7 +56,9 @@ class NodeMetrics:
         membership: Membership,
         fetcher: SnapshotFetcher,
         alarms: Alarms,
+        admission: FairAdmission,
     ) -> None:
+        self._admission = admission
         self.traffic = Traffic()
         """Updated by the client port's server."""
         self._node = node
@@ -74,7 +77,7 @@ class NodeMetrics:
         yield from self._data()
         yield from self._clients()
         yield from of_security(self._security.counters())
-        yield from of_traffic(self.traffic)
+        yield from of_traffic(self.traffic, self._admission)
 
     def _server(self) -> Iterator[Metric]:
         state = self._node.soft_state

@@ -1,6 +1,7 @@
 """A node's report for `clientctl doctor`. It uses local state only, so it works without a quorum."""
 
 from collections import deque
+from typing import Final
 
 import trio
 
@@ -11,9 +12,14 @@ from raftd.node.membership import Membership
 from raftd.node.node import Node
 from raftd.options import NodeConfiguration
 from raftd.peers.links import PeerLinks
+from raftd.shared.limits import HOUSEKEEPING_S
 from raftd.shared.pb.table_pb2 import NodeReport
 from raftd.snapshots.compact_copy import missing_bytes
 from raftd.store import MemberRole, Store
+
+USAGE_SAMPLES: Final = 24 * 60
+USAGE_SAMPLES_MIN: Final = 10
+SYNC_SAMPLES: Final = 5
 
 DAY_S = 24 * 3600
 
@@ -34,14 +40,14 @@ class Reporter:
         self._links = links
         self._store = store
         self._alarm = alarm
-        self._usage: deque[tuple[float, int]] = deque(maxlen=config.USAGE_SAMPLES)
+        self._usage: deque[tuple[float, int]] = deque(maxlen=USAGE_SAMPLES)
         """The time and the used bytes of each sample."""
-        self._sync_counts = deque([self._count_syncs()], maxlen=config.SYNC_SAMPLES)
+        self._sync_counts = deque([self._count_syncs()], maxlen=SYNC_SAMPLES)
 
     async def run(self) -> None:
         """Sample disk usage and sync times, until cancelled."""
         while True:
-            await trio.sleep(config.REPORT_SAMPLE_S)
+            await trio.sleep(HOUSEKEEPING_S)
             space = await trio.to_thread.run_sync(self._store.space)
             self._usage.append((trio.current_time(), space.used_bytes))
             self._sync_counts.append(self._count_syncs())
@@ -84,7 +90,7 @@ class Reporter:
 
 def growth_per_day(usage: list[tuple[float, int]]) -> int:
     """Return the slower growth of the two halves of the samples, so that one bulk load is not a trend."""
-    if len(usage) < config.USAGE_SAMPLES_MIN:
+    if len(usage) < USAGE_SAMPLES_MIN:
         return 0
     first, middle, last = usage[0], usage[len(usage) // 2], usage[-1]
     return int(DAY_S * min((b[1] - a[1]) / (b[0] - a[0]) for a, b in ((first, middle), (middle, last))))

@@ -4,10 +4,10 @@ from collections import deque
 
 import trio
 
-from raftd.config import MAX_TERMS_REMEMBERED
 from raftd.core.messages import Entry
 from raftd.kv import StateMachine
 from raftd.kv.schema.log_entry import Applied
+from raftd.shared.limits import CACHE_ENTRIES
 from raftd.store import ReadTransaction
 
 
@@ -31,7 +31,7 @@ class ApplyProgress:
         self.compaction_pending = state_machine.compaction_pending(reader)
         self.compaction_ended_index = 0
         """The entry that finished the last compaction since this process started."""
-        self._terms: deque[tuple[int, int]] = deque([(applied_index, applied_term)], MAX_TERMS_REMEMBERED)
+        self._terms: deque[tuple[int, int]] = deque([(applied_index, applied_term)], CACHE_ENTRIES)
         """The first index and the term of each of the most recently applied terms."""
         self._unflushed: deque[tuple[int, int]] = deque()
         """Index and last revision of each unflushed entry that created revisions."""

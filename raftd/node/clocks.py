@@ -6,10 +6,10 @@ from contextlib import contextmanager
 
 import trio
 
-from raftd.config import QUORUM_LOST_TIMEOUTS
 from raftd.core.config import RaftConfig
 from raftd.core.messages import Entry
 from raftd.kv.schema.log_entry import decode_payload
+from raftd.shared.limits import LEADERLESS_TIMEOUTS
 
 
 class TurnClock:
@@ -113,7 +113,7 @@ class QuorumWatch:
     """Distinguishes a lost quorum from an election by how long the node has been without a leader."""
 
     def __init__(self, config: RaftConfig) -> None:
-        self._patience_s = QUORUM_LOST_TIMEOUTS * config.election_timeout_ticks * config.tick_ms / 1000
+        self._patience_s = LEADERLESS_TIMEOUTS * config.election_timeout_ticks * config.tick_ms / 1000
         self._lost_at = math.inf
         self._scopes: set[trio.CancelScope] = set()
 

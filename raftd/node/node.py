@@ -12,11 +12,10 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
-from typing import Any, NoReturn, Protocol
+from typing import Any, Final, NoReturn, Protocol
 
 import trio
 
-from raftd.config import REPLICAS_POLL_S
 from raftd.core.config import RaftConfig
 from raftd.core.messages import Entry, EntryKind, Envelope, Message
 from raftd.core.proposal import ChangeInProgress, NotLeader, Overloaded, Proposed
@@ -40,7 +39,9 @@ from raftd.node.policy_replay import PolicyReplay
 from raftd.node.proposals import Proposals, Submission
 from raftd.node.read import Read
 from raftd.node.read_scheduler import ReadScheduler
+from raftd.node.slow_work import SlowWork
 from raftd.node.writer_link import Report, StartWriter, WriterLink
+from raftd.shared.admission.unsent import UnsentBytes
 from raftd.shared.log import get_logger
 from raftd.store import (
     AppliedEntries,
@@ -55,6 +56,8 @@ from raftd.store import (
 )
 
 log = get_logger()
+
+REPLICAS_POLL_S: Final = 0.002
 
 LOST_TEXT = (
     "this member has lost entries of the log that it had acknowledged: its data directory is an older copy, "
@@ -118,16 +121,13 @@ class Node:
         state_machine: StateMachine,
         links: Links,
         seed: random.Random,
+        slow_work: SlowWork | None = None,
+        unsent: UnsentBytes | None = None,
+        name_of: Callable[[int], str] = "{:x}".format,
     ) -> None:
-        self.raft = Raft(
-            raft_config,
-            seed,
-            recovered.hard_state,
-            recovered.base_index,
-            recovered.base_term,
-            recovered.entries,
-            recovered.applied_index,
-        )
+        log_state = recovered.hard_state, recovered.base_index, recovered.base_term, recovered.entries
+        self.raft = Raft(raft_config, seed, *log_state, recovered.applied_index)
+        self.name_of = name_of
         self.state_machine = state_machine
         self._store = store
         self._links = links
@@ -149,10 +149,14 @@ class Node:
         self._writer = WriterLink(start_writer, self._turn_now)
         self.proposals = Proposals(self._evaluator, recovered.applied_index, self.tables.flushed_revision)
         self.reads = ReadScheduler(
-            store, self.tables, lambda read: self._writer.submit(WriteJob(read=read)), self._clock.wake
+            store,
+            self.tables,
+            lambda read: self._writer.submit(WriteJob(read=read)),
+            self._clock.wake,
+            slow_work or SlowWork(),
+            unsent or UnsentBytes(),
         )
         self._update_is_in_memory()
-        self.name_of: Callable[[int], str] = "{:x}".format
         self.applied: list[Callable[[Entry, Applied], None]] = []
         """Called on the Trio thread after each entry is applied."""
         self.before_apply: list[Callable[[WriteTransaction, Entry], None]] = []

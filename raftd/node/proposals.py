@@ -33,6 +33,7 @@ from raftd.kv.schema.log_entry import (
 )
 from raftd.kv.schema.write_set import one_by_one
 from raftd.shared import errors
+from raftd.shared.limits import COMMANDS_AT_ONCE
 from raftd.shared.session.kinds import Kind
 from raftd.shared.tasks.future import Future
 
@@ -49,7 +50,7 @@ class Refusal(Enum):
 class Submission:
     """A group of commands that finish together: `done` gets all their results, in order, or one refusal.
 
-    Several commands must fit in one entry (`config.MAX_ENTRY_…`). Only a single command may exceed that
+    Several commands must fit in one entry (`config.MAX_ENTRY_BYTES`). Only a single command may exceed that
     limit, so that no entry is too large for the peer links.
     """
 
@@ -130,7 +131,7 @@ class Proposals:
         """Queue a submission for the next entry, or refuse it at once if too much is pending."""
         count = len(submission.group.kinds)
         assert count == 1 or (
-            count <= config.MAX_ENTRY_COMMANDS and submission.size_bytes <= config.MAX_ENTRY_BYTES
+            count <= COMMANDS_AT_ONCE and submission.size_bytes <= config.MAX_ENTRY_BYTES
         ), f"{count} commands of {submission.size_bytes} bytes do not fit into an entry"
         # Leases must expire on time however many writes wait. The leader proposes one expiry at a time.
         is_urgent = submission.group.kinds[0] == Kind.LEASE_EXPIRE
@@ -293,7 +294,7 @@ class Proposals:
         for submission in self.waiting:
             count += len(submission.group.kinds)
             size_bytes += submission.size_bytes
-            if batch and (size_bytes > config.MAX_ENTRY_BYTES or count > config.MAX_ENTRY_COMMANDS):
+            if batch and (size_bytes > config.MAX_ENTRY_BYTES or count > COMMANDS_AT_ONCE):
                 break
             batch.append(submission)
         return batch

@@ -31,8 +31,11 @@ from raftd.node.read_executors import (
 )
 from raftd.node.slow_work import SlowWork
 from raftd.shared import errors
+from raftd.shared.admission.unsent import UnsentBytes
+from raftd.shared.budgets import OPERATIONS
 from raftd.shared.errors import Status
-from raftd.shared.transport.server.send_buffers import SendBuffers
+from raftd.shared.limits import RETRY_S
+from raftd.shared.session.limits import SERVER_LIMITS
 from raftd.store import CorruptRecord, Store
 
 
@@ -41,7 +44,13 @@ class ReadScheduler:
     `_waiting`, `_held`, an executor's queue or a running batch."""
 
     def __init__(
-        self, store: Store, tables: ApplyProgress, on_apply_thread: OnApplyThread, wake: Callable[[], None]
+        self,
+        store: Store,
+        tables: ApplyProgress,
+        on_apply_thread: OnApplyThread,
+        wake: Callable[[], None],
+        slow_work: SlowWork,
+        unsent: UnsentBytes,
     ) -> None:
         """`wake` asks the node for a turn, because `next_due_at` has changed."""
         self.pending = 0
@@ -53,9 +62,8 @@ class ReadScheduler:
         """True while clients' reads are refused, including those in flight. The apply thread may set it."""
         self.on_corruption: Callable[[CorruptRecord], None] = _raise
         """Called when a read meets a corrupt record. If it raises, the node ends."""
-        self.send_buffers = SendBuffers()
-        """The bytes of replies that clients have not received yet."""
-        self.slow_work = SlowWork()
+        self._unsent = unsent
+        self.slow_work = slow_work
         self.executors = ReadExecutors(store, on_apply_thread)
         self._tables = tables
         self._on_apply_thread = on_apply_thread
@@ -84,7 +92,7 @@ class ReadScheduler:
         for read in reads:
             if self.has_wrong_data and not read.internal:
                 read.done(Status(*errors.WRONG_DATA))
-            elif self.pending + read.count > config.MAX_PENDING_READS:
+            elif self.pending + read.count > OPERATIONS:
                 refused.append(read)
             else:
                 self.pending += read.count
@@ -179,9 +187,9 @@ class ReadScheduler:
     async def run(self) -> None:
         """Serve the executors' queues until cancelled."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._serve, Executor.APPLY_THREAD, config.MAX_READ_BATCH)
-            nursery.start_soon(self._serve, Executor.POINT_WORKER, config.MAX_READ_BATCH)
-            nursery.start_soon(self._serve, Executor.PAGE_WORKER, config.MAX_PAGE_BATCH)
+            nursery.start_soon(self._serve, Executor.APPLY_THREAD, SERVER_LIMITS.message_operations_max)
+            nursery.start_soon(self._serve, Executor.POINT_WORKER, SERVER_LIMITS.message_operations_max)
+            nursery.start_soon(self._serve, Executor.PAGE_WORKER, config.INLINE_READ_KEYS // config.PAGE_KEYS)
             for _ in range(config.MAX_CONCURRENT_SCANS):
                 nursery.start_soon(self._serve, Executor.SCAN_WORKERS, 1)
             nursery.start_soon(self._serve, Executor.LARGE_WORKER, 1)
@@ -239,8 +247,7 @@ class ReadScheduler:
         while True:
             taken = await queue.take(batch_max)
             if executor is Executor.LARGE_WORKER:
-                # This wait ends: the server drops a large reply that its client does not read.
-                await self.send_buffers.wait_below(config.LARGE_REPLIES_BYTES, math.inf)
+                await self._unsent.wait_for_capacity()
             await trio.lowlevel.checkpoint_if_cancelled()
             ready: list[Read[Any]] = []
             held: list[Read[Any]] = []
@@ -286,7 +293,7 @@ class ReadScheduler:
         # Nearby deadlines share one sweep. There is a sweep even without a deadline, for abandoned reads.
         now = trio.current_time()
         nearest = min([read.deadline for read in reads])
-        due_at = min(max(nearest, now + config.READ_RETRY_S), now + config.READ_SWEEP_S)
+        due_at = min(max(nearest, now + config.READ_RETRY_S), now + RETRY_S)
         self._expire_at = min(self._expire_at, due_at)
 
     def _drop_expired(self, reads: Sequence[Read[Any]], error: errors.Error) -> list[Read[Any]]:

@@ -13,8 +13,8 @@ from raftd.shared.usage.slow_log import APPLY_S, SlowLog
 class SlowWork:
     """The lines begin as etcd's do."""
 
-    def __init__(self) -> None:
-        self.log = SlowLog("apply request took too long", APPLY_S)
+    def __init__(self, threshold_s: float = APPLY_S) -> None:
+        self.log = SlowLog("apply request took too long", threshold_s)
         self._slow_entries: dict[int, float] = {}
 
     def note(self, entry: Entry, took_s: float) -> None:

@@ -8,9 +8,9 @@ from typing import Protocol
 
 import trio
 
-from raftd import config
 from raftd.core.messages import Entry, Envelope
 from raftd.kv.schema.log_entry import Applied
+from raftd.shared.limits import REQUEST_TIMEOUT_S
 from raftd.shared.tasks import event_loop
 from raftd.store import AppliedEntries, Flushed, Logged, Store, WriteJob, Writer, WriteTransaction
 
@@ -49,7 +49,7 @@ class WriterThread:
         self.submit = self._writer.submit
 
     async def close(self) -> bool:
-        with trio.move_on_after(config.WRITER_CLOSE_S) as closing:
+        with trio.move_on_after(REQUEST_TIMEOUT_S) as closing:
             await trio.to_thread.run_sync(self._writer.close, abandon_on_cancel=True)
         return not closing.cancelled_caught
 

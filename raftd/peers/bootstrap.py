@@ -17,6 +17,7 @@ from raftd import config
 from raftd.kv.schema.log_entry import PAYLOAD_FORMAT
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.limits import RETRY_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
 from raftd.shared.settings.unix_urls import socket_path
@@ -216,7 +217,7 @@ class Introductions:
                 if is_refusal(failed) and failed.text != last_logged:
                     last_logged = failed.text
                     log.warning("a member refuses this node, or is refused", peer=name, reason=last_logged)
-                await trio.sleep(config.IDENTIFY_RETRY_S)
+                await trio.sleep(RETRY_S)
                 continue
             if reply.name != name:
                 raise FormationRefused(

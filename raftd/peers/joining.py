@@ -5,11 +5,11 @@ from collections.abc import Collection
 
 import trio
 
-from raftd import config
 from raftd.peers.bootstrap import Dial
 from raftd.peers.links import removed_text
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.limits import INTERVAL_S, REQUEST_TIMEOUT_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
 from raftd.shared.tls.handshake_errors import is_refusal
@@ -45,7 +45,7 @@ async def ask_members(
 ) -> peer_pb2.MemberChangeReply:
     """Retry a membership change until it succeeds. Each distinct refusal, and each unreachable address, is
     logged once as `event`. Raises StoreRefused if this node was removed."""
-    request.remaining_ms = int(config.JOIN_TIMEOUT_S * 1000)
+    request.remaining_ms = int(REQUEST_TIMEOUT_S * 1000)
     removed = removed_text(request.directory_id or request.id)
     logged: set[str] = set()
     while True:
@@ -53,7 +53,7 @@ async def ask_members(
             try:
                 async with dial(address) as channel:
                     reply: peer_pb2.MemberChangeReply = await channel.unary(
-                        _CHANGE, request, timeout=config.JOIN_TIMEOUT_S
+                        _CHANGE, request, timeout=REQUEST_TIMEOUT_S
                     )
                     return reply
             except Status as failed:
@@ -64,4 +64,4 @@ async def ask_members(
                 if what not in logged:
                     logged.add(what)
                     log.warning(event, member=address, reason=failed.text)
-        await trio.sleep(config.JOIN_RETRY_S)
+        await trio.sleep(INTERVAL_S)

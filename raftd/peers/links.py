@@ -26,6 +26,7 @@ from raftd.kv.schema.log_entry import COMMANDS_FORMAT, PAYLOAD_FORMAT, WRITE_SET
 from raftd.peers.codec import MalformedMessage, decode, encode
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.limits import CHECK_S, POLL_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
 from raftd.shared.tls.handshake_errors import is_refusal
@@ -297,7 +298,7 @@ class PeerLinks:
             await self._keep_dialling(peer, plane)
 
     async def _keep_dialling(self, peer: _Peer, plane: Plane) -> None:
-        delay_s = config.REDIAL_MIN_S
+        delay_s = POLL_S
         # If all members have moved at once, only the configuration has their addresses.
         known = (peer.address, peer.former_address, self._configured.get(peer.name, ""))
         for address in cycle(dict.fromkeys(filter(None, known))):
@@ -321,7 +322,7 @@ class PeerLinks:
                     peer.channel = None
                     self._note_data_stream(peer)
             has_answered = stream is not None and stream.received_bytes > 0
-            delay_s = config.REDIAL_MIN_S if has_answered else min(2 * delay_s, config.REDIAL_MAX_S)
+            delay_s = POLL_S if has_answered else min(2 * delay_s, CHECK_S)
             with trio.move_on_after(delay_s):
                 await peer.appeared.wait()  # it has dialed us, so redial at once
 

@@ -1,11 +1,10 @@
-"""The node's backend for the frontend's unary calls, on leaders and followers alike.
-
-Common calls take the same fast path as in a proxy, without a task (`raftd.shared.unary`). Keepalives and TTL
-queries go to the leader.
-"""
+"""The node's backend for the frontend's unary calls, on leaders and followers alike. Keepalives and TTL
+queries go to the leader."""
 
 from functools import partial
 from typing import Final
+
+import trio
 
 from raftd import config
 from raftd.kv.requests.lessor import UNKNOWN_LEASE_TTL_S
@@ -19,25 +18,20 @@ from raftd.services.session_writes import SessionWrites
 from raftd.services.unary import Unary
 from raftd.services.unary_gets import UnaryGets
 from raftd.services.writes import Writes
-from raftd.shared import limits
+from raftd.shared.admission.admission import client_of
 from raftd.shared.etcd.token_format import CALLER_METADATA
-from raftd.shared.frontend.kv import read_only_txn
-from raftd.shared.frontend.parsing import off_trio_if_large, parse
+from raftd.shared.frontend.backend import Backend
+from raftd.shared.frontend.parsing import is_slow_to_check, parse
 from raftd.shared.http2.chunks import Serialized
-from raftd.shared.limits import MIN_REVISION, RANGE_PARTS
+from raftd.shared.metadata import MIN_REVISION, RANGE_PARTS
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.session.fast_codec import begins_with_write, plain_get
 from raftd.shared.session.messages import Kind
 from raftd.shared.transport.call import Call
-from raftd.shared.transport.service import Start
 
 DIGITS_MAX: Final = 19
 
 
-class NodeBackend:
-    """See `raftd.shared.frontend.backend.Backend`. `kv_starts` and `lease_starts` hold the fast-path
-    handlers, by method name."""
-
+class NodeBackend(Backend):
     def __init__(
         self,
         node: Node,
@@ -58,50 +52,25 @@ class NodeBackend:
         self._ttl_queries = ttl_queries
         self._state_machine = node.state_machine
         self._headers = headers
-        self.kv_starts: dict[str, Start] = {
-            "Range": self._start_range,
-            "Put": partial(session_writes.start, Kind.PUT),
-            "DeleteRange": partial(session_writes.start, Kind.DELETE_RANGE),
-            "Txn": self._start_txn,
-        }
-        self.lease_starts: dict[str, Start] = {
-            "LeaseGrant": partial(session_writes.start, Kind.LEASE_GRANT),
-            "LeaseRevoke": partial(session_writes.start, Kind.LEASE_REVOKE),
-        }
 
-    # The fast path, without a task.
+    def write(self, kind: Kind, request: bytes, call: Call) -> None:
+        self._unary.check_leader_wanted(call)
+        self._session_writes.write(kind, request, call)
 
-    def _start_range(self, request: bytes, call: Call) -> bool:
-        if not self._node.has_leader:
-            return False
-        if (get := plain_get(request)) is not None and not get[1]:
-            self._gets.add(get[0], call, False)
+    def get(self, request: bytes, key: bytes, serializable: bool, call: Call) -> None:
+        if serializable:
+            self.read(request, parse(rpc_pb2.RangeRequest, request), call)
         else:
-            self._unary.start_read(self._read_of(parse(rpc_pb2.RangeRequest, request), call), call)
-        return True
+            self._unary.check_leader_wanted(call)
+            self._gets.add(key, call, False)
 
-    def _start_txn(self, request: bytes, call: Call) -> bool:
-        if len(request) > limits.CHECKED_AT_ONCE_BYTES and not begins_with_write(request):
-            return False
-        if (parsed := read_only_txn(request)) is None:
-            return self._session_writes.start(Kind.TXN, request, call)
-        if self._node.has_leader:
-            self._unary.start_read(self._read_of(parsed, call), call)
-            return True
-        return False
-
-    # With a task: HTTP calls, and calls that must wait for something.
-
-    async def write(self, kind: Kind, request: bytes, call: Call) -> bytes:
+    def read(self, request: bytes, parsed: rpc_pb2.RangeRequest | rpc_pb2.TxnRequest, call: Call) -> None:
         self._unary.check_leader_wanted(call)
-        return await self._unary.write(kind, request, call.deadline, call.user)
-
-    async def read(
-        self, request: bytes, parsed: rpc_pb2.RangeRequest | rpc_pb2.TxnRequest, call: Call
-    ) -> Serialized:
-        self._unary.check_leader_wanted(call)
-        read = await off_trio_if_large((request,), self._read_of, parsed, call)
-        return await self._unary.read_any(read, call.deadline)
+        if is_slow_to_check(request):
+            validate = partial(trio.to_thread.run_sync, self._read_of, parsed, call)
+            call.spawn(validate, partial(self._unary.start_read, call))
+        else:
+            self._unary.start_read(call, self._read_of(parsed, call))
 
     def _read_of(self, parsed: rpc_pb2.RangeRequest | rpc_pb2.TxnRequest, call: Call) -> Read[Serialized]:
         """Validate a request, and return its read. Raises Status."""
@@ -109,12 +78,13 @@ class NodeBackend:
         if isinstance(parsed, rpc_pb2.RangeRequest):
             parts = _metadata_number(call, RANGE_PARTS)
             read = range_read(
-                machine, parsed, call.user, parts=parts, large_bytes=config.LARGE_RANGE_CALL_BYTES
+                machine, parsed, call.user, parts=parts, large_bytes=4 * config.LARGE_REPLY_BYTES
             )
         else:
             read = txn_read(machine, parsed, call.user, self._unary.limits)
-        read.client = call.client, call.metadata.get(CALLER_METADATA) if call.client.is_proxy else None
-        read.origin = call.client.name, "Range" if isinstance(parsed, rpc_pb2.RangeRequest) else "Txn", parsed
+        client = client_of(call)
+        read.client = client, call.metadata.get(CALLER_METADATA) if client.is_proxy else None
+        read.origin = client.name, "Range" if isinstance(parsed, rpc_pb2.RangeRequest) else "Txn", parsed
         read.min_revision = _metadata_number(call, MIN_REVISION)
         return read
 

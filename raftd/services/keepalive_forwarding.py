@@ -11,16 +11,16 @@ from dataclasses import dataclass, field
 
 import trio
 
-from raftd import config
 from raftd.duties.leases import Leases
 from raftd.node.node import Node
 from raftd.peers.links import PeerLinks
 from raftd.shared import errors
-from raftd.shared.admission.shares import has_share
+from raftd.shared.admission.shares import has_share, limit_reached
+from raftd.shared.budgets import OPERATIONS
 from raftd.shared.errors import Status
+from raftd.shared.limits import ATTEMPT_S, COMMANDS_AT_ONCE, POLL_S
 from raftd.shared.pb import peer_pb2
 from raftd.shared.tasks.future import Future
-from raftd.shared.usage.client import limit_reached
 
 
 @dataclass(slots=True, eq=False)
@@ -46,10 +46,10 @@ class KeepAliveForwarder:
     async def ask(self, ids: Sequence[int], deadline: float) -> list[int]:
         """Return the result of `Leases.times` for these ids. Raises the same errors, and Status at the
         deadline."""
-        assert len(ids) <= config.MAX_LEASE_BATCH, len(ids)
+        assert len(ids) <= COMMANDS_AT_ONCE, len(ids)
         # A stream has one batch in flight, so a flood comes in large ones.
-        if not has_share(len(ids), self._pending + len(ids) - 1, config.MAX_PENDING_LEASE_CALLS):
-            raise limit_reached(f"{config.MAX_PENDING_LEASE_CALLS} keepalives in flight")
+        if not has_share(len(ids), self._pending + len(ids) - 1, OPERATIONS):
+            raise limit_reached(f"{OPERATIONS} keepalives in flight")
         pending = _Pending(ids, deadline)
         self._pending += len(ids)
         self._waiting.append(pending)
@@ -79,7 +79,7 @@ class KeepAliveForwarder:
                 continue
             if answers is None:
                 self._waiting.extendleft(reversed(batch))
-                with trio.move_on_after(config.LEASE_RETRY_S):
+                with trio.move_on_after(POLL_S):
                     await self._node.soft_state_changed.wait()
                 self._drop_expired()
                 continue
@@ -91,7 +91,7 @@ class KeepAliveForwarder:
     def _next_batch(self) -> list[_Pending]:
         batch = [self._waiting.popleft()]
         size = len(batch[0].ids)
-        while self._waiting and size + len(self._waiting[0].ids) <= config.MAX_LEASE_BATCH:
+        while self._waiting and size + len(self._waiting[0].ids) <= COMMANDS_AT_ONCE:
             size += len(self._waiting[0].ids)
             batch.append(self._waiting.popleft())
         return batch
@@ -105,16 +105,14 @@ class KeepAliveForwarder:
         """Return the leader's answers, or None if there is no leader or it could not answer."""
         node = self._node
         ids = [lease_id for pending in batch for lease_id in pending.ids]
-        deadline = trio.current_time() + config.LEASE_EXCHANGE_S
+        deadline = trio.current_time() + ATTEMPT_S
         try:
             if node.leads:
                 return await self._leases.times(ids, renew=self._renew, deadline=deadline)
             leader = node.soft_state.leader
             if leader is None or leader == node.raft.node_id:
                 return None
-            request = peer_pb2.LeasesRequest(
-                ids=ids, renew=self._renew, remaining_ms=int(config.LEASE_EXCHANGE_S * 1000)
-            )
+            request = peer_pb2.LeasesRequest(ids=ids, renew=self._renew, remaining_ms=int(ATTEMPT_S * 1000))
             reply = await self._links.leases(leader, request, deadline)
         except Status:
             return None

@@ -6,10 +6,12 @@ import trio
 
 from raftd.node.membership import Membership
 from raftd.node.node import Node
+from raftd.shared.frontend.backup_age import BackupAge
 from raftd.shared.frontend.leader_table import TableFrontend
 from raftd.shared.history import History
 from raftd.shared.pb import table_pb2
 from raftd.shared.pb.rpc_pb2 import AlarmMember
+from raftd.shared.tls.daemon_certificates import DaemonCertificates
 from raftd.shared.transport.call import Call
 from raftd.store import Member, MemberRole
 
@@ -24,9 +26,11 @@ class LeaderTable(TableFrontend):
         counters: Callable[[], dict[str, int]],
         alarms: Callable[[], list[AlarmMember]],
         quorum_round_trip_s: Callable[[], float],
+        certificates: DaemonCertificates | None,
+        backup_age: BackupAge,
         node_report: Callable[[], Awaitable[table_pb2.NodeReport]] | None = None,
     ) -> None:
-        super().__init__(counters)
+        super().__init__(counters, certificates, backup_age)
         self._node_report = node_report
         self._quorum_round_trip_s = quorum_round_trip_s
         self._alarms = alarms

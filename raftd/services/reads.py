@@ -50,7 +50,7 @@ def range_read(
 
     read = _read_of_unknown_size(execute, linearizable, large_bytes, refuses_large)
     if 0 < request.limit <= config.PAGE_KEYS and request.revision <= 0 and is_by_key(request):
-        read.cost, read.weight = Cost.PAGE, max(request.limit, config.MIN_PAGE_WEIGHT)
+        read.cost, read.weight = Cost.PAGE, max(request.limit, config.PAGE_KEYS // 5)
     return read
 
 

@@ -30,14 +30,14 @@ from raftd.services.request_decoding import (
 )
 from raftd.services.response_header import Headers
 from raftd.services.writes import Writes
-from raftd.shared import limits
+from raftd.shared.admission.admission import client_of
+from raftd.shared.budgets import OPERATIONS
 from raftd.shared.errors import OK, PERMISSION_DENIED_ERROR, Status
-from raftd.shared.frontend.parsing import off_trio_if_large, parse
-from raftd.shared.frontend.session_replies import MemoryBudget
+from raftd.shared.frontend.parsing import is_slow_to_check, off_trio_if_large, parse
 from raftd.shared.frontend.session_stream import SessionFrontend
 from raftd.shared.history import check_history
 from raftd.shared.http2.chunks import Serialized
-from raftd.shared.limits import SMALL_REPLIES
+from raftd.shared.metadata import SMALL_REPLIES
 from raftd.shared.pb import rpc_pb2, session_pb2
 from raftd.shared.session.messages import (
     Batch,
@@ -69,7 +69,6 @@ class SessionStreams:
         self.writes = writes
         self.state_machine = state_machine
         self.headers = headers
-        self.memory_budget = MemoryBudget()
         self._membership = membership
 
     def client_urls(self, member_id: int) -> Sequence[str]:
@@ -97,7 +96,7 @@ class SessionStream(SessionFrontend):
     """
 
     def __init__(self, service: SessionStreams, stream: ServedStream) -> None:
-        super().__init__(stream, service.memory_budget, config.MAX_ENTRY_COMMANDS)
+        super().__init__(stream)
         self._service = service
         self._node = service.node
         self._user = stream.user
@@ -129,26 +128,24 @@ class SessionStream(SessionFrontend):
     # Requests.
 
     def _read_capacity(self) -> int:
-        return config.MAX_STREAM_READS - self._pending_reads
+        return OPERATIONS // 4 - self._pending_reads
 
-    def _start_commands(self, batch: Batch) -> bool:
+    def _start_commands(self, batch: Batch) -> None:
+        # Only for transactions does the validation time grow with the size.
+        is_large = Kind.TXN in batch.kinds and any(map(is_slow_to_check, batch.requests))
         if not self._node.leads:
             self._redirect_to_leader()
-            return True
-        # Only for transactions does the validation time grow with the size.
-        is_large = Kind.TXN in batch.kinds and max(map(len, batch.requests)) > limits.CHECKED_AT_ONCE_BYTES
-        if is_large or self._has_alarm() or self._node.write_stall is not None:
-            return False
-        self._submit(self._checked(*check_batch(batch, self._service.writes.limits)))
-        return True
+        elif is_large or self._has_alarm() or self._node.write_stall is not None:
+            self._slow_step = partial(self._check_and_submit, batch)
+        else:
+            self._submit(self._checked(*check_batch(batch, self._service.writes.limits)))
 
-    async def _take_commands(self, batch: Batch) -> None:
+    async def _check_and_submit(self, batch: Batch) -> None:
         if self._node.write_stall is not None:
             await self._node.write_stall.wait()
-        if not self._start_commands(batch):
-            bounds = self._service.writes.limits
-            group = self._checked(*await off_trio_if_large(batch.requests, check_batch, batch, bounds))
-            self._submit(await self._allowed(group) if self._has_alarm() else group)
+        bounds = self._service.writes.limits
+        group = self._checked(*await off_trio_if_large(batch.requests, check_batch, batch, bounds))
+        self._submit(await self._allowed(group) if self._has_alarm() else group)
 
     def _has_alarm(self) -> bool:
         return self._node.lacks_space or self._node.is_corrupt
@@ -184,17 +181,17 @@ class SessionStream(SessionFrontend):
             return b""
         return session_pb2.Registered(cluster_id=self._service.headers.cluster_id).SerializeToString()
 
-    def _start_reads(self, reads: Sequence[ReadRequest]) -> bool:
+    def _start_reads(self, reads: Sequence[ReadRequest]) -> None:
         gets, others = plain_gets(reads)
-        if sum([len(read.request) for read in others]) > limits.CHECKED_AT_ONCE_BYTES:
-            return False
-        self._read(gets, others, self._checked_reads(others))
-        return True
+        if any(is_slow_to_check(read.request) for read in others):
+            self._slow_step = partial(self._check_and_read, gets, others)
+        else:
+            self._read(gets, others, self._checked_reads(others))
 
-    async def _take_reads(self, reads: Sequence[ReadRequest]) -> None:
-        gets, others = plain_gets(reads)
-        requests = [read.request for read in others]
-        self._read(gets, others, await off_trio_if_large(requests, self._checked_reads, others))
+    async def _check_and_read(
+        self, gets: Mapping[ReadGroup, Sequence[Get]], others: Sequence[ReadRequest]
+    ) -> None:
+        self._read(gets, others, await trio.to_thread.run_sync(self._checked_reads, others))
 
     def _checked_reads(self, requests: Sequence[ReadRequest]) -> list[Read[Serialized] | Status]:
         """Return the `Read` or the error for each request. Thread-safe."""
@@ -205,11 +202,11 @@ class SessionStream(SessionFrontend):
                 if request.txn:
                     txn = parse(rpc_pb2.TxnRequest, request.request)
                     read = txn_read(machine, txn, self._user, refuses_large=refuses_large)
-                    read.origin = self._stream.client.name, "Txn", txn
+                    read.origin = client_of(self._stream).name, "Txn", txn
                 else:
                     asked = parse(rpc_pb2.RangeRequest, request.request)
                     read = range_read(machine, asked, self._user, refuses_large=refuses_large)
-                    read.origin = self._stream.client.name, "Range", asked
+                    read.origin = client_of(self._stream).name, "Range", asked
                 checked.append(read)
             except Status as refused:
                 checked.append(refused)
@@ -348,12 +345,12 @@ class SessionStream(SessionFrontend):
 
     @ends_its_call
     def _has_capacity_for_reads(self) -> bool:
-        has_capacity = self._replies.free_bytes >= 0
+        has_capacity = self._replies.backlog.free_bytes >= 0
         self._are_reads_paused |= not has_capacity
         return has_capacity
 
     def _on_reply_sent(self) -> None:
-        if self._are_reads_paused and self._replies.free_bytes >= 0:
+        if self._are_reads_paused and self._replies.backlog.free_bytes >= 0:
             self._are_reads_paused = False
             self._node.reads.resume()
         super()._on_reply_sent()

@@ -3,31 +3,31 @@
 The stream leads to the leader's peer port or, on the leader itself, straight to its session service.
 """
 
-from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 
 import trio
 
 from raftd import config
 from raftd.node.node import Node
 from raftd.peers.links import COMMANDS, PeerLinks
+from raftd.services.request_decoding import assign_lease_id, check_command
 from raftd.services.response_header import Headers
 from raftd.services.session_stream import SessionStreams
 from raftd.services.writes import Writes
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.frontend.limits import WRITE_LIMITS
+from raftd.shared.frontend.parsing import off_trio_if_large
 from raftd.shared.frontend.unary_writes import UnaryWrites
 from raftd.shared.limits import RAISED_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX
-from raftd.shared.log import get_logger
+from raftd.shared.session.driver import Attempt, keep_driving
 from raftd.shared.session.fast_codec import revision_of
-from raftd.shared.session.messages import Kind
-from raftd.shared.session.pipeline import Pipeline
+from raftd.shared.session.limits import SERVER_LIMITS
+from raftd.shared.session.messages import Kind, Outcome, Result
+from raftd.shared.session.pipeline import DriveResult, Pipeline
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.local_stream import LocalStream
 from raftd.shared.transport.service import Method
-
-log = get_logger()
 
 
 class SessionWrites(UnaryWrites):
@@ -37,47 +37,56 @@ class SessionWrites(UnaryWrites):
     def __init__(
         self, node: Node, links: PeerLinks, writes: Writes, streams: SessionStreams, headers: Headers
     ) -> None:
-        super().__init__(Pipeline(replace(WRITE_LIMITS, request_bytes_max=RAISED_REQUEST_BYTES_MAX)))
+        limits = replace(SERVER_LIMITS, request_bytes_max=RAISED_REQUEST_BYTES_MAX)
+        super().__init__(Pipeline(limits, network_s=lambda: _network_s(node, links)))
         self._node = node
         self._links = links
         self._writes = writes
         self._streams = streams
         self._headers = headers
+        self._tasks: trio.Nursery
+        self._tried = node.soft_state
+        """The state at the start of the current attempt, which `_attempt` cancels."""
+        self._attempt = trio.CancelScope()
         self.revision = 0
         """The highest revision returned for a write through this node."""
 
-    def start(self, kind: Kind, request: bytes, call: Call) -> bool:
-        """Start a write without a task, and leave its validation to the leader. Return False if it needs a
-        task."""
-        if len(request) > REQUEST_BYTES_MAX or not (self._node.has_leader and self._links.all_take_commands):
-            return False
-        self.add(kind, request, call)
-        return True
+    def write(self, kind: Kind, request: bytes, call: Call) -> None:
+        """Execute a write, and finish its call. Raises Status."""
+        if not self._links.all_take_commands:
+            call.spawn(partial(self._write_for_old_members, kind, request, call))
+        elif self._node.has_leader and len(request) <= REQUEST_BYTES_MAX:
+            self.add(kind, request, call)  # the leader validates it
+        else:  # an invalid one need not wait for a leader, and the size limit is this node's
+            call.spawn(partial(self._validate, kind, request), lambda _: self.add(kind, request, call))
 
-    async def write(self, kind: Kind, request: bytes, deadline: float, user: str) -> bytes:
+    async def write_without_session(self, kind: Kind, request: bytes, deadline: float, user: str) -> bytes:
         """Execute a valid write in its logged form, and return its reply. Raises Status with an outcome."""
-        if self._links.all_take_commands and kind is not Kind.AUTH:
-            try:
-                return await self.execute(kind, request, deadline, user=user)
-            except Status as failed:
-                if (failed.code, failed.text, failed.outcome) != (
-                    *errors.LEADER_CHANGED,
-                    errors.NOT_DONE_OUTCOME,
-                ):
-                    raise
         result = await self._writes.execute(kind, request, self._writes.deadline(deadline), user)
         if result.code != errors.OK:
             raise Status(result.code, result.text, errors.NOT_DONE_OUTCOME)
         return self._reply(result.body, "")
 
-    def _deadline(self, deadline: float, now: float) -> float:
-        return self._writes.deadline(deadline)
+    async def _validate(self, kind: Kind, request: bytes) -> None:
+        try:
+            await off_trio_if_large((request,), check_command, kind, request, self._writes.limits)
+        except Status as refused:
+            raise Status(refused.code, refused.text, errors.NOT_DONE_OUTCOME) from None
 
-    def _network_s(self) -> float:
-        # The leader's own round trip to a majority is not known on a follower, so assume the same again.
-        node = self._node
-        hops = 1 if node.leads else 2
-        return hops * self._links.quorum_round_trip_s(node.soft_state.leader, node.raft.voters)
+    async def _write_for_old_members(self, kind: Kind, request: bytes, call: Call) -> bytes:
+        await self._validate(kind, request)
+        return await self.write_without_session(
+            kind, assign_lease_id(kind, request), call.deadline, call.user
+        )
+
+    def _failed(self, kind: Kind, request: bytes, call: Call, result: Result) -> None:
+        if result.outcome == Outcome.NOT_DONE and (result.code, result.text) == errors.LEADER_CHANGED:
+            call.spawn(partial(self._write_for_old_members, kind, request, call))  # see `attempt_ended`
+        else:
+            super()._failed(kind, request, call, result)
+
+    def _deadline(self, deadline: float) -> float:
+        return self._writes.deadline(deadline)
 
     def _timeout_error(self) -> errors.Error:
         return errors.TIMEOUT if self._node.has_leader else errors.NO_LEADER
@@ -88,54 +97,41 @@ class SessionWrites(UnaryWrites):
 
     async def run(self) -> None:
         """Send the writes to whichever node leads, until cancelled."""
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._batch_window.run)
-            nursery.start_soon(self._pipeline.run)
+        async with trio.open_nursery() as self._tasks:
+            self._tasks.start_soon(self._pipeline.run)
+            self._tasks.start_soon(keep_driving, self._pipeline, self)
             while True:
-                await self._pipeline.wait_for_work()
-                state, changed = self._node.soft_state, self._node.soft_state_changed
-                if state.leader is not None:
-                    await self._send_to(state.leader, state.term)
-                with trio.move_on_after(config.READ_RETRY_S):
-                    await changed.wait()
-
-    async def _send_to(self, leader: int, term: int) -> None:
-        """Drive the pipeline until its stream ends or another leader is known."""
-
-        async def stop_at_next_leader() -> None:
-            while self._stays_with(leader, term):
                 await self._node.wait_change()
-            nursery.cancel_scope.cancel()
+                if not self._is_current():
+                    self._attempt.cancel()
 
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(stop_at_next_leader)
-            if leader == self._node.raft.node_id:
-                await self._drive_here(nursery)
-            else:
-                await self._drive_at(leader)
-            nursery.cancel_scope.cancel()
-
-    def _stays_with(self, leader: int, term: int) -> bool:
-        state = self._node.soft_state
+    def _is_current(self) -> bool:
+        state, tried = self._node.soft_state, self._tried
         if state.leader is None:
             return len(self._pipeline) > 0  # the old leader alone may know a command's outcome
-        return (state.leader, state.term) == (leader, term)
+        return (state.leader, state.term) == (tried.leader, tried.term)
 
-    async def _drive_here(self, nursery: trio.Nursery) -> None:
-        stream = LocalStream(Method.of(COMMANDS, raw=False), _log_failure)
-        nursery.start_soon(stream.serve, self._streams.member_stream)
-        try:
-            await self._pipeline.drive(stream)
-        finally:
-            stream.close()
+    async def next_attempt(self) -> Attempt:
+        """See `raftd.shared.session.driver.Route`."""
+        await self._pipeline.wait_for_work()
+        self._tried, self._attempt = self._node.soft_state, trio.CancelScope()
+        if (leader := self._tried.leader) is None:
+            raise Status(*errors.NO_LEADER)
+        if leader != self._node.raft.node_id:
+            return Attempt(self._links.commands(leader), self._attempt)
+        method = Method.of(COMMANDS, raw=False)
+        return Attempt(LocalStream(method, self._streams.member_stream, self._tasks), self._attempt)
 
-    async def _drive_at(self, leader: int) -> None:
-        with suppress(Status):  # there is no connection; the caller retries
-            async with self._links.commands(leader) as stream:
-                error = (await self._pipeline.drive(stream)).error
-            if error is not None and error.code == errors.UNIMPLEMENTED:
-                self._pipeline.end_all(*errors.LEADER_CHANGED)  # `write` forwards those that are not done
+    async def attempt_ended(self, result: DriveResult) -> bool:
+        if result.error is not None and result.error.code == errors.UNIMPLEMENTED:
+            self._pipeline.end_all(*errors.LEADER_CHANGED)  # the leader runs an old release
+        if self._node.soft_state == self._tried:
+            with trio.move_on_after(config.READ_RETRY_S):
+                await self._node.wait_change()
+        return True
 
 
-def _log_failure(path: str, error: BaseException) -> None:
-    log.error("unexpected error", method=path, exc_info=error)
+def _network_s(node: Node, links: PeerLinks) -> float:
+    # The leader's own round trip to a majority is not known on a follower, so assume the same again.
+    hops = 1 if node.leads else 2
+    return hops * links.quorum_round_trip_s(node.soft_state.leader, node.raft.voters)

@@ -11,17 +11,15 @@ from raftd.kv.auth.policy import Access
 from raftd.kv.limits import Limits
 from raftd.node.node import Node
 from raftd.node.read import R, Read, run_read
-from raftd.services.request_decoding import assign_lease_id, check_command
 from raftd.services.response_header import Headers
 from raftd.services.session_writes import SessionWrites
 from raftd.services.writes import Writes
-from raftd.shared import errors
-from raftd.shared.errors import Status
+from raftd.shared.admission.admission import ticket_of
 from raftd.shared.frontend.backend import check_leader_wanted
-from raftd.shared.frontend.parsing import off_trio_if_large
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.session.messages import Kind
 from raftd.shared.transport.call import Call
+from raftd.shared.transport.local_calls import invoke, own_call
 
 
 def _ignore(answer: Serialized | Exception) -> None:
@@ -45,15 +43,13 @@ class Unary:
 
     async def write(self, kind: Kind, request: bytes, deadline: float = math.inf, user: str = "") -> bytes:
         """Execute a command of `user`. `deadline` is the caller's, on Trio's clock."""
-        try:
-            await off_trio_if_large((request,), check_command, kind, request, self._writes.limits)
-        except Status as refused:
-            raise Status(refused.code, refused.text, errors.NOT_DONE_OUTCOME) from None
-        return await self.write_checked(kind, assign_lease_id(kind, request), deadline, user)
+        return bytes(
+            await invoke(partial(self._session_writes.write, kind), request, own_call(deadline, user))
+        )
 
     async def write_checked(self, kind: Kind, request: bytes, deadline: float, user: str) -> bytes:
-        """Like `write`, for a request that is already validated and in its logged form."""
-        return await self._session_writes.write(kind, request, deadline, user)
+        """Execute a command that only members may send, which is valid and in its logged form."""
+        return await self._session_writes.write_without_session(kind, request, deadline, user)
 
     async def read(self, read: Read[bytes], deadline: float = math.inf) -> bytes:
         """Execute a read. As in etcd, a serializable read sees at least the writes made through this node, so
@@ -79,15 +75,16 @@ class Unary:
         self._prepare(read, deadline)
         return await run_read(self._node.read, read)
 
-    def start_read(self, read: Read[Serialized], call: Call) -> None:
-        """Like `read_any`, for a call without a task."""
+    def start_read(self, call: Call, read: Read[Serialized]) -> None:
+        """Like `read_any`, but finish a call with the reply."""
         self._prepare(read, call.deadline)
         read.done = partial(self._finish_read, call, read)
         call.withdraw = partial(setattr, read, "abandoned", True)
         self._node.read(read)
 
     def _finish_read(self, call: Call, read: Read[Serialized], answer: Serialized | Exception) -> None:
-        call.reading_s = read.running_s
+        if (ticket := ticket_of(call)) is not None:
+            ticket.reading_s = read.running_s
         read.done = _ignore  # break the reference cycle
         try:
             if isinstance(answer, Exception):
@@ -114,4 +111,5 @@ class Unary:
 
     def check_leader_wanted(self, call: Call) -> None:
         """Fail instead of waiting for a leader, if the client has sent the metadata `hasleader: true`."""
-        check_leader_wanted(self._node, call.metadata)
+        if not self._node.has_leader:
+            check_leader_wanted(self._node, call.metadata)

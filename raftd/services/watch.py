@@ -1,7 +1,7 @@
 """The Watch service of a node, leader or follower: connects each frontend stream to the hub."""
 
 import random
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 
 import trio
 
@@ -13,7 +13,6 @@ from raftd.node.node import Node
 from raftd.node.read import Budget, Read, read_nothing, run_read
 from raftd.services.response_header import Headers
 from raftd.shared import errors, limits
-from raftd.shared.admission.shares import has_share
 from raftd.shared.errors import Status
 from raftd.shared.etcd.key_ranges import NO_END
 from raftd.shared.frontend.backend import check_leader_wanted
@@ -22,6 +21,7 @@ from raftd.shared.frontend.watch import WatchFrontend
 from raftd.shared.frontend.watch_rules import PERMISSION_DENIED_REASON, event_options
 from raftd.shared.history import check_history
 from raftd.shared.http2.chunks import Serialized
+from raftd.shared.limits import ATTEMPT_S
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
@@ -29,10 +29,6 @@ from raftd.shared.transport.stream import ServedStream
 from raftd.watch.hub import Watcher, WatchersOutbox
 from raftd.watch.publisher import Publisher
 from raftd.watch.range_index import KeyRange, key_range
-
-TOO_MANY_TEXT = f"raftd: a stream carries at most {config.MAX_STREAM_WATCHES} watches"
-SHARE_TEXT = f"raftd: too many watches: this client holds too much of the limit of {config.MAX_WATCHES}"
-STALLED_TEXT = f"raftd: the client read no events for {config.WATCH_STALLED_S:.0f} s"
 
 
 class Watch:
@@ -92,7 +88,7 @@ class Watch:
         current revision would report writes that precede it, and could miss the latest compaction. Without a
         leader, the watch starts from this node's state, as in etcd. Raises Status if the node is overloaded.
         """
-        deadline = trio.current_time() + config.WATCH_CATCH_UP_TIMEOUT_S
+        deadline = trio.current_time() + ATTEMPT_S
         try:
             await run_read(self.node.read, Read(read_nothing, internal=True, deadline=deadline))
         except Status as failed:
@@ -111,7 +107,7 @@ class Watch:
         def read(reader: Reader, budget: Budget) -> bytes:
             return b"%d" % State.load(reader).revision
 
-        deadline = trio.current_time() + config.WATCH_CATCH_UP_TIMEOUT_S
+        deadline = trio.current_time() + ATTEMPT_S
         try:
             return int(
                 await run_read(
@@ -126,10 +122,12 @@ class WatchStream(WatchFrontend):
     """One client's stream and its watchers."""
 
     def __init__(self, service: Watch, stream: ServedStream) -> None:
-        super().__init__(stream, service.node, service.election_timeout_s, service.pacing)
+        super().__init__(
+            stream, service.node, service.election_timeout_s, service.pacing, config.WATCH_OUTBOX_BYTES
+        )
         self._service = service
         self._hub = service.publisher.hub
-        self._outbox = WatchersOutbox(self._wake_writer, self._send_at_once)
+        self._outbox = WatchersOutbox(self._wake_writer, self._send_at_once, self.backlog)
         self._is_caught_up: bool | None = None
         self._latest_revision: int | None = None
         self._is_notifying = False
@@ -165,11 +163,6 @@ class WatchStream(WatchFrontend):
         self._hub.cancel(self._outbox.watchers[watch_id])
 
     def _reason_to_refuse(self, request: rpc_pb2.WatchCreateRequest) -> str:
-        if len(self._outbox.watchers) >= config.MAX_STREAM_WATCHES:
-            return TOO_MANY_TEXT
-        client = self._stream.client
-        if not (client.is_proxy or has_share(client.watches, sum(self._hub.counts), config.MAX_WATCHES)):
-            return SHARE_TEXT
         if self._may_watch(key_range(request.key, request.range_end)):
             return ""
         if (
@@ -209,10 +202,6 @@ class WatchStream(WatchFrontend):
 
     # Responses.
 
-    @property
-    def has_capacity(self) -> bool:
-        return self._outbox.size_bytes < config.WATCH_OUTBOX_BYTES
-
     def _current_header(self) -> rpc_pb2.ResponseHeader:
         return rpc_pb2.ResponseHeader(revision=self._outbox.show(self._service.node.revision))
 
@@ -231,11 +220,10 @@ class WatchStream(WatchFrontend):
             if self.has_capacity:
                 self._hub.notify_progress(self._outbox)
 
-    async def _send(self, messages: Sequence[Serialized]) -> None:
-        if not await self._is_sent_within(messages, config.WATCH_STALLED_S):
-            raise Status(errors.RESOURCE_EXHAUSTED, STALLED_TEXT)
-
     def _sent(self) -> None:
-        is_half_empty = self._outbox.size_bytes < config.WATCH_OUTBOX_BYTES // 2
-        if is_half_empty and any(watcher.group is None for watcher in self._outbox.watchers.values()):
-            self._service.publisher.wake_catch_up()
+        _, lagging = self._hub.counts
+        if lagging and self.backlog.size_bytes < config.WATCH_OUTBOX_BYTES // 2:
+            # Searching more watchers than are lagging would cost more than the catch-up's own search.
+            watchers = self._outbox.watchers.values()
+            if len(watchers) > lagging or any(watcher.group is None for watcher in watchers):
+                self._service.publisher.wake_catch_up()

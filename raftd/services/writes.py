@@ -6,6 +6,8 @@ that is not the leader rejects it. A command is retried only if it was certainly
 some log, the caller waits until the deadline, after which the outcome is unknown.
 """
 
+from typing import Final
+
 import trio
 
 from raftd import config
@@ -19,6 +21,9 @@ from raftd.shared import errors, limits
 from raftd.shared.errors import NOT_DONE_OUTCOME, UNKNOWN_OUTCOME, Status
 from raftd.shared.frontend.parsing import off_trio_if_large
 from raftd.shared.pb import peer_pb2
+
+POLICY_REPLICATION_S: Final = 0.5
+"""How long the reply to a change of users or roles waits for followers that the quorum does not need."""
 
 
 class Writes:
@@ -69,7 +74,7 @@ class Writes:
         answer = await execute(self._node, command, user, deadline)
         if Kind.AUTH in command.kinds and not isinstance(answer, Refusal):
             # A member without the entry would enforce the old policy if it restarted alone.
-            latest = min(deadline, trio.current_time() + config.POLICY_REPLICATION_S)
+            latest = min(deadline, trio.current_time() + POLICY_REPLICATION_S)
             await self._node.await_replicas(self._node.answered_index, latest)
         return answer
 

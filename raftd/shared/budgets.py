@@ -1,4 +1,7 @@
-"""The memory that this process may use, from which its buffers and caches are sized."""
+"""The budgets from which a server's limits derive: its memory, a latency goal, and a stall timeout.
+
+The fourth, file descriptors, is in `raftd.shared.transport.server.descriptors`.
+"""
 
 import os
 from contextlib import suppress
@@ -44,3 +47,25 @@ def cgroup_limits(root: Path) -> list[int]:
         with suppress(OSError, ValueError):  # absent, or "max"
             limits.append(int(file.read_text()))
     return limits
+
+
+BUFFER_BYTES: Final = scaled(AMPLE_BYTES // 8)
+"""Each of these may take this much: the requests that wait for admission, the incomplete requests of one
+connection, and the replies that clients have not read."""
+CACHE_BYTES: Final = BUFFER_BYTES // 8
+"""The size of one cache or background queue."""
+STREAMS: Final = scaled(65_536)
+"""Open streams and waiting lock calls of all clients. Each has a task, and takes about 20 kB."""
+OPERATIONS: Final = 65_536
+"""Operations of one kind, such as reads or keepalives, that a server keeps pending. One client or stream gets
+a fraction of this."""
+WATCHES: Final = scaled(1_000_000)
+"""Watches of all clients, at about 1 kB each."""
+
+LATENCY_GOAL_S: Final = 0.015
+"""The latency that busy clients may add to a modest client's."""
+STALL_S: Final = 60
+"""A peer that makes no progress for this long is stalled: it takes none of the output that waits for it,
+sends no more of a request, or answers no ping. One that is merely slow is never cut off."""
+SMALL_BYTES: Final = 16 * 1024
+"""A request or reply of up to this size is limited by number, and a larger one by its bytes."""

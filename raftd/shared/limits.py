@@ -31,34 +31,36 @@ DEADLINE_MARGIN_S: Final = 0.02
 """Servers stop waiting this long before the caller's deadline, so that their response still arrives in
 time."""
 
-TASK_PAUSE_S: Final = 0.5
-"""The delay before a crashed background task is restarted."""
+ATTEMPT_S: Final = 1.0
+"""The timeout of an internal request that is repeated, or has a fallback."""
 
-MIN_REVISION: Final = "raftd-min-revision"
-"""Metadata key on a proxy's serializable read: the node responds only once it has reached this revision."""
+POLL_S: Final = 0.02
+"""The interval at which something is polled that is about to happen."""
+RETRY_S: Final = 0.1
+"""The pause before a server is asked or dialed again."""
+CHECK_S: Final = 0.5
+"""The interval of a cheap periodic check."""
+INTERVAL_S: Final = 1.0
+"""The interval of background work that involves another server, and the pause after it has failed."""
+SLOW_INTERVAL_S: Final = 10.0
+HOUSEKEEPING_S: Final = 60.0
+"""The intervals of periodic work that is costly, and of work that is not urgent."""
+REMINDER_S: Final = 3600.0
+"""The interval between warnings about a lasting problem."""
 
-RANGE_PARTS: Final = "raftd-range-parts"
-"""Metadata key on a proxy's range read: into how many parts it would split a large range, to read them from
-several nodes. The node then responds with the split points (`raftd.kv.requests.split_points`)."""
+CACHE_ENTRIES: Final = 1024
+"""The size of a cache with an entry for each server, certificate or set of metadata."""
+CAUGHT_UP_ENTRIES: Final = 1_000
+"""A member that is fewer entries behind can be promoted without slowing down commits, and serves reads."""
 
-SMALL_REPLIES: Final = "raftd-small-replies"
-"""Metadata key on a session stream, set to "true" by proxies. Reads with large replies are rejected on that
-stream, where they would block other replies, and are retried as unary calls."""
 
-PROXY_METADATA: Final = "raftd-proxy"
-"""Metadata key on a proxy's calls to nodes, set to "true": they are for many clients, which the proxy has
-already scheduled. A proxy's certificate says the same."""
+COMMANDS_AT_ONCE: Final = 4_096
+"""The most commands in one log entry, and in one step of a session stream."""
 
-CHECKED_AT_ONCE_BYTES: Final = 8 * KIB
-"""Larger requests are validated on a worker thread: they may have hundreds of operations, at 10 µs each."""
-
-KEEP_ALIVE_BATCH_MAX: Final = 1_024
-"""The largest batch of one stream's keepalives that is sent to the leader and answered together."""
-
-MAX_HEALTH_WATCHERS: Final = 1_024
-
-BATCHES_AT_ONCE: Final = 64
-"""How many batches of one session stream message are handled before yielding to other tasks."""
+LEADERLESS_TIMEOUTS: Final = 3
+"""After this many election timeouts without a leader, the quorum counts as lost. As in etcd, a watch stream
+that requires a leader then ends. A node signs users in and saves snapshots from its own state, so that an
+operator can recover the cluster."""
 
 TABLE_HEARTBEAT_S: Final = 0.1
 """The interval between leader table heartbeats, which are sent when nothing changes."""
@@ -66,8 +68,6 @@ TABLE_HEARTBEAT_S: Final = 0.1
 WATCH_FRAGMENT_BYTES: Final = 512 * KIB
 """The size of the events in one message, if the client requested fragments, as proxies do. A proxy needs
 about 15 ms for a fragment of many small events. etcd's fragments are up to three times as large."""
-WATCH_LEADERLESS_TIMEOUTS: Final = 3
-"""A watch stream that requires a leader ends after this many election timeouts without one, as in etcd."""
 WATCH_NOTIFY_S: Final = 600.0
 """The default for --watch-progress-notify-interval, the time between progress notifications to idle watches
 that requested them; as in etcd."""
@@ -86,3 +86,9 @@ WATCH_SENDS_AT_ONCE: Final = 1000
 
 BACKUP_REPORT_LASTS_S: Final = 15.0
 """For this long an uploader's report outranks worse ones, which may be those of a second uploader."""
+
+LOG_LINES: Final = 20
+"""A log that clients can fill, such as that of refusals, has at most this many lines per `SLOW_INTERVAL_S`.
+The rest are counted."""
+SHUTDOWN_STEP_S: Final = 1.0
+"""How long a stopping server waits for one thing: a successor, a disk, or clients that close."""

@@ -11,7 +11,9 @@ from raftd.node.node import Node
 from raftd.node.read import Read, read_nothing, run_read
 from raftd.peers.links import PeerLinks
 from raftd.shared import errors
+from raftd.shared.budgets import STALL_S
 from raftd.shared.errors import Status
+from raftd.shared.limits import POLL_S
 from raftd.shared.log import get_logger
 from raftd.snapshots.compact_copy import Copy, copy_into
 from raftd.snapshots.fetcher import SnapshotFetcher
@@ -80,12 +82,12 @@ class Defragmenter:
         """Wait until a compaction in progress has freed its pages. It works in small steps, and operators
         defragment right after compacting."""
         tables = self._node.tables
-        with trio.move_on_after(config.COMPACTED_TIMEOUT_S):
+        with trio.move_on_after(STALL_S / 2):
             # This member may be behind the one that acknowledged the compaction.
             await run_read(self._node.read, Read(read_nothing, internal=True))
             # Poll: an event would add a cost to every applied entry, for the sake of a rare call.
             while tables.compaction_pending:  # noqa: ASYNC110
-                await trio.sleep(config.COMPACTED_POLL_S)
+                await trio.sleep(POLL_S)
             read = Read(
                 read_nothing, linearizable=False, min_applied_index=tables.applied_index, internal=True
             )
@@ -95,9 +97,9 @@ class Defragmenter:
         """Wait until all other members have stayed connected for longer than a restart takes to begin, so
         that defragmenting them one by one never stops two at once. Raises Status."""
         stable_since = trio.current_time()
-        with trio.move_on_after(config.PEERS_STABLE_TIMEOUT_S):
+        with trio.move_on_after(STALL_S):
             while self._links.connected() and trio.current_time() < stable_since + config.PEERS_STABLE_S:
-                await trio.sleep(config.READERS_POLL_S)
+                await trio.sleep(POLL_S)
                 if not all(self._links.connected().values()):
                     stable_since = trio.current_time()
             return

@@ -1,6 +1,7 @@
 """Fetches a snapshot from the leader when it has trimmed entries that this node needs."""
 
 from functools import partial
+from typing import Final
 
 import trio
 
@@ -9,6 +10,7 @@ from raftd.kv import TABLES
 from raftd.peers.links import PeerLinks
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.limits import INTERVAL_S, MIB, SLOW_INTERVAL_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
 from raftd.shared.transport.client.connection import DialedStream
@@ -19,6 +21,12 @@ from raftd.store.files.directory import CORRUPT_FILE, SNAPSHOT_PART_FILE, sync_d
 from raftd.store.snapshot import stage_snapshot
 
 log = get_logger()
+
+SNAPSHOT_WINDOW_BYTES: Final = 24 * MIB
+"""The flow-control window of a fetch. It sustains that rate at round trips of 300 ms."""
+SNAPSHOT_SILENCE_S: Final = 600.0
+"""The fetch is retried if the leader sends nothing for this long. Before the first part, the leader writes a
+copy, which takes a few seconds per GiB."""
 
 
 class SnapshotFetcher:
@@ -61,7 +69,7 @@ class SnapshotFetcher:
                     await self._stage()
             except (Status, StreamEnded, StoreRefused, OSError) as error:
                 self._report(error)
-                await trio.sleep(config.SNAPSHOT_RETRY_S)
+                await trio.sleep(INTERVAL_S)
                 self._needed = trio.Event()  # the leader asks again if it is still needed
 
     def _report(self, error: Exception) -> None:
@@ -79,7 +87,7 @@ class SnapshotFetcher:
             copy_id=self._head.copy_id, offset=self.received_bytes, min_index=self._min_index
         )
         async with self._links.snapshot(leader, request) as stream:
-            stream.widen_window(config.SNAPSHOT_WINDOW_BYTES)
+            stream.widen_window(SNAPSHOT_WINDOW_BYTES)
             head, *parts = await _received_parts(stream)
             if head.copy_id != self._head.copy_id:
                 self._head, self.received_bytes = head, 0
@@ -93,7 +101,7 @@ class SnapshotFetcher:
                     parts = []
                     await file.write(data)
                     await self._received(len(data), file.fileno())
-                    if trio.current_time() >= logged_at + config.SNAPSHOT_PROGRESS_S:
+                    if trio.current_time() >= logged_at + SLOW_INTERVAL_S:
                         logged_at = trio.current_time()
                         percent = 100 * self.received_bytes // self.size_bytes
                         log.info("fetching a snapshot", percent=percent)
@@ -144,6 +152,6 @@ class SnapshotFetcher:
 async def _received_parts(stream: DialedStream) -> list[peer_pb2.SnapshotPart]:
     """Return the parts that have arrived, waiting for at least one. Raises StreamEnded, or Status after a
     long silence."""
-    with trio.move_on_after(config.SNAPSHOT_SILENCE_S):
+    with trio.move_on_after(SNAPSHOT_SILENCE_S):
         return await stream.receive_all()
-    raise Status(errors.DEADLINE_EXCEEDED, f"the leader has sent nothing for {config.SNAPSHOT_SILENCE_S:g} s")
+    raise Status(errors.DEADLINE_EXCEEDED, f"the leader has sent nothing for {SNAPSHOT_SILENCE_S:g} s")

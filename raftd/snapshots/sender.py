@@ -5,9 +5,9 @@ import os
 import secrets
 from dataclasses import dataclass
 from functools import partial
+from typing import Final
 
 import trio
-from google.protobuf.message import Message
 
 from raftd import config
 from raftd.core.progress import ProgressState
@@ -15,6 +15,7 @@ from raftd.node.node import Node
 from raftd.node.read import Read, read_nothing, run_read
 from raftd.shared import errors
 from raftd.shared.errors import Status
+from raftd.shared.limits import INTERVAL_S, MIB
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
 from raftd.shared.transport.call import Call
@@ -23,7 +24,11 @@ from raftd.store import Store
 
 log = get_logger()
 
-STALLED_TEXT = f"raftd: the client stopped reading the snapshot for {config.SNAPSHOT_STALLED_S:.0f} s"
+COPY_TTL_S: Final = 600.0
+"""A copy that has not been read for this long is deleted, even if a follower has yet to catch up, because it
+keeps the log from being trimmed."""
+SNAPSHOT_BYTES_PER_S: Final = 64 * MIB
+"""The rate limit per follower, which leaves bandwidth for other traffic."""
 
 
 @dataclass(slots=True)
@@ -51,7 +56,7 @@ class CopySender:
         """Delete the copy when it is no longer needed, until cancelled."""
         try:
             while True:
-                await trio.sleep(config.COPY_SWEEP_S)
+                await trio.sleep(2 * INTERVAL_S)
                 if self._offered is not None and self._is_unused(self._offered):
                     await self._withdraw(self._offered)
         finally:
@@ -65,7 +70,7 @@ class CopySender:
             return False
         followers = self._node.raft.status().followers
         all_replicate = all(follower.state is ProgressState.REPLICATE for follower in followers)
-        return all_replicate or trio.current_time() - offered.read_at > config.COPY_TTL_S
+        return all_replicate or trio.current_time() - offered.read_at > COPY_TTL_S
 
     async def _withdraw(self, offered: _Offered) -> None:
         self._offered = None
@@ -102,13 +107,13 @@ class CopySender:
             last_included_term=offered.last_term,
         )
         log.info("sending a snapshot", size_bytes=copy.size_bytes, offset=offset, index=copy.last_index)
-        await send_part(call, head)
+        await call.send(head)
         due_at = trio.current_time()
         read = partial(os.pread, copy.file.fileno(), config.SNAPSHOT_MESSAGE_BYTES)
         while data := await trio.to_thread.run_sync(read, offset):
-            await send_part(call, peer_pb2.SnapshotPart(data=data))
+            await call.send(peer_pb2.SnapshotPart(data=data))
             offset += len(data)
-            due_at += len(data) / config.SNAPSHOT_BYTES_PER_S
+            due_at += len(data) / SNAPSHOT_BYTES_PER_S
             await trio.sleep_until(due_at)
 
     async def _offer(self) -> _Offered:
@@ -126,15 +131,6 @@ class CopySender:
         copy_id = secrets.randbits(63) + 1
         self._offered = _Offered(copy_id, copy, last_term, trio.current_time())
         return self._offered
-
-
-async def send_part(call: Call, part: Message) -> None:
-    """Send one part of a large file. Raises Status if the receiver stalls for too long, because the file
-    takes disk space."""
-    with trio.move_on_after(config.SNAPSHOT_STALLED_S) as sending:
-        await call.send(part)
-    if sending.cancelled_caught:
-        raise Status(errors.RESOURCE_EXHAUSTED, STALLED_TEXT)
 
 
 async def _delete(copy: Copy) -> None:

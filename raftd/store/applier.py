@@ -32,6 +32,7 @@ from functools import partial
 from typing import Generic, TypeVar
 
 from raftd.core.messages import Entry
+from raftd.shared.budgets import OPERATIONS
 from raftd.store.jobs import AppliedEntries, Flushed, Report, WriteJob, take
 from raftd.store.limits import (
     APPLY_PAUSE_MS,
@@ -41,7 +42,6 @@ from raftd.store.limits import (
     EARLY_WRITE_ROWS,
     FLUSH_MIN_DELAY_FRACTION,
     MAX_JOBS_PER_BATCH,
-    MAX_QUEUED_JOBS,
     MAX_UNFLUSHED_ROWS,
     MIN_UNFLUSHED_BYTES,
     UNFLUSHED_DISK_DIVISOR,
@@ -130,9 +130,7 @@ class Applier(Generic[T]):
 
     def submit(self, job: TablesJob | None) -> None:
         """Queue a job; None shuts the threads down."""
-        assert job is None or self._jobs.qsize() < MAX_QUEUED_JOBS, (
-            "the node exceeded its limit of queued jobs"
-        )
+        assert job is None or self._jobs.qsize() < OPERATIONS, "the node exceeded its limit of queued jobs"
         self._jobs.put(job)
         if job is None or not job.work.deferred:
             self._awaited.set()

@@ -42,8 +42,6 @@ MAX_SPARE_READ_TRANSACTIONS: Final = 64
 
 MAX_TABLES: Final = 32
 
-MAX_QUEUED_JOBS: Final = 65_536
-"""The node keeps its outstanding jobs far below this; reaching it is a bug."""
 
 MAX_JOBS_PER_BATCH: Final = 1024
 """The maximum number of jobs in one group commit of the log, or in one batch of the apply thread."""
@@ -133,8 +131,6 @@ LOG_DISK_DIVISOR: Final = 16
 TRIM_BATCH_ENTRIES: Final = 64
 """Trimming this many takes the log thread about 0.2 ms, between two writes."""
 
-READERS_CHECK_S: Final = 60.0
-"""How often LMDB clears the reader slots of killed processes, which would keep pages from being reused."""
 
 CRC_CHUNK_BYTES: Final = 1 << 20
 """The chunk size for computing the CRC of a file."""

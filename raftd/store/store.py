@@ -37,6 +37,7 @@ from raftd.store.files.pinned_directory import PinnedDirectory
 from raftd.store.files.storage_errors import StorageErrors
 from raftd.store.limits import (
     DATA_MAP_PARTS,
+    KEPT_ENTRIES,
     LOG_MAP_PARTS,
     MAP_SIZE_BYTES,
     MAP_USED_SHARE,
@@ -115,6 +116,8 @@ class Store:
         log: Environment,
         journal: Journal,
         data: Environment,
+        kept_entries: int,
+        max_unflushed_bytes: int,
     ) -> None:
         self.directory = pinned.path
         """The directory's name, for messages."""
@@ -127,9 +130,8 @@ class Store:
         self.identity = DirectoryIdentity(0)
         self.position = LogPosition()
         self.state = empty_state(0, data.tables)
-        self.trimming = Trimming()
-        self.max_unflushed_bytes = MAX_UNFLUSHED_BYTES
-        """May be lowered until there is a `Writer`."""
+        self.trimming = Trimming(kept_entries)
+        self.max_unflushed_bytes = min(max_unflushed_bytes, MAX_UNFLUSHED_BYTES)
         self._blocks: dict[str, Blocks] = {}
         """The row counts of the counted tables; owned by the flush thread."""
         self._lock = lock
@@ -146,6 +148,8 @@ class Store:
         tables: Sequence[str],
         map_size: int = MAP_SIZE_BYTES,
         runtime: Path | None = None,
+        kept_entries: int = KEPT_ENTRIES,
+        max_unflushed_bytes: int = MAX_UNFLUSHED_BYTES,
     ) -> Self:
         """Open the directory, initializing it with a new identity if it is empty.
 
@@ -171,7 +175,7 @@ class Store:
             opened.callback(journal.close)
             data = Environment(directory, DATA_FILE, tables, map_size, DATA_MAP_PARTS)
             opened.callback(data.close)
-            store = cls(pinned, lock, mark, log, journal, data)
+            store = cls(pinned, lock, mark, log, journal, data, kept_entries, max_unflushed_bytes)
             store._is_new = is_new
             pinned.check()  # or the databases might be of two directories
             store._load()

@@ -18,9 +18,10 @@ from pathlib import Path
 from typing import Generic, TypeVar
 
 from raftd.core.messages import Entry
+from raftd.shared.budgets import OPERATIONS
 from raftd.store.applier import Applier, TablesJob
 from raftd.store.jobs import Logged, Report, WriteJob, take
-from raftd.store.limits import FLUSH_DELAY_MS, MAX_QUEUED_JOBS
+from raftd.store.limits import FLUSH_DELAY_MS
 from raftd.store.reports import LogProgress, Reports
 from raftd.store.store import Store
 from raftd.store.tables.transaction import WriteTransaction
@@ -70,7 +71,7 @@ class Writer(Generic[T]):
     def submit(self, job: WriteJob) -> None:
         """Queue a job without blocking. After an error has been reported, jobs are dropped."""
         if job.is_for_log:
-            assert self._log_jobs.qsize() < MAX_QUEUED_JOBS, "the node exceeded its limit of queued jobs"
+            assert self._log_jobs.qsize() < OPERATIONS, "the node exceeded its limit of queued jobs"
             self._log_progress.submitted += 1
             self._log_jobs.put(job)
         if job.is_for_tables:

@@ -114,8 +114,9 @@ class Member:
         self._daemon.shutdown_forced = True
         self._daemon.shutdown_requested.set()
         if self._node is not None:
-            for connection in self._node.reads.send_buffers.connections:
-                connection.close()
+            program: Any = self._daemon.program
+            for account in list(program.admission.accounts):
+                account.connection.close()
 
     def advance_clock(self, seconds: float) -> None:
         """See `Cluster.advance_clock`."""

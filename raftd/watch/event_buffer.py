@@ -6,7 +6,7 @@ disk, so no crash can undo an event that a watcher has seen.
 
 from collections import deque
 from dataclasses import replace
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from raftd import config
 from raftd.core.messages import Entry
@@ -21,6 +21,10 @@ from raftd.store import FATAL_STORE_ERRORS
 from raftd.watch.hub import EventBatch, Hub
 
 log = get_logger()
+
+MAX_KEPT_BATCHES: Final = 4
+"""Batches that are read just before a compaction, for watchers that have not received them yet."""
+WATCH_CHANGE_OVERHEAD_BYTES: Final = 200
 
 
 class Gap(NamedTuple):
@@ -117,7 +121,7 @@ class EventBuffer:
         # The compacted revision's own events survive, but not their previous values.
         compacted = _compacted_by(entry) - (self._hub.prev_kv_count == 0)
         last = min(self._gaps[-1].last, compacted)
-        while first <= last and len(self._kept) < config.MAX_KEPT_BATCHES:
+        while first <= last and len(self._kept) < MAX_KEPT_BATCHES:
             batch = read_batch(transaction, first, last, wants_prev=True)
             if batch.compacted_revision > first:
                 return
@@ -206,7 +210,7 @@ def from_revision(first: int, batches: list[EventBatch]) -> EventBatch:
 
 def size_bytes(change: Change) -> int:
     """Estimate the memory that a change takes."""
-    return len(change.event) + len(change.with_prev or b"") + config.WATCH_CHANGE_OVERHEAD_BYTES
+    return len(change.event) + len(change.with_prev or b"") + WATCH_CHANGE_OVERHEAD_BYTES
 
 
 def read_batch(

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from raftd.kv.mvcc.events import Change, EventFilter
+from raftd.shared.admission.unsent import Backlog
 from raftd.shared.frontend.outbox import Outbox
 from raftd.shared.frontend.watch_rules import INVALID_WATCH_ID, PLAIN, EventOptions, control_response
 from raftd.shared.http2.chunks import Serialized
@@ -38,8 +39,6 @@ class EventBatch:
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    outbox_bytes: int
-    """Above this, a stream's watchers start lagging instead of being sent more."""
     fragment_bytes: int
     """The size of the events in one message, if the client asked for fragments."""
     slice_watchers: int
@@ -56,9 +55,9 @@ class WatchersOutbox(Outbox):
     """The outbox of a stream, with the watchers that fill it."""
 
     def __init__(
-        self, ring: Callable[[], None], send_at_once: Callable[[Serialized], bool] = lambda message: False
+        self, ring: Callable[[], None], send_at_once: Callable[[Serialized], bool], backlog: Backlog
     ) -> None:
-        super().__init__(ring, send_at_once)
+        super().__init__(ring, send_at_once, backlog)
         self.asked_progress: int | None = None
         """The minimum revision for the answer to the client's last progress request."""
         self.watchers: dict[int, Watcher] = {}
@@ -256,7 +255,7 @@ class Hub:
         """Choose lagging watchers whose outbox has capacity, and the revisions to read for them."""
         chosen: list[Watcher] = []
         for watcher in self._isolated or self._lagging:
-            if watcher.outbox.size_bytes < self._limits.outbox_bytes:
+            if watcher.outbox.backlog.free_bytes > 0:
                 chosen.append(watcher)
                 if self._isolated or len(chosen) == self._limits.catch_up_watchers:
                     break
@@ -334,7 +333,7 @@ class Hub:
                     continue
             if not parts:
                 continue
-            if watcher.outbox.size_bytes >= self._limits.outbox_bytes or (
+            if watcher.outbox.backlog.free_bytes <= 0 or (
                 watcher.options.prev_kv and any(change.with_prev is None for change in changes)
             ):
                 revision = next(change.revision for change in changes if watcher.wants(change))

@@ -6,11 +6,10 @@ watchers from the history, at their own pace, and never delays the first.
 
 from collections import deque
 from collections.abc import Callable, Iterator
-from typing import Protocol
+from typing import Final, Protocol
 
 import trio
 
-from raftd import config
 from raftd.core.messages import Entry
 from raftd.kv.mvcc.events import EventFilter
 from raftd.kv.schema.log_entry import Applied
@@ -21,13 +20,16 @@ from raftd.store import FATAL_STORE_ERRORS, Store, WriteTransaction
 from raftd.watch.event_buffer import EventBuffer, from_revision, log_failure, read_batch
 from raftd.watch.hub import EventBatch, Hub, Limits
 
+WATCH_SLICE_WATCHERS: Final = 200
+"""Deliveries between two yields to the event loop: about a millisecond."""
+WATCH_CATCH_UP_WATCHERS: Final = 512
+
 SERVED_FROM_HISTORY = "each watch reads these events from the history"
 
 LIMITS = Limits(
-    outbox_bytes=config.WATCH_OUTBOX_BYTES,
     fragment_bytes=limits.WATCH_FRAGMENT_BYTES,
-    slice_watchers=config.WATCH_SLICE_WATCHERS,
-    catch_up_watchers=config.WATCH_CATCH_UP_WATCHERS,
+    slice_watchers=WATCH_SLICE_WATCHERS,
+    catch_up_watchers=WATCH_CATCH_UP_WATCHERS,
 )
 
 

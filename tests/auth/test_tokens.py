@@ -227,7 +227,9 @@ async def test_users_share_the_connections_of_a_proxy_and_count_in_its_metrics(t
             tokens[name] = (await call("", auth.AuthenticateRequest(name=name, password="pw"))).token
             await call(name, rpc.LeaseGrantRequest(TTL=600))
             await call(name, rpc.TxnRequest())
-        assert len(channel.node.reads.send_buffers.connections) <= 3, "the leader table, reads and writes"
+        assert len(channel.members.all[0].server.admission.accounts) <= 2, (
+            "the leader table, and reads with writes"
+        )
         assert (await channel.unary(COUNTERS, table_pb2.CountersRequest())).counters["writes"] == before + 20
 
 

@@ -22,7 +22,7 @@ from proxyd import server as proxyd
 from proxyd.options import ProxyConfiguration
 from raftd.lifecycle import startup as raftd
 from raftd.options import NodeConfiguration
-from raftd.shared import errors, limits
+from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb import election_pb2, lock_pb2, rpc_pb2, session_pb2, table_pb2
 from raftd.shared.process.daemon import Daemon
@@ -44,7 +44,6 @@ from tests.node.serving import BOUND_S, Process
 PACKAGES = {
     "raftd": (
         "raftd.shared.frontend",
-        "raftd.shared.unary",
         "raftd.services",
         "raftd.watch",
         "raftd.kv.requests.ranges",
@@ -53,7 +52,6 @@ PACKAGES = {
     ),
     "proxyd": (
         "raftd.shared.frontend",
-        "raftd.shared.unary",
         "proxyd.services",
         "proxyd.routing",
         "proxyd.watch",
@@ -224,12 +222,11 @@ SERVES_ALL = {
     # These catch what goes wrong in the functions that they call.
     "raftd.watch.event_buffer.EventBuffer.add",
     "raftd.watch.event_buffer.EventBuffer.keep_before",
-    "proxyd.routing.keepalives._Started.answered",
     "raftd.shared.frontend.unary_writes.UnaryWrites._finish",
     "proxyd.routing.reads.Reads._answered",
     "raftd.services.unary.Unary._finish_read",
     "raftd.services.unary_gets.UnaryGets._finish",
-    "raftd.shared.frontend.unary_reads.ReadBatches._send_if_few",
+    "raftd.shared.frontend.unary_reads.ReadBatches._release",
     "raftd.shared.frontend.unary_reads.ReadBatches._send",
     # These clean up after a call. What one of them leaves behind stays.
     "proxyd.watch.shared_watches.SharedWatches.catch_up_ended",
@@ -362,7 +359,7 @@ async def made(call: Callable[[Channel], Awaitable[None]], channel: Channel) -> 
 async def test_a_bug_ends_only_one_call(
     tmp_path: Path, program: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(limits, "TASK_PAUSE_S", 0.01)
+    monkeypatch.setattr("raftd.shared.process.supervisor.CHECK_S", 0.01)
     monkeypatch.setattr("proxyd.config.CALLS_PER_SAMPLE", 1)
     put = rpc_pb2.PutRequest(key=b"other")
     ended_calls = 0

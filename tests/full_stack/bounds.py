@@ -4,6 +4,7 @@ from functools import partialmethod
 
 from raftd.core.config import RaftConfig
 from raftd.kv.limits import LIMITS
+from raftd.shared.frontend import unary_writes
 from raftd.store import Store, Writer
 from tests.full_stack.system.seams import product_modules
 
@@ -23,7 +24,7 @@ OTHERS = {
     "WATCH_OUTBOX_BYTES": (200,),
     "WATCH_CACHE_BATCHES": (1, 4),
     "WATCH_RECENT_REVISIONS": (2,),
-    "SESSION_OPERATIONS": (2,),
+    "window_operations_max": (2,),
     "max_append_bytes": (100,),
     "max_inflight_appends": (2,),
     "compaction_step_rows": (2, 16),
@@ -44,7 +45,8 @@ defragmentation rewrites the tables."""
 
 
 def set_bound(name: str, value: int) -> None:
-    """Set a constant of any module, a field of `Limits`, or an argument of `RaftConfig` or `Writer`."""
+    """Set a constant of any module, a field of `Limits` or `SessionLimits`,
+    or an argument of `RaftConfig` or `Writer`."""
     if name == "log_cache_bytes":
         _commit_each_write()
     if name.isupper():
@@ -52,6 +54,8 @@ def set_bound(name: str, value: int) -> None:
         assert modules, f"no module has the bound {name}"
         for module in modules:
             setattr(module, name, value)
+    elif name == "window_operations_max":
+        object.__setattr__(unary_writes._SESSION_LIMITS, name, value)
     elif hasattr(LIMITS, name):
         object.__setattr__(LIMITS, name, value)
     else:

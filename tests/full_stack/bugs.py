@@ -72,7 +72,7 @@ BUGS = {
     "proxy-calls-an-unknown-outcome-not-done": Bug(
         "raftd.shared.frontend", "UNKNOWN_OUTCOME if result.outcome == Outcome.UNKNOWN else", "None or"
     ),
-    "proxy-never-returns-to-a-node": Bug("proxyd", "self._maintained.remove(address)", "pass"),
+    "proxy-stays-with-a-deposed-leader": Bug("proxyd", "table.leader in (None, self._tried)", "True"),
     "proxy-resumes-a-watch-too-late": Bug(
         "proxyd", "start_revision=feed.next_revision,", "start_revision=feed.next_revision + 1,"
     ),

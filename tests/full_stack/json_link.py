@@ -12,9 +12,9 @@ from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import Message
 
 from raftd.shared import errors
+from raftd.shared.budgets import STALL_S
 from raftd.shared.errors import Status
 from raftd.shared.gateway.routes import routes
-from raftd.shared.transport.options import DEAD_CLIENT_S
 from raftd.shared.transport.stream import StreamEnded
 from tests.full_stack.system.network import Socket
 
@@ -40,7 +40,7 @@ class Request:
         headers = [*self._headers, ("content-length", str(len(body)))]
         data = self._http.send(h11.Request(method=method, target=self._path, headers=headers)) + body
         try:
-            self._socket = (await trio.open_tcp_stream(host, int(port))).detach_socket(DEAD_CLIENT_S)
+            self._socket = (await trio.open_tcp_stream(host, int(port))).detach_socket(STALL_S)
             while data:
                 data = data[self._socket.send(data) :]
         except OSError as error:

@@ -29,12 +29,10 @@ from raftd.kv.schema.log_entry import Applied
 from raftd.node.proposals import Proposals
 from raftd.services.request_decoding import check_batch
 from raftd.services.session_stream import SessionStream, SessionStreams
-from raftd.shared.frontend.session_replies import MemoryBudget
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.session.fast_codec import header_prefix
 from raftd.shared.session.messages import Batch, Command, Kind, Written, batches_of, encode_request
 from raftd.shared.transport.stream import MessageStream
-from raftd.shared.usage.client import NOBODY
 
 SESSION = 5 << 16
 VALUE_BYTES = 256
@@ -78,9 +76,8 @@ def measure(batches: int, puts: int) -> dict[str, float]:
     raft, proposals = Leader(), Proposals(decisions, 0, 1)
     node = SimpleNamespace(submit=proposals.add, leads=True, after_results=lambda do: True)
     headers = SimpleNamespace(prefix=header_prefix(1 << 63, 1 << 63, 7))
-    memory_budget = MemoryBudget()
-    service = cast(SessionStreams, SimpleNamespace(node=node, headers=headers, memory_budget=memory_budget))
-    stream = SessionStream(service, cast(MessageStream, SimpleNamespace(metadata={}, user="", client=NOBODY)))
+    service = cast(SessionStreams, SimpleNamespace(node=node, headers=headers))
+    stream = SessionStream(service, cast(MessageStream, SimpleNamespace(metadata={}, user="", ticket=None)))
     spent_s: dict[str, list[float]] = {}
 
     def timed(step: str, function: Callable[[], Any]) -> Any:

@@ -9,6 +9,8 @@ import trio
 from raftd.core.ready import ReadState
 from raftd.node.read import Read, read_nothing
 from raftd.node.read_scheduler import ReadScheduler
+from raftd.node.slow_work import SlowWork
+from raftd.shared.admission.unsent import UnsentBytes
 
 
 class FakeTables:
@@ -47,7 +49,9 @@ class Harness:
         self.tables = SimpleNamespace(
             submitted_index=0, flushed_index=0, applied_revision=1, flushed_revision=1
         )
-        self.reads = ReadScheduler(self.data, self.tables, self._on_apply_thread, lambda: None)
+        self.reads = ReadScheduler(
+            self.data, self.tables, self._on_apply_thread, lambda: None, SlowWork(), UnsentBytes()
+        )
         self.answers = {}
         self.answered = trio.Event()
 

@@ -29,8 +29,12 @@ from raftd.shared.transport.client.channel import Channel, connect
 from raftd.store import StoreRefused
 
 BOUND_S = 60.0
-SHORT_PAUSES = {"IDENTIFY_RETRY_S": 0.02, "JOIN_RETRY_S": 0.1, "PROMOTION_CHECK_S": 0.05}
-"""Pauses of `raftd.config` between retries, shortened so that members join sooner."""
+SHORT_PAUSES = {
+    "raftd.peers.bootstrap.RETRY_S": 0.02,
+    "raftd.peers.joining.INTERVAL_S": 0.1,
+    "raftd.duties.member_changes.PROMOTION_CHECK_S": 0.05,
+}
+"""Pauses between retries, shortened so that members join sooner."""
 KV = rpc_pb2.DESCRIPTOR.services_by_name["KV"].methods_by_name
 
 
@@ -210,7 +214,7 @@ async def serving(
     patch = pytest.MonkeyPatch()
     patch.setattr(startup, "Server", _Watched)
     for name, seconds in SHORT_PAUSES.items():
-        patch.setattr(config, name, seconds)
+        patch.setattr(name, seconds)
     try:
         async with trio.open_nursery() as nursery:
             made = Members(nursery, members)
@@ -223,7 +227,7 @@ async def serving(
                     await made.leader()
             yield made
             # All members stop at once, so the leader must not wait for a successor.
-            patch.setattr(config, "SHUTDOWN_TRANSFER_S", 0.0)
+            patch.setattr("raftd.lifecycle.server.SHUTDOWN_STEP_S", 0.0)
             patch.setattr(config, "SHUTDOWN_SETTLE_S", 0.0)
             for member in members[:started]:
                 member.kept_back.clear()

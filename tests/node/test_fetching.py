@@ -10,6 +10,7 @@ import trio
 from raftd import config
 from raftd.kv import TABLES
 from raftd.shared.errors import DEADLINE_EXCEEDED, UNAVAILABLE, Status
+from raftd.shared.limits import INTERVAL_S
 from raftd.shared.pb import peer_pb2
 from raftd.shared.transport.stream import StreamEnded
 from raftd.snapshots.fetcher import SnapshotFetcher
@@ -38,7 +39,7 @@ def write_up_to(store: Store, last: int) -> None:
 
 @pytest.fixture(autouse=True)
 def no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(config, "SNAPSHOT_RETRY_S", 0.01)
+    monkeypatch.setattr("raftd.snapshots.fetcher.INTERVAL_S", 0.01)
 
 
 @pytest.fixture
@@ -101,7 +102,7 @@ async def fetch(store: Store, leader: Leader) -> SnapshotFetcher:
         with trio.fail_after(60):
             while not fetcher.is_ready.is_set():
                 fetcher.need(1)
-                with trio.move_on_after(config.SNAPSHOT_RETRY_S):
+                with trio.move_on_after(INTERVAL_S):
                     await fetcher.is_ready.wait()
         nursery.cancel_scope.cancel()
     return fetcher
@@ -194,7 +195,7 @@ async def test_a_silent_leader_is_given_up(
     tmp_path: Path, copy: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Another one may lead by now."""
-    monkeypatch.setattr(config, "SNAPSHOT_SILENCE_S", 0.01)
+    monkeypatch.setattr("raftd.snapshots.fetcher.SNAPSHOT_SILENCE_S", 0.01)
     leader = Leader(copy, [])
     monkeypatch.setattr(leader, "receive_all", trio.sleep_forever)
     with opened(tmp_path / "data") as store:

@@ -28,6 +28,7 @@ from raftd.kv.schema.log_entry import (
 )
 from raftd.node.proposals import Proposals, Refusal, Submission, refusal_status
 from raftd.shared import errors
+from raftd.shared.limits import COMMANDS_AT_ONCE
 from tests.node.measure_leader import measure
 
 
@@ -125,7 +126,7 @@ def test_an_entry_is_bounded_in_bytes(client: Client) -> None:
 
 
 def test_an_entry_is_bounded_in_commands(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(config, "MAX_ENTRY_COMMANDS", 3)
+    monkeypatch.setattr("raftd.node.proposals.COMMANDS_AT_ONCE", 3)
     client.submit("one", b"1", b"2")
     client.submit("two", b"3", b"4")
     client.submit("three", b"5")
@@ -147,7 +148,7 @@ def test_several_commands_never_make_a_larger_entry(client: Client) -> None:
     with pytest.raises(AssertionError, match="do not fit into an entry"):
         client.submit("too many bytes", bytes(config.MAX_ENTRY_BYTES), b"1")
     with pytest.raises(AssertionError, match="do not fit into an entry"):
-        client.submit("too many", *[b""] * (config.MAX_ENTRY_COMMANDS + 1))
+        client.submit("too many", *[b""] * (COMMANDS_AT_ONCE + 1))
 
 
 def test_a_follower_refuses_at_once(client: Client) -> None:

@@ -8,6 +8,7 @@ from raftd import config
 from raftd.node.read import Budget, Cost
 from raftd.shared import errors, limits
 from raftd.shared.errors import Status
+from raftd.shared.limits import RETRY_S
 from tests.node.read_harness import harness
 
 
@@ -199,7 +200,7 @@ async def test_a_withdrawn_read_is_not_answered(mock_clock: MockClock) -> None:
         running = it.ask("running", linearizable=False)
         waiting.abandoned = running.abandoned = True
         await wait_all_tasks_blocked()
-        mock_clock.jump(config.READ_SWEEP_S)
+        mock_clock.jump(RETRY_S)
         it.reads.expire()
         assert len(it.reads) == 0
         assert not it.answers

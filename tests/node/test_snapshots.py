@@ -1,5 +1,7 @@
-"""What a node does with clients that do not read their snapshot."""
+"""A client's snapshot holds disk space only while its call lasts."""
 
+import os
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -8,10 +10,7 @@ import trio
 from raftd import config
 from raftd.kv import TABLES
 from raftd.services.admin.snapshots import Snapshots
-from raftd.shared import errors
-from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2
-from raftd.snapshots.sender import STALLED_TEXT
 from raftd.store import Store
 
 
@@ -23,9 +22,11 @@ class Client:
     def __init__(self, parts):
         self.left = parts
         self.taken = b""
+        self.has_stalled = trio.Event()
 
     async def send(self, part):
         if self.left == 0:
+            self.has_stalled.set()
             await trio.sleep_forever()
         self.left -= 1
         self.taken += part.blob
@@ -41,14 +42,18 @@ def snapshots(tmp_path):
         yield Snapshots(SimpleNamespace(read_latest=read), headers, store, lambda: 1)
 
 
-async def test_a_stalled_client_is_refused_the_rest(snapshots, monkeypatch):
+async def test_a_snapshot_that_is_cut_off_leaves_no_file_open(snapshots, monkeypatch, tmp_path):
+    def open_files():
+        paths = [os.path.realpath(it) for it in Path("/proc/self/fd").iterdir()]
+        return {path for path in paths if path.startswith(str(tmp_path))}
+
     monkeypatch.setattr(config, "SNAPSHOT_MESSAGE_BYTES", 4096)
-    patient = Client(-1)
+    before, patient, stalled = open_files(), Client(-1), Client(1)
     await snapshots.snapshot(rpc_pb2.SnapshotRequest(), patient)
-    assert len(patient.taken) > 4096
-    monkeypatch.setattr(config, "SNAPSHOT_STALLED_S", 0.0)
-    stalled = Client(1)
-    with pytest.raises(Status) as refused:
-        await snapshots.snapshot(rpc_pb2.SnapshotRequest(), stalled)
-    assert (refused.value.code, refused.value.text) == (errors.RESOURCE_EXHAUSTED, STALLED_TEXT)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(snapshots.snapshot, rpc_pb2.SnapshotRequest(), stalled)
+        await stalled.has_stalled.wait()
+        assert open_files() > before
+        nursery.cancel_scope.cancel()
     assert stalled.taken == patient.taken[:4096]
+    assert open_files() == before

@@ -10,6 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from raftd.shared.pb import rpc_pb2
+
 ROOT = Path(__file__).parents[2]
 PROGRAMS = ("proto", "raftd", "proxyd", "clientctl", "bench")
 FUNCTION_LINES_MAX = 60
@@ -46,6 +48,11 @@ UPPER_LAYERS = (
     "monitoring",
     "lifecycle",
     "main",
+)
+# The folders of raftd.shared, from the bottom up: none imports a later one, so no two import each other.
+SHARED_LAYERS = (
+    *("pb", "encoding", "bolt", "etcd", "settings", "tasks", "tls"),
+    *("http2", "transport", "session", "usage", "admission", "frontend", "gateway", "process"),
 )
 FILES_IN_FOLDER_MAX = 20
 
@@ -157,6 +164,24 @@ def test_layers_of_raftd_point_inwards() -> None:
         above = {f"raftd.{name}" for name in UPPER_LAYERS[position + 1 :]}
         for module, path in python_modules(f"raftd.{layer}"):
             assert not [name for name in imports(path) if within(name, above)], module
+
+
+def test_the_shared_code_has_layers():
+    folders = {path.parent.name for path in (ROOT / "raftd/shared").glob("*/__init__.py")}
+    assert folders == set(SHARED_LAYERS)
+    for module, path in python_modules(SHARED):
+        folder = path.relative_to(ROOT / "raftd/shared").parts[0]
+        position = SHARED_LAYERS.index(folder) if folder in folders else 0  # the root's modules use messages
+        above = {f"{SHARED}.{name}" for name in SHARED_LAYERS[position + 1 :]}
+        assert not [name for name in imports(path) if within(name, above)], module
+
+
+def test_the_transport_knows_no_method_of_etcd():
+    methods = {
+        method.name for service in rpc_pb2.DESCRIPTOR.services_by_name.values() for method in service.methods
+    }
+    for module, path in python_modules(f"{SHARED}.transport"):
+        assert not {node.value for node in nodes(path) if isinstance(node, ast.Constant)} & methods, module
 
 
 def test_folders_are_small() -> None:

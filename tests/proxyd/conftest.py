@@ -5,7 +5,7 @@ pytest-trio takes the clock from a test's own arguments only, so every test name
 
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 import pytest
@@ -15,61 +15,25 @@ import trio
 from trio.testing import MockClock
 
 from proxyd.proxy import Proxy
-from raftd.shared.errors import Status, unexpected
+from raftd.shared.errors import Status
 from raftd.shared.limits import WATCH_NOTIFY_S
 from raftd.shared.pb.rpc_pb2 import PutRequest, PutResponse, RangeRequest, RangeResponse
-from raftd.shared.transport.service import Handler, Service
+from raftd.shared.transport.local_calls import invoke, own_call
+from raftd.shared.transport.service import Handler, in_task
 from tests.proxyd.fake_nodes import FakeCluster
 
 
-@dataclass(eq=False)
-class FakeCall:
-    """A call as the handler of a unary method sees it, and a `Start` that takes it."""
-
-    deadline: float = math.inf
-    peer: str = "ipv4:127.0.0.1:50000"
-    metadata: Mapping[str, str] = field(default_factory=dict)
-    user: str = ""
-    withdraw: Callable[[], None] | None = None
-    ended: trio.Event = field(default_factory=trio.Event)
-    answer: Any = None
-    handed_over: bool = False
-
-    def finish(self, answer: Any) -> None:
-        assert not self.ended.is_set(), "a call ends once"
-        self.answer = answer
-        self.ended.set()
-
-    def fail(self, error: Exception) -> None:
-        self.finish(unexpected(error))
-
-    def answer_message(self, reply: Any) -> None:
-        self.finish(reply)
-
-    def run_handler(self) -> None:
-        self.handed_over = True
-        self.finish(None)
+def caller(deadline=math.inf, peer="ipv4:127.0.0.1:50000", metadata=None, user=""):
+    """Return the call of a client, for a handler or for `invoke`."""
+    call = own_call(deadline, user)
+    call.peer, call.received_metadata = peer, tuple((metadata or {}).items())
+    return call
 
 
-async def call_unary(service: Service, name: str, request: bytes, call: FakeCall) -> bytes:
-    """Call as the real transport does: without a task if the method's `Start` takes the call."""
-    _, handler = service.methods[name]
-    assert handler is not None
-    start = service.starts.get(name)
-    if start is not None and start(request, call):
-        try:
-            await call.ended.wait()
-        except trio.Cancelled:
-            assert call.withdraw is not None
-            call.withdraw()
-            raise
-        if isinstance(call.answer, Status):
-            raise call.answer
-        if not call.handed_over:
-            assert isinstance(call.answer, bytes)
-            return call.answer
-    reply: bytes = await handler(request, call)
-    return reply
+def handler_of(start):
+    """Return an asynchronous function of a request and a call that runs a method's implementation."""
+    is_task = getattr(start, "func", None) is in_task(None).func
+    return start.args[0] if is_task else partial(invoke, start)
 
 
 class Setting:
@@ -83,20 +47,20 @@ class Setting:
 
     async def put(self, key: bytes, timeout_s: float = math.inf, **call: Any) -> PutResponse:
         request = PutRequest(key=key, value=b"v").SerializeToString()
-        reply = await call_unary(self.proxy.kv.service(), "Put", request, self._call(timeout_s, call))
+        reply = await invoke(self.proxy.kv.put, request, self._call(timeout_s, call))
         return PutResponse.FromString(reply)
 
     async def get(
         self, key: bytes, timeout_s: float = math.inf, *, serializable: bool = False, **call: Any
     ) -> RangeResponse:
         request = RangeRequest(key=key, serializable=serializable).SerializeToString()
-        reply = await call_unary(self.proxy.kv.service(), "Range", request, self._call(timeout_s, call))
+        reply = await invoke(self.proxy.kv.range, request, self._call(timeout_s, call))
         return RangeResponse.FromString(reply)
 
     def handler(self, name: str) -> Handler:
         """The handler of the one method that has this name."""
         (found,) = [it.methods[name][1] for it in self.proxy.services() if name in it.methods]
-        return found
+        return handler_of(found)
 
     def start(self, function: Callable[..., Awaitable[Any]], *arguments: Any) -> "Running":
         running = Running()
@@ -113,7 +77,7 @@ class Setting:
         return [entry for entry in self.log if entry["event"] == event]
 
     def _call(self, timeout_s: float, fields: Mapping[str, Any]) -> Any:
-        return FakeCall(trio.current_time() + timeout_s, **fields)
+        return caller(trio.current_time() + timeout_s, **fields)
 
 
 class Running:

@@ -153,10 +153,11 @@ class FakeNode:
         self._streams.append(stream)
         try:
             while True:
-                for request in await stream.receive_all():
+                requests = await stream.receive_all()
+                if self.answers_after_s and not self.deaf:
+                    await trio.sleep(self.answers_after_s)  # one commit for all that have arrived
+                for request in requests:
                     if not self.deaf:
-                        if self.answers_after_s:
-                            await trio.sleep(self.answers_after_s)
                         await self._answer(stream, request)
         except (StreamEnded, Status):
             if stream in self._streams:

@@ -18,13 +18,13 @@ from raftd.shared.session.messages import (
 from raftd.shared.transport.stream import StreamEnded
 from tests.proxyd.conftest import Running, Setting
 from tests.support.session_messages import answered
-from tests.support.streams import InMemoryStream, in_memory_pair
+from tests.support.streams import InMemoryStream, admit, in_memory_pair
 
 
 class FakeClient:
     """One client's stream through the proxy, and what came back on it."""
 
-    def __init__(self, setting: Setting, *, receives: bool = True) -> None:
+    def __init__(self, setting: Setting, *, receives: bool = True, peer="ipv4:127.0.0.1:1") -> None:
         self.setting = setting
         self.receives = trio.Event()
         if receives:
@@ -32,7 +32,7 @@ class FakeClient:
         self.stream, server_end = in_memory_pair()
         self.results: list[Result] = []
         self.reads: list[ReadResult] = []
-        self.handler: Running = setting.start(self._serve, server_end)
+        self.handler: Running = setting.start(self._serve, admit(server_end, setting.proxy.admission, peer))
         setting.nursery.start_soon(self._receive)
 
     async def _serve(self, server_end: InMemoryStream) -> None:

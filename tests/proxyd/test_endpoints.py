@@ -12,7 +12,7 @@ from proxyd.cluster.leader_table import Leader
 from proxyd.proxy import Proxy
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from tests.proxyd.conftest import FakeCall, Setting
+from tests.proxyd.conftest import Setting, caller
 
 
 async def test_it_starts_before_the_nodes(autojump_clock: MockClock, bare: Setting) -> None:
@@ -136,7 +136,7 @@ async def test_when_all_endpoints_are_refused_requests_fail_at_once(
         bare.start(bare.get, b"k"),
         bare.start(partial(bare.get, b"k", serializable=True)),
         bare.start(partial(bare.get, b"k", metadata={"hasleader": "true"})),
-        bare.start(status, b"", FakeCall()),
+        bare.start(status, b"", caller()),
     ]
     for running in calls:
         with pytest.raises(Status, match=r"127\.0\.0\.1:2371: a proxyd cannot be its own endpoint") as raised:

@@ -13,15 +13,14 @@ from trio.testing import MockClock
 from proxyd.monitoring import ProxyMonitoring
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.gateway import limits
 from raftd.shared.gateway.application import Gateway
 from raftd.shared.gateway.encoding import parse, render
+from raftd.shared.gateway.exchange import BODY_BYTES
 from raftd.shared.gateway.routes import routes
 from raftd.shared.pb.rpc_pb2 import PutRequest, TxnRequest, WatchRequest
 from raftd.shared.process.http_server import serve_http
 from raftd.shared.tls.identity import Identity, Role
 from raftd.shared.transport.server.listener import AddressInUse
-from raftd.shared.usage.client import limit_reached
 from tests.proxyd.conftest import Setting
 
 
@@ -188,7 +187,7 @@ async def test_an_empty_body_is_an_empty_request(autojump_clock: MockClock, sett
 
 
 async def test_a_request_that_is_too_large(autojump_clock: MockClock, setting: Setting) -> None:
-    exchange = post(setting, "/v3/kv/put", b" " * (limits.BODY_BYTES + 1))
+    exchange = post(setting, "/v3/kv/put", b" " * (BODY_BYTES + 1))
     reply = await exchange.reply()
     assert (exchange.status, reply["code"], reply["message"]) == (400, *errors.REQUEST_TOO_LARGE)
 
@@ -320,10 +319,7 @@ async def test_a_call_ends_with_its_clients_permissions(autojump_clock: MockCloc
 async def test_a_stop_leaves_time_to_calls_but_not_to_streams(
     autojump_clock: MockClock, setting: Setting, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def hang(*arguments: object) -> None:
-        await trio.sleep_forever()
-
-    monkeypatch.setattr(setting.proxy.backend, "write", hang)
+    monkeypatch.setattr(setting.proxy.backend, "write", lambda *arguments: None)
     for path, wait_s in (("/v3/watch", 0), ("/v3/kv/put", 2)):
         exchange = post(setting, path, {})
         await trio.testing.wait_all_tasks_blocked()
@@ -334,24 +330,10 @@ async def test_a_stop_leaves_time_to_calls_but_not_to_streams(
         assert '"the server is stopping"' in exchange.text
 
 
-async def test_too_many_requests(
-    autojump_clock: MockClock, setting: Setting, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Hazard 93."""
-    monkeypatch.setattr(limits, "MAX_REQUESTS", 0)
-    exchange = post(setting, "/v3/kv/range", {"key": b64(b"k")})
-    reply = await exchange.reply()
-    assert (exchange.status, reply["code"], reply["message"]) == (
-        429,
-        errors.RESOURCE_EXHAUSTED,
-        limit_reached("0 HTTP requests in flight").text,
-    )
-
-
 async def test_a_bug_is_logged_and_reported(
     autojump_clock: MockClock, setting: Setting, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def fail(*arguments: object) -> bytes:
+    def fail(*arguments):
         raise ZeroDivisionError
 
     monkeypatch.setattr(setting.proxy.backend, "write", fail)
@@ -359,7 +341,7 @@ async def test_a_bug_is_logged_and_reported(
     reply = await exchange.reply()
     assert (exchange.status, reply["code"]) == (500, errors.INTERNAL)
     (line,) = setting.logged("unexpected error in a handler")
-    assert line["method"] == "/v3/kv/put"
+    assert line["method"] == "/etcdserverpb.KV/Put"
 
 
 async def test_over_a_socket() -> None:

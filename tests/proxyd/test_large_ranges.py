@@ -11,10 +11,11 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.etcd.token_format import CALLER_METADATA
 from raftd.shared.http2.chunks import Chunks
-from raftd.shared.limits import MIN_REVISION, RANGE_PARTS
+from raftd.shared.metadata import MIN_REVISION, RANGE_PARTS
 from raftd.shared.pb.kv_pb2 import KeyValue
 from raftd.shared.pb.rpc_pb2 import RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest
-from tests.proxyd.conftest import FakeCall
+from raftd.shared.transport.local_calls import invoke
+from tests.proxyd.conftest import caller
 
 WHOLE = RangeRequest(key=b"a", range_end=b"b")
 
@@ -47,10 +48,10 @@ async def test_what_may_be_large_or_take_long_has_a_call_of_its_own(setting, fie
     asked = []
     answers(setting, lambda request: asked.append(request) or b"")
     if is_whole:
-        await setting.proxy.kv.range(request.SerializeToString(), FakeCall())
+        await invoke(setting.proxy.kv.range, request.SerializeToString(), caller())
         assert asked == [request.SerializeToString()]
     else:
-        await setting.proxy.kv.range(request.SerializeToString(), FakeCall())
+        await invoke(setting.proxy.kv.range, request.SerializeToString(), caller())
         assert asked == []
         assert sum(len(node.reads) for node in setting.cluster.nodes.values()) == 1
 
@@ -59,8 +60,8 @@ async def test_a_reply_passes_as_it_is_and_its_revision_is_noted(setting):
     response = RangeResponse(header=ResponseHeader(revision=77), count=5).SerializeToString()
     reply = Chunks([response[:3], response[3:], b"", b"", b"never parsed"])
     answers(setting, lambda _: reply)
-    call = FakeCall(peer="ipv4:127.0.0.1:5")
-    assert await setting.proxy.kv.range(WHOLE.SerializeToString(), call) is reply
+    call = caller(peer="ipv4:127.0.0.1:5")
+    assert await invoke(setting.proxy.kv.range, WHOLE.SerializeToString(), call) is reply
     assert setting.proxy.backend._connections.of(call.peer).revision == 77
     assert setting.proxy.counters()["reads_by_followers"] == 1
 
@@ -80,7 +81,7 @@ async def test_followers_take_turns_and_a_node_that_fails_is_skipped(setting):
     for member_id, node in setting.cluster.nodes.items():
         node.unary_replies["Range"] = answer(member_id)
     for _ in range(6):
-        await setting.proxy.kv.range(WHOLE.SerializeToString(), FakeCall())
+        await invoke(setting.proxy.kv.range, WHOLE.SerializeToString(), caller())
     assert asked.count(3) == 6
     assert 0 < asked.count(2) < 6
     assert 1 not in asked, "the leader"
@@ -98,7 +99,7 @@ async def test_a_node_that_is_lost_while_another_is_asked_is_skipped(setting):
     answers(setting, lambda _: b"")
     for node in followers:
         node.unary = lose_both
-    assert await setting.proxy.kv.range(WHOLE.SerializeToString(), FakeCall()) == b""
+    assert await invoke(setting.proxy.kv.range, WHOLE.SerializeToString(), caller()) == b""
     assert setting.proxy.counters()["reads_by_leader"] == 1
 
 
@@ -108,7 +109,7 @@ async def test_a_refusal_is_passed_to_the_client(setting):
 
     answers(setting, refuse)
     with pytest.raises(Status) as refused:
-        await setting.proxy.kv.range(WHOLE.SerializeToString(), FakeCall())
+        await invoke(setting.proxy.kv.range, WHOLE.SerializeToString(), caller())
     assert (refused.value.code, refused.value.text) == errors.COMPACTED
 
 
@@ -118,10 +119,10 @@ async def test_a_serializable_range_does_not_go_back_in_time(setting):
     for member_id, node in setting.cluster.nodes.items():
         node.unary_replies["Range"] = lambda _, member_id=member_id: told.append(member_id) or b""
     request = RangeRequest(key=b"a", range_end=b"b", serializable=True).SerializeToString()
-    call = FakeCall(peer="ipv4:127.0.0.1:5")
+    call = caller(peer="ipv4:127.0.0.1:5")
     setting.proxy.backend._connections.of(call.peer).revision = 88
     for _ in range(5):
-        await setting.proxy.kv.range(request, call)
+        await invoke(setting.proxy.kv.range, request, call)
     assert len(set(told)) == 1
     assert setting.cluster.nodes[told[0]].unary_metadata == {MIN_REVISION: "88", CALLER_METADATA: ANY}
 
@@ -131,7 +132,7 @@ async def test_a_transaction_with_a_large_range_takes_the_same_path(setting):
         node.unary_replies["Txn"] = lambda _: b"reply"
     nested = TxnRequest(success=[RequestOp(request_range=WHOLE)])
     for request in (nested, TxnRequest(failure=[RequestOp(request_txn=nested)])):
-        assert await setting.proxy.kv.txn(request.SerializeToString(), FakeCall()) == b"reply"
+        assert await invoke(setting.proxy.kv.txn, request.SerializeToString(), caller()) == b"reply"
 
 
 @pytest.mark.parametrize("serializable", [False, True])
@@ -142,11 +143,8 @@ async def test_a_reply_that_is_too_large_for_the_stream_comes_by_a_call_of_its_o
         node.refusal_of_reads = errors.REPLY_TOO_LARGE
         node.unary_replies["Range"] = lambda _: whole
     request = RangeRequest(key=b"a", range_end=b"b", limit=5, serializable=serializable)
-    service = setting.proxy.kv.service()
-    call = FakeCall(peer="ipv4:127.0.0.1:5", deadline=trio.current_time() + 10)
-    assert service.starts["Range"](request.SerializeToString(), call)
-    await call.ended.wait()
-    assert call.answer is whole
+    call = caller(peer="ipv4:127.0.0.1:5", deadline=trio.current_time() + 10)
+    assert await invoke(setting.proxy.kv.range, request.SerializeToString(), call) is whole
     assert setting.proxy.backend._connections.of(call.peer).revision == 99
 
 
@@ -177,7 +175,7 @@ async def test_followers_read_a_very_large_range_together(setting):
     calls = read_in_parts(setting)
     for _ in range(3):
         calls.clear()
-        reply = await setting.proxy.kv.range(WHOLE.SerializeToString(), FakeCall())
+        reply = await invoke(setting.proxy.kv.range, WHOLE.SerializeToString(), caller())
         response = RangeResponse.FromString(bytes(reply))
         assert [kv.key for kv in response.kvs] == [b"a", b"am"]
         assert response.count == 9
@@ -192,7 +190,7 @@ async def test_followers_read_a_very_large_range_together(setting):
 
 async def test_a_part_that_a_node_cannot_read_goes_to_another(setting):
     calls = read_in_parts(setting, (errors.UNAVAILABLE, "lost"))
-    reply = await setting.proxy.kv.range(WHOLE.SerializeToString(), FakeCall())
+    reply = await invoke(setting.proxy.kv.range, WHOLE.SerializeToString(), caller())
     assert [kv.key for kv in RangeResponse.FromString(bytes(reply)).kvs] == [b"a", b"am"]
     assert len(calls) == 4
 
@@ -200,7 +198,7 @@ async def test_a_part_that_a_node_cannot_read_goes_to_another(setting):
 async def test_a_range_is_read_whole_if_its_revision_is_compacted_meanwhile(setting):
     """Its client did not ask for a specific revision."""
     calls = read_in_parts(setting, errors.COMPACTED)
-    reply = await setting.proxy.kv.range(WHOLE.SerializeToString(), FakeCall())
+    reply = await invoke(setting.proxy.kv.range, WHOLE.SerializeToString(), caller())
     assert [kv.key for kv in RangeResponse.FromString(bytes(reply)).kvs] == [b"a"]
     assert calls[-1][1] == WHOLE
 
@@ -208,7 +206,7 @@ async def test_a_range_is_read_whole_if_its_revision_is_compacted_meanwhile(sett
 async def test_a_refused_part_is_reported_to_the_client(setting):
     read_in_parts(setting, errors.REPLY_TOO_LARGE)
     with pytest.raises(Status) as refused:
-        await setting.proxy.kv.range(WHOLE.SerializeToString(), FakeCall())
+        await invoke(setting.proxy.kv.range, WHOLE.SerializeToString(), caller())
     assert (refused.value.code, refused.value.text) == errors.REPLY_TOO_LARGE
 
 
@@ -216,5 +214,5 @@ async def test_parts_together_have_the_limit_of_one_reply(setting, monkeypatch):
     monkeypatch.setattr(split_ranges, "REPLY_BYTES_MAX", 30)
     read_in_parts(setting)
     with pytest.raises(Status) as refused:
-        await setting.proxy.kv.range(WHOLE.SerializeToString(), FakeCall())
+        await invoke(setting.proxy.kv.range, WHOLE.SerializeToString(), caller())
     assert (refused.value.code, refused.value.text) == errors.REPLY_TOO_LARGE

@@ -7,7 +7,6 @@ import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from proxyd import config
 from raftd.shared import errors, limits
 from raftd.shared.errors import Status
 from raftd.shared.pb.rpc_pb2 import (
@@ -19,17 +18,17 @@ from raftd.shared.pb.rpc_pb2 import (
 )
 from raftd.shared.session.messages import Kind
 from raftd.shared.transport.stream import StreamEnded
-from tests.proxyd.conftest import FakeCall, Setting
+from tests.proxyd.conftest import Setting, caller, handler_of
 from tests.support.streams import in_memory_pair
 
 
 def handler(setting, name):
     _, found = setting.proxy.lease.service().methods[name]
-    return found
+    return handler_of(found)
 
 
 def call(timeout_s: float = math.inf) -> Any:
-    return FakeCall(trio.current_time() + timeout_s)
+    return caller(trio.current_time() + timeout_s)
 
 
 class _Call:
@@ -117,32 +116,6 @@ async def test_keepalives_of_all_clients_share_one_stream(
     assert not setting.cluster.nodes[2].keep_alives
 
 
-async def test_a_lone_keepalive_needs_no_task(autojump_clock: MockClock, setting: Setting) -> None:
-    setting.cluster.leases = {1: 10}
-    start = setting.proxy.lease.service().starts["LeaseKeepAlive"]
-    calls = [call() for _ in range(3)]
-    for lease, started in zip((1, 1, 2), calls, strict=True):
-        assert start(LeaseKeepAliveRequest(ID=lease), started)
-    for started in calls:
-        await started.ended.wait()
-    assert [(started.answer.ID, started.answer.TTL) for started in calls] == [(1, 10), (1, 10), (2, 0)]
-    assert sorted(setting.cluster.nodes[1].keep_alives) == [1, 2]
-
-
-async def test_a_late_keepalive_gets_a_task(autojump_clock: MockClock, setting: Setting) -> None:
-    start = setting.proxy.lease.service().starts["LeaseKeepAlive"]
-    setting.cluster.nodes[1].deaf = True
-    late, withdrawn = call(), call()
-    assert start(LeaseKeepAliveRequest(ID=1), late)
-    assert start(LeaseKeepAliveRequest(ID=2), withdrawn)
-    withdrawn.withdraw()
-    started_at = trio.current_time()
-    await late.ended.wait()
-    assert late.handed_over
-    assert trio.current_time() - started_at <= 2 * config.KEEP_ALIVE_LATE_S
-    assert not withdrawn.ended.is_set()
-
-
 async def test_keepalives_continue_at_the_next_leader(autojump_clock: MockClock, setting: Setting) -> None:
     setting.cluster.leases = {1: 10, 2: 20}
     client = KeepAliveClient(setting)
@@ -199,7 +172,7 @@ async def test_the_end_of_requests_ends_the_stream(autojump_clock: MockClock, se
 async def test_too_many_keepalives(
     autojump_clock: MockClock, setting: Setting, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(config, "MAX_KEEP_ALIVES", 2)
+    monkeypatch.setattr("proxyd.routing.keepalives.OPERATIONS", 2)
     setting.cluster.nodes[1].deaf = True
     clients = [KeepAliveClient(setting) for _ in range(3)]
     for lease, client in enumerate(clients):

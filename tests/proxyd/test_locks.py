@@ -13,12 +13,12 @@ from raftd.shared.errors import Status
 from raftd.shared.pb.election_pb2 import LeaderRequest, LeaderResponse
 from raftd.shared.pb.kv_pb2 import KeyValue
 from raftd.shared.pb.lock_pb2 import LockRequest
-from tests.proxyd.conftest import FakeCall, Setting
+from tests.proxyd.conftest import Setting, caller
 from tests.support.streams import in_memory_pair
 
 
 def call() -> Any:
-    return FakeCall(math.inf)
+    return caller(math.inf)
 
 
 async def test_a_lock_waits_as_long_as_it_takes_over_a_change_of_leader(

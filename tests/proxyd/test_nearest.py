@@ -5,19 +5,18 @@ import random
 import pytest
 import trio
 
-from proxyd import config
-from proxyd.cluster.nearest import AUTO, FOLLOWERS, NEAREST, nearest
+from proxyd.cluster.nearest import AUTO, EQUALLY_NEAR_S, FOLLOWERS, LEADER_NEARER_S, NEAREST, nearest
 from proxyd.cluster.node_view import NodeView
 from proxyd.pages.status_page import StatusPage
 from proxyd.watch.upstream import Sources
-from raftd.shared.transport.options import PING_INTERVAL_S
+from raftd.shared.limits import CAUGHT_UP_ENTRIES, INTERVAL_S
 
 
 async def place(setting, *round_trips_ms):
     """Set the round trips, and wait until the proxy has forgotten the earlier ones."""
     for node, round_trip_ms in zip(setting.cluster.nodes.values(), round_trips_ms, strict=True):
         node.round_trip_s = round_trip_ms / 1000
-    await trio.sleep(2 * PING_INTERVAL_S)
+    await trio.sleep(2 * INTERVAL_S)
 
 
 @pytest.fixture(autouse=True)
@@ -65,7 +64,7 @@ async def test_reads_and_watches_go_to_the_nearest(
 async def test_a_lagging_follower_loses_its_reads_until_it_has_caught_up(autojump_clock, setting):
     await place(setting, 40, 0.1, 40)
     assert await readers(setting, serializable=True) == {2}
-    setting.cluster.nodes[2].behind = config.MAX_ENTRIES_BEHIND
+    setting.cluster.nodes[2].behind = CAUGHT_UP_ENTRIES
     await trio.sleep(1)
     assert await readers(setting, serializable=True) == {3}
     setting.cluster.nodes[2].behind = 0
@@ -101,13 +100,13 @@ async def test_reads_on_a_slow_link_do_not_wait_for_earlier_ones(autojump_clock,
     assert not any(view.reads_in_flight for view in views)
 
 
-@pytest.mark.parametrize("threshold_s", [config.EQUALLY_NEAR_S, config.LEADER_NEARER_S])
+@pytest.mark.parametrize("threshold_s", [EQUALLY_NEAR_S, LEADER_NEARER_S])
 def test_noise_around_a_threshold_does_not_change_the_choice(threshold_s):
     leader, near, far = (NodeView(name, round_trip_s=0.0) for name in "abc")
     source, choices = random.Random(1), [frozenset()]
     for _ in range(100):
         far.round_trip_s = threshold_s * source.uniform(0.8, 1.2)
-        followers = [near, far] if threshold_s == config.EQUALLY_NEAR_S else [far]
+        followers = [near, far] if threshold_s == EQUALLY_NEAR_S else [far]
         if (chosen := nearest(followers, leader, AUTO, choices[-1])) != choices[-1]:
             choices.append(chosen)
     assert len(choices) <= 3

@@ -7,12 +7,10 @@ import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from proxyd import config
 from proxyd.routing.connection_state import ConnectionState, ConnectionStates
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.etcd.transactions import is_read_only, is_serializable
-from raftd.shared.frontend import limits as unary_limits
 from raftd.shared.pb.rpc_pb2 import (
     PutRequest,
     RangeRequest,
@@ -22,7 +20,11 @@ from raftd.shared.pb.rpc_pb2 import (
     TxnRequest,
     TxnResponse,
 )
-from tests.proxyd.conftest import FakeCall, Setting, call_unary
+from raftd.shared.session.batching import _PAUSE_MIN_S
+from raftd.shared.session.limits import READ_BATCH_MIN
+from raftd.shared.transport.local_calls import AwaitedCall, invoke
+from raftd.shared.transport.service import Method
+from tests.proxyd.conftest import Setting, caller
 
 
 def served(setting: Setting) -> list[int]:
@@ -42,10 +44,10 @@ async def test_an_answered_read_is_not_kept(autojump_clock: MockClock, setting: 
     try:
         kept = []
         for number in range(3):
-            call = FakeCall()
+            call = AwaitedCall(Method.unary("Range"), setting.proxy.kv.range, (), "ipv4:127.0.0.1:5")
             kept.append(weakref.ref(call))
-            request = RangeRequest(key=b"%d" % number).SerializeToString()
-            await call_unary(setting.proxy.kv.service(), "Range", request, call)
+            call.request = RangeRequest(key=b"%d" % number).SerializeToString()
+            await call.result()
             del call
         await wait_all_tasks_blocked()
         assert [it() for it in kept] == [None] * 3
@@ -62,14 +64,14 @@ async def test_only_the_reads_of_many_clients_wait_for_each_other(
 
     async def read_on(number: int) -> float:
         await setting.get(b"k")
-        await trio.sleep(number * unary_limits.CALL_AWAITED_S / clients / 2)
+        await trio.sleep(number * _PAUSE_MIN_S / clients / 2)
         began = trio.current_time()
         await setting.get(b"k")
         return trio.current_time() - began
 
     waited_s = [await it.wait() for it in [setting.start(read_on, number) for number in range(clients)]]
-    assert (max(waited_s) > 0) == (clients >= unary_limits.READ_BATCH_MIN)
-    assert max(waited_s) <= 2 * unary_limits.CALL_AWAITED_S + 1e-9  # until the burst has ended
+    assert (max(waited_s) > 0) == (clients >= READ_BATCH_MIN)
+    assert max(waited_s) <= 2 * _PAUSE_MIN_S + 1e-9  # until the burst has ended
     await setting.get(b"k")
     alone = setting.start(setting.get, b"k")
     await alone.wait()
@@ -119,7 +121,7 @@ async def test_a_lagging_follower_is_left_out_and_taken_back(
 async def test_a_read_on_a_node_that_dies_is_answered_by_another(
     autojump_clock: MockClock, setting: Setting, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(unary_limits, "READ_MESSAGES_UNANSWERED", 4)
+    monkeypatch.setattr("raftd.shared.frontend.unary_reads._BATCHES_IN_FLIGHT", 4)
     setting.cluster.nodes[2].deaf = setting.cluster.nodes[3].deaf = True
     gets = []
     for _ in range(4):  # those that come together go to one node
@@ -239,7 +241,7 @@ async def test_a_write_binds_later_serializable_reads(autojump_clock: MockClock,
 async def test_remembered_connections_are_bounded(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(config, "MAX_CONNECTIONS_REMEMBERED", 2)
+    monkeypatch.setattr("proxyd.routing.connection_state.OPERATIONS", 4 * 2)
     connections = ConnectionStates()
     first, second = connections.of("1"), connections.of("2")
     assert connections.of("1") is first
@@ -251,8 +253,8 @@ async def test_remembered_connections_are_bounded(
 async def test_read_only_transactions_are_reads(autojump_clock: MockClock, setting: Setting) -> None:
     get = RequestOp(request_range=RangeRequest(key=b"k"))
     request = TxnRequest(success=[get, RequestOp(request_txn=TxnRequest(failure=[get]))])
-    call = FakeCall(trio.current_time() + 5)
-    reply = await setting.proxy.kv.txn(request.SerializeToString(), call)
+    call = caller(trio.current_time() + 5)
+    reply = await invoke(setting.proxy.kv.txn, request.SerializeToString(), call)
     assert TxnResponse.FromString(reply).header.member_id in (2, 3)
     assert [read.txn for node in setting.cluster.nodes.values() for read in node.reads] == [True]
 
@@ -274,7 +276,7 @@ async def test_too_many_waiting_reads_are_refused(
     autojump_clock: MockClock, bare: Setting, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Hazard 95."""
-    monkeypatch.setattr(config, "MAX_WAITING_READS", 3)
+    monkeypatch.setattr("proxyd.routing.reads.OPERATIONS", 4 * 3)
     gets = [bare.start(bare.get, b"k") for _ in range(3)]
     await wait_all_tasks_blocked()
     with pytest.raises(Status) as raised:
@@ -297,7 +299,7 @@ async def test_a_reader_that_leaves_is_forgotten(autojump_clock: MockClock, bare
 
 async def test_a_malformed_range_is_refused(autojump_clock: MockClock, setting: Setting) -> None:
     with pytest.raises(Status) as raised:
-        await setting.proxy.kv.range(b"\xff\xff", FakeCall())
+        await invoke(setting.proxy.kv.range, b"\xff\xff", caller())
     assert raised.value.code == errors.INTERNAL
 
 

@@ -9,9 +9,9 @@ from proxyd import config
 from proxyd.services.latency import Latencies, StreamSample
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.frontend import limits as unary_limits
 from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.pb.rpc_pb2 import PutResponse, RangeRequest, RangeResponse
+from raftd.shared.session.limits import SERVER_LIMITS
 from raftd.shared.session.messages import (
     Batch,
     Command,
@@ -176,7 +176,7 @@ async def test_nodes_learn_which_client_calls(
     clients_known: int,
 ) -> None:
     """So that a busy client does not starve the others at the node. Clients with few reads count as one."""
-    monkeypatch.setattr(config, "READS_OF_A_BUSY_CLIENT", reads_of_a_busy_client)
+    monkeypatch.setattr("proxyd.routing.unary_reads.BUSY_CALLS", reads_of_a_busy_client)
     request = RangeRequest(key=b"k").SerializeToString()
     clients = [FakeClient(setting) for _ in range(3)]
     for number, client in enumerate(clients):
@@ -243,7 +243,7 @@ async def test_one_clients_excess_holds_up_that_client_alone(
     autojump_clock: MockClock, setting: Setting, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Back-pressure, hazard 95: a stream with too much in flight is not read until some of it is answered."""
-    monkeypatch.setattr(config, "MAX_STREAM_PENDING", 2)
+    monkeypatch.setattr("proxyd.services.relay.OPERATIONS", 8 * 2)
     greedy, modest = FakeClient(setting), FakeClient(setting)
     session, other_session = await greedy.register(), await modest.register()
     cluster = setting.cluster
@@ -266,8 +266,8 @@ async def test_one_message_of_very_many_commands_is_taken_piece_by_piece(
     autojump_clock: MockClock, setting: Setting, monkeypatch: pytest.MonkeyPatch, batches_of_one: bool
 ) -> None:
     """Hazard 95: in one batch or in many, it does not take all the capacity, nor hold up the others."""
-    monkeypatch.setattr(config, "MAX_STREAM_PENDING", 8)
-    monkeypatch.setattr(config, "MAX_COMMANDS_AT_ONCE", 4)
+    monkeypatch.setattr("proxyd.services.relay.OPERATIONS", 8 * 8)
+    monkeypatch.setattr("raftd.shared.frontend.session_stream.COMMANDS_AT_ONCE", 4)
     client = FakeClient(setting)  # a stream reads the limits when it opens
     session, node = await client.register(), client.setting.cluster.nodes[1]
     puts = [put(sequence) for sequence in range(1, 31)]
@@ -285,7 +285,7 @@ async def test_a_blocked_stream_resumes_when_its_session_advances_elsewhere(
     autojump_clock: MockClock, setting: Setting, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Else the proxy would never read that the old stream has ended."""
-    monkeypatch.setattr(config, "MAX_STREAM_PENDING", 2)
+    monkeypatch.setattr("proxyd.services.relay.OPERATIONS", 8 * 2)
     before = FakeClient(setting)
     session = await before.register()
     setting.cluster.nodes[1].deaf = True
@@ -308,10 +308,11 @@ async def test_a_blocked_stream_resumes_when_its_session_advances_elsewhere(
 
 async def test_a_full_pipeline_refuses(autojump_clock: MockClock, client: FakeClient) -> None:
     """Hazard 95: surely not done."""
+    client.setting.proxy.admission.lanes.large.try_enter = lambda ticket: True
     session = await client.register()
     client.setting.cluster.nodes[1].deaf = True
     pipeline = client.setting.proxy.leader_link.pipeline
-    count = unary_limits.WRITE_LIMITS.bytes_max // REQUEST_BYTES_MAX
+    count = SERVER_LIMITS.bytes_max // REQUEST_BYTES_MAX
     for sequence in range(1, count + 2):
         big = Command(sequence=sequence, kind=Kind.PUT, request=bytes(REQUEST_BYTES_MAX))
         await client.send(session, big)

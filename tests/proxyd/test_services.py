@@ -10,16 +10,16 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from proxyd import config
 from raftd.shared import errors
+from raftd.shared.admission.shares import limit_reached
 from raftd.shared.errors import Status
 from raftd.shared.pb.rpc_pb2 import MemberListRequest, MemberListResponse, StatusResponse
 from raftd.shared.pb.table_pb2 import TableUpdate, WatchTableRequest
-from raftd.shared.usage.client import limit_reached
-from tests.proxyd.conftest import FakeCall, Setting
+from tests.proxyd.conftest import Setting, caller
 from tests.support.streams import in_memory_pair
 
 
 def call(timeout_s: float = math.inf) -> Any:
-    return FakeCall(trio.current_time() + timeout_s)
+    return caller(trio.current_time() + timeout_s)
 
 
 async def test_status_is_the_leaders(autojump_clock: MockClock, setting: Setting) -> None:

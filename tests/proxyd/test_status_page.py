@@ -19,6 +19,7 @@ from proxyd.monitoring import ProxyMonitoring
 from proxyd.options import ProxyConfiguration
 from proxyd.pages.status_page import StatusPage
 from proxyd.proxy import Proxy
+from raftd.shared.limits import ATTEMPT_S, CAUGHT_UP_ENTRIES
 from raftd.shared.pb.rpc_pb2 import NOSPACE, AlarmMember, AlarmResponse, PutRequest, RangeRequest
 from raftd.shared.pb.table_pb2 import TableUpdate
 from raftd.shared.process.daemon import Daemon
@@ -42,11 +43,11 @@ async def states(setting: Setting) -> list[tuple[Any, ...]]:
 
 async def test_members_leader_and_lag(autojump_clock: MockClock, setting: Setting) -> None:
     setting.cluster.nodes[2].behind = 7
-    setting.cluster.nodes[3].behind = config.MAX_ENTRIES_BEHIND
+    setting.cluster.nodes[3].behind = CAUGHT_UP_ENTRIES
     await trio.sleep(1)
     shown = await status(setting)
     assert (shown["leader"], shown["term"], shown["reason"]) == ("n1", 1, "")
-    behind = ("n3", "follower", "behind", config.MAX_ENTRIES_BEHIND)
+    behind = ("n3", "follower", "behind", CAUGHT_UP_ENTRIES)
     assert await states(setting) == [("n1", "leader", "healthy", 0), ("n2", "follower", "healthy", 7), behind]
     setting.cluster.nodes[2].leaving = True
     setting.cluster.nodes[3].muted = True
@@ -56,7 +57,7 @@ async def test_members_leader_and_lag(autojump_clock: MockClock, setting: Settin
     assert await states(setting) == [
         ("n1", None, "unreachable", None),
         ("n2", "leader", "leaving", 7),
-        ("n3", "follower", "silent", config.MAX_ENTRIES_BEHIND),
+        ("n3", "follower", "silent", CAUGHT_UP_ENTRIES),
     ]
     assert (await status(setting))["members"][0]["heard_ago_s"] >= 0.5
 
@@ -116,7 +117,7 @@ async def test_a_leader_that_hangs_does_not_hold_the_page(
     began = trio.current_time()
     shown = await status(setting)
     assert (shown["alarms"], shown["leader"]) == (None, "n1")
-    assert trio.current_time() - began <= config.ALARMS_TIMEOUT_S
+    assert trio.current_time() - began <= ATTEMPT_S / 2
 
 
 async def test_the_page_allows_itself_only() -> None:

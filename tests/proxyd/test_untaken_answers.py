@@ -2,35 +2,39 @@
 
 import pytest
 import trio
-from trio.testing import MockClock, wait_all_tasks_blocked
+from trio.testing import wait_all_tasks_blocked
 
 from proxyd import config
-from raftd.shared import errors
+from raftd.shared import budgets, errors
+from raftd.shared.admission import unsent
 from raftd.shared.frontend import session_replies as replies
 from raftd.shared.pb.rpc_pb2 import RangeRequest
+from raftd.shared.session.limits import PipelineLimits
 from raftd.shared.session.messages import (
     Read,
     encode_request,
 )
 from raftd.shared.transport.options import STREAM_MESSAGES
-from tests.proxyd.conftest import Setting
 from tests.proxyd.relay_client import FakeClient
 
 
 @pytest.fixture(autouse=True)
 def one_by_one(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each answer is a message of its own."""
-    monkeypatch.setattr(replies, "REPLY_RESULTS_MAX", 1)
+    monkeypatch.setattr(replies, "SERVER_LIMITS", PipelineLimits(message_operations_max=1))
     monkeypatch.setattr(config, "MAX_READS_TOGETHER", 1)
 
 
+def limit_each(monkeypatch, size_bytes):
+    monkeypatch.setattr(budgets, "CACHE_BYTES", 4 * size_bytes)
+
+
 async def test_answers_are_not_kept_for_a_client_that_takes_none(
-    autojump_clock: MockClock, setting: Setting
+    autojump_clock, setting, monkeypatch
 ) -> None:
     """Hazard 93: the results are dropped, and the reads are repeated as the client has capacity."""
     size, many = 1000, 4 * STREAM_MESSAGES
-    budget = setting.proxy.relay.memory_budget
-    budget.each_bytes_min, budget.each_bytes_max = 1, 10 * size
+    limit_each(monkeypatch, 10 * size)
     setting.cluster.value = bytes(size)
     client = FakeClient(setting, receives=False)
     request = RangeRequest(key=b"k").SerializeToString()
@@ -41,7 +45,7 @@ async def test_answers_are_not_kept_for_a_client_that_takes_none(
     await client.until(lambda: sum(map(len, asked)) > many)
     await wait_all_tasks_blocked()
     (stream,) = setting.proxy.relay._streams
-    assert stream._replies.size_bytes < 12 * (size + 200)
+    assert stream._replies.backlog.size_bytes < 12 * (size + 200)
     assert await setting.get(b"k"), "other clients are served"
     client.receives.set()
     await client.until(lambda: len(client.reads) == many)
@@ -51,11 +55,8 @@ async def test_answers_are_not_kept_for_a_client_that_takes_none(
     assert not stream._reader.held
 
 
-async def test_what_was_dropped_does_not_wait_for_other_reads(
-    autojump_clock: MockClock, setting: Setting
-) -> None:
-    budget = setting.proxy.relay.memory_budget
-    budget.each_bytes_min, budget.each_bytes_max = 1, 1000
+async def test_what_was_dropped_does_not_wait_for_other_reads(autojump_clock, setting, monkeypatch) -> None:
+    limit_each(monkeypatch, 1000)
     client = FakeClient(setting, receives=False)
     request = RangeRequest(key=b"k").SerializeToString()
     slow = [Read(id=number, request=request) for number in range(2)]
@@ -73,19 +74,20 @@ async def test_what_was_dropped_does_not_wait_for_other_reads(
     assert {result.code for result in client.reads[:many]} == {errors.OK}
 
 
-async def test_what_all_clients_leave_untaken_is_bounded(autojump_clock: MockClock, setting: Setting) -> None:
+async def test_what_all_clients_leave_untaken_is_bounded(autojump_clock, setting, monkeypatch) -> None:
     """Hazard 93. Clients that do read their results are served meanwhile."""
     size, clients = 1000, 8
-    budget = setting.proxy.relay.memory_budget
-    budget.each_bytes_min, budget.each_bytes_max, budget.all_bytes_max = 1, 10 * size, 20 * size
+    limit_each(monkeypatch, 10 * size)
+    monkeypatch.setattr(unsent, "BUFFER_BYTES", 20 * size)
+    monkeypatch.setattr(unsent, "SMALL_BYTES", 1)
     setting.cluster.value = bytes(size)
     many = 2 * STREAM_MESSAGES
     request = RangeRequest(key=b"k").SerializeToString()
-    stalled = [FakeClient(setting, receives=False) for _ in range(clients)]
+    stalled = [FakeClient(setting, receives=False, peer=f"ipv4:10.0.0.{it}:1") for it in range(clients)]
     for client in stalled:
         await client.stream.send(encode_request(reads=[Read(id=n, request=request) for n in range(many)]))
         await wait_all_tasks_blocked()
-    assert budget.used_bytes < (20 + clients) * (size + 200)
+    assert setting.proxy.admission.unsent.total_bytes < (24 + clients) * (size + 200)
     taking = FakeClient(setting)
     await taking.stream.send(encode_request(reads=[Read(id=n, request=request) for n in range(many)]))
     await taking.until(lambda: len(taking.reads) == many)
@@ -93,12 +95,11 @@ async def test_what_all_clients_leave_untaken_is_bounded(autojump_clock: MockClo
     for client in stalled:
         client.handler.scope.cancel()
         await client.handler.done.wait()
-    assert budget.used_bytes == 0
+    assert setting.proxy.admission.unsent.total_bytes == 0
 
 
-async def test_what_is_held_past_its_deadline_says_so(autojump_clock: MockClock, setting: Setting) -> None:
-    budget = setting.proxy.relay.memory_budget
-    budget.each_bytes_min, budget.each_bytes_max = 1, 10
+async def test_what_is_held_past_its_deadline_says_so(autojump_clock, setting, monkeypatch) -> None:
+    limit_each(monkeypatch, 10)
     client = FakeClient(setting, receives=False)
     request = RangeRequest(key=b"k").SerializeToString()
     many = 2 * STREAM_MESSAGES

@@ -116,7 +116,6 @@ async def test_each_client_sees_its_history(
     monkeypatch.setattr(config, "WATCH_OUTBOX_BYTES", 10_000)
     monkeypatch.setattr(config, "WATCH_CACHE_BATCHES", seed % 4)
     monkeypatch.setattr(config, "WATCH_RECENT_REVISIONS", 5 * (seed % 3))
-    monkeypatch.setattr(config, "WATCH_STALLED_S", 10_000)
     story = Story(setting, seed)
     for _ in range(STEPS):
         await story.step()

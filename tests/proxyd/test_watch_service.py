@@ -5,11 +5,10 @@ import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from proxyd import config
-from proxyd.watch.stream import STALLED_TEXT, TOO_MANY_TEXT
-from raftd.shared import errors, limits
+from raftd.shared import budgets, errors, limits
 from raftd.shared.errors import Status
 from raftd.shared.frontend.watch_rules import DUPLICATE_ID_TEXT, EMPTY_RANGE_TEXT, refusal_text
-from raftd.shared.limits import REQUEST_BYTES_MAX
+from raftd.shared.limits import ATTEMPT_S, REQUEST_BYTES_MAX
 from raftd.shared.pb.kv_pb2 import Event
 from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 from tests.proxyd.conftest import Setting
@@ -242,10 +241,10 @@ async def test_an_answer_is_not_to_an_earlier_question(autojump_clock: MockClock
     node.watching.holds_progress = True
     old = setting.cluster.revision
     await first.ask_progress()
-    await trio.sleep(2 * config.WATCH_PROGRESS_TIMEOUT_S)
+    await trio.sleep(2 * ATTEMPT_S)
     read = setting.cluster.write(b"other")
     await second.ask_progress()
-    await trio.sleep(2 * config.WATCH_PROGRESS_TIMEOUT_S)
+    await trio.sleep(2 * ATTEMPT_S)
     node.watching.release_progress()
     await second.until(lambda: second.progress)
     assert (first.progress, second.progress) == ([old], [read])
@@ -358,18 +357,16 @@ async def test_a_stream_that_requires_a_leader_ends_without_one(
     await patient.until_revision(revision)
 
 
-async def test_too_many_watches(
-    autojump_clock: MockClock, setting: Setting, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(config, "MAX_WATCHES", 2)
+@pytest.mark.parametrize(("are_distinct", "accepted"), [(False, 17), (True, 5)])
+async def test_a_lone_client_may_use_the_whole_limit(
+    autojump_clock, setting, monkeypatch, are_distinct, accepted
+):
+    """A range takes as much memory as three watches."""
+    monkeypatch.setattr(budgets, "WATCHES", 20)
     client = WatchClient(setting)
-    await client.create(b"a")
-    await client.create(b"a")
-    refused = await client.create(b"a")
-    assert (refused.watch_id, refused.cancel_reason) == (
-        -1,
-        f"{TOO_MANY_TEXT}: this client holds too much of the limit of 2 watches",
-    )
+    answers = [await client.create(b"%d" % (number * are_distinct)) for number in range(accepted + 1)]
+    assert [it.watch_id for it in answers] == [*range(accepted), -1]
+    assert answers[-1].cancel_reason.endswith("this client holds too much of the limit of 20")
 
 
 async def test_malformed_requests_end_the_stream(autojump_clock: MockClock, setting: Setting) -> None:
@@ -393,39 +390,11 @@ async def test_a_slow_client_is_bounded_and_gets_all_later(
     for _ in range(50):
         written.append(setting.cluster.write(b"a", b"x" * 2_000))
         await quick.until_revision(written[-1])
-        assert setting.proxy.shared_watches.backlog.size_bytes <= 20_000 + 3_000
+        assert setting.proxy.admission.unsent.total_bytes <= 20_000 + 3_000
     slow.reads.set()
     await slow.until_revision(written[-1])
     assert slow.revisions() == quick.revisions() == written
-    assert setting.proxy.shared_watches.backlog.size_bytes == 0
-
-
-async def test_a_client_that_takes_nothing_loses_its_watch_and_then_its_stream(
-    autojump_clock: MockClock, setting: Setting, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(config, "WATCH_OUTBOX_BYTES", 20_000)
-    stalled, quick = WatchClient(setting, message_limit=1), WatchClient(setting)
-    await stalled.create(b"a")
-    await quick.create(b"a")
-    stalled.reads = trio.Event()
-    for _ in range(50):
-        revision = setting.cluster.write(b"a", b"x" * 2_000)
-        await quick.until_revision(revision)
-    await trio.sleep(config.WATCH_STALLED_S * 1.5)
-    assert setting.proxy.shared_watches.watches == 1
-    stalled.reads.set()
-    await stalled.until(lambda: stalled.canceled)
-    assert stalled.canceled[0].cancel_reason == STALLED_TEXT
-    # What came before the cancellation is whole.
-    seen = stalled.revisions()
-    assert seen == quick.revisions()[: len(seen)]
-    stalled.reads = trio.Event()
-    for _ in range(10):
-        await stalled.send(WatchRequest(create_request=WatchCreateRequest(key=b"b")))
-    await trio.sleep(config.WATCH_STALLED_S * 2)
-    with pytest.raises(Status) as raised:
-        await stalled.handler.wait()
-    assert (raised.value.code, raised.value.text) == (errors.RESOURCE_EXHAUSTED, STALLED_TEXT)
+    assert setting.proxy.admission.unsent.total_bytes == 0
 
 
 @pytest.mark.parametrize("start_revision", [0, 1], ids=["from now", "from the past"])

@@ -10,6 +10,7 @@ from proxyd import config
 from proxyd.watch.events import EventBatch
 from proxyd.watch.feed import ClientWatch, Feed, Kept
 from proxyd.watch.upstream import LOST_TEXT
+from raftd.shared.limits import INTERVAL_S
 from raftd.shared.pb.kv_pb2 import Event, KeyValue
 from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchResponse
 from tests.proxyd.conftest import Setting
@@ -247,7 +248,7 @@ async def test_an_idle_watch_survives_a_compaction(autojump_clock: MockClock, se
     await client.create(b"a")
     for _ in range(100):
         setting.cluster.write(b"other")
-    await trio.sleep(2 * config.WATCH_PROGRESS_S)
+    await trio.sleep(2 * INTERVAL_S)
     setting.cluster.history.compacted = setting.cluster.revision
     (node,) = serving(setting)
     node.kill()
@@ -293,9 +294,9 @@ async def test_all_events_of_a_revision_come_together(autojump_clock: MockClock,
 async def test_idle_watches_cause_no_requests_to_nodes(autojump_clock: MockClock, setting: Setting) -> None:
     client = WatchClient(setting)
     await client.create(b"a")
-    await trio.sleep(2 * config.WATCH_PROGRESS_S)
+    await trio.sleep(2 * INTERVAL_S)
     before = sum(node.watching.progress_requests for node in setting.cluster.nodes.values())
-    await trio.sleep(20 * config.WATCH_PROGRESS_S)
+    await trio.sleep(20 * INTERVAL_S)
     assert sum(node.watching.progress_requests for node in setting.cluster.nodes.values()) == before
 
 
@@ -310,7 +311,7 @@ async def test_progress_is_not_about_a_watch_that_the_node_has_yet_to_take(
     await client.create(b"b")
     revision = setting.cluster.write(b"b")
     await client.ask_progress()
-    await trio.sleep(3 * config.WATCH_PROGRESS_S)
+    await trio.sleep(3 * INTERVAL_S)
     assert node.watching.progress_requests > 0
     assert client.progress == []
     node.watching.release_creates()

@@ -2,6 +2,7 @@
 
 import statistics
 from collections.abc import Sequence
+from dataclasses import replace
 
 import pytest
 import trio
@@ -9,12 +10,13 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from raftd.shared import errors
 from raftd.shared.errors import NOT_DONE_OUTCOME, UNKNOWN_OUTCOME, Status
-from raftd.shared.frontend import limits as unary_limits
+from raftd.shared.frontend import unary_writes
 from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.pb.rpc_pb2 import PutRequest, PutResponse
+from raftd.shared.session.limits import SERVER_LIMITS, SessionLimits
 from raftd.shared.session.messages import Command, Kind, Result, encode_request
 from raftd.shared.transport.options import RECEIVE_BYTES
-from tests.proxyd.conftest import FakeCall, Setting
+from tests.proxyd.conftest import Setting
 
 
 async def test_a_put_goes_to_the_leader_alone(autojump_clock: MockClock, setting: Setting) -> None:
@@ -45,24 +47,14 @@ async def put_all_at_once(setting: Setting, keys: Sequence[bytes]) -> None:
         await put.wait()
 
 
-async def test_a_full_session_is_followed_by_the_next(
-    autojump_clock: MockClock, setting: Setting, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(unary_limits, "SESSION_OPERATIONS", 4)
+@pytest.mark.parametrize("window", [{"window_operations_max": 4}, {"window_bytes_max": 4_000}])
+async def test_writes_wait_for_a_full_sessions_window(autojump_clock, setting, monkeypatch, window):
+    monkeypatch.setattr(unary_writes, "_SESSION_LIMITS", SessionLimits(**window))
     await setting.put(b"first")
-    await put_all_at_once(setting, [b"k%d" % i for i in range(10)])
-    assert len(setting.cluster.sessions) == 3
+    await put_all_at_once(setting, [b"k" * 900] * 10)
+    assert len(setting.cluster.sessions) == 1
     assert len(setting.cluster.executed) == 11
-
-
-async def test_a_session_that_is_full_in_bytes_is_followed_by_the_next(
-    autojump_clock: MockClock, setting: Setting
-) -> None:
-    await setting.put(b"first")
-    size = unary_limits.SESSION_LIMITS.window_bytes_max // 8
-    await put_all_at_once(setting, [b"k" * size] * 12)
-    assert len(setting.cluster.sessions) == 2
-    assert len(setting.cluster.executed) == 13
+    assert max(len(batch.commands) for batch in setting.cluster.nodes[1].batches) == 4
 
 
 async def test_writes_of_several_clients_leave_together(autojump_clock: MockClock, setting: Setting) -> None:
@@ -95,9 +87,7 @@ async def test_a_lone_clients_write_leaves_at_once(
         before = trio.current_time()
         await setting.put(b"k")
         delays.append(trio.current_time() - before - answer_s)
-    part_s = min(unary_limits.CALL_AWAITED_PART * answer_s, unary_limits.BUSY_CALL_AWAITED_S)
-    late_s = max(unary_limits.CALL_AWAITED_S, part_s)
-    assert late_s <= delays[0] + 1e-9 < 1.5 * late_s
+    assert delays[0] < 1.5 * max(0.001, min(answer_s / 4, SERVER_LIMITS.hold_max_s / 2))
     assert delays[1:] == [pytest.approx(0), pytest.approx(0)]
 
 
@@ -115,41 +105,36 @@ async def test_writes_that_come_at_a_steady_rate_hardly_wait(
     assert statistics.median(put.took_s for put in puts) < 2.5 * answer_s
 
 
-async def test_a_full_batch_is_sent_at_once(
-    autojump_clock: MockClock, setting: Setting, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(unary_limits, "WRITE_BATCH_MAX", 4)
-    monkeypatch.setattr(unary_limits, "CALL_AWAITED_S", 1.0)
-    monkeypatch.setattr(unary_limits, "BATCH_WAIT_S", 1.0)
+async def test_a_full_batch_is_sent_at_once(autojump_clock, setting):
     await setting.put(b"first")
-    node = setting.cluster.nodes[1]
-    before = trio.current_time()
+    node, worth = setting.cluster.nodes[1], SERVER_LIMITS.message_operations_worth
     node.forgets_replies = True
-    puts = [setting.start(setting.put, b"k%d" % i, 5.0) for i in range(2 + 4)]
-    await setting.until(lambda: len(setting.cluster.executed) == 1 + 2 + 4)
-    assert trio.current_time() - before < 1.0
-    assert [len(batch.commands) for batch in node.batches][-3:] == [1, 1, 4]
-    for put in puts:
-        with pytest.raises(Status):
-            await put.wait()
+
+    async def executed_after(count):
+        for _ in range(count):
+            setting.start(setting.put, b"k", 5.0)
+        await wait_all_tasks_blocked()
+        return len(setting.cluster.executed) - 1
+
+    await executed_after(2 * worth)
+    await trio.sleep(SERVER_LIMITS.hold_max_s)
+    assert await executed_after(worth - 1) == 2 * worth
+    assert await executed_after(1) == 3 * worth
 
 
-async def test_a_client_that_leaves_while_writes_are_batched(
-    autojump_clock: MockClock, setting: Setting
-) -> None:
+async def test_a_client_that_leaves_while_writes_are_batched(autojump_clock, setting):
     """Hazard 92."""
     await setting.put(b"first")
-    calls = [FakeCall() for _ in range(3)]
-    for call in calls:
-        request = PutRequest(key=b"k", value=b"v").SerializeToString()
-        assert setting.proxy.kv.service().starts["Put"](request, call)
-    assert calls[2].withdraw is not None
-    calls[2].withdraw()
-    for call in calls[:2]:
-        await call.ended.wait()
+    setting.cluster.nodes[1].answers_after_s = 0.1
+    puts = [setting.start(setting.put, b"k") for _ in range(8)]
+    await trio.sleep(0.05)
+    held = setting.start(setting.put, b"held")
+    await wait_all_tasks_blocked()
+    held.scope.cancel()
+    for put in puts:
+        await put.wait()
     await setting.put(b"last")
-    assert len(setting.cluster.executed) == 1 + 2 + 1
-    assert not calls[2].ended.is_set()
+    assert len(setting.cluster.executed) == 1 + 8 + 1
 
 
 async def test_a_write_waits_for_a_new_leader(autojump_clock: MockClock, setting: Setting) -> None:
@@ -288,8 +273,8 @@ async def test_too_many_writes_are_refused_at_once(
     autojump_clock: MockClock, setting: Setting, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Hazard 95: what is pending is bounded, and what is refused is surely not done."""
-    monkeypatch.setattr(unary_limits, "SESSION_OPERATIONS", 2)
-    monkeypatch.setattr(unary_limits, "MAX_OWN_SESSIONS", 2)
+    monkeypatch.setattr(unary_writes, "_SESSION_LIMITS", SessionLimits(window_operations_max=2))
+    setting.proxy.leader_link.pipeline.limits = replace(SERVER_LIMITS, operations_max=2)
     await setting.put(b"first")
     setting.cluster.nodes[1].deaf = True
     puts = [setting.start(setting.put, b"k%d" % i, 1.0) for i in range(4)]

@@ -10,7 +10,7 @@ from raftd.shared.pb.kv_pb2 import Event
 from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 from raftd.shared.transport.stream import StreamEnded
 from tests.proxyd.conftest import Setting
-from tests.support.streams import in_memory_pair
+from tests.support.streams import admit, in_memory_pair
 
 
 class WatchClient:
@@ -25,7 +25,7 @@ class WatchClient:
         self.error: Status | None = None
         self._setting = setting
         self._ours, theirs = in_memory_pair(metadata, message_limit=message_limit)
-        self.handler = setting.start(setting.proxy.watch.watch, theirs)
+        self.handler = setting.start(setting.proxy.watch.watch, admit(theirs, setting.proxy.admission))
         setting.nursery.start_soon(self._receive)
 
     async def _receive(self) -> None:

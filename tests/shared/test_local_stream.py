@@ -1,6 +1,7 @@
 """`LocalStream`: a client and a handler in one process."""
 
 import pytest
+import structlog
 import trio
 from trio.testing import wait_all_tasks_blocked
 
@@ -11,9 +12,8 @@ from raftd.shared.transport.options import STREAM_BYTES
 from raftd.shared.transport.service import Method
 
 
-async def opened(nursery, handler, failures=None):
-    stream = LocalStream(Method.unknown("/test"), lambda path, error: failures.append(error))
-    nursery.start_soon(stream.serve, handler)
+async def opened(nursery, handler):
+    stream = await LocalStream(Method.unknown("/test"), handler, nursery).__aenter__()
     await wait_all_tasks_blocked()
     return stream
 
@@ -32,7 +32,7 @@ async def test_a_response_never_reenters_the_sender(nursery):
     assert (served, replies) == ([b"1", b"2"], [])
     await wait_all_tasks_blocked()
     assert replies == [b"1", b"2"]
-    stream.close()
+    await stream.__aexit__()
     nursery.cancel_scope.cancel()
 
 
@@ -49,16 +49,16 @@ async def test_a_handler_that_does_not_read_applies_backpressure(nursery):
     assert not stream.offer(b"more")
     may_read.set()
     await stream.send(b"more")
-    stream.close()
+    await stream.__aexit__()
 
 
 async def test_a_bug_in_the_handler_is_logged_and_ends_the_stream(nursery):
     async def broken(call):
         raise ZeroDivisionError
 
-    failures = []
-    stream = await opened(nursery, broken, failures)
+    with structlog.testing.capture_logs() as log:
+        stream = await opened(nursery, broken)
     with pytest.raises(Status) as raised:
         await stream.receive_all()
     assert raised.value.code == errors.INTERNAL
-    assert [type(it) for it in failures] == [ZeroDivisionError]
+    assert [type(it["exc_info"]) for it in log] == [ZeroDivisionError]

@@ -11,7 +11,7 @@ from raftd.shared.http2.connection import CONNECTION_WINDOW
 from raftd.shared.pb import peer_pb2
 from raftd.shared.transport import options
 from raftd.shared.transport.client import addresses, channel
-from raftd.shared.transport.client.round_trips import measure_round_trips
+from raftd.shared.transport.client.round_trips import PINGS_KEPT, measure_round_trips
 from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.transport.service import Service
 
@@ -53,7 +53,7 @@ async def test_a_lookup_without_an_answer_names_dns(autojump_clock):
 
 
 async def test_the_round_trip_ignores_busy_moments_and_follows_a_longer_route(autojump_clock):
-    delays_s = iter([0.5, 0.002] * 50 + [0.04] * options.PINGS_KEPT)
+    delays_s = iter([0.5, 0.002] * 50 + [0.04] * PINGS_KEPT)
     reported = []
 
     async def ping():

@@ -1,25 +1,28 @@
 """Both ends of a `MessageStream` in memory, so that logic runs without sockets under the autojump clock."""
 
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from types import SimpleNamespace
 from typing import Any
 
 import trio
 
 from raftd.shared.errors import Status, unexpected
+from raftd.shared.transport.local_calls import AwaitedCall
 from raftd.shared.transport.options import STREAM_MESSAGES
+from raftd.shared.transport.service import Method
 from raftd.shared.transport.stream import StreamEnded
-from raftd.shared.usage.client import Client
 
 
 class InMemoryStream:
     """A `MessageStream` whose other end is in the same process. Messages are passed on, not copied."""
 
     user = ""
+    ticket: Any = None
     permissions_changed: Callable[[], None] | None = None
 
     def __init__(self, metadata: Mapping[str, str], message_limit: int) -> None:
         self.metadata: Mapping[str, str] = dict(metadata)
-        self.client = Client("in memory")
         self.received_bytes = 0
         """One for each message."""
         self.other: InMemoryStream
@@ -30,9 +33,6 @@ class InMemoryStream:
         self._half_closed = False
         self._over = False
         self._error: Status | None = None
-
-    def refused(self, operation: str, request: bytes, status: Status) -> None:
-        self.client.refusals += 1
 
     async def receive_all(self) -> list[Any]:
         await trio.lowlevel.checkpoint()
@@ -111,3 +111,12 @@ def in_memory_pair(
     opener, answerer = InMemoryStream({}, message_limit), InMemoryStream(metadata or {}, message_limit)
     opener.other, answerer.other = answerer, opener
     return opener, answerer
+
+
+def admit(stream, admission, peer="ipv4:127.0.0.1:1"):
+    """Account for a served stream as the client port does, on a connection of its own."""
+    connection = SimpleNamespace(peer=peer, identity=None, drop_stalled=lambda stall_s, status: False)
+    call = AwaitedCall(replace(Method.unknown("/stream"), is_long=True), lambda request, call: None, (), peer)
+    admission.open(connection).admit(call)
+    stream.ticket = call.ticket
+    return stream

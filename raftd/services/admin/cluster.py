@@ -1,6 +1,7 @@
 """etcd's Cluster service: lists the members, and sends membership changes to the leader."""
 
 from collections.abc import Sequence
+from typing import Final
 
 import trio
 
@@ -19,6 +20,9 @@ from raftd.shared.tasks.events import any_of
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
 from raftd.store import Member, MemberRole
+
+JOIN_REPLY_S: Final = 0.5
+"""The part of REQUEST_TIMEOUT_S that is reserved for a refusal to reach the node."""
 
 _Change = peer_pb2.MemberChange
 
@@ -128,7 +132,7 @@ class Cluster:
         """Make the change that a node without data asks for. Raises Status, with advice for the operator if
         there is no leader."""
         try:
-            return await self.change(change, deadline - config.JOIN_REPLY_S)
+            return await self.change(change, deadline - JOIN_REPLY_S)
         except Status as failed:
             if self._node.soft_state.leader is not None or (failed.code, failed.text) != errors.TIMEOUT:
                 raise

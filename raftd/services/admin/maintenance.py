@@ -4,7 +4,6 @@ from collections.abc import Awaitable, Callable
 
 import trio
 
-from raftd import config
 from raftd.kv import StateMachine
 from raftd.node.node import Node
 from raftd.node.read import Cost, Read
@@ -18,6 +17,7 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.etcd.version import ETCD_VERSION
 from raftd.shared.frontend.parsing import parse
+from raftd.shared.limits import RETRY_S
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
@@ -134,7 +134,7 @@ class Maintenance:
             while self._node.soft_state.leader != request.targetID:
                 # Retry, because Raft declines until it has had contact with a node that has just returned.
                 self._node.transfer_leadership(request.targetID)
-                with trio.move_on_after(config.TRANSFER_RETRY_S):
+                with trio.move_on_after(RETRY_S):
                     await self._node.soft_state_changed.wait()
             return rpc_pb2.MoveLeaderResponse()
         raise Status(*errors.TIMEOUT)

@@ -16,7 +16,6 @@ from raftd.shared.log import get_logger
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.transport.call import Call
 from raftd.snapshots.compact_copy import check_disk_space
-from raftd.snapshots.sender import send_part
 from raftd.store import Store
 
 log = get_logger()
@@ -50,7 +49,7 @@ class Snapshots:
                 part = rpc_pb2.SnapshotResponse(
                     header=header, remaining_bytes=left_bytes, blob=data, unapplied_entries=unapplied
                 )
-                await send_part(call, part)
+                await call.send(part)
 
     def _make(self) -> tuple[BinaryIO, int]:
         """Write the snapshot to an unnamed temporary file, and return the file and its size. Raises Status if

@@ -1,5 +1,7 @@
 """The Usage service of a node: its busiest clients, including those behind proxies, and sizes by folder."""
 
+from typing import Final
+
 import trio
 
 from raftd.kv import StateMachine
@@ -7,6 +9,7 @@ from raftd.kv.schema.tables import Reader
 from raftd.node.read import Budget, Cost, Read
 from raftd.services.unary import Unary
 from raftd.shared import errors
+from raftd.shared.admission.admission import FairAdmission, client_of
 from raftd.shared.errors import Status
 from raftd.shared.frontend.backup_age import BackupAge
 from raftd.shared.frontend.parsing import parse
@@ -14,19 +17,21 @@ from raftd.shared.pb import usage_pb2
 from raftd.shared.pb.usage_pb2 import BackupAgeReport, ReportResponse, SizesRequest, TopRequest, TopResponse
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Handler, Service
-from raftd.shared.usage import limits
-from raftd.shared.usage.registry import Clients
-from raftd.shared.usage.top import top
+from raftd.shared.usage.registry import WINDOW_S
+
+MAX_PROXIES: Final = 64
+REPORT_BYTES: Final = 256 * 1024
+"""A node keeps the reports of this many proxies, of up to this size."""
 
 
 class Usage:
     """Handlers of raftd.usage.Usage."""
 
     def __init__(
-        self, clients: Clients, unary: Unary, state_machine: StateMachine, backup: BackupAge
+        self, admission: FairAdmission, unary: Unary, state_machine: StateMachine, backup: BackupAge
     ) -> None:
         self._backup = backup
-        self._clients = clients
+        self._admission = admission
         self._unary = unary
         self._state_machine = state_machine
         self._reports: dict[str, tuple[float, TopResponse]] = {}
@@ -43,19 +48,19 @@ class Usage:
 
     async def top(self, request: TopRequest, call: Call) -> TopResponse:
         self._drop_stale_reports()
-        return top(self._clients, request.rows, {name: it for name, (_, it) in self._reports.items()})
+        return self._admission.top(request.rows, {name: it for name, (_, it) in self._reports.items()})
 
     async def report(self, request: TopResponse, call: Call) -> ReportResponse:
-        if not call.client.is_proxy:
+        if not client_of(call).is_proxy:
             raise Status(*errors.PERMISSION_DENIED_ERROR)
         self._drop_stale_reports()
-        has_place = call.client.name in self._reports or len(self._reports) < limits.MAX_PROXIES
-        if has_place and request.ByteSize() <= limits.REPORT_BYTES:
-            self._reports[call.client.name] = trio.current_time(), request
+        has_place = client_of(call).name in self._reports or len(self._reports) < MAX_PROXIES
+        if has_place and request.ByteSize() <= REPORT_BYTES:
+            self._reports[client_of(call).name] = trio.current_time(), request
         return ReportResponse()
 
     def _drop_stale_reports(self) -> None:
-        oldest = trio.current_time() - 2 * limits.REPORT_INTERVAL_S
+        oldest = trio.current_time() - 2 * WINDOW_S
         self._reports = {name: report for name, report in self._reports.items() if report[0] >= oldest}
 
     async def sizes(self, request: bytes, call: Call) -> bytes:
@@ -66,5 +71,5 @@ class Usage:
                 return None
             return self._state_machine.sizes(reader, parsed, call.user).SerializeToString()
 
-        read = Read(run, cost=Cost.RANGE, needs_flush=False, client=call.client)
+        read = Read(run, cost=Cost.RANGE, needs_flush=False, client=client_of(call))
         return await self._unary.answered(read, call.deadline)

@@ -13,7 +13,6 @@ from typing import Any, Final
 
 import trio
 
-from raftd import config
 from raftd.core.messages import Entry
 from raftd.kv import StateMachine
 from raftd.kv.auth.policy import Policy
@@ -26,12 +25,14 @@ from raftd.services.auth.token_renewals import TokenRenewals
 from raftd.services.auth.tokens import verified
 from raftd.services.unary import Unary
 from raftd.shared import errors
+from raftd.shared.admission.admission import client_of, identify_again
+from raftd.shared.budgets import OPERATIONS
 from raftd.shared.errors import Status
 from raftd.shared.etcd.token_format import token_in
 from raftd.shared.frontend.watch_rules import METHOD as WATCH_METHOD
 from raftd.shared.frontend.watch_rules import refuse_watches
-from raftd.shared.transport.call import Call
-from raftd.shared.transport.service import Handler, Service, Start
+from raftd.shared.transport.call import Call, Start
+from raftd.shared.transport.service import Method
 
 TOKEN_CACHED_BYTES: Final = 1024
 
@@ -99,8 +100,14 @@ _PARTLY_ROOT_ONLY: Final = frozenset(
 """Methods whose handlers restrict some requests to root."""
 
 
-_BLOCKING: Final = frozenset({"/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign"})
-"""Unary methods that block until it is the caller's turn."""
+@dataclass(frozen=True, slots=True)
+class _Rule:
+    """How the calls of one method are checked before `start`. With `linearizable`, the check uses the
+    cluster's latest policy instead of this node's, because nothing checks their action again later."""
+
+    need: Need
+    linearizable: bool
+    start: Start
 
 
 @dataclass(slots=True)
@@ -120,7 +127,12 @@ def _generation(policy: Policy) -> tuple[int, bool]:
 
 class Authenticator:
     def __init__(
-        self, node: Node, state_machine: StateMachine, unary: Unary, renewals: TokenRenewals
+        self,
+        node: Node,
+        state_machine: StateMachine,
+        unary: Unary,
+        renewals: TokenRenewals,
+        policy_changed: Callable[[], None],
     ) -> None:
         self._node = node
         self._state_machine = state_machine
@@ -132,25 +144,15 @@ class Authenticator:
         self._long_calls: dict[Call, Need] = {}
         """The open streams and other long-running calls, each with its method's requirement."""
         self._tokens: dict[str, _Token] = {}
-        self.policy_changed: Callable[[], None] = lambda: None
+        self._policy_changed = policy_changed
         node.applied.append(self._applied)
 
-    def guarded(self, service: Service) -> Service:
-        """Wrap a service's handlers so that they run only for permitted callers, with the user in
+    def guarded(self, method: Method, start: Start) -> Start:
+        """Return an implementation that runs `start` only for permitted callers, with the user in
         `call.user`."""
-        for name, (method, handler) in service.methods.items():
-            need = NEEDS[method.path]
-            if handler is not None and need is not Need.NOTHING:
-                linearizable = need is Need.ROOT or method.path in _PARTLY_ROOT_ONLY
-                is_long = method.is_stream or method.path in _BLOCKING
-                guarded = self._guarded(
-                    method.path, handler, need, is_long=is_long, linearizable=linearizable
-                )
-                service.methods[name] = method, guarded
-                if name in service.starts:
-                    assert (need, is_long) == (Need.USER, False), f"{method.path} needs a task to be checked"
-                    service.starts[name] = partial(self._start, service.starts[name])
-        return service
+        need = NEEDS[method.path]
+        rule = _Rule(need, need is Need.ROOT or method.path in _PARTLY_ROOT_ONLY, start)
+        return start if need is Need.NOTHING else partial(self._check, rule)
 
     def user_name(self, call: Call) -> str | None:
         """See `raftd.shared.usage.registry.Clients.user_of`."""
@@ -161,41 +163,38 @@ class Authenticator:
         name = "" if call.identity is None else call.identity.user
         return name if policy.enabled and name in policy.users else ""
 
-    def _start(self, start: Start, request: bytes, call: Call) -> bool:
-        """Take the fast path if this node's policy admits the call. Otherwise its handler decides."""
+    def _check(self, rule: _Rule, request: Any, call: Call) -> None:
+        """This node's policy may lag behind a change that the caller has seen, so a refusal is always
+        confirmed with the latest policy."""
         node = self._node
-        is_admitted = (
-            not node.policy_replay.is_pending and self._refusal(call, Need.USER, node.policy) is None
-        )
-        return is_admitted and start(request, call)
+        is_current = not (node.policy_replay.is_pending or (rule.linearizable and node.has_leader))
+        if is_current and self._refusal(call, rule.need, node.policy) is None:
+            self._enter(rule, request, call, node.policy)
+        else:
+            call.spawn(
+                partial(self._confirm, rule, call), partial(self._enter_confirmed, rule, request, call)
+            )
 
-    def _guarded(
-        self, path: str, handler: Handler, need: Need, *, is_long: bool, linearizable: bool
-    ) -> Handler:
-        """Wrap one handler. With `linearizable`, the check uses the cluster's latest policy instead of this
-        node's, because nothing checks the handler's action again later."""
+    async def _confirm(self, rule: _Rule, call: Call) -> Policy:
+        try:
+            return await self._admit(call, rule.need, linearizable=rule.linearizable)
+        except Status as refused:
+            if call.method.path != WATCH_METHOD:
+                raise
+            await refuse_watches(call, refused)
 
-        async def answer(*arguments: Any) -> Any:
-            call: Call = arguments[-1]
-            try:
-                policy = await self._admit(call, need, linearizable=linearizable)
-            except Status as refused:
-                if path != WATCH_METHOD:
-                    raise
-                return await refuse_watches(call, refused)
-            if call.user and not call.client.user:  # this node's policy was behind
-                call.identify_again()
-            if linearizable:
-                call.is_root = not policy.enabled or policy.is_root(call.user)
-            if not is_long:
-                return await handler(*arguments)
-            self._long_calls[call] = need
-            try:
-                return await handler(*arguments)
-            finally:
-                del self._long_calls[call]
+    def _enter_confirmed(self, rule: _Rule, request: Any, call: Call, policy: Policy) -> None:
+        if call.user and not client_of(call).user:  # this node's policy was behind
+            identify_again(call)
+        self._enter(rule, request, call, policy)
 
-        return answer
+    def _enter(self, rule: _Rule, request: Any, call: Call, policy: Policy) -> None:
+        if rule.linearizable:
+            call.is_root = not policy.enabled or policy.is_root(call.user)
+        if call.method.is_long:
+            self._long_calls[call] = rule.need
+            call.at_end = partial(self._long_calls.__delitem__, call)
+        rule.start(request, call)
 
     async def latest_policy(self, deadline: float, token: str = "") -> Policy:
         """Return the policy including all acknowledged changes or, without a quorum, this node's. Also loads
@@ -226,11 +225,7 @@ class Authenticator:
             raise Status(*errors.NO_LEADER, errors.NOT_DONE_OUTCOME)
 
     async def _admit(self, call: Call, need: Need, *, linearizable: bool) -> Policy:
-        """Set `call.user`, and return the policy that admits the call. Raises Status.
-
-        This node's policy may lag behind a change that the caller has seen, so a refusal is always confirmed
-        with the latest policy.
-        """
+        """Set `call.user`, and return the policy that admits the call. Raises Status."""
         await self._until_replayed(call.deadline)
         policy = self._node.policy
         if not (linearizable and self._node.has_leader) and self._refusal(call, need, policy) is None:
@@ -274,7 +269,7 @@ class Authenticator:
         if policy is not None and policy is not before:
             self._policy = policy
             if _generation(policy) != _generation(before):
-                self.policy_changed()
+                self._policy_changed()
                 self._node.announce()  # proxies depend on it
                 self._recheck_streams(was_enabled=before.enabled)
 
@@ -331,7 +326,7 @@ class Authenticator:
         return self._cache(token, _Token(policy.token_key, user, expires_s))
 
     def _cache(self, token: str, known: _Token) -> _Token:
-        if len(self._tokens) >= config.TOKENS_CACHED:
+        if len(self._tokens) >= OPERATIONS:
             del self._tokens[next(iter(self._tokens))]
         self._tokens[token] = known
         return known

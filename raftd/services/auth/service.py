@@ -46,6 +46,7 @@ class Auth:
         unary: Unary,
         renewals: TokenRenewals,
         headers: Headers,
+        backup_age: BackupAge,
     ) -> None:
         self._node = node
         self._authenticator = authenticator
@@ -53,7 +54,7 @@ class Auth:
         self._renewals = renewals
         self._headers = headers
         self._passwords = Passwords()
-        self.backup_age = BackupAge()
+        self._backup_age = backup_age
 
     def service(self) -> Service:
         return Service(
@@ -127,7 +128,7 @@ class Auth:
 
     async def status(self, request: auth_pb2.AuthStatusRequest, call: Call) -> auth_pb2.AuthStatusResponse:
         policy = await self._policy(call)
-        self.backup_age.record_legacy(call.metadata)
+        self._backup_age.record_legacy(call.metadata)
         header = self._headers.header(self._node.revision)
         return auth_pb2.AuthStatusResponse(
             header=header, enabled=policy.enabled, authRevision=policy.revision

@@ -4,10 +4,10 @@ import math
 import secrets
 from contextlib import suppress
 from itertools import islice
+from typing import Final
 
 import trio
 
-from raftd import config
 from raftd.kv.auth.commands import SET_TOKEN_KEY, encode_change
 from raftd.kv.auth.policy import POLICY_VERSION, ROOT, Policy
 from raftd.kv.auth.token_renewals import encode_renewals, expiry_s
@@ -15,7 +15,12 @@ from raftd.kv.schema.log_entry import Kind
 from raftd.node.node import Node
 from raftd.services.auth.tokens import KEY_BYTES
 from raftd.services.writes import Writes
+from raftd.shared.budgets import OPERATIONS
 from raftd.shared.errors import Status
+from raftd.shared.limits import HOUSEKEEPING_S, INTERVAL_S
+
+TOKENS_PER_RENEWAL: Final = 512
+"""Tokens that one command renews: about 10 ms of the apply thread."""
 
 
 class TokenRenewals:
@@ -30,7 +35,7 @@ class TokenRenewals:
     def add(self, token: str) -> None:
         """Renew a valid token in the background, as soon as there is a leader and all members support
         renewals."""
-        if len(self._due) < config.TOKENS_CACHED:
+        if len(self._due) < OPERATIONS:
             self._due[token] = None
             self._added.set()
 
@@ -55,10 +60,10 @@ class TokenRenewals:
             self._added = trio.Event()
             while self._due:
                 if not (self._node.knows_renewals and await self._renew_next()):
-                    await trio.sleep(config.RENEWAL_RETRY_S)
+                    await trio.sleep(INTERVAL_S)
 
     async def _renew_next(self) -> bool:
-        tokens = list(islice(self._due, config.TOKENS_PER_RENEWAL))
+        tokens = list(islice(self._due, TOKENS_PER_RENEWAL))
         period = expiry_s(self._node.tables.cluster_time_ms)
         try:
             await self._write(Kind.RENEW_TOKENS, encode_renewals(tokens), math.inf)
@@ -83,7 +88,7 @@ class TokenRenewals:
                     if is_stale and node.policy.enabled and node.knows_renewals:
                         await self._write(Kind.RENEW_TOKENS, b"", math.inf)
             is_settling = node.leads and not node.is_settled
-            with trio.move_on_after(config.RENEWAL_RETRY_S if is_settling else config.RENEWAL_CHECK_S):
+            with trio.move_on_after(INTERVAL_S if is_settling else HOUSEKEEPING_S):
                 await changed.wait()
 
     async def _write(self, kind: Kind, request: bytes, deadline: float) -> None:

@@ -18,8 +18,10 @@ from raftd.kv import StateMachine
 from raftd.services.reads import range_read
 from raftd.services.unary import Unary
 from raftd.shared import errors
+from raftd.shared.admission.unsent import Backlog
 from raftd.shared.errors import Status
 from raftd.shared.etcd import lock_recipe
+from raftd.shared.limits import ATTEMPT_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import kv_pb2, rpc_pb2
 from raftd.shared.session.messages import Kind
@@ -103,7 +105,7 @@ class KeyQueues:
             raise
 
     async def _withdraw(self, name: bytes, entry: QueueEntry, call: Call) -> None:
-        with trio.move_on_after(config.LEAVE_QUEUE_S, shield=True):
+        with trio.move_on_after(ATTEMPT_S, shield=True):
             await self.execute(lock_recipe.withdrawal(name, entry.key, entry.revision), math.inf, call.user)
 
     async def _until_deleted(self, own: bytes, other: bytes, start_revision: int) -> None:
@@ -159,7 +161,9 @@ class Events:
     def __init__(self, publisher: Publisher) -> None:
         self._publisher = publisher
         self._filled = trio.Event()
-        self.outbox = WatchersOutbox(lambda: self._filled.set())
+        self.outbox = WatchersOutbox(
+            lambda: self._filled.set(), lambda _: False, Backlog(None, config.WATCH_OUTBOX_BYTES)
+        )
 
     async def receive(self) -> rpc_pb2.WatchResponse:
         """Return the next response of any kind. A response with `canceled`, for example after a compaction,

@@ -1,20 +1,21 @@
-"""Does for the operations of a session stream what `raftd.shared.usage.registry` does for unary calls.
+"""Admits the batches of a session stream, and accounts for them as for calls.
 
-The unit is a batch, which counts as finished when its last operation is. Only the audit log needs each one.
+A batch counts as finished when its last operation is. Only the audit log needs each one.
 """
 
+import math
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from raftd.shared import errors
-from raftd.shared.admission.lanes import Lane
+from raftd.shared.admission.admission import CallTicket
+from raftd.shared.admission.lanes import Ticket
 from raftd.shared.errors import Status
+from raftd.shared.limits import REQUEST_TIMEOUT_S
 from raftd.shared.session.messages import Batch, Outcome, Read, ReadResult, Result, Written
-from raftd.shared.transport.call import Call
-from raftd.shared.usage import limits
 from raftd.shared.usage.operations import OF_KIND
-from raftd.shared.usage.registry import Clients
+from raftd.shared.usage.registry import caller_of
 
 _READS: Final = -1
 """Stands for the session of reads, which have none."""
@@ -22,23 +23,35 @@ _ABANDONED: Final = Status(
     errors.CANCELLED, "the stream ended, or the leader changed", errors.UNKNOWN_OUTCOME
 )
 
+Admitted = Callable[[Batch | None, Sequence[Read], Status | None], None]
+"""Called with commands or else reads: to execute them, or to answer them with a refusal. Never raises."""
 
-class Flight:
-    """A batch of commands or reads, from its arrival to its last result."""
 
-    def __init__(self, batch: Batch | None, reads: Sequence[Read]) -> None:
+class BatchTicket(Ticket):
+    """The ticket of a batch of commands, or else of reads."""
+
+    def __init__(self, meter: "StreamMeter", batch: Batch | None, reads: Sequence[Read]) -> None:
+        lanes = meter.admission.lanes
+        if batch is None:
+            super().__init__(meter.client, lanes.reads, len(reads), sum([len(it.request) for it in reads]))
+        else:
+            super().__init__(meter.client, lanes.commands, len(batch.kinds), sum(map(len, batch.requests)))
+        self.meter = meter
         self.batch = batch
         self.reads = reads
-        if batch is None:
-            self.session, self.last, self.count = _READS, reads[-1].id, len(reads)
-            self.size_bytes = sum([len(read.request) for read in reads])
-        else:
-            self.session, self.last, self.count = batch.session, batch.sequences[-1], len(batch.kinds)
-            self.size_bytes = sum(map(len, batch.requests))
-        self.is_large = self.size_bytes > self.count * limits.LARGE_REQUEST_BYTES
-        self.cost = self.size_bytes if self.is_large else self.count
-        self.lane: Lane | None = None
-        self.began_at = self.admitted_at = time.monotonic()
+        self.session: int = _READS if batch is None else batch.session
+        self.last: int = reads[-1].id if batch is None else batch.sequences[-1]
+
+    def start(self) -> None:
+        self.meter.decided(self, None)
+
+    def refuse(self, status: Status) -> None:
+        self.meter.decided(self, status)
+
+    def remaining_s(self) -> float:
+        sent_ms = [it.remaining_ms for it in self.reads] if self.batch is None else self.batch.remaining_ms
+        # Its stream is not read meanwhile, so one without a deadline can wait for ever.
+        return max(sent_ms) / 1000 - (time.monotonic() - self.began_at) if all(sent_ms) else math.inf
 
     def operation(self, index: int) -> tuple[str, bytes]:
         """Return the name and request of one operation."""
@@ -48,49 +61,39 @@ class Flight:
 
 
 class StreamMeter:
-    """One client's session stream. The owner must call `close`."""
+    """One client's session stream, whose call has `ticket`. The owner must call `close`."""
 
-    def __init__(self, clients: Clients, call: Call) -> None:
-        self._clients = clients
-        self._call = call
-        self._client = call.client
-        self._caller = clients.caller_of(call)
-        self._flights: dict[int, dict[int, Flight]] = {}
-        """By session, and by the number of the last operation."""
+    def __init__(self, ticket: CallTicket, admitted: Admitted) -> None:
+        self.admission = ticket.account.admission
+        self.client = ticket.client
+        self._clients = self.admission.clients
+        self._call = ticket.call
+        self._admitted = admitted
+        self._waiting: BatchTicket | None = None
+        self._flights: dict[int, dict[int, BatchTicket]] = {}
+        """The batches in flight, by session, and by the number of the last operation."""
         self._audited: dict[tuple[int, int], tuple[str, bytes]] = {}
         """The unanswered operations by session and number, if there is an audit log."""
-        clients.meters[self] = None
+        self._sweep = self._expire
+        self.admission.sweeps[self._sweep] = None
 
-    def try_begin(self, flight: Flight) -> bool:
-        """Admit a batch if it need not wait. One that is already in flight is not counted again."""
-        if flight.last in self._flights.get(flight.session, ()):
-            return True
-        clients, client = self._clients, self._client
-        client.in_flight += flight.count
-        usual = clients.lanes.reads if flight.batch is None else clients.lanes.commands
-        lane = flight.lane = clients.lanes.choose(client, usual, flight.is_large, flight.began_at)
-        if lane is not None and not lane.try_enter(flight.cost, flight.began_at):
-            client.in_flight -= flight.count
-            return False
-        self._admitted(flight)
-        return True
+    def admit(self, batch: Batch | None, reads: Sequence[Read]) -> None:
+        """Pass a batch to `admitted`, now or in its turn. The next one must wait until then."""
+        ticket = BatchTicket(self, batch, reads)
+        if ticket.last in self._flights.get(ticket.session, ()):
+            self._admitted(batch, reads, None)  # a retry of one in flight is not counted again
+        else:
+            self._waiting = ticket
+            self.admission.admit(ticket)
 
-    async def begin(self, flight: Flight) -> None:
-        """Wait until a batch is admitted."""
-        if not self.try_begin(flight):
-            assert flight.lane is not None, "only a lane declines"
-            await flight.lane.enter(self._client, flight.cost, flight.size_bytes)
-            flight.admitted_at = time.monotonic()
-            self._client.in_flight += flight.count
-            self._admitted(flight)
-
-    def _admitted(self, flight: Flight) -> None:
-        self._client.calls += flight.count
-        self._flights.setdefault(flight.session, {})[flight.last] = flight
-        if self._clients.audit is not None and flight.session:
-            numbers = [it.id for it in flight.reads] if flight.batch is None else flight.batch.sequences
+    def decided(self, ticket: BatchTicket, refusal: Status | None) -> None:
+        self._waiting = None
+        self._flights.setdefault(ticket.session, {})[ticket.last] = ticket
+        if self._clients.audit is not None and ticket.session:
+            numbers = [it.id for it in ticket.reads] if ticket.batch is None else ticket.batch.sequences
             for index, number in enumerate(numbers):
-                self._audited[flight.session, number] = flight.operation(index)
+                self._audited[ticket.session, number] = ticket.operation(index)
+        self._admitted(ticket.batch, ticket.reads, refusal)
 
     # Results.
 
@@ -126,58 +129,56 @@ class StreamMeter:
         """Count and audit the result of one operation. Return True if it is a refusal."""
         operation, request = self._audited.pop((session, number), ("Session", b""))
         if isinstance(answer, Status) and errors.is_refusal(answer):
-            self._clients.refused(self._client, self._caller, operation, request, answer)
+            self._clients.refused(self.client, self._call, operation, request, answer)
             return True
         if self._clients.audit is not None and session != _READS and operation != "Session":
-            self._clients.audit.add(self._caller, operation, request, answer)
+            self._clients.audit.add(caller_of(self.client, self._call), operation, request, answer)
         return False
 
-    def _finish(self, flight: Flight, reply_bytes: int, is_refused: bool) -> None:
+    def _finish(self, ticket: BatchTicket, reply_bytes: int, is_refused: bool) -> None:
         """End a batch. Its last result stands for the others."""
         clients, samples, now = self._clients, self._clients.samples, time.monotonic()
-        self._release(flight, now)
-        if flight.lane is None:
-            clients.lanes.bypassed(self._client, now)
-        samples.countdown -= flight.count
+        self._release(ticket, now)
+        samples.countdown -= ticket.count
         while samples.countdown <= 0:
-            operation, request = flight.operation(flight.count - 1 + samples.countdown)
-            samples.add(self._client.name, operation, request, reply_bytes, is_refused)
-        if now - flight.began_at > clients.slow.threshold_s:
-            operation, request = flight.operation(-1)
-            sizes: dict[str, object] = {"request_bytes": len(request), "reply_bytes": reply_bytes}
-            times = flight.began_at, flight.admitted_at, now
-            clients.log_slow(self._call, operation, request, times, {**sizes, "batch": flight.count})
+            operation, request = ticket.operation(ticket.count - 1 + samples.countdown)
+            samples.add(self.client.name, operation, request, reply_bytes, is_refused)
+        if now - ticket.began_at > clients.slow.threshold_s:
+            operation, request = ticket.operation(-1)
+            fields: dict[str, object] = {"reply_bytes": reply_bytes, "batch": ticket.count}
+            times = ticket.began_at, min(ticket.admitted_at, now), now
+            clients.log_slow(self.client, self._call, operation, request, times, fields)
 
-    def _release(self, flight: Flight, now: float) -> None:
-        flights = self._flights[flight.session]
-        del flights[flight.last]
-        if not flights and flight.session != _READS:
-            del self._flights[flight.session]
-        self._client.in_flight -= flight.count
-        if flight.lane is not None:
-            flight.lane.leave(flight.cost, flight.admitted_at, now)
+    def _release(self, ticket: BatchTicket, now: float) -> None:
+        flights = self._flights[ticket.session]
+        del flights[ticket.last]
+        if not flights and ticket.session != _READS:
+            del self._flights[ticket.session]
+        self.admission.release(ticket, now)
 
-    def _all_flights(self) -> list[Flight]:
-        return [flight for flights in self._flights.values() for flight in flights.values()]
+    def _in_flight(self) -> list[BatchTicket]:
+        return [ticket for flights in self._flights.values() for ticket in flights.values()]
 
-    def expire(self, now: float) -> None:
+    def _expire(self, now: float) -> None:
         """Release the batches that may never be answered, because their session has moved to another
         stream."""
-        for flight in self._all_flights():
-            if now - flight.admitted_at > limits.OPERATION_TIMEOUT_S:
-                self._release(flight, now)
+        for ticket in self._in_flight():
+            if now - ticket.admitted_at > 2 * REQUEST_TIMEOUT_S:
+                self._release(ticket, now)
 
     def drop_commands(self) -> None:
-        """Release all commands, which will get no results on this stream."""
-        for flight in self._all_flights():
-            if flight.session != _READS:
-                self._release(flight, time.monotonic())
+        """Release all commands in flight, which will get no results on this stream."""
+        for ticket in self._in_flight():
+            if ticket.session != _READS:
+                self._release(ticket, time.monotonic())
         for session, number in list(self._audited):
             if session != _READS:
                 self._record(session, number, _ABANDONED)
 
     def close(self) -> None:
         self.drop_commands()
-        for flight in self._all_flights():
-            self._release(flight, time.monotonic())
-        del self._clients.meters[self]
+        for ticket in self._in_flight():
+            self._release(ticket, time.monotonic())
+        if self._waiting is not None:
+            self.admission.release(self._waiting, time.monotonic())
+        del self.admission.sweeps[self._sweep]

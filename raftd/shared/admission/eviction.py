@@ -1,23 +1,21 @@
 """Chooses the connections to close when a server has no file descriptor left for a new one."""
 
 from collections.abc import Iterable
-from typing import NamedTuple, Protocol
+from typing import Final, NamedTuple
 
-from raftd.shared.usage import limits
+from raftd.shared.transport.admission import Connection
 
-
-class Closable(Protocol):
-    def evict(self) -> None:
-        """Close the connection, and tell its client why if the protocol allows."""
+EVICTED_FROM: Final = 16
+"""A client with fewer connections never loses one. Otherwise it loses one in this many at a time, up to the
+square of this."""
 
 
 class Candidate(NamedTuple):
     """An open connection. Its `owner` is its user or certificate, or else its host. `used_at` is the time of
     its last call, or minus infinity."""
 
-    connection: Closable
+    connection: Connection
     owner: str
-    has_calls: bool
     used_at: float
 
 
@@ -31,8 +29,8 @@ def choose_victims(candidates: Iterable[Candidate]) -> list[Candidate]:
     for candidate in candidates:
         by_owner.setdefault(candidate.owner, []).append(candidate)
     owned = max(by_owner.values(), key=len, default=[])
-    count = min(len(owned) // limits.EVICTED_FROM, limits.EVICTED_MAX)
-    if idle := [it for it in owned if not it.has_calls]:
+    count = min(len(owned) // EVICTED_FROM, EVICTED_FROM**2)
+    if idle := [it for it in owned if not it.connection.has_calls]:
         return sorted(idle, key=lambda it: it.used_at)[:count]
     if 2 * len(owned) > sum(map(len, by_owner.values())):
         return sorted(owned, key=lambda it: -it.used_at)[:count]

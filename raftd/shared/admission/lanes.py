@@ -8,38 +8,56 @@ the cluster busy, but adding little to the latency that a minimal window has. Mo
 import heapq
 import math
 import time
-from collections.abc import Callable
 from typing import Final
 
-import trio
-
-from raftd.shared.admission.shares import has_share
+from raftd.shared.admission.shares import has_share, limit_reached
+from raftd.shared.budgets import BUFFER_BYTES, LATENCY_GOAL_S, SMALL_BYTES
+from raftd.shared.errors import Status
+from raftd.shared.limits import MIB, REQUEST_TIMEOUT_S, SLOW_INTERVAL_S
 from raftd.shared.tasks.polling import Poller
-from raftd.shared.usage import limits
 from raftd.shared.usage.client import Client
+
+BUSY_CALLS: Final = 16
+MODEST_S: Final = 2.0
+"""A client with more calls in flight is busy, and its calls are queued. It is modest if for this long it has
+had at most a quarter of that, none of them large. Busy clients are slowed for this long after a modest
+client's call."""
+WINDOW_MAX: Final = 4_096
+"""The largest window of a method's calls, which is that of a session. Session streams get four times this."""
 
 _QUEUED_METHODS: Final = ("Range", "Put", "DeleteRange", "Txn", "LeaseGrant", "LeaseRevoke")
 """Keepalives, health checks and administration are never queued."""
+_OVERHEAD_BYTES: Final = 2048
 
 
-class Waiter:
-    """A queued request. `start` is None once it has been started or withdrawn. If it waits too long,
-    `give_up` is called, which must withdraw it; without that it is admitted."""
+class Ticket:
+    """A call or a session stream's batch, from its arrival to its result: `count` requests of `size_bytes` in
+    total, which wait in the `usual` lane unless they are large."""
 
-    def __init__(
-        self,
-        client: Client,
-        cost: int,
-        size_bytes: int,
-        start: Callable[[], None],
-        give_up: Callable[[], None] | None = None,
-    ) -> None:
-        self.queued_at = time.monotonic()
-        self.give_up = give_up
+    lane: "Lane | None" = None
+    """The lane that it has entered or waits for."""
+    cost = 0
+    is_queued = False
+
+    def __init__(self, client: Client, usual: "Lane | None", count: int, size_bytes: int) -> None:
         self.client = client
-        self.cost = cost
+        self.usual = usual
+        self.count = count
         self.size_bytes = size_bytes
-        self.start: Callable[[], None] | None = start
+        self.began_at = self.admitted_at = time.monotonic()
+        """`admitted_at` is infinite while it waits."""
+
+    def start(self) -> None:
+        """Execute the requests. Never raises."""
+        raise NotImplementedError
+
+    def refuse(self, status: Status) -> None:
+        """Answer the requests with `status`, and release the ticket. Never raises."""
+        raise NotImplementedError
+
+    def remaining_s(self) -> float:
+        """Return how much longer the caller will wait; 0 if it has not said."""
+        raise NotImplementedError
 
 
 class Lanes:
@@ -54,49 +72,76 @@ class Lanes:
         self.queued_bytes = 0
         self.delayed = 0
         """The total of requests that had to wait."""
-        self.large = Lane(self, limits.BYTES_WINDOW, limits.LONE_QUEUING_DELAY_S)
-        self.commands = Lane(self, limits.OPERATIONS_WINDOW, math.inf)
-        self.reads = Lane(self, limits.OPERATIONS_WINDOW, math.inf)
-        self.of_method = {name: Lane(self, limits.CALLS_WINDOW, math.inf) for name in _QUEUED_METHODS}
+        # Large requests are paced even without a modest client here, since other servers may have some.
+        self.large = Lane(self, BUSY_CALLS * SMALL_BYTES, BUFFER_BYTES // 16, 16 * LATENCY_GOAL_S)
+        self.commands = Lane(self, BUSY_CALLS // 2, 4 * WINDOW_MAX)
+        self.reads = Lane(self, BUSY_CALLS // 2, 4 * WINDOW_MAX)
+        self.of_method = {name: Lane(self, BUSY_CALLS // 2, WINDOW_MAX) for name in _QUEUED_METHODS}
 
-    def expire(self, now: float) -> None:
-        """End the waits that have lasted too long, as they do while there is no leader."""
-        for lane in (self.large, self.commands, self.reads, *self.of_method.values()):
-            lane.expire(now - limits.QUEUED_S)
+    def admit(self, ticket: Ticket) -> None:
+        """Start a ticket that its client's `in_flight` includes, now or in its turn; or refuse it."""
+        lane = self._choose(ticket)
+        if lane is None or lane.try_enter(ticket):
+            ticket.start()
+        elif has_share(ticket.client.queued_bytes, self.queued_bytes, BUFFER_BYTES):
+            lane.enqueue(ticket)
+        else:
+            ticket.refuse(queue_is_full())
 
-    def choose(self, client: Client, usual: "Lane", is_large: bool, now: float) -> "Lane | None":
-        """Return the lane for a request that `client.in_flight` includes; None if it needs none."""
-        if client.is_proxy or not (is_large or client.in_flight > limits.MODEST_CALLS):
-            return None
-        client.demanding_at = now
-        if is_large:
-            return self.large
-        return usual if client.in_flight > limits.BUSY_CALLS else None
-
-    def bypassed(self, client: Client, now: float) -> None:
-        """Record the end of a request that needed no lane. At its start, a flood looks modest too."""
-        if client.demanding_at < now - limits.MODEST_S and not client.is_proxy:
+    def release(self, ticket: Ticket, now: float) -> None:
+        """Free the place of a ticket that has its result, or whose caller has left."""
+        lane, ticket.lane, client = ticket.lane, None, ticket.client
+        if lane is not None:
+            lane.leave(ticket, now)
+        elif ticket.usual is not None and client.demanding_at < now - MODEST_S and not client.is_proxy:
+            # Not judged at its start, when a flood looks modest too.
             if now >= self.contended_until:
                 self.large.shrink()  # its window was sized for a much longer delay
-            self.contended_until = now + limits.MODEST_S
+            self.contended_until = now + MODEST_S
 
-    def may_queue(self, client: Client) -> bool:
-        return has_share(client.queued_bytes, self.queued_bytes, limits.QUEUED_BYTES)
+    def expire(self, now: float) -> None:
+        """Refuse the tickets that have waited for a request timeout, as they do while there is no leader,
+        unless their callers will wait for another one."""
+        status = limit_reached(f"{REQUEST_TIMEOUT_S:.0f} s of queued requests")
+        for lane in (self.large, self.commands, self.reads, *self.of_method.values()):
+            for ticket in lane.queued_before(now - REQUEST_TIMEOUT_S):
+                if ticket.is_queued and ticket.remaining_s() < REQUEST_TIMEOUT_S:
+                    ticket.refuse(status)
+
+    def count_queued(self, client: Client, change_bytes: int) -> None:
+        self.queued_bytes += change_bytes
+        client.queued_bytes += change_bytes
+
+    def _choose(self, ticket: Ticket) -> "Lane | None":
+        client, is_large = ticket.client, ticket.size_bytes > ticket.count * SMALL_BYTES
+        if ticket.usual is None or client.is_proxy or not (is_large or client.in_flight > BUSY_CALLS // 4):
+            return None
+        client.demanding_at = ticket.began_at
+        ticket.cost = ticket.size_bytes if is_large else ticket.count
+        if is_large:
+            return self.large
+        return ticket.usual if client.in_flight > BUSY_CALLS else None
+
+
+def queue_is_full() -> Status:
+    return limit_reached(f"{BUFFER_BYTES // MIB} MiB of queued requests")
 
 
 class Lane:
     """Admits a window of requests, or a single larger one, and queues the others by self-clocked fair
     queuing. `lone_delay_s` is the queuing delay allowed while no modest client is present."""
 
-    def __init__(self, lanes: Lanes, windows: tuple[int, int], lone_delay_s: float) -> None:
+    def __init__(
+        self, lanes: Lanes, window_min: int, window_max: int, lone_delay_s: float = math.inf
+    ) -> None:
         self._lanes = lanes
-        self._window_min, self._window_max = windows
+        self._window_min, self._window_max = window_min, window_max
         self._lone_delay_s = lone_delay_s
         self._is_always_on = lone_delay_s < math.inf
         self.in_flight = 0
-        self.window = self._window_min
-        self._queue: list[tuple[int, int, Waiter]] = []
-        """A heap by virtual finish time, then by arrival."""
+        self.window = window_min
+        self._queue: list[tuple[int, int, Ticket]] = []
+        """A heap by virtual finish time, then by arrival. It may hold tickets that have left."""
         self._waiting = 0
         self._finish_times: dict[Client, int] = {}
         self._virtual_time = 0
@@ -112,57 +157,39 @@ class Lane:
         self._round_s = 0.0
         self._was_full = False
 
-    def try_enter(self, cost: int, now: float) -> bool:
-        """Admit a request if it need not wait. The caller must call `leave` when it ends."""
-        if self._waiting or not self._has_capacity(cost, now):
+    def try_enter(self, ticket: Ticket) -> bool:
+        """Let a ticket in if it need not wait."""
+        if self._waiting or not self._has_capacity(ticket.cost, ticket.began_at):
             return False
-        self.in_flight += cost
+        ticket.lane = self
+        self.in_flight += ticket.cost
         return True
 
-    def enqueue(self, waiter: Waiter) -> None:
-        """Queue a request that `try_enter` has declined. It has entered when its `start` is called."""
-        finish_time = max(self._virtual_time, self._finish_times.get(waiter.client, 0)) + waiter.cost
-        self._finish_times[waiter.client] = finish_time
+    def enqueue(self, ticket: Ticket) -> None:
+        """Queue a ticket that `try_enter` has declined. It has entered when it is started."""
+        finish_time = max(self._virtual_time, self._finish_times.get(ticket.client, 0)) + ticket.cost
+        self._finish_times[ticket.client] = finish_time
         self._lanes.delayed += 1
-        heapq.heappush(self._queue, (finish_time, self._lanes.delayed, waiter))
-        self._count(waiter, 1)
+        heapq.heappush(self._queue, (finish_time, self._lanes.delayed, ticket))
+        ticket.lane, ticket.admitted_at = self, math.inf
+        self._count(ticket, 1)
         self._was_full = True
 
-    async def enter(self, client: Client, cost: int, size_bytes: int) -> None:
-        """Like `enqueue`, for a task."""
-        admitted = trio.Event()
-        waiter = Waiter(client, cost, size_bytes, admitted.set)
-        self.enqueue(waiter)
-        try:
-            await admitted.wait()
-        except BaseException:
-            self.withdraw(waiter)
-            if admitted.is_set():
-                self.leave(cost, math.nan, time.monotonic())
-            raise
+    def queued_before(self, when: float) -> list[Ticket]:
+        return [ticket for _, _, ticket in self._queue if ticket.began_at < when]
 
-    def expire(self, queued_before: float) -> None:
-        for _, _, waiter in list(self._queue):
-            if waiter.start is not None and waiter.queued_at < queued_before:
-                if waiter.give_up is None:
-                    self._admit(waiter)
-                else:
-                    waiter.give_up()
-
-    def withdraw(self, waiter: Waiter) -> None:
-        """Remove a request from the queue, if it is still there."""
-        if waiter.start is not None:
-            waiter.start = waiter.give_up = None
-            self._count(waiter, -1)
+    def leave(self, ticket: Ticket, now: float) -> None:
+        """Remove a ticket from the queue, or record the end of one that has entered."""
+        if ticket.is_queued:
+            self._count(ticket, -1)
             if len(self._queue) > 2 * self._waiting:
-                self._queue = [item for item in self._queue if item[2].start is not None]
+                self._queue = [item for item in self._queue if item[2].is_queued]
                 heapq.heapify(self._queue)
-
-    def leave(self, cost: int, entered_at: float, now: float) -> None:
-        """Record the end of an admitted request. `entered_at` is NaN if its latency says nothing."""
-        self.in_flight -= cost
+            return
+        self.in_flight -= ticket.cost
+        entered_at = ticket.admitted_at
         if entered_at >= self._round_began and (self._is_always_on or now < self._lanes.contended_until):
-            self._round_cost += cost
+            self._round_cost += ticket.cost
             self._round_count += 1
             self._round_s += now - entered_at
             if self._round_cost >= self.window:
@@ -183,19 +210,18 @@ class Lane:
     def _end_round(self, now: float) -> None:
         latency_s = self._round_s / self._round_count
         if self._window_after_probe:
-            self._base_s, self._probe_at = latency_s, now + limits.PROBE_INTERVAL_S
+            self._base_s, self._probe_at = latency_s, now + SLOW_INTERVAL_S
             self.window, self._window_after_probe = self._window_after_probe, 0
         elif now >= self._probe_at:
             self.window, self._window_after_probe = self._window_min, self.window
         else:
             self._base_s = min(self._base_s, latency_s)
-            delay_s = limits.QUEUING_DELAY_S if now < self._lanes.contended_until else self._lone_delay_s
-            least, most = limits.WINDOW_STEP_MIN, limits.WINDOW_STEP_MAX
+            delay_s = LATENCY_GOAL_S if now < self._lanes.contended_until else self._lone_delay_s
             factor = (self._base_s + delay_s) / max(latency_s, 1e-6)
             is_coarse = self._is_always_on and now < self._lanes.contended_until  # one more request is a lot
             if latency_s < self._base_s + delay_s / 2 and not is_coarse:
                 factor = max(factor, 2.0)  # slow start; over a long link the ratio is close to 1
-            factor = max(least, min(factor, most if self._was_full else 1.0))
+            factor = max(0.5, min(factor, 4.0 if self._was_full else 1.0))
             self.window = max(self._window_min, min(math.ceil(self.window * factor), self._window_max))
         self._round_began, self._round_cost, self._round_count, self._round_s = now, 0, 0, 0.0
         self._was_full = self._waiting > 0
@@ -204,24 +230,20 @@ class Lane:
         self._will_start = False
         now = time.monotonic()
         while self._waiting and self._has_capacity(self._queue[0][2].cost, now):
-            self._virtual_time, _, waiter = heapq.heappop(self._queue)
-            self._admit(waiter)
+            self._virtual_time, _, ticket = heapq.heappop(self._queue)
+            if ticket.is_queued:
+                self._count(ticket, -1)
+                self.in_flight += ticket.cost
+                ticket.admitted_at = now
+                ticket.start()
 
-    def _admit(self, waiter: Waiter) -> None:
-        start = waiter.start
-        if start is not None:
-            waiter.start = waiter.give_up = None
-            self._count(waiter, -1)
-            self.in_flight += waiter.cost
-            start()
-
-    def _count(self, waiter: Waiter, sign: int) -> None:
+    def _count(self, ticket: Ticket, sign: int) -> None:
+        ticket.is_queued = sign > 0
         self._waiting += sign
-        self._lanes.queued_bytes += sign * waiter.size_bytes
-        waiter.client.queued_bytes += sign * waiter.size_bytes
+        self._lanes.count_queued(ticket.client, sign * (ticket.size_bytes + _OVERHEAD_BYTES))
         if not self._waiting:
             self._finish_times.clear()
             self._queue.clear()
-        elif len(self._finish_times) > 2 * self._waiting + limits.BUSY_CALLS:
+        elif len(self._finish_times) > 2 * self._waiting + BUSY_CALLS:
             times = self._finish_times.items()
             self._finish_times = {client: at for client, at in times if at > self._virtual_time}

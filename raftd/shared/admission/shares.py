@@ -1,6 +1,12 @@
 """The rule by which clients share a bound."""
 
-from raftd.shared.usage import limits
+from typing import Final
+
+from raftd.shared import errors
+from raftd.shared.errors import Status
+
+RESERVE_DIVISOR: Final = 5
+"""Beyond a shared bound lies a reserve of the bound divided by this, for the clients that hold little."""
 
 
 def has_share(held: int, total: int, bound: int) -> bool:
@@ -10,4 +16,12 @@ def has_share(held: int, total: int, bound: int) -> bool:
     client may hold as much as remains free (Choudhury and Hahne's dynamic threshold). Whoever has used up the
     bound is therefore refused, and each further client can get half of what is left.
     """
-    return total < bound or held < bound + bound // limits.RESERVE_DIVISOR - total
+    return total < bound or held < bound + bound // RESERVE_DIVISOR - total
+
+
+def limit_reached(limit: str) -> Status:
+    """Return the error for a client that is above its share of a limit. It begins with etcd's text."""
+    code, text = errors.TOO_MANY_REQUESTS
+    return Status(
+        code, f"{text}: this client holds too much of the limit of {limit}", errors.NOT_DONE_OUTCOME
+    )

@@ -1,174 +1,183 @@
-"""Bounds the memory of large replies that clients have not read yet.
+"""The one account of the bytes that clients have not read yet, and the one rule for a stall.
 
+It covers everything that waits for a client: in the socket, in HTTP/2's queues, and in a stream's `Backlog`.
 The size of a reply is known only once it has been built. If it does not fit, it is discarded and its read is
-executed again when there is room; that is safe, because the call is still open. While the budget is exceeded,
-connections that have stopped reading lose their replies.
+executed again when there is capacity; that is safe, because the call is still open.
 """
 
-import math
-from collections import Counter, OrderedDict
-from collections.abc import Callable
-from typing import Protocol
+from collections import OrderedDict
+from typing import Final
 
 import trio
 
-from raftd.shared.errors import Status
+from raftd.shared.admission.lanes import Ticket
+from raftd.shared.admission.shares import has_share, limit_reached
+from raftd.shared.budgets import BUFFER_BYTES, SMALL_BYTES, STALL_S
+from raftd.shared.errors import UNAVAILABLE, Status
 from raftd.shared.limits import MIB
-from raftd.shared.usage import limits
-from raftd.shared.usage.client import Client, limit_reached
+from raftd.shared.tasks.polling import Poller
+from raftd.shared.transport.admission import Account, Admission, Connection
+from raftd.shared.usage.client import NOBODY, Client
+
+PRESSED_STALL_S: Final = 1.0
+"""Replaces `STALL_S` while the budget is used up and somebody else needs it."""
 
 
-class Holder(Protocol):
-    """A client's connection."""
+class Holder(Account):
+    """One connection's part of the account. It counts for `client`, the client of its last call."""
 
-    client: Client
+    def __init__(self, unsent: "UnsentBytes", connection: Connection) -> None:
+        self.unsent = unsent
+        self.connection = connection
+        self.client: Client = NOBODY
+        self.unsent_bytes = 0
 
     @property
-    def held_bytes(self) -> int:
-        """The bytes that wait for the client."""
+    def has_capacity(self) -> bool:
+        """True if more may be queued for this connection. A proxy's carries the replies of many."""
+        held_bytes = 0 if self.client.is_proxy else self.client.unsent_bytes
+        return has_share(held_bytes, self.unsent.total_bytes, BUFFER_BYTES)
+
+    def count_unsent(self, change_bytes: int) -> None:
+        self.unsent_bytes += change_bytes
+        self.client.unsent_bytes += change_bytes
+        self.unsent.changed(self, change_bytes)
+
+    def belongs_to(self, client: Client) -> None:
+        self.client.unsent_bytes -= self.unsent_bytes
+        self.client = client
+        client.unsent_bytes += self.unsent_bytes
+
+    def dropped(self, status: Status) -> None:
+        """Called when stalled responses have been ended."""
+
+
+class Backlog:
+    """The size of the messages that one stream holds above the transport, which its producers keep near
+    `limit_bytes`. `holder` is None for a stream that is not accounted."""
+
+    def __init__(self, holder: Holder | None, limit_bytes: int) -> None:
+        self._holder = holder
+        self._limit_bytes = limit_bytes
+        self.size_bytes = 0
 
     @property
-    def delivered_bytes(self) -> int:
-        """The total that the kernel has accepted."""
+    def free_bytes(self) -> int:
+        """How much more it may hold now. This is positive if it is empty, so a producer that waits for it to
+        shrink is always woken."""
+        has_capacity = self._holder is None or self._holder.has_capacity
+        return (self._limit_bytes if has_capacity else min(self._limit_bytes, SMALL_BYTES)) - self.size_bytes
 
-    def discard_replies(self, status: Status) -> None:
-        """Free the held bytes, and end their calls with `status`."""
+    def add(self, change_bytes: int) -> None:
+        self.size_bytes += change_bytes
+        if self._holder is not None:
+            self._holder.count_unsent(change_bytes)
 
-
-class Deferred:
-    """A read that waits for room for a reply of about `size_bytes`."""
-
-    def __init__(
-        self, holder: Holder, size_bytes: int, start: Callable[[], None], fail: Callable[[Status], None]
-    ) -> None:
-        self.holder = holder
-        self.client = holder.client
-        self.size_bytes = size_bytes
-        self.start = start
-        self.fail = fail
+    def close(self) -> None:
+        """Leave the account, because the stream has ended."""
+        if self._holder is not None:
+            self._holder.count_unsent(-self.size_bytes)
+            self._holder = None
 
 
-class ReplyBudget:
-    """`run` must be running. `_held` and `_total_bytes` are upper bounds: they grow with each reply, and are
-    measured periodically."""
+class UnsentBytes(Admission):
+    """The account of one port. The peer port uses it alone, for the stall rule. `run` must be running."""
 
     def __init__(self) -> None:
-        self.deferred: OrderedDict[Holder, dict[Deferred, None]] = OrderedDict()
-        """In the order of the connections' turns."""
-        self._restarted: dict[Deferred, None] = {}
-        self._progress: dict[Holder, tuple[int, float]] = {}
-        """The connections that may hold replies, with their `delivered_bytes` and the time of that."""
-        self._held: Counter[Client] = Counter()
-        self._total_bytes = 0
-        self._measured_at = -math.inf
-        self._is_needed = trio.Event()
+        self.total_bytes = 0
+        self.deferred: OrderedDict[Holder, dict[Ticket, int]] = OrderedDict()
+        """The reads that wait for capacity, with the sizes of their replies; in the order of the turns."""
+        self._reserved: dict[Ticket, int] = {}
+        """The deferred reads that run again. Their holders' bytes include these sizes."""
+        self._holders: dict[Holder, None] = {}
+        """Those that have unsent bytes."""
+        self._has_holders = trio.Event()
+        self._builders = trio.lowlevel.ParkingLot()
+        self._will_restart = False
 
-    def fits(self, holder: Holder) -> bool:
-        """True if a large reply may be sent on this connection now."""
-        if (
-            not self._has_room(holder.client)
-            and trio.current_time() > self._measured_at + limits.REPLIES_POLL_S
-        ):
-            self._measure()
-        return self._has_room(holder.client)
+    def open(self, connection: Connection) -> Account:
+        return Holder(self, connection)
 
-    def sent(self, holder: Holder, size_bytes: int) -> None:
-        """Record a large reply that was queued on a connection."""
-        if holder not in self._progress:
-            self._progress[holder] = holder.delivered_bytes, trio.current_time()
-        self._add(holder.client, size_bytes)
-        self._is_needed.set()
+    def changed(self, holder: Holder, change_bytes: int) -> None:
+        self.total_bytes += change_bytes
+        if holder.unsent_bytes:
+            self._holders[holder] = None
+            self._has_holders.set()
+        else:
+            self._holders.pop(holder, None)
+        if change_bytes < 0 and (self.deferred or self._builders) and not self._will_restart:
+            self._will_restart = True
+            Poller.get().call_soon(self._restart)
 
-    def defer(self, read: Deferred) -> None:
-        """Hold a read until there is room. The caller must call `forget` when it has ended."""
-        self.deferred.setdefault(read.holder, {})[read] = None
-        self._is_needed.set()
+    def defer(self, holder: Holder, read: Ticket, size_bytes: int) -> None:
+        """Start a read again once its holder has capacity. The caller must call `forget` at its end."""
+        self.deferred.setdefault(holder, {})[read] = size_bytes
 
-    def expected_bytes(self, holder: Holder) -> int:
-        """Return the size of the reply that a connection's next deferred read waits with; 0 if it has
-        none."""
-        reads = self.deferred.get(holder)
-        return next(iter(reads)).size_bytes if reads else 0
-
-    def forget(self, read: Deferred) -> None:
-        """Release a deferred read's place in the queue, or the room that was reserved for it."""
-        if read in self._restarted:
-            del self._restarted[read]
-            self._add(read.client, -read.size_bytes)
-        elif (reads := self.deferred.get(read.holder)) is not None:
+    def forget(self, holder: Holder, read: Ticket) -> None:
+        """Release a deferred read's place in the queue, or the bytes that were reserved for it."""
+        if read in self._reserved:
+            holder.count_unsent(-self._reserved.pop(read))
+        elif (reads := self.deferred.get(holder)) is not None:
             reads.pop(read, None)
             if not reads:
-                del self.deferred[read.holder]
+                del self.deferred[holder]
+
+    async def wait_for_capacity(self) -> None:
+        """Wait until a large reply would fit for some client. This saves building one that is discarded."""
+        while not has_share(0, self.total_bytes - sum(self._reserved.values()), BUFFER_BYTES):
+            await self._builders.park()
 
     async def run(self) -> None:
-        """Restart deferred reads and evict stalled connections, until cancelled. This polls, because a
-        notification would add a cost to every write to a socket."""
+        """End the stalled responses, until cancelled."""
         while True:
-            await self._is_needed.wait()
-            is_urgent = bool(self.deferred) or self._total_bytes > limits.REPLIES_BYTES
-            await trio.sleep(limits.REPLIES_POLL_S * (1 if is_urgent else 10))
-            self._measure()
-            if self._total_bytes > limits.REPLIES_BYTES:
-                self._evict_stalled()
-            self._restart()
-            if not self._progress and not self.deferred:
-                self._is_needed = trio.Event()
+            await self._has_holders.wait()
+            await trio.sleep(PRESSED_STALL_S / 4)
+            self._drop_stalled()
+            if not self._holders:
+                self._has_holders = trio.Event()
 
-    def _has_room(self, client: Client) -> bool:
-        is_within_share = client.is_proxy or self._held[client] <= limits.REPLIES_BYTES // 2
-        return is_within_share and self._total_bytes <= limits.REPLIES_BYTES
-
-    def _add(self, client: Client, size_bytes: int) -> None:
-        self._held[client] += size_bytes
-        self._total_bytes += size_bytes
-
-    def _measure(self) -> None:
-        now = self._measured_at = trio.current_time()
-        self._held.clear()
-        self._total_bytes = 0
-        for read in self._restarted:
-            self._add(read.client, read.size_bytes)
-        for holder, (delivered_bytes, _) in list(self._progress.items()):
-            if held_bytes := holder.held_bytes:
-                self._add(holder.client, held_bytes)
-                if holder.delivered_bytes >= delivered_bytes + limits.LARGE_REPLY_BYTES:
-                    self._progress[holder] = holder.delivered_bytes, now
+    def _drop_stalled(self) -> None:
+        """Under pressure, drop the largest first, until half of the budget is free."""
+        parties = len(self._holders.keys() | self.deferred.keys()) + len(self._builders)
+        is_pressed = self.total_bytes >= BUFFER_BYTES and parties > 1
+        for holder in sorted(self._holders, key=_unsent_bytes, reverse=True):
+            # A proxy always reads, however busy it is.
+            if is_pressed and self.total_bytes > BUFFER_BYTES // 2 and not holder.client.is_proxy:
+                stall_s, status = PRESSED_STALL_S, too_many_unread()
             else:
-                del self._progress[holder]
-
-    def _evict_stalled(self) -> None:
-        """Evict stalled connections, largest first, until half of the budget is free."""
-        before = trio.current_time() - limits.STALLED_S
-        # A proxy always reads, however busy it is, and its connection carries the calls of many.
-        stalled = [it for it, (_, at) in self._progress.items() if at <= before and not it.client.is_proxy]
-        status = limit_reached(f"{limits.REPLIES_BYTES // MIB} MiB of unread replies")
-        for holder in sorted(stalled, key=_held_bytes, reverse=True):
-            if self._total_bytes <= limits.REPLIES_BYTES // 2:
-                return
-            self._add(holder.client, -holder.held_bytes)
-            del self._progress[holder]
-            for read in list(self.deferred.get(holder, ())):
-                read.fail(status)
-            holder.discard_replies(status)
+                stall_s, status = float(STALL_S), _STALLED
+            if holder.connection.drop_stalled(stall_s, status):
+                holder.dropped(status)
+                for read in list(self.deferred.get(holder, ())):
+                    read.refuse(status)
 
     def _restart(self) -> None:
         """Restart reads round robin, first those of connections that have read all their replies."""
-        turns = sorted(self.deferred, key=self._progress.__contains__)
+        self._will_restart = False
+        self._builders.unpark_all()
+        turns = sorted(self.deferred, key=self._holders.__contains__)
         while turns := [holder for holder in turns if self._restart_one(holder)]:
             pass
 
     def _restart_one(self, holder: Holder) -> bool:
         reads = self.deferred.get(holder)
-        if not reads or not self._has_room(holder.client):
+        if not reads or not holder.has_capacity:
             return False
-        read = next(iter(reads))
+        read, size_bytes = next(iter(reads.items()))
         self.deferred.move_to_end(holder)
-        self.forget(read)
-        self._restarted[read] = None
-        self._add(read.client, read.size_bytes)
+        self.forget(holder, read)
+        self._reserved[read] = size_bytes
+        holder.count_unsent(size_bytes)
         read.start()
         return True
 
 
-def _held_bytes(holder: Holder) -> int:
-    return holder.held_bytes
+_STALLED: Final = Status(UNAVAILABLE, f"raftd: the client has read nothing for {STALL_S} s")
+
+
+def too_many_unread() -> Status:
+    return limit_reached(f"{BUFFER_BYTES // MIB} MiB of unread replies")
+
+
+def _unsent_bytes(holder: Holder) -> int:
+    return holder.unsent_bytes

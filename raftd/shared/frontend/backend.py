@@ -1,10 +1,10 @@
 """The interfaces that a node or a proxy implements for the frontend."""
 
+from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from typing import Protocol
 
 from raftd.shared import errors
-from raftd.shared.http2.chunks import Serialized
 from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveResponse, RangeRequest, TxnRequest
 from raftd.shared.session.messages import Kind
 from raftd.shared.transport.call import Call
@@ -21,23 +21,35 @@ class Leadership(Protocol):
         """Wait until `has_leader` may have changed."""
 
 
-class Backend(Protocol):
-    """Executes calls. Requests and replies are serialized unless typed otherwise. All methods may raise
-    Status; `write` sets its outcome."""
+class Backend(ABC):
+    """Executes calls: `raftd.services.backend.NodeBackend`, or `proxyd.services.backend.ClusterBackend`.
 
-    async def write(self, kind: Kind, request: bytes, call: Call) -> bytes:
-        """Execute a command through the Raft log."""
+    Requests and replies are serialized unless typed otherwise. All methods may raise Status. Those that are
+    not coroutines finish their call, usually later. They begin with `check_leader_wanted`.
+    """
 
-    async def read(self, request: bytes, parsed: RangeRequest | TxnRequest, call: Call) -> Serialized:
-        """Execute a range request or a read-only transaction."""
+    @abstractmethod
+    def write(self, kind: Kind, request: bytes, call: Call) -> None:
+        """Execute a command through the Raft log. A failure has an outcome."""
 
+    @abstractmethod
+    def get(self, request: bytes, key: bytes, serializable: bool, call: Call) -> None:
+        """Execute a range request for the latest version of one key."""
+
+    @abstractmethod
+    def read(self, request: bytes, parsed: RangeRequest | TxnRequest, call: Call) -> None:
+        """Execute any range request, or a read-only transaction."""
+
+    @abstractmethod
     async def renew(self, leases: list[int], call: Call) -> Sequence[LeaseKeepAliveResponse]:
         """Renew leases in order, stopping at the first one that is denied. If that is the very first, raise
         the error. A lease that does not exist gets a TTL of 0."""
 
+    @abstractmethod
     async def time_to_live(self, request: bytes, call: Call) -> bytes:
         """Answer a LeaseTimeToLiveRequest."""
 
+    @abstractmethod
     async def leases(self, request: bytes, call: Call) -> bytes:
         """Answer a LeaseLeasesRequest."""
 

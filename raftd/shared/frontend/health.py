@@ -2,15 +2,13 @@
 
 from collections.abc import Callable, Sequence
 
-from raftd.shared import errors, limits
-from raftd.shared.admission.shares import has_share
+from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.frontend.backend import Leadership
 from raftd.shared.pb import health_pb2
 from raftd.shared.pb.health_pb2 import HealthCheckRequest, HealthCheckResponse
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
-from raftd.shared.usage.client import limit_reached
 
 
 class Health:
@@ -23,7 +21,6 @@ class Health:
         self._leadership = leadership
         self._names = {"", *[service.name for service in services]}
         self._is_leaving = is_leaving
-        self._watchers = 0
 
     def service(self) -> Service:
         return Service(
@@ -38,17 +35,11 @@ class Health:
     async def watch(self, request: HealthCheckRequest, call: Call) -> None:
         """Send the status immediately and on every change. An unknown service stays SERVICE_UNKNOWN, as the
         protocol requires."""
-        if not has_share(call.client.streams, self._watchers, limits.MAX_HEALTH_WATCHERS):
-            raise limit_reached(f"{limits.MAX_HEALTH_WATCHERS} health watches")
-        self._watchers += 1
-        try:
-            while True:
-                sent = self._response(request.service)
-                await call.send(sent)
-                while self._response(request.service) == sent:  # it may have changed during the send
-                    await self._leadership.wait_change()
-        finally:
-            self._watchers -= 1
+        while True:
+            sent = self._response(request.service)
+            await call.send(sent)
+            while self._response(request.service) == sent:  # it may have changed during the send
+                await self._leadership.wait_change()
 
     def _response(self, service: str) -> HealthCheckResponse:
         if service not in self._names:

@@ -14,7 +14,7 @@ from raftd.shared.frontend.backup_age import BackupAge
 from raftd.shared.pb import table_pb2
 from raftd.shared.pb.table_pb2 import CountersReply, CountersRequest, TableUpdate, WatchTableRequest
 from raftd.shared.settings.installed_version import installed_release
-from raftd.shared.tls.loader import ListVersion
+from raftd.shared.tls.daemon_certificates import DaemonCertificates
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
 
@@ -22,11 +22,14 @@ from raftd.shared.transport.service import Service
 class TableFrontend(ABC):
     """Handlers of raftd.table.LeaderTable. `counters` returns the counters of this process by name."""
 
-    def __init__(self, counters: Callable[[], dict[str, int]]) -> None:
-        self.warnings: Callable[[], list[str]] = list
-        """Returns the server's problems with its certificates."""
-        self.revocation_lists: Callable[[], list[ListVersion]] = list
-        self.backup_age = BackupAge()
+    def __init__(
+        self,
+        counters: Callable[[], dict[str, int]],
+        certificates: DaemonCertificates | None,
+        backup_age: BackupAge,
+    ) -> None:
+        self._certificates = certificates
+        self.backup_age = backup_age
         self._counters = counters
 
     def service(self) -> Service:
@@ -51,11 +54,12 @@ class TableFrontend(ABC):
     async def report(self, request: table_pb2.ReportRequest, call: Call) -> table_pb2.ReportReply:
         own = table_pb2.ServerReport(
             release=await trio.to_thread.run_sync(installed_release),
-            warnings=self.warnings(),
             table=self._view(with_members=True),
         )
-        for it in self.revocation_lists():
-            own.revocation_lists.add(issuer=it.issuer, issued_s=it.issued_s, entries=it.entries)
+        if self._certificates is not None:
+            own.warnings.extend(self._certificates.warnings())
+            for it in self._certificates.revocation_lists():
+                own.revocation_lists.add(issuer=it.issuer, issued_s=it.issued_s, entries=it.entries)
         if (age_s := self.backup_age.seconds()) is not None:
             own.backup_age_ms = int(age_s * 1000)
             own.backup_report_age_ms = int(self.backup_age.report_age_s() * 1000)

@@ -3,15 +3,9 @@
 from collections import deque
 from collections.abc import Callable
 
+from raftd.shared.admission.unsent import Backlog
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.limits import WATCH_SEND_BYTES
-
-
-class Backlog:
-    """The total size of several outboxes."""
-
-    def __init__(self) -> None:
-        self.size_bytes = 0
 
 
 class Outbox:
@@ -21,14 +15,13 @@ class Outbox:
     def __init__(
         self,
         notify: Callable[[], None],
-        send_at_once: Callable[[Serialized], bool] = lambda message: False,
-        backlog: Backlog | None = None,
+        send_at_once: Callable[[Serialized], bool],
+        backlog: Backlog,
     ) -> None:
         self._messages: deque[Serialized] = deque()
         self._notify = notify
         self._send_at_once = send_at_once
-        self._backlog = backlog or Backlog()
-        self.size_bytes = 0
+        self.backlog = backlog
         self.shown_revision = 0
         """The revision in the last header. Header revisions on a stream never decrease."""
 
@@ -46,7 +39,7 @@ class Outbox:
         if was_empty and len(messages) == 1 and self._send_at_once(messages[0]):
             return
         self._messages.extend(messages)
-        self._count(sum(map(len, messages)))
+        self.backlog.add(sum(map(len, messages)))
         if was_empty:
             self._notify()
 
@@ -63,13 +56,5 @@ class Outbox:
 
     def take(self) -> Serialized:
         message = self._messages.popleft()
-        self._count(-len(message))
+        self.backlog.add(-len(message))
         return message
-
-    def clear(self) -> None:
-        self._messages.clear()
-        self._count(-self.size_bytes)
-
-    def _count(self, size_bytes: int) -> None:
-        self.size_bytes += size_bytes
-        self._backlog.size_bytes += size_bytes

@@ -6,7 +6,8 @@ from typing import ParamSpec, TypeVar
 import trio
 from google.protobuf.message import DecodeError, Message
 
-from raftd.shared import errors, limits
+from raftd.shared import errors
+from raftd.shared.budgets import SMALL_BYTES
 from raftd.shared.errors import Status
 
 _Request = TypeVar("_Request", bound=Message)
@@ -14,12 +15,17 @@ _Checked = TypeVar("_Checked")
 _P = ParamSpec("_P")
 
 
+def is_slow_to_check(request: bytes) -> bool:
+    """True if a request may have hundreds of operations, at 10 µs each. Validating a transaction of 32,000
+    on the event loop would stall a leader's heartbeats."""
+    return len(request) > SMALL_BYTES // 2
+
+
 async def off_trio_if_large(
     requests: Sequence[bytes], check: Callable[_P, _Checked], *args: _P.args, **kwargs: _P.kwargs
 ) -> _Checked:
-    """Return `check(*args, **kwargs)`, computed on a worker thread if any of `requests` is large. Validating
-    a transaction of 32,000 operations takes 0.3 s, which would stall a leader's heartbeats."""
-    if max(map(len, requests), default=0) <= limits.CHECKED_AT_ONCE_BYTES:
+    """Return `check(*args, **kwargs)`, computed on a worker thread if any of `requests` is large."""
+    if not any(map(is_slow_to_check, requests)):
         return check(*args, **kwargs)
     return await trio.to_thread.run_sync(lambda: check(*args, **kwargs))
 

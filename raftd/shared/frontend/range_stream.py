@@ -7,10 +7,10 @@ from typing import Final
 
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.frontend.backend import Backend
 from raftd.shared.limits import REQUEST_BYTES_MAX
 from raftd.shared.pb.rpc_pb2 import RangeRequest, RangeResponse, RangeStreamResponse
-from raftd.shared.transport.call import Call
+from raftd.shared.transport.call import Call, Start
+from raftd.shared.transport.local_calls import invoke
 
 FIRST_PAGE_KEYS: Final = 10
 PAGE_KEYS_MAX: Final = 10_000
@@ -19,14 +19,15 @@ PAGE_BYTES: Final = REQUEST_BYTES_MAX
 more than twice this size."""
 
 
-async def stream_range(backend: Backend, request: RangeRequest, call: Call) -> None:
-    """Send the pages. Merged, they are the reply to Range; only the last has `header`, `more` and `count`."""
+async def stream_range(read: Start, request: RangeRequest, call: Call) -> None:
+    """Send the pages, which `read` gets. Merged, they are the reply to Range; only the last has `header`,
+    `more` and `count`."""
     _check_supported(request)
     wanted, page_keys = request.limit if request.limit > 0 else float("inf"), FIRST_PAGE_KEYS
     summary: RangeResponse | None = None
     while True:
         request.limit = int(min(wanted, page_keys))
-        reply = bytes(await backend.read(request.SerializeToString(), request, call))
+        reply = bytes(await invoke(read, request.SerializeToString(), call))
         page = RangeResponse.FromString(reply)
         if summary is None:
             summary = RangeResponse(header=page.header, count=page.count)

@@ -3,58 +3,42 @@
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import Final
 
 import trio
 
+from raftd.shared import budgets
 from raftd.shared.admission.batches import StreamMeter
-from raftd.shared.budgets import scaled
+from raftd.shared.admission.unsent import Backlog, Holder
 from raftd.shared.errors import Status
-from raftd.shared.limits import KIB, MIB
 from raftd.shared.pb.session_pb2 import NotLeader, Reply
+from raftd.shared.session.limits import SERVER_LIMITS
 from raftd.shared.session.messages import ReadResult, Result, Written, encode_reply
 from raftd.shared.transport.stream import MessageStream, StreamEnded
 
-REPLY_BYTES_MAX: Final = 256 * KIB
-REPLY_RESULTS_MAX: Final = 512
-"""A message is full at this many bytes or results, and a new one is started."""
 RESULT_OVERHEAD_BYTES: Final = 64
 """The memory overhead of a result, beyond its body and text."""
 
 
-@dataclass(slots=True)
-class MemoryBudget:
-    """The memory for unsent replies, shared by all session streams of a server. Each stream's share shrinks
-    as the budget fills, but never below `each_bytes_min`, so a client that reads its replies is served
-    however many others do not."""
-
-    each_bytes_min: int = 512 * KIB
-    """Enough for simultaneous replies to hundreds of callers on one stream."""
-    each_bytes_max: int = scaled(16 * MIB)
-    all_bytes_max: int = scaled(256 * MIB)
-    used_bytes: int = 0
-
-    @property
-    def share_bytes(self) -> int:
-        """The bytes that one stream may hold now. It may exceed this by one reply."""
-        return max(self.each_bytes_min, min(self.each_bytes_max, self.all_bytes_max - self.used_bytes))
-
-
 class Replies:
-    """The unsent results of one stream. They are batched into messages, and count against the shared memory
-    budget until they are sent.
+    """The unsent results of one stream. They are batched into messages, and count for `holder` until they are
+    sent. `meter` is told of each.
 
     The owner runs `run` as a task, and calls `send_now` or `send_soon` after adding results. `sent` is called
     after each message is sent.
     """
 
-    def __init__(self, stream: MessageStream, budget: MemoryBudget, sent: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        stream: MessageStream,
+        holder: Holder | None,
+        meter: StreamMeter | None,
+        sent: Callable[[], None],
+    ) -> None:
+        self.backlog = Backlog(holder, budgets.CACHE_BYTES // 4)
+        self.meter = meter
         self._stream = stream
-        self._budget = budget
         self._sent = sent
-        self.meter: StreamMeter | None = None
-        """Is told of each result."""
         self._results: list[Result] = []
         self._written: list[Written] = []
         self._read_results: list[ReadResult] = []
@@ -64,12 +48,6 @@ class Replies:
         self._full: deque[tuple[Reply, int]] = deque()
         """Completed messages and their sizes."""
         self._due = trio.Event()
-        self.size_bytes = 0
-
-    @property
-    def free_bytes(self) -> int:
-        """What remains of this stream's share of the memory budget; negative if it is over its share."""
-        return self._budget.share_bytes - self.size_bytes
 
     @property
     def is_due(self) -> bool:
@@ -94,7 +72,7 @@ class Replies:
         if self.meter is not None:
             self.meter.read(results)
         sizes = [RESULT_OVERHEAD_BYTES + len(body) + len(text) for _, _, text, body in results]
-        if sum(sizes) <= REPLY_BYTES_MAX:
+        if sum(sizes) <= SERVER_LIMITS.message_bytes_max:
             self._read_results += results
             self._added(sum(sizes))
             return
@@ -140,18 +118,18 @@ class Replies:
                 self._on_sent(size_bytes)
 
     def drop(self) -> None:
-        """Release this stream's share of the budget after the stream has ended."""
-        self._count(-self.size_bytes)
+        """Release the unsent results and the batches in flight after the stream has ended."""
+        self.backlog.close()
         if self.meter is not None:
             self.meter.close()
             self.meter = None
 
     def _added(self, size_bytes: int) -> None:
         self._open_bytes += size_bytes
-        self._count(size_bytes)
+        self.backlog.add(size_bytes)
         if (
-            self._open_bytes > REPLY_BYTES_MAX
-            or len(self._results) + len(self._read_results) >= REPLY_RESULTS_MAX
+            self._open_bytes > SERVER_LIMITS.message_bytes_max
+            or len(self._results) + len(self._read_results) >= SERVER_LIMITS.message_operations_max
         ):
             self._close_message()
 
@@ -162,9 +140,5 @@ class Replies:
         self._open_bytes = 0
 
     def _on_sent(self, size_bytes: int) -> None:
-        self._count(-size_bytes)
+        self.backlog.add(-size_bytes)
         self._sent()
-
-    def _count(self, size_bytes: int) -> None:
-        self.size_bytes += size_bytes
-        self._budget.used_bytes += size_bytes

@@ -5,89 +5,127 @@ that client alone.
 """
 
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
+from collections import deque
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from typing import Final
 
 import trio
 
-from raftd.shared import limits
-from raftd.shared.admission.batches import Flight, StreamMeter
-from raftd.shared.frontend.session_replies import MemoryBudget, Replies
+from raftd.shared.admission.admission import account_of, ticket_of
+from raftd.shared.admission.batches import StreamMeter
+from raftd.shared.errors import Status
+from raftd.shared.frontend.session_replies import Replies
+from raftd.shared.limits import COMMANDS_AT_ONCE
 from raftd.shared.pb.session_pb2 import Request
-from raftd.shared.session.messages import Batch, Read, batches_of, reads_of
-from raftd.shared.transport.call import Call
+from raftd.shared.session.messages import Batch, Outcome, Read, ReadResult, Result, batches_of, reads_of
 from raftd.shared.transport.stream import ServedStream, StreamEnded
+
+_BATCH_COST: Final = 64
+"""A batch takes at least as long as this many commands."""
 
 
 class SessionFrontend(ABC):
     """Receives a session stream's requests. A subclass executes the commands and reads, and adds their
-    results to `_replies`. It gets at most `commands_max` commands at a time."""
+    results to `_replies`.
 
-    def __init__(self, stream: ServedStream, memory_budget: MemoryBudget, commands_max: int) -> None:
+    Requests are started as they arrive, without waking the stream's task, which would make a single get
+    through a proxy take 10 % longer. The task continues with those that had to wait.
+    """
+
+    def __init__(self, stream: ServedStream) -> None:
         self._stream = stream
-        self._replies = Replies(stream, memory_budget, self._on_reply_sent)
-        if isinstance(stream, Call) and stream.client.registry is not None:
-            self._replies.meter = StreamMeter(stream.client.registry, stream)
-        self._commands_max = commands_max
-        self._capacity_freed = trio.Event()
+        ticket = ticket_of(stream)
+        meter = None if ticket is None else StreamMeter(ticket, self._admitted)
+        self._replies = Replies(stream, account_of(stream), meter, self._on_reply_sent)
+        self._requests: deque[Request] = deque()
+        self._reads_left: Sequence[Read] = ()
+        self._batches_left: deque[Batch] = deque()
+        """These two are the rest of the current request."""
+        self._awaits_admission = False
+        self._slow_step: Callable[[], Awaitable[None]] | None = None
+        """Set by a subclass that has to wait before it can start something. Later requests wait too."""
+        self._changed = trio.Event()
 
     async def _receive(self) -> None:
         """Handle requests until the client half-closes."""
         with suppress(StreamEnded):
             while True:
-                requests = await self._stream.pass_all(self._take_at_once)
-                for request in requests:
-                    await self._take(request)
-                    if request is not requests[-1]:
+                await self._stream.pass_all(self._arrived)
+                while self._is_behind():
+                    if self._slow_step is not None:
+                        await self._slow_step()
+                        self._slow_step = None
+                    elif self._must_wait():
+                        await self._wait_change()
+                    else:
                         await trio.lowlevel.checkpoint()
+                    self._start_some()
 
-    def _take_at_once(self, requests: Sequence[Request]) -> Sequence[Request] | None:
-        """Fast path: handle a message that holds only reads or a single batch, as most do, without waking a
-        task. A single get through a proxy takes 10 % longer without it. Return the requests that are left for
-        `_take`."""
-        request = requests[0]
-        if len(requests) > 1 or (request.reads and request.batches) or self._is_full():
-            return requests
-        if reads := reads_of(request):
-            may_start = len(reads) <= self._read_capacity() and self._is_admitted(None, reads)
-            return None if may_start and self._start_reads(reads) else requests
-        batches = self._batches(request)
-        is_small = len(batches) == 1 and len(batches[0].kinds) <= self._commands_max
-        may_start = is_small and self._is_admitted(batches[0], ())
-        return None if may_start and self._start_commands(batches[0]) else requests
+    async def _wait_change(self) -> None:
+        self._changed = trio.Event()
+        await self._changed.wait()
 
-    def _is_admitted(self, batch: Batch | None, reads: Sequence[Read]) -> bool:
-        """Admit commands or reads, unless they have to wait for other clients."""
-        meter = self._replies.meter
-        return (
-            meter is None or (batch is not None and not batch.kinds) or meter.try_begin(Flight(batch, reads))
-        )
+    def _arrived(self, requests: Sequence[Request]) -> Sequence[Request] | None:
+        self._requests.extend(requests)
+        self._start_some()
+        return () if self._is_behind() else None
 
-    async def _wait_for_admission(self, batch: Batch | None, reads: Sequence[Read]) -> None:
-        if self._replies.meter is not None and (batch is None or batch.kinds):
-            await self._replies.meter.begin(Flight(batch, reads))
+    def _is_behind(self) -> bool:
+        has_parts = bool(self._requests or self._reads_left or self._batches_left)
+        return has_parts or self._awaits_admission or self._slow_step is not None
 
-    async def _take(self, request: Request) -> None:
-        """Handle a message in parts, so that one with very many commands does not stall other work."""
-        reads = reads_of(request)
-        while reads:
-            await self._wait_for_capacity()
-            capacity = self._read_capacity()
-            await self._wait_for_admission(None, reads[:capacity])
-            await self._take_reads(reads[:capacity])
-            reads = reads[capacity:]
-        for number, batch in enumerate(self._batches(request), start=1):
-            for index, part in enumerate(batch.in_parts(self._commands_max)):
-                if index or number % limits.BATCHES_AT_ONCE == 0:
-                    await trio.lowlevel.checkpoint()
-                await self._wait_for_capacity()
-                await self._wait_for_admission(part, ())
-                await self._take_commands(part)
+    def _must_wait(self) -> bool:
+        return self._awaits_admission or self._slow_step is not None or self._is_full()
 
-    async def _wait_for_capacity(self) -> None:
-        while self._is_full():
-            self._capacity_freed = trio.Event()
-            await self._capacity_freed.wait()
+    def _start_some(self) -> None:
+        """Start the next requests, but few enough that other work is not stalled."""
+        cost = 0
+        while cost < COMMANDS_AT_ONCE and self._is_behind() and not self._must_wait():
+            if self._reads_left:
+                capacity = self._read_capacity()
+                reads, self._reads_left = self._reads_left[:capacity], self._reads_left[capacity:]
+                cost += max(len(reads), _BATCH_COST)
+                self._admit(None, reads)
+            elif self._batches_left:
+                batch = self._batches_left.popleft()
+                cost += max(len(batch.kinds), _BATCH_COST)
+                self._admit(batch, ())
+            else:
+                request = self._requests.popleft()
+                cost += 1
+                self._reads_left = reads_of(request)
+                for batch in self._batches(request):
+                    self._batches_left.extend(batch.in_parts(COMMANDS_AT_ONCE))
+
+    def _admit(self, batch: Batch | None, reads: Sequence[Read]) -> None:
+        if self._replies.meter is None or not (batch is None or batch.kinds):
+            self._admitted(batch, reads, None)
+        else:
+            self._awaits_admission = True
+            self._replies.meter.admit(batch, reads)
+
+    def _admitted(self, batch: Batch | None, reads: Sequence[Read], refusal: Status | None) -> None:
+        self._awaits_admission = False
+        self._changed.set()
+        try:
+            if refusal is not None:
+                self._refuse_all(batch, reads, refusal.code, refusal.text)
+            elif batch is None:
+                self._start_reads(reads)
+            else:
+                self._start_commands(batch)
+        except Exception as error:  # the lanes serve all clients
+            self._stream.fail(error)
+
+    def _refuse_all(self, batch: Batch | None, reads: Sequence[Read], code: int, text: str) -> None:
+        if batch is None:
+            self._replies.add_read_results([ReadResult(read.id, code, text) for read in reads])
+        else:
+            self._replies.add_results(
+                [Result(batch.session, it, code, text, outcome=Outcome.NOT_DONE) for it in batch.sequences]
+            )
+        self._replies.send_soon()
 
     # Implemented by nodes and proxies.
 
@@ -97,29 +135,18 @@ class SessionFrontend(ABC):
 
     def _is_full(self) -> bool:
         """True if no more requests are accepted until the client has consumed some replies."""
-        return self._read_capacity() <= 0 or self._replies.free_bytes < 0
+        return self._read_capacity() <= 0 or self._replies.backlog.free_bytes < 0
 
     def _on_reply_sent(self) -> None:
         """Wake the receiver, because a reply was sent."""
-        self._capacity_freed.set()
+        self._changed.set()
 
     @abstractmethod
     def _read_capacity(self) -> int:
         """Return how many more reads may be pending."""
 
     @abstractmethod
-    def _start_reads(self, reads: Sequence[Read]) -> bool:
-        """Start reads synchronously. Return False, and start none, if that would have to wait."""
+    def _start_reads(self, reads: Sequence[Read]) -> None: ...
 
     @abstractmethod
-    def _start_commands(self, batch: Batch) -> bool:
-        """Start commands synchronously. Return False, and start none, if that would have to wait."""
-
-    async def _take_reads(self, reads: Sequence[Read]) -> None:
-        """Start reads on the stream's task. A subclass whose `_start_reads` can return False must override
-        this."""
-        self._start_reads(reads)
-
-    async def _take_commands(self, batch: Batch) -> None:
-        """Like `_take_reads`, for commands."""
-        self._start_commands(batch)
+    def _start_commands(self, batch: Batch) -> None: ...

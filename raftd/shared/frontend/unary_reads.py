@@ -5,19 +5,25 @@ batch, a busy server waits briefly to fill one, and while enough batches are in 
 for the next.
 """
 
+import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from functools import partial
+from typing import Final
 
 import trio
 
-from raftd.shared.frontend import limits
-from raftd.shared.session.batching import BatchWindow
+from raftd.shared.session.batching import BatchDelay
+from raftd.shared.session.limits import READ_BATCH_MIN, SERVER_LIMITS
 from raftd.shared.tasks.polling import Poller
 from raftd.shared.transport.call import Call
 
 BatchedRead = tuple[Call, bytes, bool]
 """A call, its request, and whether that is a transaction."""
+
+_BATCHES_IN_FLIGHT: Final = 2
+"""One for each follower. One more may be in flight for each millisecond that a read spends on the network, up
+to 16 times as many."""
 
 
 class ReadBatches(ABC):
@@ -31,8 +37,10 @@ class ReadBatches(ABC):
         self._unanswered_reads = 0
         self._on_the_wire = 0
         """How many more batches may be in flight because the network is slow."""
-        self._batch_window = BatchWindow(self._window_closed)
-        self._is_window_open = False
+        self._expected = 0
+        """The estimated number of active clients."""
+        self._delay = BatchDelay(SERVER_LIMITS.hold_max_s)
+        self._timer = trio.CancelScope()
 
     @abstractmethod
     def _execute(self, batch: Sequence[BatchedRead], now: float, answered: Callable[[], None]) -> None:
@@ -45,24 +53,29 @@ class ReadBatches(ABC):
     def add(self, request: bytes, call: Call, txn: bool) -> None:
         """Add a call to the next batch."""
         self._batch.append((call, request, txn))
-        if len(self._batch) == 1:
-            self._is_window_open = self._batch_window.expected >= limits.READ_BATCH_MIN
-            if not self._is_window_open:
-                self._poller.call_soon(self._send_if_few)
-        if self._is_window_open:
-            self._batch_window.arrived(len(self._batch))
+        count = len(self._batch)
+        if count == (self._expected if self._expected >= READ_BATCH_MIN else 1):
+            self._poller.call_soon(self._release)
+        elif count == 1:
+            self._delay.start(trio.current_time(), count)
+            self._timer.deadline = self._delay.due_at
 
     async def run(self) -> None:
-        """Run the batch window's timer until cancelled."""
-        await self._batch_window.run()
+        """Send the batches that do not fill, until cancelled."""
+        while True:
+            with trio.CancelScope(deadline=self._delay.due_at) as self._timer:
+                await trio.sleep_forever()
+            # This process may have been descheduled: first read what has arrived meanwhile.
+            await trio.lowlevel.checkpoint()
+            if self._delay.is_over(trio.current_time(), len(self._batch)):
+                self._release()
 
-    def _window_closed(self) -> None:
-        self._is_window_open = False
-        self._send_if_few()
-
-    def _send_if_few(self) -> None:
+    def _release(self) -> None:
         """Send the batch. If many are in flight, leave that to the next answer or a timer."""
-        if self._unanswered < limits.READ_MESSAGES_UNANSWERED + self._on_the_wire:
+        if self._delay.due_at != math.inf:
+            self._delay.stop()
+            self._timer.deadline = math.inf
+        if self._unanswered < _BATCHES_IN_FLIGHT + self._on_the_wire:
             self._send()
         else:
             self._poller.call_later(self._send)
@@ -71,11 +84,9 @@ class ReadBatches(ABC):
         self._unanswered = max(0, self._unanswered - 1)
         self._unanswered_reads = max(0, self._unanswered_reads - reads)
         network_s = self._network_s()
-        self._on_the_wire = min(
-            int(network_s / limits.READ_MESSAGE_SPACING_S), limits.READ_MESSAGES_ON_THE_WIRE_MAX
-        )
-        self._batch_window.answered(sent_at, network_s)
-        if not self._is_window_open:
+        self._on_the_wire = min(int(network_s * 1000), 16 * _BATCHES_IN_FLIGHT)
+        self._delay.answered(trio.current_time() - sent_at - network_s)
+        if self._delay.due_at == math.inf:
             self._send()
 
     def _send(self) -> None:
@@ -85,7 +96,7 @@ class ReadBatches(ABC):
         now = trio.current_time()
         self._unanswered += 1
         self._unanswered_reads += len(batch)
-        self._batch_window.expected = min(self._unanswered_reads, limits.READ_BATCH_MAX)
+        self._expected = min(self._unanswered_reads, 4 * READ_BATCH_MIN)
         try:
             self._execute(batch, now, partial(self._answered, len(batch), now))
         except Exception as error:
@@ -98,5 +109,4 @@ def end_all(calls: Sequence[Call], error: Exception) -> None:
     """Fail the unanswered calls of a batch."""
     status = calls[0].status_of(error)
     for call in calls:
-        if call.has_no_task:
-            call.end(status)
+        call.end(status)

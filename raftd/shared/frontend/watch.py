@@ -5,12 +5,15 @@ streams. Messages stay serialized, because one event may go to very many streams
 """
 
 from abc import ABC, abstractmethod
-from collections.abc import Collection, Container, Iterable, Sequence
+from collections.abc import Collection, Container, Iterable
 from contextlib import suppress
 
 import trio
 
-from raftd.shared import errors, limits
+from raftd.shared import budgets, errors, limits
+from raftd.shared.admission.admission import account_of, client_of, record_refusal, ticket_of
+from raftd.shared.admission.shares import has_share
+from raftd.shared.admission.unsent import Backlog
 from raftd.shared.errors import Status
 from raftd.shared.frontend.backend import Leadership, wants_leader
 from raftd.shared.frontend.outbox import Outbox
@@ -24,14 +27,21 @@ from raftd.shared.transport.stream import ServedStream, StreamEnded, ends_its_ca
 
 class WatchFrontend(ABC):
     """The protocol logic of a watch stream. A subclass manages the watches, and puts their responses into an
-    outbox that it creates with `_wake_writer` and `_send_at_once`."""
+    outbox that it creates with `_wake_writer`, `_send_at_once` and `backlog`."""
 
     def __init__(
-        self, stream: ServedStream, leadership: Leadership, election_timeout_s: float, pacing: SendPacing
+        self,
+        stream: ServedStream,
+        leadership: Leadership,
+        election_timeout_s: float,
+        pacing: SendPacing,
+        outbox_bytes: int,
     ) -> None:
+        self.backlog = Backlog(account_of(stream), outbox_bytes)
         self._stream = stream
+        self._ticket = ticket_of(stream)
         self._leadership = leadership
-        self._leaderless_s = limits.WATCH_LEADERLESS_TIMEOUTS * election_timeout_s
+        self._leaderless_s = limits.LEADERLESS_TIMEOUTS * election_timeout_s
         self._pacing = pacing
         self._ids = WatchIds()
         self._watch_ids: Collection[int] = ()
@@ -46,7 +56,7 @@ class WatchFrontend(ABC):
     async def _serve(self, outbox: Outbox, ids: Collection[int]) -> None:
         """Serve until the client disconnects. `ids` is a live view of the current watch ids. Raises
         Status."""
-        client, self._watch_ids = self._stream.client, ids
+        client, self._watch_ids = client_of(self._stream), ids
         client.watched_keys[self] = self._watched_keys
         self._served = outbox
         try:
@@ -54,16 +64,22 @@ class WatchFrontend(ABC):
         finally:
             del client.watched_keys[self]
             self._watch_ids, self._served = (), None
+            self.backlog.close()
             self._outbox_shrank.unpark_all()
             self._count_watches()
 
+    @property
+    def has_capacity(self) -> bool:
+        """True if the outbox can accept more messages."""
+        return self.backlog.free_bytes > 0
+
     def _count_watches(self) -> None:
         """Update the client's and the server's number of watches."""
-        client, change = self._stream.client, len(self._watch_ids) - self._counted
-        self._counted += change
-        client.watches += change
-        if client.registry is not None:
-            client.registry.watches += change
+        if self._ticket is not None:
+            change = len(self._watch_ids) - self._counted
+            self._counted += change
+            self._ticket.client.watches += change
+            self._ticket.account.admission.watches += change
 
     async def _serve_requests(self, outbox: Outbox, ids: Container[int]) -> None:
         async with trio.open_nursery() as self._nursery:
@@ -108,11 +124,19 @@ class WatchFrontend(ABC):
                 await self._ask_progress()
 
     def _refusal_of(self, request: WatchRequest) -> str:
-        reason = self._reason_to_refuse(request.create_request)
+        reason = self._reached_limit() or self._reason_to_refuse(request.create_request)
         if reason:
             code = errors.RESOURCE_EXHAUSTED  # a cancellation has no code; any that means a refusal will do
-            self._stream.refused("Watch", request.SerializeToString(), Status(code, reason))
+            record_refusal(self._stream, "Watch", request.SerializeToString(), Status(code, reason))
         return reason
+
+    def _reached_limit(self) -> str:
+        if self._ticket is None:
+            return ""
+        total = self._ticket.account.admission.watches + self._extra_watches()
+        if has_share(self._ticket.client.watches, total, budgets.WATCHES):
+            return ""
+        return f"raftd: too many watches: this client holds too much of the limit of {budgets.WATCHES}"
 
     async def _end_without_leader(self) -> None:
         leadership = self._leadership
@@ -140,7 +164,7 @@ class WatchFrontend(ABC):
                 while len(outbox):
                     await self._pacing.next()
                     messages = [self._with_full_header(message) for message in outbox.next_batch()]
-                    await self._send(messages)
+                    await self._stream.send_all(messages)
                     for _ in messages:  # only now, or `_send_at_once` could overtake them
                         outbox.take()
                     self._capacity_freed.set()
@@ -154,23 +178,15 @@ class WatchFrontend(ABC):
             await self._outbox_shrank.park()
         await self._stream.idle()
 
-    async def _is_sent_within(self, messages: Sequence[Serialized], timeout_s: float) -> bool:
-        """Send all messages and return True. If the client reads nothing within `timeout_s`, send none and
-        return False."""
-        with trio.move_on_after(timeout_s) as sending:
-            await self._stream.send_all(messages)
-        return not sending.cancelled_caught
-
     # Implemented by nodes and proxies.
+
+    def _extra_watches(self) -> int:
+        """Return the memory that the server needs beside its clients' watches, counted in watches."""
+        return 0
 
     def _with_full_header(self, message: Serialized) -> Serialized:
         """Return a queued message with its header completed."""
         return message
-
-    @property
-    @abstractmethod
-    def has_capacity(self) -> bool:
-        """True if the outbox can accept more messages."""
 
     @abstractmethod
     def _watched_keys(self) -> Iterable[bytes]:
@@ -203,11 +219,6 @@ class WatchFrontend(ABC):
     @abstractmethod
     async def _ask_progress(self) -> None:
         """Send a progress notification once all of the stream's watches have caught up."""
-
-    @abstractmethod
-    async def _send(self, messages: Sequence[Serialized]) -> None:
-        """Send messages. Raises Status if the client reads nothing for too long, so that it cannot pin
-        memory."""
 
     @abstractmethod
     def _sent(self) -> None:

@@ -1,13 +1,13 @@
 """The rules of etcd's Watch protocol that nodes and proxies share."""
 
 from collections.abc import Container
-from contextlib import suppress
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, NoReturn
 
 from raftd.shared import errors
+from raftd.shared.admission.admission import record_refusal
 from raftd.shared.errors import CODE_NAMES, Status
 from raftd.shared.pb.rpc_pb2 import ResponseHeader, WatchCreateRequest, WatchResponse
-from raftd.shared.transport.stream import ServedStream, StreamEnded
+from raftd.shared.transport.stream import ServedStream
 
 METHOD: Final = "/etcdserverpb.Watch/Watch"
 """The method's path, for log events."""
@@ -66,21 +66,20 @@ def refusal_of(reason: str) -> Status:
     )
 
 
-async def refuse_watches(stream: ServedStream, reason: Status) -> None:
-    """Reject every request on a raw watch stream with `reason`, until the client disconnects. A transient
-    `reason` ends the stream instead, because clients resume their watches after a stream error, but not after
-    a cancellation."""
+async def refuse_watches(stream: ServedStream, reason: Status) -> NoReturn:
+    """Reject every request on a raw watch stream with `reason`, until the requests end (StreamEnded). A
+    transient `reason` ends the stream instead, because clients resume their watches after a stream error, but
+    not after a cancellation."""
     if reason.code in (errors.UNAVAILABLE, errors.DEADLINE_EXCEEDED, errors.RESOURCE_EXHAUSTED):
         raise Status(errors.UNAVAILABLE, reason.text)
     response = control_response(
         ResponseHeader(), INVALID_WATCH_ID, created=True, canceled=True, cancel_reason=refusal_text(reason)
     )
-    with suppress(StreamEnded):
-        while True:
-            requests = await stream.receive_all()
-            for request in requests:
-                stream.refused("Watch", request, reason)
-            await stream.send_all([response] * len(requests))
+    while True:
+        requests = await stream.receive_all()
+        for request in requests:
+            record_refusal(stream, "Watch", request, reason)
+        await stream.send_all([response] * len(requests))
 
 
 class WatchIds:

@@ -4,27 +4,24 @@ A request's body is read completely before it is handled. A stream's replies are
 line.
 """
 
-from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
 from typing import Final
 
 import trio
 from google.protobuf.message import Message
 
 from raftd.shared import errors
-from raftd.shared.admission.shares import has_share
-from raftd.shared.errors import Status
+from raftd.shared.errors import Status, status_for
 from raftd.shared.etcd.version import CLUSTER_VERSION, ETCD_VERSION
-from raftd.shared.gateway import limits
-from raftd.shared.gateway.calls import call_stream, call_unary, http_call, status_of
+from raftd.shared.gateway.calls import call_stream, call_unary
 from raftd.shared.gateway.encoding import compact, parse, render
 from raftd.shared.gateway.exchange import ClientLeft, Exchange
 from raftd.shared.gateway.routes import Route
 from raftd.shared.tls.limits import CERTIFICATES_POLL_S
-from raftd.shared.transport.call import Call
+from raftd.shared.transport.local_calls import AwaitedCall, log_unexpected
 from raftd.shared.transport.server.asgi import Receive, Scope, Send
-from raftd.shared.usage.client import host_of, limit_reached
-from raftd.shared.usage.registry import Clients
 
 HealthPage = Callable[[bytes], Awaitable[tuple[int, str]]]
 """Takes the query string of /health, and returns the HTTP status and body."""
@@ -38,26 +35,14 @@ _STOPPING: Final = (errors.UNAVAILABLE, "the server is stopping")
 
 
 class Gateway:
-    """An ASGI application. `in_flight` counts the requests in flight. `hosts` are the names from
-    --host-whitelist."""
+    """An ASGI application. `hosts` are the names from --host-whitelist."""
 
-    def __init__(
-        self,
-        routes: Mapping[str, Route],
-        health: HealthPage,
-        hosts: Collection[str] = (),
-        clients: Clients | None = None,
-    ) -> None:
-        self._clients = clients
-        self._by_host: Counter[str] = Counter()
-        """The requests in flight. An HTTP/1.1 client needs a connection for each, so it is known by its
-        host."""
+    def __init__(self, routes: Mapping[str, Route], health: HealthPage, hosts: Collection[str] = ()) -> None:
         self._hosts = hosts
         self._routes = routes
         self._health = health
         self._stopping = trio.Event()
         self._grace_s = 0.0
-        self.in_flight = 0
 
     def stop(self, grace_s: float) -> None:
         """End streams now and other calls after `grace_s`, as the gRPC server does."""
@@ -65,26 +50,11 @@ class Gateway:
         self._stopping.set()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        exchange = Exchange(scope, receive, send)
-        host = host_of(exchange.peer)
-        self.in_flight += 1
-        self._by_host[host] += 1
-        try:
-            await self._answer(exchange)
-        except ClientLeft:
-            return  # the client has disconnected
-        finally:
-            self.in_flight -= 1
-            self._by_host[host] -= 1
-            if not self._by_host[host]:
-                del self._by_host[host]
+        with suppress(ClientLeft):
+            await self._answer(Exchange(scope, receive, send))
 
     async def _answer(self, exchange: Exchange) -> None:
         try:
-            # A flood must not fail the health checks, which may come from the same host.
-            held = 0 if exchange.path == "/health" else self._by_host[host_of(exchange.peer)] - 1
-            if not has_share(held, self.in_flight - 1, limits.MAX_REQUESTS):
-                raise limit_reached(f"{limits.MAX_REQUESTS} HTTP requests in flight")
             exchange.check_host(self._hosts)
             match exchange.method, exchange.path:
                 case "OPTIONS", _:
@@ -107,7 +77,7 @@ class Gateway:
         except ClientLeft:
             raise
         except Exception as error:
-            await exchange.fail(status_of(error, exchange.path))
+            await exchange.fail(status_for(error, partial(log_unexpected, exchange.path)))
 
     async def _call(self, exchange: Exchange) -> None:
         route = self._routes.get(exchange.path)
@@ -116,18 +86,13 @@ class Gateway:
         if exchange.method != "POST":
             raise Status(*_WRONG_METHOD)
         exchange.check_site(self._hosts)
+        call = AwaitedCall(route.method, route.start, tuple(exchange.metadata.items()), exchange.peer)
         try:
-            identity = exchange.admit(route.method.path)
+            call.identity = exchange.admit(route.method.path)
         except Status as refused:
-            if self._clients is not None:
-                call = http_call(route.method, exchange.peer, exchange.metadata, None)
-                self._clients.identify(call)
-                call.refused(route.method.name, b"", refused)
+            exchange.account.refused(call, refused)
             raise
         requests = parse(await exchange.body(), route.request)
-        call = http_call(route.method, exchange.peer, exchange.metadata, identity)
-        if self._clients is not None:
-            self._clients.identify(call)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(exchange.watch_for_leaving, nursery.cancel_scope)
             reply = await self._run(exchange, route, requests, call)
@@ -138,7 +103,7 @@ class Gateway:
             nursery.cancel_scope.cancel()
 
     async def _run(
-        self, exchange: Exchange, route: Route, requests: Sequence[Message], call: Call
+        self, exchange: Exchange, route: Route, requests: Sequence[Message], call: AwaitedCall
     ) -> Message | None:
         """Run the call. Return the reply, or None for a streaming method."""
         reply = None
@@ -147,9 +112,9 @@ class Gateway:
             if call.identity is not None:
                 nursery.start_soon(_end_when_unauthorized, exchange, route)
             if route.method.is_stream:
-                await call_stream(route, requests, call, exchange.send_results)
+                await call_stream(route, requests, call, exchange.account, exchange.send_results)
             else:
-                reply = await call_unary(route, requests[0], call, exchange.path)
+                reply = await call_unary(route, requests[0], call, exchange.account)
             nursery.cancel_scope.cancel()
         return reply
 

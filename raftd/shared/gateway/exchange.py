@@ -7,13 +7,14 @@ import trio
 from google.protobuf.message import Message
 
 from raftd.shared import errors
+from raftd.shared.budgets import SMALL_BYTES, STALL_S
 from raftd.shared.errors import Status
 from raftd.shared.etcd.token_format import TOKEN_METADATA
-from raftd.shared.gateway import limits
 from raftd.shared.gateway.encoding import compact, render
 from raftd.shared.gateway.origin_checks import check_host, check_site
+from raftd.shared.limits import LARGE_MESSAGE_BYTES_MAX
 from raftd.shared.tls.identity import Identity
-from raftd.shared.transport.options import HTTP_IDLE_S
+from raftd.shared.transport.admission import Account
 from raftd.shared.transport.server.asgi import Receive, Scope, Send
 
 HTTP_STATUSES: Final = {
@@ -34,6 +35,10 @@ HTTP_STATUSES: Final = {
     errors.DATA_LOSS: 500,
     errors.UNAUTHENTICATED: 401,
 }
+BODY_BYTES: Final = LARGE_MESSAGE_BYTES_MAX * 4 // 3
+"""The largest request body. It allows for base64, and is large enough that an oversized request hits the
+usual size check first."""
+_REQUEST_OVERHEAD_BYTES: Final = 2 * SMALL_BYTES
 _JSON: Final = b"application/json"
 _METADATA_PREFIX: Final = "grpc-metadata-"
 
@@ -61,6 +66,7 @@ class Exchange:
         }
         if "authorization" in headers:  # etcd's gateway takes the token from this header
             self.metadata[TOKEN_METADATA] = headers["authorization"]
+        self.account: Account = scope.get("account") or Account()
         self._headers = headers
         self._is_tls = scope.get("scheme") == "https"
         self._admit: Callable[[str], Identity | None] | None = scope.get("admit")
@@ -86,25 +92,29 @@ class Exchange:
         check_site(self._headers, allowed)
 
     async def body(self) -> bytes:
-        """Return the whole body. Raises Status if it is too large, or so slow that it would tie up memory."""
-        with trio.move_on_after(HTTP_IDLE_S):
-            return await self._read()
-        raise Status(errors.DEADLINE_EXCEEDED, "the request did not arrive in time")
-
-    async def _read(self) -> bytes:
+        """Return the whole body. Raises Status if it is too large, stalls, or does not fit in memory."""
         parts: list[bytes] = []
-        size_bytes = 0
-        more = True
-        while more:
+        size_bytes, more = _REQUEST_OVERHEAD_BYTES, True
+        try:
+            self.account.count_received(size_bytes)
+            while more:
+                part, more = await self._next_part()
+                parts.append(part)
+                size_bytes += len(part)
+                self.account.count_received(len(part))
+                if size_bytes - _REQUEST_OVERHEAD_BYTES > BODY_BYTES:
+                    raise Status(*errors.REQUEST_TOO_LARGE)
+        finally:
+            self.account.count_received(-size_bytes)
+        return b"".join(parts)
+
+    async def _next_part(self) -> tuple[bytes, bool]:
+        with trio.move_on_after(STALL_S):
             message = await self._receive()
             if message["type"] == "http.disconnect":
                 raise ClientLeft
-            parts.append(message.get("body", b""))
-            size_bytes += len(parts[-1])
-            if size_bytes > limits.BODY_BYTES:
-                raise Status(*errors.REQUEST_TOO_LARGE)
-            more = message.get("more_body", False)
-        return b"".join(parts)
+            return message.get("body", b""), message.get("more_body", False)
+        raise Status(errors.DEADLINE_EXCEEDED, "the request did not arrive in time")
 
     async def watch_for_leaving(self, scope: trio.CancelScope) -> None:
         """Cancel `scope` when the client disconnects."""

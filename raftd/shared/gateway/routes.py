@@ -9,7 +9,8 @@ from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
 from raftd.shared.pb import auth_pb2, election_pb2, keys_pb2, lock_pb2, rpc_pb2, usage_pb2
-from raftd.shared.transport.service import Handler, Method, Service
+from raftd.shared.transport.call import Start
+from raftd.shared.transport.service import Method, Service
 
 _VERSIONS: Final = ("v3", "v3beta", "v3alpha")
 """The path prefixes. Older clients use the ones from before etcd 3.4."""
@@ -88,12 +89,12 @@ _USAGE: _Paths = {"Top": ("usage/top",), "Sizes": ("usage/sizes",)}
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """A method, its message types, and its handler (None if it is not implemented)."""
+    """A method, its message types, and its implementation."""
 
     method: Method
     request: type[Message]
     reply: type[Message]
-    handler: Handler | None
+    start: Start
 
 
 def routes(services: Iterable[Service]) -> Mapping[str, Route]:
@@ -116,7 +117,7 @@ def routes(services: Iterable[Service]) -> Mapping[str, Route]:
 
 
 def _route(descriptor: MethodDescriptor, service: Service) -> Route:
-    method, handler = service.methods[descriptor.name]
+    method, start = service.methods[descriptor.name]
     return Route(
-        method, GetMessageClass(descriptor.input_type), GetMessageClass(descriptor.output_type), handler
+        method, GetMessageClass(descriptor.input_type), GetMessageClass(descriptor.output_type), start
     )

@@ -122,7 +122,7 @@ class ClientConnection(Connection[Response]):
                 self._on_response_headers(stream, response)
             return
         stream.has_ended_there = True
-        if stream.reader.held_bytes:
+        if stream.reader.held_bytes and not response.code:  # a server may cut off a reply, and say why
             self._finish(stream, INTERNAL, "the last message is incomplete", ())
         elif response.code is not None:
             self._finish(stream, response.code, response.text, response.metadata)

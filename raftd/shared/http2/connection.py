@@ -130,6 +130,11 @@ class Connection(Generic[T]):
         """True if the other side has exceeded its rate limits, and must wait for the next interval."""
         return self._idle_frames > FRAMES_PER_INTERVAL or self._resets > RESETS_PER_INTERVAL
 
+    @property
+    def is_receiving(self) -> bool:
+        """True while a frame or a message is incomplete."""
+        return bool(self._rest) or self._held_bytes > 0
+
     def new_interval(self) -> None:
         self._idle_frames = self._resets = 0
 

@@ -1,5 +1,6 @@
 """Outgoing flow control: turns data into frames as far as the other side's windows allow."""
 
+import math
 from collections import deque
 from typing import Any, Final
 
@@ -18,6 +19,8 @@ class Stream:
     unsent = _NOTHING
     """Data that is waiting for the other side's window."""
     unsent_bytes = 0
+    waiting_since = math.inf
+    """For the owner, who may set it to the time. It becomes infinite whenever some of `unsent` is sent."""
     ending: bytes | None = None
     """The frame that ends our side, to be sent after the data."""
     reader = NOTHING_READ
@@ -59,6 +62,8 @@ class Outgoing:
         """The window of a new stream."""
         self.frame_bytes = frames.FRAME_BYTES_MIN
         self.unsent_bytes = 0
+        self.waiting_since = math.inf
+        """As in `Stream`, for any stream."""
         self.window = frames.INITIAL_WINDOW
         self._waiting: dict[int, Stream] = {}
         # The first header block announces that the dynamic table is not used.
@@ -80,6 +85,8 @@ class Outgoing:
             return
         if stream.unsent is _NOTHING:
             stream.unsent = deque()
+        if not self.unsent_bytes:
+            self.waiting_since = math.inf
         stream.unsent.append(data)
         stream.unsent_bytes += size
         self.unsent_bytes += size
@@ -165,4 +172,5 @@ class Outgoing:
         stream.unsent_bytes -= size
         self.unsent_bytes -= size
         self.framed_bytes += size
+        self.waiting_since = stream.waiting_since = math.inf
         self.frames += frames.header(size, frames.DATA, 0, stream.id), part

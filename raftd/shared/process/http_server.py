@@ -5,7 +5,8 @@ from functools import partial
 
 import trio
 
-from raftd.shared.transport.options import DEAD_CLIENT_S
+from raftd.shared.budgets import STALL_S
+from raftd.shared.transport.admission import Admission
 from raftd.shared.transport.server.asgi import Application
 from raftd.shared.transport.server.descriptors import Priority
 from raftd.shared.transport.server.http1 import Http1Connection
@@ -19,21 +20,25 @@ async def serve_http(
     shutdown_requested: Callable[[], Awaitable[None]],
     grace_s: float,
     priority: Priority = Priority.CLIENTS,
+    admission: Admission | None = None,
     *,
     task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Serve until `shutdown_requested` returns, then give requests in flight `grace_s` to finish. `address`
     is "host:port"; `task_status` receives the bound port. Raises AddressInUse or CannotListen."""
     connections: set[Http1Connection] = set()
+    gate = admission or Admission()
 
     async def serve(accepted: trio.SocketStream) -> None:
         try:
             host, port = accepted.socket.getpeername()[:2]
-            connected = detach_socket(accepted, DEAD_CLIENT_S)
+            connected = detach_socket(accepted, STALL_S)
         except OSError:
             return  # reset before it was served
         written = Socket(connected, lambda: connection.on_writable())
-        connection = Http1Connection(written, application, {"client": (host, port)})
+        connection = Http1Connection(
+            written, application, {"client": (host, port)}, gate, f"http:{host}:{port}"
+        )
         connections.add(connection)
         try:
             await connection.run()
@@ -41,7 +46,7 @@ async def serve_http(
             connections.discard(connection)
             written.close()
 
-    listeners = await listen(address, priority)
+    listeners = await listen(address, priority, gate.evict_connections)
     async with trio.open_nursery() as answering:
         async with trio.open_nursery() as accepting:
             accepting.start_soon(partial(trio.serve_listeners, serve, listeners, handler_nursery=answering))

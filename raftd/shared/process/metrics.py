@@ -12,11 +12,11 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector
 
+from raftd.shared.admission.admission import FairAdmission
 from raftd.shared.errors import CODE_NAMES, OK
 from raftd.shared.process.histogram import Histogram
 from raftd.shared.process.log_output import LogOutput
 from raftd.shared.transport.server.call_counters import Traffic
-from raftd.shared.usage.registry import Clients
 
 OF_EVERY_PROCESS: Final[tuple[Collector, ...]] = (PROCESS_COLLECTOR, PLATFORM_COLLECTOR, GC_COLLECTOR)
 
@@ -73,7 +73,7 @@ def _expiries(counted: Mapping[str, float], kind: str) -> dict[str, float]:
     }
 
 
-def of_traffic(traffic: Traffic) -> Iterator[Metric]:
+def of_traffic(traffic: Traffic, admission: FairAdmission) -> Iterator[Metric]:
     """Return the metrics of a server's calls, with the names and labels that etcd's dashboards expect."""
     labels = ["grpc_type", "grpc_service", "grpc_method"]
     started = CounterMetricFamily("grpc_server_started", "Calls started.", labels=labels)
@@ -91,18 +91,18 @@ def of_traffic(traffic: Traffic) -> Iterator[Metric]:
     yield counter("etcd_network_client_grpc_received_bytes_total", about, traffic.received_bytes)
     about = "Bytes sent to gRPC clients."
     yield counter("etcd_network_client_grpc_sent_bytes_total", about, traffic.sent_bytes)
-    if traffic.clients is not None:
-        yield from _of_clients(traffic.clients)
+    yield from _of_clients(admission)
 
 
-def _of_clients(clients: Clients) -> Iterator[Metric]:
+def _of_clients(admission: FairAdmission) -> Iterator[Metric]:
     """Totals only: metrics need no credentials, so they name no client and no key."""
+    clients = admission.clients
     about = "Requests refused for their credentials, their permissions or a limit."
     yield counter("raftd_client_refusals_total", about, clients.refusals)
     about = "Calls and batches of busy clients that waited for their turn."
-    yield counter("raftd_client_requests_queued_total", about, clients.lanes.delayed)
+    yield counter("raftd_client_requests_queued_total", about, admission.lanes.delayed)
     about = "Connections closed because their client had too many."
-    yield counter("raftd_client_connections_evicted_total", about, clients.evicted)
+    yield counter("raftd_client_connections_evicted_total", about, admission.evicted)
     about = "Requests slower than --warning-unary-request-duration."
     yield counter("raftd_slow_requests_total", about, clients.slow.count)
     dropped = 0 if clients.audit is None else clients.audit.dropped

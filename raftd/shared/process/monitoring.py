@@ -7,6 +7,7 @@ may add its own pages.
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from typing import Final
 from urllib.parse import parse_qs
 
 import trio
@@ -15,12 +16,17 @@ from prometheus_client import Metric
 from raftd.shared.errors import NO_LEADER, Status
 from raftd.shared.gateway.encoding import compact
 from raftd.shared.gateway.exchange import Exchange
+from raftd.shared.limits import CHECK_S
 from raftd.shared.process.histogram import Histogram
 from raftd.shared.process.http_server import serve_http
 from raftd.shared.process.metrics import histogram, rendered
-from raftd.shared.transport import options
 from raftd.shared.transport.server.asgi import Receive, Scope, Send
 from raftd.shared.transport.server.descriptors import Priority
+
+MAX_MONITORING_REQUESTS: Final = 32
+"""Concurrent requests; further ones are refused."""
+CHECK_TIMEOUT_S: Final = 2.0
+"""The timeout of one /livez or /readyz check; a load balancer would rather retry than wait longer."""
 
 Check = Callable[[], Awaitable[str]]
 """Returns why the check fails, or "" if it passes. May raise Status."""
@@ -87,7 +93,7 @@ class Monitoring:
     async def watch_lag(self) -> None:
         """Measure the event loop's lag for /metrics, until cancelled."""
         while True:
-            due = trio.current_time() + options.LAG_PROBE_S
+            due = trio.current_time() + CHECK_S
             await trio.sleep_until(due)
             self._lag.observe(trio.current_time() - due)
 
@@ -138,7 +144,7 @@ class Monitoring:
         if scope["method"] not in ("GET", "HEAD"):
             is_api = scope["path"].startswith("/v3")  # on a 404, the keys page shows where the API is served
             return (404, _TEXT, b"Not Found\n") if is_api else (405, _TEXT, b"Method Not Allowed\n")
-        if self._in_flight > options.MAX_MONITORING_REQUESTS:
+        if self._in_flight > MAX_MONITORING_REQUESTS:
             return 503, _TEXT, b"too many requests\n"
         if page is not None:
             return 200, page.content_type, await page.body()
@@ -175,8 +181,8 @@ async def _failures(checks: Mapping[str, Check]) -> dict[str, str]:
     found: dict[str, str] = {}
 
     async def run(name: str, check: Check) -> None:
-        found[name] = f"no answer within {options.CHECK_TIMEOUT_S:g} s"
-        with trio.move_on_after(options.CHECK_TIMEOUT_S):
+        found[name] = f"no answer within {CHECK_TIMEOUT_S:g} s"
+        with trio.move_on_after(CHECK_TIMEOUT_S):
             try:
                 found[name] = await check()
             except Status as status:

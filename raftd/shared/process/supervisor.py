@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable
 
 import trio
 
-from raftd.shared import limits
+from raftd.shared.limits import CHECK_S
 from raftd.shared.log import get_logger
 
 
@@ -22,4 +22,4 @@ async def supervise(
                 raise
             task = getattr(run, "__qualname__", repr(run))
             get_logger().error("unexpected error: restarting the task", task=task, exc_info=error)
-        await trio.sleep(limits.TASK_PAUSE_S)
+        await trio.sleep(CHECK_S)

@@ -1,69 +1,48 @@
-"""Decides how long to delay clients' calls so that they can be batched into one message."""
+"""Decides how long operations are held so that they can share a message."""
 
 import math
-from collections.abc import Callable
+from typing import Final
 
-import trio
+_PAUSE_MIN_S: Final = 0.001
+_BURST: Final = 4
+"""The arrivals that make a pause repeat."""
 
-from raftd.shared.frontend import limits
-from raftd.shared.tasks.polling import Poller
 
+class BatchDelay:
+    """A message costs the cluster at least ten times as much as one more operation in it. So a batch that is
+    smaller than expected is held while further operations keep arriving, as they do when many callers have
+    just been answered, but for at most `hold_max_s`: independent calls would trickle in for ever.
 
-class BatchWindow:
-    """A message costs the cluster at least ten times as much as one more call in it. So the window stays open
-    until the `expected` number of calls has arrived or a timer fires, and then calls `send`. The slower the
-    nodes answer, the longer the timer."""
+    `due_at` is when to call `is_over`; infinite while nothing is held. Times are on Trio's clock.
+    """
 
-    def __init__(self, send: Callable[[], None]) -> None:
-        self.expected = 0
-        """The estimated number of active clients."""
-        self._send = send
-        self._poller = Poller.get()
-        self._timer = trio.CancelScope()
-        """Arriving calls postpone its deadline, without waking a task."""
-        self._due_at = self._latest_at = math.inf
-        self._is_complete = False
+    def __init__(self, hold_max_s: float) -> None:
+        self.due_at = self._latest_at = math.inf
+        self._hold_max_s = hold_max_s
+        self._count = 0
         self._answer_s = 0.0
         """The moving average of the time until a message is answered, without the network's share."""
 
-    def arrived(self, count: int) -> None:
-        """Record a call; `count` calls are now waiting."""
-        if self._is_complete:
-            return
-        if count >= self.expected:
-            self._is_complete = True
-            self._poller.call_soon(self._end)
-        elif count % limits.CALLS_PER_BURST == 1:
-            # Clients that were just answered return in a burst, so wait for the rest of it. The upper limit
-            # is for independent calls, like those of Kubernetes' nodes, which would trickle in forever.
-            now = trio.current_time()
-            if count == 1:
-                self._latest_at = now + max(
-                    limits.BATCH_WAIT_S, min(self._answer_s, limits.BUSY_BATCH_WAIT_S)
-                )
-            step_s = min(self._answer_s * limits.CALL_AWAITED_PART, limits.BUSY_CALL_AWAITED_S)
-            self._timer.deadline = self._due_at = min(
-                now + max(limits.CALL_AWAITED_S, step_s), self._latest_at
-            )
+    def start(self, now: float, count: int) -> None:
+        """Begin to hold `count` operations."""
+        self._latest_at = now + self._hold_max_s
+        self._pause(now, count)
 
-    def answered(self, sent_at: float, network_s: float) -> None:
-        """Record the first answer to a message that was sent at this time of Trio's clock. The time on the
-        network does not count, because larger batches would not shorten it."""
-        busy_s = max(0.0, trio.current_time() - sent_at - network_s)
-        self._answer_s += (busy_s - self._answer_s) * limits.LATEST_ANSWER_PART
+    def is_over(self, now: float, count: int) -> bool:
+        """True if the batch, which now has `count` operations, is to be sent."""
+        if self.due_at <= now < self._latest_at and count >= self._count + _BURST:
+            self._pause(now, count)
+        return now >= self.due_at
 
-    async def run(self) -> None:
-        """Run until cancelled."""
-        while True:
-            with trio.CancelScope(deadline=self._due_at) as self._timer:
-                await trio.sleep_forever()
-            # The timer may have fired while this process was descheduled: first read what has arrived
-            # meanwhile.
-            await trio.lowlevel.checkpoint()
-            if trio.current_time() >= self._due_at:
-                self._end()
+    def stop(self) -> None:
+        self.due_at = math.inf
 
-    def _end(self) -> None:
-        self._is_complete = False
-        self._timer.deadline = self._due_at = math.inf
-        self._send()
+    def answered(self, busy_s: float) -> None:
+        """Record how long a message took. The time on the network must not count, because larger batches
+        would not shorten it."""
+        self._answer_s += (min(max(busy_s, 0.0), 2 * self._hold_max_s) - self._answer_s) / 8
+
+    def _pause(self, now: float, count: int) -> None:
+        # A busy cluster, whose cost is mostly per message, gets fewer messages.
+        self.due_at = min(now + max(_PAUSE_MIN_S, self._answer_s / 4), self._latest_at)
+        self._count = count

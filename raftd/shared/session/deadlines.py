@@ -21,7 +21,7 @@ def due_at(deadline: float) -> float:
 
 def remaining_ms(deadline: float, now: float) -> int:
     """Return the remaining milliseconds to send to the server: at least 1, because 0 means "no deadline"."""
-    return 0 if deadline == math.inf else min(int((deadline - now) * 1000), REMAINING_MS_MAX) or 1
+    return 0 if deadline == math.inf else max(1, min(int((deadline - now) * 1000), REMAINING_MS_MAX))
 
 
 def is_too_late_to_retry(deadline: float, now: float) -> bool:

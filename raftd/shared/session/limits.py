@@ -17,7 +17,7 @@ class PipelineLimits:
     # Capping the operations per message lets the server start on the first ones while the client is still
     # encoding the rest.
     message_operations_max: int = 512
-    # A batch smaller than this waits for more commands, as long as a larger number are in flight.
+    # A batch smaller than this waits for more commands, as long as more callers are active.
     message_operations_worth: int = 64
     # Backoff after an UNAVAILABLE response: exponential, with jitter, to avoid retry storms.
     pause_min_s: float = 0.02
@@ -48,8 +48,7 @@ COMMAND_BYTES_OVERHEAD: Final = 32
 """Encoding overhead per command in a message: tags, numbers and lengths (at most 29 bytes)."""
 
 READ_BATCH_MIN: Final = 12
-"""Smaller batches of reads wait until the end of the event loop's turn, to be merged with other tasks'
-reads."""
+"""Smaller batches of reads are worth merging with others."""
 
 DEADLINE_GRAIN_S: Final = 0.005
 """Deadlines are rounded up to a multiple of this, so that one timer serves all operations."""
@@ -60,3 +59,6 @@ REMAINING_MS_MAX: Final = 1 << 40
 RETRY_CUTOFF_S: Final = 0.03
 """An UNAVAILABLE response this close to the deadline is final. Servers send it 20 ms before the deadline. A
 retry that late would rarely be answered, which would turn "not done" into "unknown"."""
+
+SERVER_LIMITS: Final = PipelineLimits(32_768, 64 << 20, message_operations_worth=256, hold_max_s=0.02)
+"""For the pipelines of nodes and proxies."""

@@ -48,19 +48,6 @@ class PendingOperations:
             or (totals.operations + count <= limits.operations_max and totals.size + size <= limits.bytes_max)
         )
 
-    def should_send(self) -> bool:
-        """True if unsent operations should be sent now, or as soon as the current backoff ends.
-
-        Reads are sent immediately. Commands are sent when as many are unsent as are in flight, or enough to
-        be worth a message: Nagle's algorithm, counted in commands. So a lone command is not delayed, a few
-        callers share few messages, and very many callers keep every server busy. The pipeline limits the
-        delay to `hold_max_s`.
-        """
-        if self.reads.unsent:
-            return True
-        sent, unsent = self.commands.sent, self.commands.unsent
-        return 0 < unsent >= min(sent, max(self.limits.message_operations_worth, sent // 4))
-
     def nearest_deadline(self) -> float:
         """Return when to call `expire` next. The operation with that deadline may have finished by then."""
         return due_at(self.totals.nearest)

@@ -1,31 +1,31 @@
 """Sends pending operations on a session stream, and resends unanswered ones on the next stream.
 
 Three Trio tasks serve all operations: one receives, one waits for the nearest deadline, and one sends
-whatever could not be sent immediately. The caller that fills a message sends it directly. Streams are opened
-elsewhere: to an endpoint by `clientctl.connection.pipeline_driver`, and to the leader by proxies and nodes.
+whatever could not be sent immediately. The caller that fills a message sends it directly. This is the one
+place where writes are batched (`Pipeline._is_due`). `raftd.shared.session.driver` opens the streams.
 """
 
 import math
 import random
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TypeVar, cast
 
-import outcome
 import trio
 
 from raftd.shared import errors
 from raftd.shared.errors import Status, never_sent
 from raftd.shared.pb.session_pb2 import NotLeader, Reply, Request
+from raftd.shared.session.batching import BatchDelay
 from raftd.shared.session.commands import Finish, PendingCommand
+from raftd.shared.session.deadlines import due_at
 from raftd.shared.session.limits import COMMAND_BYTES_OVERHEAD, READ_BATCH_MIN, PipelineLimits
 from raftd.shared.session.messages import ReadResult, Result
 from raftd.shared.session.pending import PendingOperations
 from raftd.shared.session.reads import FinishReads, WaitingRead
+from raftd.shared.tasks.future import result_of
 from raftd.shared.transport.stream import MessageStream, StreamEnded
-
-_Result = TypeVar("_Result")
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +43,22 @@ class DriveResult:
     served: bool = False
 
 
+class CommandQueue(ABC):
+    """Commands that wait for their numbers; see `raftd.shared.session.session.Session`."""
+
+    @abstractmethod
+    def fill(self, now: float) -> bool:
+        """Pass on to `Pipeline.take` all commands that fit. Return True if some remain."""
+
+    @abstractmethod
+    def expire(self, now: float) -> float:
+        """Fail the commands whose deadlines have passed, and return the nearest other deadline."""
+
+    @abstractmethod
+    def end_all(self, code: int, text: str) -> None:
+        """Fail all commands as not done."""
+
+
 class Pipeline:
     """A queue of pending operations, bounded in count and bytes, and the stream that currently carries them.
 
@@ -56,6 +72,8 @@ class Pipeline:
     Results are passed to callbacks in batches, from a pipeline task. Callbacks must not block, but may add
     operations. Before adding operations, callers check `has_capacity`, and reject requests larger than
     `limits.request_bytes_max`.
+
+    `network_s` returns the network's share of the time for a write.
     """
 
     def __init__(
@@ -64,6 +82,7 @@ class Pipeline:
         *,
         keep_reads: bool = True,
         jitter: Callable[[], float] | None = None,
+        network_s: Callable[[], float] = float,
     ) -> None:
         self.limits = limits or PipelineLimits()
         self._pending = PendingOperations(self.limits, jitter or _jitter, keep_reads=keep_reads)
@@ -74,18 +93,30 @@ class Pipeline:
         self._capacity_waiters = trio.lowlevel.ParkingLot()
         self._stream: MessageStream | None = None
         """The stream that `drive` serves; None between streams."""
-        # True while the callbacks for a reply are running.
-        self._is_receiving = False
+        self._is_busy = False
+        """True while callbacks run that may add operations. Those are sent afterwards."""
+        self.queued = self.queued_bytes = 0
+        """The commands in all queues, and the size of their requests."""
+        self._gathering: dict[CommandQueue, None] = {}
+        self._gathered = 0
+        """The queues that have got commands for the next message, and the number of those."""
+        self._blocked: dict[CommandQueue, None] = {}
+        """The queues whose commands wait for a registration or for capacity."""
+        self._queues_deadline = math.inf
+        self.returning = 0
+        """The callers in other processes that were answered since the last message, and may call again."""
+        self._delay = BatchDelay(self.limits.hold_max_s)
         self._send_timer = trio.CancelScope()
-        self._held_until = math.inf
-        """When the commands that wait for a larger batch are sent anyway."""
+        self._network_s = network_s
+        self._timed_at, self._ahead_of_timed = math.inf, 0
+        """When the message was sent that is being timed, and the commands in flight before it."""
         self.replies_served = 0
         """How many replies have served an operation."""
         self.has_capacity = self._pending.has_capacity
 
     def __len__(self) -> int:
         """Return the number of pending operations."""
-        return self._pending.totals.operations
+        return self._pending.totals.operations + self.queued
 
     @property
     def size(self) -> int:
@@ -96,6 +127,11 @@ class Pipeline:
     def connected(self) -> bool:
         """True while there is a stream."""
         return self._stream is not None
+
+    @property
+    def received_bytes(self) -> int:
+        """Those of the current stream; see `MessageStream`."""
+        return 0 if self._stream is None else self._stream.received_bytes
 
     @property
     def unavailable_reason(self) -> str:
@@ -124,6 +160,21 @@ class Pipeline:
             await self._work.wait()
 
     # Commands
+
+    def gather(self, queue: CommandQueue, count: int, size: int, deadline: float) -> None:
+        """Record that commands were added to a queue. It is asked for them when the next message is due."""
+        self._gathering[queue] = None
+        self._gathered += count
+        self.queued += count
+        self.queued_bytes += size
+        if deadline < self._queues_deadline:
+            self._queues_deadline = deadline
+        self._on_added()
+
+    def dequeued(self, count: int, size: int) -> None:
+        """Record that commands have left a queue."""
+        self.queued -= count
+        self.queued_bytes -= size
 
     def take(
         self,
@@ -205,8 +256,13 @@ class Pipeline:
 
     def end_all(self, code: int, text: str) -> None:
         """Fail all operations with `code` and `text`, as not done or unknown."""
+        for queue in self._queues():
+            queue.end_all(code, text)
         self._pending.end_all(code, text)
         self._on_capacity_freed()
+
+    def _queues(self) -> list[CommandQueue]:
+        return list(self._blocked | self._gathering)
 
     def expire_sessions(self, code: int, text: str) -> None:
         """Fail the commands of all sessions: as unknown if they may have run, else as SESSION_EXPIRED."""
@@ -220,7 +276,7 @@ class Pipeline:
     def shut(self, code: int, text: str) -> None:
         """Fail all pending and future operations with `code` and `text`."""
         self._pending.refusal = (code, text)
-        self._pending.end_all(code, text)
+        self.end_all(code, text)
         self._capacity_waiters.unpark_all()
 
     # Tasks
@@ -229,10 +285,15 @@ class Pipeline:
         """Fail operations at their deadlines, until cancelled."""
         while True:
             self._earlier_deadline = trio.Event()
-            self._nearest = self._pending.totals.nearest
-            with trio.CancelScope(deadline=self._pending.nearest_deadline()):
+            self._nearest = min(self._pending.totals.nearest, self._queues_deadline)
+            with trio.CancelScope(deadline=due_at(self._nearest)):
                 await self._earlier_deadline.wait()
-            self._pending.expire(trio.current_time())
+            now = trio.current_time()
+            self._pending.expire(now)
+            if now >= self._queues_deadline:
+                self._queues_deadline = math.inf
+                nearest = min([math.inf, *[queue.expire(now) for queue in self._queues()]])
+                self._queues_deadline = min(self._queues_deadline, nearest)
             self._on_capacity_freed()
 
     async def drive(self, stream: MessageStream, *, leave_when_unavailable: bool = False) -> DriveResult:
@@ -251,7 +312,7 @@ class Pipeline:
                 end = await self._receive(stream, leave_when_unavailable)
                 nursery.cancel_scope.cancel()
         finally:
-            self._stream = None
+            self._stream, self._timed_at, self.returning = None, math.inf, 0
             self._pending.stream_ended(unprocessed=_was_never_read(end))
             self._on_capacity_freed()
         return end
@@ -262,31 +323,81 @@ class Pipeline:
             while True:
                 self._work = trio.Event()
                 now = trio.current_time()
-                is_due = self._pending.should_send() or now >= self._held_until
+                is_due = self._is_due() or self._delay.is_over(now, self._unsent())
                 if is_due and (request := self._next_request(now)) is not None:
                     await stream.send(request)
                     await trio.lowlevel.checkpoint()
                     await stream.idle()
                     continue
+                self._hold()
                 paused_until = self._pending.paused_until
-                self._hold(max(now, paused_until))
                 with trio.CancelScope(
-                    deadline=paused_until if paused_until > now else self._held_until
+                    deadline=paused_until if paused_until > now else self._delay.due_at
                 ) as self._send_timer:
                     await self._work.wait()
+                if self._send_timer.cancelled_caught:
+                    # This process may have been descheduled: first read what has arrived meanwhile.
+                    await trio.lowlevel.checkpoint()
+
+    def _unsent(self) -> int:
+        return self._pending.commands.unsent + self._gathered
+
+    def _is_due(self) -> bool:
+        """True if a message should be sent now, or as soon as the current backoff ends.
+
+        Reads are sent immediately. Commands are sent when they are as many as the callers that are in flight
+        or returning, or enough to be worth a message: Nagle's algorithm, counted in commands. So a lone
+        command is not delayed, a few callers share few messages, and very many keep every server busy.
+        """
+        if self._pending.reads.unsent:
+            return True
+        sent = self._pending.commands.sent
+        return (
+            0
+            < self._unsent()
+            >= min(sent + self.returning, max(self.limits.message_operations_worth, sent // 4))
+        )
+
+    def _hold(self) -> None:
+        """Start the timer for unsent commands, if there are any and it is not running."""
+        if self._delay.due_at == math.inf and (unsent := self._unsent()):
+            self._delay.start(trio.current_time(), unsent)
+            self._send_timer.deadline = min(self._send_timer.deadline, self._delay.due_at)
 
     def _next_request(self, now: float) -> Request | None:
-        if self._held_until != math.inf:
-            self._held_until = math.inf
+        if self._delay.due_at != math.inf:
+            self._delay.stop()
             if now >= self._pending.paused_until:
                 self._send_timer.deadline = math.inf
-        return self._pending.next_request(now)
+        self._fill_gathered(now)
+        commands = self._pending.commands
+        ahead = commands.sent
+        request = self._pending.next_request(now)
+        if commands.sent > ahead:
+            self.returning = 0
+            if self._timed_at == math.inf:
+                self._timed_at, self._ahead_of_timed = now, ahead
+        return request
 
-    def _hold(self, since: float) -> None:
-        """Start the timer for unsent commands, if there are any and it is not running."""
-        if self._pending.commands.unsent and self._held_until == math.inf:
-            self._held_until = since + self.limits.hold_max_s
-            self._send_timer.deadline = min(self._send_timer.deadline, self._held_until)
+    def _fill_gathered(self, now: float) -> None:
+        if self._gathering:
+            queues, self._gathering, self._gathered = self._gathering, {}, 0
+            self._fill(queues, now)
+
+    def _fill(self, queues: dict[CommandQueue, None], now: float) -> None:
+        was_busy, self._is_busy = self._is_busy, True
+        try:
+            for queue in queues:
+                if queue.fill(now):
+                    self._blocked[queue] = None
+        finally:
+            self._is_busy = was_busy
+
+    def _time_answers(self, count: int, now: float) -> None:
+        self._ahead_of_timed -= count
+        if self._ahead_of_timed < 0 and self._timed_at != math.inf:
+            self._delay.answered(now - self._timed_at - self._network_s())
+            self._timed_at = math.inf
 
     async def _receive(self, stream: MessageStream, leave_when_unavailable: bool) -> DriveResult:
         served = False
@@ -294,11 +405,13 @@ class Pipeline:
 
         def take(reply: Reply) -> None:
             nonlocal served
-            self._is_receiving = True
+            now, sent = trio.current_time(), self._pending.commands.sent
+            self._is_busy = True
             try:
-                summary = self._pending.receive(reply, trio.current_time())
+                summary = self._pending.receive(reply, now)
             finally:
-                self._is_receiving = False
+                self._is_busy = False
+            self._time_answers(sent - self._pending.commands.sent, now)
             served = served or summary.served
             self.replies_served += summary.served
             self._on_capacity_freed()
@@ -333,63 +446,41 @@ class Pipeline:
 
     def _on_added(self, *, at_once: bool = True) -> None:
         """Send new operations `at_once`, or batched with the others from this turn of the event loop."""
-        if not at_once:
-            self._work.set()
-        # Operations added by callbacks are sent together after the reply's last callback.
-        elif not self._is_receiving:
+        if at_once:
             self._send_now()
-        if self._pending.totals.nearest < self._nearest:
+        else:
+            self._work.set()
+        if min(self._pending.totals.nearest, self._queues_deadline) < self._nearest:
             self._earlier_deadline.set()
 
     def _send_now(self) -> None:
-        while self._pending.should_send():
-            if self._stream is None or not self._stream.takes_now():
+        if self._is_busy:
+            return
+        if self._stream is None:
+            while self._gathering:  # a resumed command must not fail in its queue, as not done
+                self._fill_gathered(trio.current_time())
+            if len(self):
                 self._work.set()
-                return
-            request = self._next_request(trio.current_time())
+            return
+        while self._is_due():
+            request = self._next_request(trio.current_time()) if self._stream.takes_now() else None
             if request is None:
-                self._work.set()  # `_send` waits for the backoff to end
+                self._work.set()  # `_send` waits for the stream, or for the backoff to end
                 return
             try:
                 self._stream.offer(request)
             except (StreamEnded, Status):
                 return  # `_receive` gets the same error after the earlier replies
-        if self._pending.commands.unsent:
-            self._hold(trio.current_time())
+        self._hold()
 
     def _on_capacity_freed(self) -> None:
+        if self._blocked and not self._is_busy:
+            queues, self._blocked = self._blocked, {}
+            self._fill(queues, trio.current_time())
         self._send_now()
-        if self._capacity_waiters and (free := self.limits.operations_max - len(self)) > 0:
+        free = self.limits.operations_max - self._pending.totals.operations
+        if self._capacity_waiters and free > 0:
             self._capacity_waiters.unpark(count=free)
-
-
-async def result_of(begin: Callable[[Callable[[_Result], None]], Callable[[], None]]) -> _Result:
-    """Start a callback-based operation, and wait for its result.
-
-    `begin` receives the callback, and returns a function that withdraws the operation. That function is
-    called if the waiting task is cancelled.
-    """
-    task = trio.lowlevel.current_task()
-    is_waiting = False
-    results: list[_Result] = []
-
-    def finish(result: _Result) -> None:
-        if is_waiting:
-            trio.lowlevel.reschedule(task, outcome.Value(result))
-        else:
-            results.append(result)
-
-    withdraw = begin(finish)
-    if results:  # it failed inside `begin`, because its deadline had passed
-        await trio.lowlevel.cancel_shielded_checkpoint()
-        return results[0]
-    is_waiting = True
-
-    def abort(_: object) -> trio.lowlevel.Abort:
-        withdraw()
-        return trio.lowlevel.Abort.SUCCEEDED
-
-    return cast(_Result, await trio.lowlevel.wait_task_rescheduled(abort))
 
 
 def _was_never_read(end: DriveResult) -> bool:

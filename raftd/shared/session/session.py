@@ -21,15 +21,16 @@ Invariants:
 - A session belongs to one history (`raftd.shared.history`). In another, its id may be somebody else's.
 - `first_outstanding` never decreases, and passes a number only once its result has arrived or its caller has
   given up.
-- The window stays within `SessionLimits`. Callers wait, in order of arrival, while it is full.
+- The window stays within `SessionLimits`. Commands queue, in order of arrival, while it is full.
 
-This module assigns the numbers and registers sessions; `raftd.shared.session.pipeline` sends and retries.
-`clientctl.client` uses one session for its writes. Nodes and proxies keep several on behalf of clients that
-have none, such as etcd's.
+This module assigns the numbers and registers sessions; `raftd.shared.session.pipeline` batches, sends and
+retries.
+`clientctl.client` uses one session for its writes. Nodes and proxies keep one per user on behalf of clients
+that have none, such as etcd's.
 """
 
+import math
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, field
 from functools import partial
 from itertools import takewhile
 from typing import Final, Generic, TypeVar
@@ -42,12 +43,13 @@ from raftd.shared.pb.session_pb2 import Registered
 from raftd.shared.session.commands import Results, each_of
 from raftd.shared.session.limits import COMMAND_BYTES_OVERHEAD, SessionLimits
 from raftd.shared.session.messages import Kind, Outcome, Result
-from raftd.shared.session.pipeline import Pipeline, result_of
+from raftd.shared.session.pipeline import CommandQueue, Pipeline
+from raftd.shared.tasks.future import result_of
 
 _Waiter = TypeVar("_Waiter")
 
 NewCommand = tuple[Kind, bytes, float, Callable[[Result], None]]
-"""A command for `Session.begin_all`: kind, serialized request, deadline, and the callback for the result."""
+"""The arguments of `Session.begin`."""
 
 _EXPIRED: Final = int(Outcome.SESSION_EXPIRED)
 
@@ -90,33 +92,46 @@ class Numbering(Generic[_Waiter]):
         return waiters
 
 
-class _Registration:
-    """A session that the server has registered, and the callers that wait for its results.
+class _Command:
+    """A command that has no result yet: in its session's queue, or with a `number` in a `registration`."""
 
-    For each command, `numbering` holds the caller's callback and the bytes that the request occupies in the
-    window.
-    """
+    registration: "_Registration | None" = None
+    number = 0
+    expired_sessions = 0
+
+    def __init__(
+        self,
+        session: "Session",
+        kind: Kind,
+        request: bytes,
+        deadline: float,
+        finish: Callable[[Result], None],
+    ) -> None:
+        self.session = session
+        self.kind = kind
+        self.request = request
+        self.size = len(request) + COMMAND_BYTES_OVERHEAD
+        self.deadline = deadline
+        self.finish = finish
+
+    def withdraw(self) -> None:
+        self.session._withdraw(self)
+
+
+class _Registration:
+    """A session that the server has registered, and its outstanding commands."""
 
     def __init__(self, session: int, finish: Callable[["_Registration", Results], None]) -> None:
         self.id = session
-        self.numbering = Numbering[tuple[Callable[[Result], None], int]]()
+        self.numbering = Numbering[_Command]()
         self.finish = partial(finish, self)
 
 
-@dataclass(slots=True, eq=False)
-class _Attempt:
-    """An attempt to register the session, shared by all callers that need it."""
-
-    done: trio.Event = field(default_factory=trio.Event)
-    # Why it failed; None if it succeeded.
-    failure: Result | None = None
-
-
-class Session:
+class Session(CommandQueue):
     """Executes commands exactly once, however often they are retried.
 
     The session is registered lazily, by the first command. `limits` bound the window of commands without a
-    known result; callers wait while it is full.
+    known result.
 
     The server expires a session that is idle for too long, or when there are too many. Commands that
     certainly did not run are then retried in a new session. The others fail as unknown, because a retry under
@@ -132,17 +147,19 @@ class Session:
         self._pipeline = pipeline
         self._limits = limits or SessionLimits()
         self._registration: _Registration | None = None
-        self._attempt: _Attempt | None = None
+        self._registered: trio.Event | None = None
+        """Set while a registration is in flight."""
+        self._queue: dict[_Command, None] = {}
         self._window_bytes = 0
-        self._admission_lock = trio.StrictFIFOLock()
-        """Held by the caller that is waiting for capacity. Later callers queue behind it, however small their
-        requests."""
-        self._capacity_waiters = trio.lowlevel.ParkingLot()
 
     @property
     def id(self) -> int:
         """The session id, or 0 before the session is registered."""
         return self._registration.id if self._registration else 0
+
+    @property
+    def is_idle(self) -> bool:
+        return not (self._queue or self._window_bytes)
 
     def resume(self, session: int) -> None:
         """Resume a registered session whose first command may have been sent, but has no result.
@@ -159,54 +176,36 @@ class Session:
         self._registration, self.cluster_id = None, 0
         self._pipeline.expire_sessions(*OTHER_HISTORY)
 
-    def has_capacity(self, size: int) -> bool:
-        """True if a request of `size` bytes can be sent without waiting for other results."""
-        return self._registration is None or self._has_capacity(
-            self._registration, size + COMMAND_BYTES_OVERHEAD
-        )
+    def begin(
+        self, kind: Kind, request: bytes, deadline: float, finish: Callable[[Result], None]
+    ) -> Callable[[], None]:
+        """Start one command, with a `deadline` on Trio's clock. `request` is the serialized etcd request.
+
+        `finish` is called once, with a result whose outcome is DEFINITE (its code is the server's response),
+        NOT_DONE (certainly no effect) or UNKNOWN. Ignore its session and sequence fields. The returned
+        function withdraws the command: an unsent one is then never sent, and `finish` is not called.
+        """
+        command = _Command(self, kind, request, deadline, finish)
+        if len(request) > self._pipeline.limits.request_bytes_max:
+            finish(_not_done(*errors.REQUEST_TOO_LARGE))
+        else:
+            self._queue[command] = None
+            self._pipeline.gather(self, 1, command.size, deadline)
+        return command.withdraw
 
     async def execute(self, kind: Kind, request: bytes, deadline: float) -> Result:
-        """Execute one command, with a `deadline` on Trio's clock. `request` is the serialized etcd request.
+        """Like `begin`, but return the result. Raises only `trio.Cancelled`, which withdraws the command."""
+        result: Result = await result_of(partial(self.begin, kind, request, deadline))
+        return result
 
-        The result's outcome is DEFINITE (its code is the server's response), NOT_DONE (certainly no effect)
-        or UNKNOWN. Ignore its session and sequence fields. Raises only `trio.Cancelled`; an unsent command is
-        then never sent, and the outcome of a sent one is unknown.
-        """
-        if len(request) > self._pipeline.limits.request_bytes_max:
-            return _not_done(*errors.REQUEST_TOO_LARGE)
-        size = len(request) + COMMAND_BYTES_OVERHEAD
-        for _ in range(self._limits.registrations_max):
-            registration = self._registration or await self._ensure_registered(deadline)
-            if isinstance(registration, Result):
-                return registration
-            if deadline <= trio.current_time():
-                return _not_done(*errors.TIMEOUT)
-            if not self._has_capacity(registration, size) and (
-                refusal := await self._enter_window(registration, size, deadline)
-            ):
-                return refusal
-            if registration is not self._registration:
-                continue  # it ended while this caller was waiting
-            result: Result = await result_of(partial(self._begin, registration, kind, request, deadline))
-            if result.outcome != Outcome.SESSION_EXPIRED:
-                return result
-        return _not_done(errors.UNAVAILABLE, "clientctl: the session expired repeatedly")
-
-    def begin_all(self, commands: Sequence[NewCommand]) -> list[Callable[[], None]]:
-        """Start as many commands as there is capacity for, in order, and send them as a batch.
-
-        A pipeline task calls each command's callback once, with its result. If the outcome is
-        SESSION_EXPIRED, the caller should retry with `execute`. Returns one function per started command that
-        withdraws it, after which its callback is not called.
-        """
-        registration = self._registration
-        if registration is None:
-            return []
+    def begin_all(self, commands: Sequence[NewCommand]) -> int:
+        """Start as many commands as need not wait for capacity, in order, and return their number."""
         bytes_max = self._pipeline.limits.request_bytes_max
         sizes = list(takewhile(bytes_max.__ge__, [len(request) for _, request, _, _ in commands]))
-        count = how_many_fit(sizes, partial(self._has_capacity, registration))
-        numbers = self._submit(registration, commands[:count]) if count else ()
-        return [partial(self._withdraw, registration, number) for number in numbers]
+        queued, queued_bytes = len(self._queue), self._pipeline.queued_bytes
+        count = how_many_fit(sizes, lambda size, count: self._fits(size + queued_bytes, count + queued))
+        self._enqueue([_Command(self, *command) for command in commands[:count]])
+        return count
 
     async def close(self, deadline: float) -> None:
         """Close the session on the server, so that it can be dropped right away.
@@ -214,76 +213,82 @@ class Session:
         If the server does not answer by `deadline`, the session is left to expire.
         """
         with trio.CancelScope(deadline=deadline):
-            if self._attempt is not None:
-                await self._attempt.done.wait()
+            if self._registered is not None:
+                await self._registered.wait()
         registration, self._registration = self._registration, None
         if registration is not None and self._pipeline.refusal is None:
-            await result_of(partial(self._begin, registration, Kind.CLOSE, b"", deadline))
+            await result_of(partial(self._begin_closing, registration, deadline))
 
-    def _begin(
-        self,
-        registration: _Registration,
-        kind: Kind,
-        request: bytes,
-        deadline: float,
-        finish: Callable[[Result], None],
+    def _begin_closing(
+        self, registration: _Registration, deadline: float, finish: Callable[[Result], None]
     ) -> Callable[[], None]:
-        (number,) = self._submit(registration, [(kind, request, deadline, finish)])
-        return partial(self._withdraw, registration, number)
+        command = _Command(self, Kind.CLOSE, b"", deadline, finish)
+        command.expired_sessions = self._limits.registrations_max  # no new session is needed to close it
+        self._submit(registration, [command])
+        return command.withdraw
 
-    def _submit(self, registration: _Registration, commands: Sequence[NewCommand]) -> range:
-        """Number the commands, add them to the pipeline, and return their numbers."""
-        kinds, requests, deadlines, callbacks = zip(*commands, strict=True)
-        sizes = [len(request) + COMMAND_BYTES_OVERHEAD for request in requests]
-        self._window_bytes += sum(sizes)
-        numbers = registration.numbering.take(list(zip(callbacks, sizes, strict=True)))
-        first_outstanding = registration.numbering.first_outstanding
-        waiting = list(zip(numbers, kinds, requests, deadlines, strict=True))
-        self._pipeline.take(registration.id, first_outstanding, waiting, registration.finish, 0, self._user)
-        return numbers
+    # The queue
 
-    def _withdraw(self, registration: _Registration, number: int) -> None:
-        self._pipeline.withdraw(registration.id, number)
-        ((_, size),) = registration.numbering.settle([number])
-        self._window_bytes -= size
-        self._capacity_waiters.unpark()
+    def _enqueue(self, commands: list[_Command], *, first: bool = False) -> None:
+        if commands:
+            added = dict.fromkeys(commands)
+            if first:
+                self._queue = added | self._queue
+            else:
+                self._queue |= added
+            size, deadline = sum([it.size for it in commands]), min([it.deadline for it in commands])
+            self._pipeline.gather(self, len(commands), size, deadline)
 
-    def _finish(self, registration: _Registration, ended: Results) -> None:
-        results = each_of(ended)
-        waiters = registration.numbering.settle([result.sequence for result in results])
-        self._window_bytes -= sum([size for _, size in waiters])
-        if self._registration is registration and _EXPIRED in [result.outcome for result in results]:
-            self._registration = None
-        for (finish, _), result in zip(waiters, results, strict=True):
-            finish(result)
-        self._capacity_waiters.unpark()
+    def _dequeue(self, commands: list[_Command]) -> list[_Command]:
+        if len(commands) == len(self._queue):
+            self._queue = {}
+        else:
+            for command in commands:
+                del self._queue[command]
+        self._pipeline.dequeued(len(commands), sum([it.size for it in commands]))
+        return commands
+
+    def fill(self, now: float) -> bool:
+        if self._pipeline.refusal is not None:
+            self.end_all(*self._pipeline.refusal)
+        if self._registration is None:
+            self._register(now)
+            return bool(self._queue)
+        fitting: list[_Command] = []
+        late: list[_Command] = []
+        size = 0
+        for command in self._queue:
+            if command.deadline <= now:
+                late.append(command)
+            elif self._fits(size := size + command.size, len(fitting) + 1):
+                fitting.append(command)
+            else:
+                break  # later ones wait too, so that small requests cannot starve a large one
+        if fitting:
+            self._submit(self._registration, self._dequeue(fitting))
+        self._end(late, _TIMED_OUT)
+        return bool(self._queue)
+
+    def expire(self, now: float) -> float:
+        self._end([command for command in self._queue if command.deadline <= now], _TIMED_OUT)
+        return min([math.inf, *[command.deadline for command in self._queue]])
+
+    def end_all(self, code: int, text: str) -> None:
+        self._end(list(self._queue), _not_done(code, text))
+
+    def _end(self, commands: list[_Command], result: Result) -> None:
+        for command in commands:
+            if command in self._queue:  # an earlier callback may have withdrawn it
+                self._dequeue([command])
+                command.finish(result)
 
     # The window
 
-    async def _enter_window(self, registration: _Registration, size: int, deadline: float) -> Result | None:
-        """Wait until both the window and the pipeline have capacity for `size` bytes.
-
-        Callers are admitted in order of arrival, so that small requests cannot starve a large one. Returns
-        None on success, or the command's failure result on timeout or shutdown.
-        """
-        with trio.CancelScope(deadline=deadline) as timeout:
-            async with self._admission_lock:
-                while self._pipeline.refusal is None and not self._fits(registration, size):
-                    if self._pipeline.has_capacity(size):
-                        await self._capacity_waiters.park()
-                    else:
-                        await self._pipeline.wait_for_capacity(size)
-        if self._pipeline.refusal is not None:
-            return _not_done(*self._pipeline.refusal)
-        return _not_done(*errors.TIMEOUT) if timeout.cancelled_caught else None
-
-    def _has_capacity(self, registration: _Registration, size: int, count: int = 1) -> bool:
-        return not self._admission_lock.locked() and self._fits(registration, size, count)
-
-    def _fits(self, registration: _Registration, size: int, count: int = 1) -> bool:
+    def _fits(self, size: int, count: int) -> bool:
         limits = self._limits
         return (
-            len(registration.numbering) + count <= limits.window_operations_max
+            self._registration is not None
+            and len(self._registration.numbering) + count <= limits.window_operations_max
             and (
                 (count == 1 and self._window_bytes == 0)
                 or self._window_bytes + size <= limits.window_bytes_max
@@ -291,51 +296,69 @@ class Session:
             and self._pipeline.has_capacity(size, count)
         )
 
+    def _submit(self, registration: _Registration, commands: list[_Command]) -> None:
+        """Number the commands, and add them to the pipeline."""
+        numbered = []
+        for command, number in zip(commands, registration.numbering.take(commands), strict=True):
+            command.registration, command.number = registration, number
+            self._window_bytes += command.size
+            numbered.append((number, command.kind, command.request, command.deadline))
+        first_outstanding = registration.numbering.first_outstanding
+        self._pipeline.take(registration.id, first_outstanding, numbered, registration.finish, 0, self._user)
+
+    def _withdraw(self, command: _Command) -> None:
+        if (registration := command.registration) is not None:
+            self._settle(registration, [command.number])
+            self._pipeline.withdraw(registration.id, command.number)
+        elif command in self._queue:
+            self._dequeue([command])
+
+    def _settle(self, registration: _Registration, numbers: list[int]) -> list[_Command]:
+        commands = registration.numbering.settle(numbers)
+        for command in commands:
+            command.registration = None
+            self._window_bytes -= command.size
+        return commands
+
+    def _finish(self, registration: _Registration, ended: Results) -> None:
+        results = each_of(ended)
+        commands = self._settle(registration, [result.sequence for result in results])
+        retries = []
+        for command, result in zip(commands, results, strict=True):
+            if result.outcome != _EXPIRED:
+                command.finish(result)
+                continue
+            if self._registration is registration:
+                self._registration = None
+            command.expired_sessions += 1
+            if command.expired_sessions < self._limits.registrations_max:
+                retries.append(command)
+            else:
+                command.finish(_not_done(errors.UNAVAILABLE, "clientctl: the session expired repeatedly"))
+        self._enqueue(retries, first=True)
+
     # Registering
 
-    async def _ensure_registered(self, deadline: float) -> _Registration | Result:
-        """Return the current registration, registering first if necessary. On failure, return the command's
-        result instead."""
-        with trio.CancelScope(deadline=deadline):
-            while (current := self._registration) is None:
-                attempt = await self._join_attempt(deadline)
-                await attempt.done.wait()
-                if attempt.failure is not None and not _timed_out(attempt.failure):
-                    return attempt.failure
-            return current
-        return _not_done(*errors.TIMEOUT)
-
-    async def _join_attempt(self, deadline: float) -> _Attempt:
-        """Return the registration attempt in flight, or start one once the pipeline has capacity.
-
-        An attempt continues if the caller that started it gives up, because others may be waiting for it.
-        Only its timeout derives from that caller's `deadline`.
-        """
-        await self._pipeline.wait_for_capacity(COMMAND_BYTES_OVERHEAD)
-        if self._attempt is None:
-            self._attempt = attempt = _Attempt()
-            left_s = max(deadline - trio.current_time(), self._limits.registration_timeout_min_s)
-            ends_at = trio.current_time() + min(left_s, self._limits.registration_timeout_max_s)
-            if self._pipeline.refusal is None:
-                self._pipeline.register(ends_at, self._finish_registration, self._user)
-            else:
-                self._attempt = None
-                attempt.failure = _not_done(*self._pipeline.refusal)
-                attempt.done.set()
-            return attempt
-        return self._attempt
+    def _register(self, now: float) -> None:
+        """Start a registration for all queued commands, unless one is in flight. Its timeout derives from the
+        first command's deadline, but it continues if that command is withdrawn."""
+        if self._queue and self._registered is None and self._pipeline.has_capacity(COMMAND_BYTES_OVERHEAD):
+            self._registered = trio.Event()
+            left_s = max(next(iter(self._queue)).deadline - now, self._limits.registration_timeout_min_s)
+            ends_at = now + min(left_s, self._limits.registration_timeout_max_s)
+            self._pipeline.register(ends_at, self._finish_registration, self._user)
 
     def _finish_registration(self, result: Result) -> None:
-        attempt, self._attempt = self._attempt, None
-        assert attempt is not None, "no registration is in flight"
+        assert self._registered is not None, "no registration is in flight"
+        self._registered.set()
+        self._registered = None
         if result.outcome == Outcome.DEFINITE and result.code == errors.OK:
             registered = Registered.FromString(result.body)
             self._registration = _Registration(registered.session, self._finish)
             self.cluster_id = registered.cluster_id
-        else:
+        elif (result.code, result.text) != errors.TIMEOUT:  # after a timeout, `fill` tries again
             # Even if the registration's own outcome is unknown, the commands that need it were never sent.
-            attempt.failure = _not_done(result.code or errors.UNAVAILABLE, result.text)
-        attempt.done.set()
+            self.end_all(result.code or errors.UNAVAILABLE, result.text)
 
 
 def how_many_fit(sizes: Sequence[int], has_capacity: Callable[[int, int], bool]) -> int:
@@ -350,10 +373,8 @@ def how_many_fit(sizes: Sequence[int], has_capacity: Callable[[int, int], bool])
     return count
 
 
-def _timed_out(result: Result) -> bool:
-    """True if a registration attempt timed out. Callers with later deadlines then retry."""
-    return (result.code, result.text) == errors.TIMEOUT
-
-
 def _not_done(code: int, text: str) -> Result:
     return Result(code=code, text=text, outcome=Outcome.NOT_DONE)
+
+
+_TIMED_OUT: Final = _not_done(*errors.TIMEOUT)

@@ -1,8 +1,10 @@
-"""A minimal future for Trio: one value for one waiting task."""
+"""Ways for one Trio task to wait for one value from a callback."""
 
 import math
-from typing import Generic, TypeVar
+from collections.abc import Callable
+from typing import Generic, TypeVar, cast
 
+import outcome
 import trio
 
 T = TypeVar("T")
@@ -27,3 +29,32 @@ class Future(Generic[T]):
         with trio.move_on_at(deadline):
             await self._arrived.wait()
         return self.value
+
+
+async def result_of(begin: Callable[[Callable[[T], None]], Callable[[], None]]) -> T:
+    """Start a callback-based operation, and wait for its result.
+
+    `begin` receives the callback, and returns a function that withdraws the operation. That function is
+    called if the waiting task is cancelled.
+    """
+    task = trio.lowlevel.current_task()
+    is_waiting = False
+    results: list[T] = []
+
+    def finish(result: T) -> None:
+        if is_waiting:
+            trio.lowlevel.reschedule(task, outcome.Value(result))
+        else:
+            results.append(result)
+
+    withdraw = begin(finish)
+    if results:  # it failed inside `begin`, because its deadline had passed
+        await trio.lowlevel.cancel_shielded_checkpoint()
+        return results[0]
+    is_waiting = True
+
+    def abort(_: object) -> trio.lowlevel.Abort:
+        withdraw()
+        return trio.lowlevel.Abort.SUCCEEDED
+
+    return cast(T, await trio.lowlevel.wait_task_rescheduled(abort))

@@ -10,9 +10,9 @@ from typing import Final, Protocol
 
 import trio
 
+from raftd.shared.limits import POLL_S
 from raftd.shared.tasks.interrupts import uninterrupted
 
-_LATER_S: Final = 0.02
 _SOCKETS_PER_ROUND: Final = 256
 """After this many sockets, other tasks get to run."""
 
@@ -126,14 +126,14 @@ class Poller:
             trio.lowlevel.reschedule(idle)
 
     def call_later(self, function: Callable[[], None]) -> None:
-        """Call a function within `_LATER_S`. Repeated requests are coalesced."""
+        """Call a function within `POLL_S`. Repeated requests are coalesced."""
         self._due_later.add(function)
         self._later.set()
 
     async def _call_late(self) -> None:
         while True:
             await self._later.wait()
-            await trio.sleep(_LATER_S)
+            await trio.sleep(POLL_S)
             self._later = trio.Event()
             due, self._due_later = self._due_later, set()
             for function in due:

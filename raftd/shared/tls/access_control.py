@@ -13,6 +13,7 @@ from typing import Final
 
 from raftd.shared import errors
 from raftd.shared.errors import NOT_DONE_OUTCOME, Status
+from raftd.shared.limits import CACHE_ENTRIES
 from raftd.shared.log import get_logger
 from raftd.shared.tls.etcd_peers import PeerRules
 from raftd.shared.tls.identity import (
@@ -24,7 +25,7 @@ from raftd.shared.tls.identity import (
     Role,
     claimed_client,
 )
-from raftd.shared.tls.limits import CERTIFICATE_CACHE_SIZE, RECONNECT_BEFORE_EXPIRY_S
+from raftd.shared.tls.limits import RECONNECT_BEFORE_EXPIRY_S
 from raftd.shared.tls.loader import (
     Serial,
     common_name_of,
@@ -83,7 +84,7 @@ class Guard:
         self._peer_rules = None if self._needs_identity else peer_rules
         unnamed = Role.ETCD_CLIENT if self._peer_rules is None else Role.NODE
         read = partial(_read, needs_identity=self._needs_identity, names_users=names_users, unnamed=unnamed)
-        self._read = lru_cache(CERTIFICATE_CACHE_SIZE)(read)
+        self._read = lru_cache(CACHE_ENTRIES)(read)
         self._cluster = cluster
         self._listener = listener
         self._roles = frozenset(roles)

@@ -12,14 +12,3 @@ one."""
 RENEWAL_DUE: Final = 1 / 3
 """A certificate with less than this fraction of its lifetime left triggers a warning, and is renewed by
 `clientctl certs renew`."""
-
-EXPIRY_REPEAT_S: Final = 3600.0
-"""The interval between warnings about the same certificate."""
-
-REFUSAL_LINES: Final = 20
-REFUSAL_WINDOW_S: Final = 10.0
-"""At most this many distinct refusals are logged per window, and the rest are only counted, so that
-unauthorized clients cannot flood the log."""
-
-CERTIFICATE_CACHE_SIZE: Final = 1024
-"""The size of the cache of parsed client certificates."""

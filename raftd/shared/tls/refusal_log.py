@@ -2,8 +2,8 @@
 
 import time
 
+from raftd.shared.limits import LOG_LINES, SLOW_INTERVAL_S
 from raftd.shared.log import get_logger
-from raftd.shared.tls.limits import REFUSAL_LINES, REFUSAL_WINDOW_S
 
 log = get_logger()
 
@@ -21,11 +21,11 @@ class RefusalLog:
     def report(self, event: str, **fields: object) -> None:
         self.count += 1
         now = time.monotonic()
-        if now - self._window_began_s >= REFUSAL_WINDOW_S:
+        if now - self._window_began_s >= SLOW_INTERVAL_S:
             self._window_began_s = now
             self._logged.clear()
         line = repr((event, fields))
-        if line in self._logged or len(self._logged) >= REFUSAL_LINES:
+        if line in self._logged or len(self._logged) >= LOG_LINES:
             self._suppressed += 1
             return
         self._logged.add(line)

@@ -11,10 +11,11 @@ from pathlib import Path
 
 import trio
 
+from raftd.shared.limits import REMINDER_S
 from raftd.shared.log import get_logger
 from raftd.shared.tls.credentials import TlsCredentials
 from raftd.shared.tls.identity import Identity
-from raftd.shared.tls.limits import CERTIFICATES_POLL_S, EXPIRY_REPEAT_S, RENEWAL_DUE
+from raftd.shared.tls.limits import CERTIFICATES_POLL_S, RENEWAL_DUE
 from raftd.shared.tls.loader import CertificateRefused, Material, NotValidYet, Usage, as_text, load
 from raftd.shared.tls.options import CertificateFiles
 from raftd.shared.tls.steady_clock import SteadyWallClock
@@ -128,7 +129,7 @@ class Certificates:
         return ""
 
     def _warn(self) -> None:
-        if (warning := self.warning) and trio.current_time() - self._warned_at_s >= EXPIRY_REPEAT_S:
+        if (warning := self.warning) and trio.current_time() - self._warned_at_s >= REMINDER_S:
             self._warned_at_s = trio.current_time()
             log.warning("certificates need renewal", reason=warning)
 

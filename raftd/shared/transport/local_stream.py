@@ -1,47 +1,62 @@
-"""A message stream between a client and a handler in the same process, without a socket or a task."""
+"""A message stream between a client and a handler in the same process, without a socket."""
 
 from collections.abc import Sequence
 
-from raftd.shared.errors import CANCELLED, Status
+import trio
+
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.http2.flow_control import Stream
 from raftd.shared.tasks.polling import Poller
-from raftd.shared.transport.call import Call, LogFailure
+from raftd.shared.transport.call import Call, client_left
 from raftd.shared.transport.http2_stream import StreamMessages
-from raftd.shared.transport.service import Handler, Method
+from raftd.shared.transport.local_calls import log_unexpected
+from raftd.shared.transport.service import Handler, Method, in_task
 from raftd.shared.transport.stream import StreamEnded
 
 
 class LocalStream(StreamMessages):
-    """The client's end. `serve` must be running.
+    """The client's end, as an asynchronous context manager. `handler` serves it, in a task of `nursery`.
 
     A message is delivered before `offer` returns. If its receiver responds at once, the response is deferred
     to the end of the event loop's turn, so that neither end is reentered.
     """
 
-    def __init__(self, method: Method, log_failure: LogFailure) -> None:
+    def __init__(self, method: Method, handler: Handler, nursery: trio.Nursery) -> None:
         super().__init__(method.encode_request, method.decode_reply)
         self.metadata: dict[str, str] = {}
         self.is_delivering = False
-        self._call = Call(method, (), None, "local")
-        self._call.log_failure = log_failure
+        self._call = _LocalCall(method, handler, nursery, self)
         requests, replies = _Direction(self, self, self._call), _Direction(self, self._call, self)
         requests.opposite, replies.opposite = replies, requests
         self.carry(requests, Stream(0, 0))
         self._call.carry(replies, Stream(0, 0))
 
-    async def serve(self, handler: Handler) -> None:
-        """Run the handler until it ends or `close` is called."""
-        await self._call.answer(handler, None)
-        self._call.over()
-        self.over()
+    async def __aenter__(self) -> "LocalStream":
+        self._call.execute()
+        return self
 
-    def close(self) -> None:
-        """Cancel the handler."""
-        self._call.end(Status(CANCELLED, "the client has left"))
+    async def __aexit__(self, *_: object) -> None:
+        self._call.end(client_left())
 
     def _end(self) -> Exception:
         return self._call.status or StreamEnded()
+
+
+class _LocalCall(Call):
+    """The handler's end."""
+
+    def __init__(self, method: Method, handler: Handler, nursery: trio.Nursery, client: LocalStream) -> None:
+        super().__init__(method, in_task(handler), (), "local")
+        self.log_failure = log_unexpected
+        self._tasks = nursery
+        self._client = client
+
+    def _conclude(self) -> None:
+        self.over()
+        self._client.over()
+
+    def _nursery(self) -> trio.Nursery:
+        return self._tasks
 
 
 class _Direction:

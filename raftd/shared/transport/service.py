@@ -5,30 +5,20 @@ A program builds one `Service` per descriptor; `raftd.shared.transport.server.gr
 
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from dataclasses import dataclass
-from functools import cache
+from functools import cache, partial
 from typing import Any
 
 from google.protobuf.descriptor import MethodDescriptor, ServiceDescriptor
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
+from raftd.shared.errors import UNIMPLEMENTED, Status
 from raftd.shared.http2.chunks import Chunks, Serialized
+from raftd.shared.transport.call import Call, Start
 
 Handler = Callable[..., Awaitable[Any]]
 """`async (request, call) -> response` for unary methods, `async (request, call) -> None` for server streams,
 `async (call) -> response` for client streams and `async (call) -> None` for bidirectional ones."""
-
-
-Start = Callable[[Any, Any], bool]
-"""A fast-path handler, `(request, call) -> bool`, which runs without a task.
-
-For a unary method, it returns True if it accepts the call, and must then arrange for `call.finish` to be
-called once. Otherwise the normal handler runs.
-
-For a bidirectional method, it is offered each message that arrives alone, and replies with
-`call.answer_message`. If more arrives before that, or the requests end, the normal handler runs and receives
-all unanswered messages.
-"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,12 +37,15 @@ class Method:
     """True if either side streams."""
     name: str = ""
     """The last part of the path, such as Put."""
+    is_long: bool = False
+    """True for a stream, and for a call that waits for a lock or an election."""
 
     @classmethod
     def of(cls, descriptor: MethodDescriptor, *, raw: bool) -> "Method":
         """Build a method from its descriptor. With `raw`, requests and replies are serialized bytes instead
         of message objects."""
         request, reply = GetMessageClass(descriptor.input_type), GetMessageClass(descriptor.output_type)
+        is_stream = descriptor.client_streaming or descriptor.server_streaming
         return cls(
             path_of(descriptor),
             descriptor.client_streaming,
@@ -61,8 +54,9 @@ class Method:
             _as_is if raw else request.FromString,
             _as_is if raw else _encoder(reply),
             _as_is if raw else reply.FromString,
-            descriptor.client_streaming or descriptor.server_streaming,
+            is_stream,
             descriptor.name,
+            is_stream or descriptor.name in ("Lock", "Campaign"),
         )
 
     @classmethod
@@ -70,12 +64,17 @@ class Method:
         """Return a method known only by its path, which is called with serialized bytes."""
         return cls(path, True, True, _as_is, _as_is, _as_is, _as_is, True)
 
+    @classmethod
+    def unary(cls, path: str) -> "Method":
+        """Like `unknown`, for one request and one reply."""
+        return cls(path, False, False, _as_is, _as_is, _as_is, _as_is)
+
 
 class Service:
-    """A service's descriptor and the handlers of its methods, by name.
+    """A service's descriptor, and the one implementation of each of its methods, by name.
 
-    Methods without a handler return UNIMPLEMENTED. Methods named in `raw` take and return serialized bytes.
-    Those in `starts` try the fast path first.
+    The frequent calls are in `starts`, and need no task. Each of the `handlers` runs in a task. Other methods
+    return UNIMPLEMENTED. Methods named in `raw` take and return serialized bytes.
     """
 
     def __init__(
@@ -85,16 +84,39 @@ class Service:
         raw: Collection[str] = (),
         starts: Mapping[str, Start] | None = None,
     ) -> None:
-        names = {method.name for method in descriptor.methods}
-        assert names.issuperset(handlers), f"{descriptor.full_name} has no {set(handlers) - names}"
-        assert set(starts or {}).issubset(handlers), "a fast path needs a normal handler too"
-        assert names.issuperset(raw), f"{descriptor.full_name} has no {set(raw) - names}"
+        assert not handlers.keys() & (starts or {}).keys(), "a method has one implementation"
+        starts = {name: in_task(handler) for name, handler in handlers.items()} | dict(starts or {})
+        unknown = {*starts, *raw}.difference(descriptor.methods_by_name)
+        assert not unknown, f"{descriptor.full_name} has no {unknown}"
+        self._descriptor = descriptor
+        self._raw = raw
         self.name = descriptor.full_name
-        self.starts = dict(starts or {})
-        self.methods = {
-            method.name: (_method_of(method, method.name in raw), handlers.get(method.name))
+        self.methods: dict[str, tuple[Method, Start]] = {
+            method.name: (_method_of(method, method.name in raw), starts.get(method.name, unimplemented))
             for method in descriptor.methods
         }
+
+    def wrapped(self, wrap: Callable[[Method, Start], Start]) -> "Service":
+        """Return a copy in which each implementation is replaced by what `wrap` returns for it."""
+        starts = {
+            name: wrap(method, start)
+            for name, (method, start) in self.methods.items()
+            if start is not unimplemented
+        }
+        return Service(self._descriptor, {}, self._raw, starts)
+
+
+def in_task(handler: Handler) -> Start:
+    """Return an implementation that runs `handler` in a task."""
+    return partial(_spawn, handler)
+
+
+def unimplemented(request: Any, call: Call) -> None:
+    raise Status(UNIMPLEMENTED, f"{call.method.path} is not implemented")
+
+
+def _spawn(handler: Handler, request: Any, call: Call) -> None:
+    call.spawn(partial(handler, call) if call.method.client_streaming else partial(handler, request, call))
 
 
 @cache

@@ -4,10 +4,13 @@
 kernel does not accept at once, and ends when that has been sent.
 """
 
+import math
 import socket
 import ssl
 from collections import deque
 from collections.abc import Callable
+from struct import Struct
+from struct import error as StructError
 from typing import Final
 
 import trio
@@ -24,6 +27,8 @@ dozens of a busy proxy's rounds."""
 _RECORD_BYTES: Final = 16 * 1024
 """The most that one TLS read returns; after a full record there may be more."""
 _WOULD_BLOCK: Final = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
+_TCP_INFO: Final = Struct("120xQ16xI")
+"""Two fields of Linux's `tcp_info`: the bytes acknowledged so far, and those that have not been sent yet."""
 
 
 class Socket:
@@ -47,6 +52,9 @@ class Socket:
         self._poller = Poller.get()
         self._take: Callable[[bytes], None] | None = None
         self._round_bytes = _READ_BYTES
+        self._progress_at = -math.inf
+        self._backlog_from = math.inf
+        """The bytes that were acknowledged at the last call of `progress_at`, if others were waiting."""
         self.failure: OSError | None = None
         """The error that ended reception; None after an orderly close."""
 
@@ -126,8 +134,25 @@ class Socket:
             self._wants_writable = True
             self._start_to_flush()
 
+    def progress_at(self) -> float:
+        """Return the last time, on Trio's clock, at which a backlog of output began or was seen to shrink.
+
+        The kernel buffers megabytes, which a slow link takes minutes to drain, so this samples its counters.
+        Output that has not had to wait does not count: the kernel of a hung process acknowledges that too.
+        """
+        try:
+            info = self._socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
+            acknowledged_bytes, unsent_bytes = _TCP_INFO.unpack(info)
+        except (AttributeError, OSError, StructError):
+            return self._progress_at  # not TCP, or not Linux
+        if acknowledged_bytes > self._backlog_from:
+            self._progress_at = trio.current_time()
+        self._backlog_from = acknowledged_bytes if unsent_bytes else math.inf
+        return self._progress_at
+
     def _start_to_flush(self) -> None:
         if not self._is_flushing:
+            self._progress_at = trio.current_time()
             self._is_flushing = True
             trio.lowlevel.spawn_system_task(self._flush)
 
@@ -169,6 +194,7 @@ class Socket:
             while self._unsent or self._wants_writable:
                 await trio.lowlevel.wait_writable(self._socket)
                 self._wants_writable = False
+                self._progress_at = trio.current_time()
                 self._write_unsent()
                 self._on_writable()
             if self._ends_sending:

@@ -8,7 +8,6 @@ from functools import wraps
 from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar, cast
 
 from raftd.shared.errors import Status
-from raftd.shared.usage.client import Client
 
 _P = ParamSpec("_P")
 
@@ -75,14 +74,11 @@ class MessageStream(Protocol):
 
 
 class ServedStream(MessageStream, Protocol):
-    """The server's end of a stream. For `user`, `client` and `permissions_changed`, see `Call`."""
+    """The server's end of a stream. For `user`, `ticket` and `permissions_changed`, see `Call`."""
 
     user: str
-    client: Client
+    ticket: Any
     permissions_changed: Callable[[], None] | None
-
-    def refused(self, operation: str, request: bytes, status: Status) -> None:
-        """Count and audit a request that was refused without ending the stream."""
 
     def fail(self, error: Exception) -> None:
         """End the call with `status_of(error)`."""

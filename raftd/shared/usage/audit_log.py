@@ -11,12 +11,12 @@ from typing import Any, Final, NamedTuple
 
 import trio
 
-from raftd.shared import errors
+from raftd.shared import budgets, errors
 from raftd.shared.errors import Status
+from raftd.shared.limits import POLL_S, SHUTDOWN_STEP_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import auth_pb2, rpc_pb2
-from raftd.shared.usage import limits
-from raftd.shared.usage.operations import Keys, as_text, keys_of, parsed
+from raftd.shared.usage.operations import LOGGED_BYTES, Keys, as_text, keys_of, parsed
 
 log = get_logger()
 
@@ -70,7 +70,7 @@ class AuditLog:
 
     def add(self, caller: Caller, operation: str, request: bytes, answer: bytes | Status) -> None:
         """Record a request with its serialized reply or its error."""
-        if self._queued_bytes > limits.AUDIT_QUEUE_BYTES:
+        if self._queued_bytes > 2 * budgets.CACHE_BYTES:
             self.dropped += 1
             return
         if isinstance(answer, bytes):
@@ -84,7 +84,7 @@ class AuditLog:
         try:
             while True:
                 await self._arrived.wait()
-                await trio.sleep(limits.AUDIT_FLUSH_S)
+                await trio.sleep(POLL_S)
                 await self._flush()
         finally:
             await self._flush()
@@ -132,7 +132,7 @@ async def _limit_after_cancellation(writing: trio.CancelScope, finished: trio.Ev
     try:
         await finished.wait()
     finally:
-        writing.relative_deadline = limits.AUDIT_CLOSE_S
+        writing.relative_deadline = SHUTDOWN_STEP_S
 
 
 def open_privately(path: str | Path, flags: int) -> int:
@@ -190,7 +190,7 @@ def _subjects(operation: str, request: Any, reply: Any) -> dict[str, Any]:
     found: dict[str, Any] = {}
     for field, name in (("name", "name"), ("user", "name"), ("role", "role")):
         if isinstance(value := getattr(request, field, None), str):
-            found[name] = value[: limits.NAME_CHARACTERS]
+            found[name] = value[:LOGGED_BYTES]
     if number := getattr(reply, "ID", 0) or getattr(request, "ID", 0) or getattr(request, "targetID", 0):
         found["lease" if operation.startswith("Lease") else "member"] = _hex(number)
     if urls := getattr(request, "peerURLs", ()):

@@ -2,13 +2,7 @@
 
 import math
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Final
-
-from raftd.shared import errors
-from raftd.shared.errors import Status
-
-if TYPE_CHECKING:
-    from raftd.shared.usage.registry import Clients
+from typing import Final
 
 USER: Final = "user "
 CERTIFICATE: Final = "certificate "
@@ -20,11 +14,10 @@ HOST: Final = "host "
 
 class Client:
     """A user, else a certificate, else a connection. The counters are plain integers, because every call
-    updates them. `registry` is None for the server's own calls."""
+    updates them."""
 
-    def __init__(self, name: str, registry: "Clients | None" = None) -> None:
+    def __init__(self, name: str) -> None:
         self.name = name
-        self.registry = registry
         self.address = ""
         """Where it last called from."""
         self.is_proxy = name.startswith(PROXY)
@@ -32,6 +25,7 @@ class Client:
         self.in_flight = 0
         """Unary calls and operations of session streams, including queued ones."""
         self.queued_bytes = 0
+        self.unsent_bytes = 0
         self.streams = 0
         self.watches = 0
         self.watched_keys: dict[object, Callable[[], Iterable[bytes]]] = {}
@@ -54,18 +48,10 @@ class Client:
         """Start a new window of the counters. Return False if the client can be forgotten."""
         self.previous = (self.calls, self.received_bytes, self.sent_bytes, self.refusals)
         self.calls = self.received_bytes = self.sent_bytes = self.refusals = 0
-        return bool(any(self.previous) or self.in_flight or self.streams)
+        return bool(any(self.previous) or self.in_flight or self.streams or self.unsent_bytes)
 
 
 NOBODY: Final = Client("this server")
-
-
-def limit_reached(limit: str) -> Status:
-    """Return the error for a client that is above its share of a limit. It begins with etcd's text."""
-    code, text = errors.TOO_MANY_REQUESTS
-    return Status(
-        code, f"{text}: this client holds too much of the limit of {limit}", errors.NOT_DONE_OUTCOME
-    )
 
 
 def address_of(peer: str) -> str:

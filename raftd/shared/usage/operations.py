@@ -8,7 +8,10 @@ from google.protobuf.message_factory import GetMessageClass
 from raftd.shared.etcd.transactions import is_read_only
 from raftd.shared.pb import auth_pb2, election_pb2, keys_pb2, lock_pb2, rpc_pb2
 from raftd.shared.session.kinds import Kind
-from raftd.shared.usage import limits
+
+LOGGED_BYTES: Final = 200
+"""Names, keys and prefixes are cut to this length."""
+PREFIX_DEPTH: Final = 3
 
 OF_KIND: Final[dict[int, str]] = {
     Kind.PUT: "Put",
@@ -102,9 +105,9 @@ def is_read(operation: str, request: bytes) -> bool:
 
 def prefix_of(key: bytes) -> bytes:
     """Return the folder under which a key is counted; the key itself if it is in none."""
-    key = key[: limits.PREFIX_BYTES]
+    key = key[:LOGGED_BYTES]
     end = 0
-    for _ in range(limits.PREFIX_DEPTH):
+    for _ in range(PREFIX_DEPTH):
         end = key.find(b"/", max(end, 1)) + 1 or end
     return key[:end] or key
 
@@ -117,4 +120,4 @@ def as_text(key: bytes) -> str:
 def logged_range(keys: Keys | None) -> dict[str, str]:
     """Return the fields for a key or range in the server's log, shortened if they are long."""
     fields = {} if keys is None else {"key": keys.key, "range_end": keys.range_end}
-    return {name: as_text(key[: limits.LOGGED_KEY_BYTES]) for name, key in fields.items() if key}
+    return {name: as_text(key[:LOGGED_BYTES]) for name, key in fields.items() if key}

@@ -1,9 +1,14 @@
 """Estimates the load on each key prefix from samples of the requests, in bounded memory."""
 
 import random
+from typing import Final
 
-from raftd.shared.usage import limits
 from raftd.shared.usage.operations import first_keys, prefix_of
+
+EXACT_SAMPLES: Final = 32
+"""The first requests of a window are all sampled. The gap grows by about one after each this many samples."""
+SAMPLES_MAX: Final = 4_096
+"""Pairs of client and prefix in one window; the rarer half is dropped when there are more."""
 
 Counts = dict[tuple[bytes, str], list[int]]
 """Calls, bytes and refusals, by prefix and client name."""
@@ -29,12 +34,12 @@ class PrefixSamples:
         weight = self._gap
         self._taken += 1
         # With regular gaps, a periodic workload could always be sampled at the same point.
-        self._gap = 1 + int(self._random.random() * (2 * (self._taken // limits.EXACT_SAMPLES) + 1))
+        self._gap = 1 + int(self._random.random() * (2 * (self._taken // EXACT_SAMPLES) + 1))
         self.countdown += self._gap
         keys = first_keys(operation, request)
         if keys is None:
             return
-        if len(self.current) >= limits.MAX_SAMPLED_PREFIXES:
+        if len(self.current) >= SAMPLES_MAX:
             by_calls = sorted(self.current.items(), key=lambda item: item[1])
             self.current = dict(by_calls[len(by_calls) // 2 :])
         counts = self.current.setdefault((prefix_of(keys.key), client), [0, 0, 0])

@@ -5,8 +5,8 @@ import time
 from collections import Counter
 from typing import Final
 
+from raftd.shared.limits import LOG_LINES, SLOW_INTERVAL_S
 from raftd.shared.log import get_logger
-from raftd.shared.usage import limits
 
 log = get_logger()
 
@@ -31,10 +31,10 @@ class SlowLog:
         """Count a slow request, and return True if it is to be written."""
         self.count += 1
         now = time.monotonic()
-        if now - self._window_began >= limits.SLOW_WINDOW_S:
+        if now - self._window_began >= SLOW_INTERVAL_S:
             self._window_began = now
             self._lines.clear()
-        if self._lines[client] >= limits.SLOW_LINES_PER_CLIENT or self._lines.total() >= limits.SLOW_LINES:
+        if self._lines[client] >= LOG_LINES // 6 or self._lines.total() >= LOG_LINES:
             self._suppressed += 1
             return False
         self._lines[client] += 1

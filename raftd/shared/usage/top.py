@@ -8,10 +8,13 @@ from itertools import islice
 from typing import Final, TypeVar
 
 from raftd.shared.pb.usage_pb2 import ClientUsage, PrefixUsage, TopResponse
-from raftd.shared.usage import limits
 from raftd.shared.usage.client import CONNECTION, HOST, PROXY, Client, host_of
 from raftd.shared.usage.operations import prefix_of
 from raftd.shared.usage.registry import Clients
+from raftd.shared.usage.samples import SAMPLES_MAX
+
+TOP_ROWS: Final = 20
+"""The default number of rows for each measure."""
 
 _Row = TypeVar("_Row", ClientUsage, PrefixUsage)
 _CLIENT_MEASURES: Final = (
@@ -21,11 +24,14 @@ _CLIENT_MEASURES: Final = (
 _PREFIX_MEASURES: Final = ("calls_per_second", "bytes_per_second", "refusals_per_second", "watches")
 
 
-def top(clients: Clients, rows: int, reports: Mapping[str, TopResponse] | None = None) -> TopResponse:
-    """Return the `rows` highest in each measure. `reports` are those of proxies, by their names."""
-    rows = min(rows or limits.TOP_ROWS, limits.TOP_ROWS_MAX)
+def top(
+    clients: Clients, owners: Iterable[str], rows: int, reports: Mapping[str, TopResponse] | None = None
+) -> TopResponse:
+    """Return the `rows` highest in each measure. `owners` has a name for each open connection, and
+    `reports` are those of proxies, by their names."""
+    rows = min(rows or TOP_ROWS, 10 * TOP_ROWS)
     seconds = max(time.monotonic() - clients.counted_since, 1.0)
-    usage, prefixes = _clients(clients, seconds, rows), _prefixes(clients, seconds, rows)
+    usage, prefixes = _clients(clients, owners, seconds, rows), _prefixes(clients, seconds, rows)
     if reports:
         _merge(usage, prefixes, reports)
     return TopResponse(
@@ -35,7 +41,7 @@ def top(clients: Clients, rows: int, reports: Mapping[str, TopResponse] | None =
     )
 
 
-def _clients(clients: Clients, seconds: float, rows: int) -> dict[str, ClientUsage]:
+def _clients(clients: Clients, owners: Iterable[str], seconds: float, rows: int) -> dict[str, ClientUsage]:
     """Return the candidates for the table. Only they become messages, since there may be very many
     clients."""
     measures = {name: _measures(client, seconds) for name, client in clients.by_name.items()}
@@ -43,7 +49,7 @@ def _clients(clients: Clients, seconds: float, rows: int) -> dict[str, ClientUsa
     for name, client in clients.by_name.items():
         if name.startswith(CONNECTION):
             hosts.setdefault(HOST + host_of(client.address), []).append(measures[name])
-    for owner, count in Counter([it.owner for it in clients.open_connections()]).items():
+    for owner, count in Counter(owners).items():
         if owner.startswith(HOST):
             hosts.setdefault(owner, []).append([0.0] * (len(_CLIENT_MEASURES) - 1) + [count])
         else:
@@ -92,9 +98,9 @@ def _prefixes(clients: Clients, seconds: float, rows: int) -> dict[bytes, Prefix
 
 def _watched_prefixes(client: Client) -> dict[bytes, int]:
     """Estimate a client's watches by prefix, from evenly spaced streams and keys."""
-    step = 1 + len(client.watched_keys) // limits.SAMPLED_WATCHES
+    step = 1 + len(client.watched_keys) // SAMPLES_MAX
     keys = [key for keys_of in islice(client.watched_keys.values(), 0, None, step) for key in keys_of()]
-    keys = keys[:: 1 + len(keys) // limits.SAMPLED_WATCHES]
+    keys = keys[:: 1 + len(keys) // SAMPLES_MAX]
     counts = Counter(map(prefix_of, keys))
     return {prefix: round(count * client.watches / len(keys)) for prefix, count in counts.items()}
 

@@ -19,18 +19,13 @@ import lmdb
 
 from raftd.kv.schema.tables import COUNTED
 from raftd.shared import budgets as memory
+from raftd.shared.limits import HOUSEKEEPING_S
 from raftd.shared.process.histogram import Histogram
 from raftd.store.errors import Damaged, StoreRefused
 from raftd.store.files.address_space import map_size_within
 from raftd.store.files.file_size import FileSize
 from raftd.store.files.storage_errors import DAMAGE
-from raftd.store.limits import (
-    DATABASES_PER_MEMORY,
-    MAX_READERS,
-    MAX_SPARE_READ_TRANSACTIONS,
-    MAX_TABLES,
-    READERS_CHECK_S,
-)
+from raftd.store.limits import DATABASES_PER_MEMORY, MAX_READERS, MAX_SPARE_READ_TRANSACTIONS, MAX_TABLES
 from raftd.store.tables.block_cache import BlockCache
 
 if TYPE_CHECKING:
@@ -190,7 +185,7 @@ class Environment:
         self._writing = None
         self._file_size.record_length()
         if time.monotonic() >= self._readers_check_due:
-            self._readers_check_due = time.monotonic() + READERS_CHECK_S
+            self._readers_check_due = time.monotonic() + HOUSEKEEPING_S
             self.lmdb.reader_check()
 
     def abort(self) -> None:

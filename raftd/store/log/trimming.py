@@ -6,15 +6,15 @@ A follower that needs trimmed entries gets a snapshot instead.
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 
-from raftd.store.limits import KEPT_ENTRIES, MAX_LOG_BYTES, TRIM_BATCH_ENTRIES
+from raftd.store.limits import MAX_LOG_BYTES, TRIM_BATCH_ENTRIES
 from raftd.store.log.entries import LogPosition
 
 
 class Trimming:
     """Decides how far to trim. Other threads set the limits, and the log thread reads them."""
 
-    def __init__(self) -> None:
-        self.kept_entries = KEPT_ENTRIES
+    def __init__(self, kept_entries: int) -> None:
+        self.kept_entries = kept_entries
         """The number of flushed entries to retain, unless the log exceeds `max_bytes`."""
         self.max_bytes = MAX_LOG_BYTES
         self.flushed_index = 0

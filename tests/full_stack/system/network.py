@@ -69,7 +69,7 @@ class Network:
             self._links[source, target] = Link(self.world.random(f"link {source} {target}"))
         return self._links[source, target]
 
-    async def listen(self, address: str, priority: object = None) -> list["Listener"]:
+    async def listen(self, address: str, *_: object) -> list["Listener"]:
         assert address not in self.listeners, f"{address} is in use"
         self.listeners[address] = Listener(self, address)
         return [self.listeners[address]]

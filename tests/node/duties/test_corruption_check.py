@@ -10,7 +10,6 @@ import trio
 
 from clientctl.client import Client
 from clientctl.errors import NotDone
-from raftd import config
 from raftd.duties.alarms import Alarms
 from raftd.duties.corruption_check import _DAMAGED, verdicts
 from raftd.kv.schema.version_rows import REVISIONS
@@ -104,8 +103,8 @@ async def test_a_member_in_the_minority_gets_the_others_data(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, change: Callable[[Path], None], leads: bool
 ) -> None:
     """Even if it is the leader, and without an outage."""
-    monkeypatch.setattr(config, "REPAIR_CHECK_S", 0.02)
-    monkeypatch.setattr(config, "COMPARISON_PAUSES", 0.0)
+    monkeypatch.setattr("raftd.duties.corruption_check.INTERVAL_S", 0.02)
+    monkeypatch.setattr("raftd.duties.corruption_check.COMPARISON_PAUSES", 0.0)
     async with serving(tmp_path, 3) as members:
         member = (await members.followers())[0]
         await member.put(b"key", b"right")
@@ -138,7 +137,7 @@ async def test_a_member_with_wrong_data_answers_no_reads(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The cluster continues, and all members and the monitoring show the alarm. It outlasts a restart."""
-    monkeypatch.setattr(config, "REPAIR_CHECK_S", 3600.0)
+    monkeypatch.setattr("raftd.duties.corruption_check.INTERVAL_S", 3600.0)
     async with serving(tmp_path, 3) as members:
         member = (await members.followers())[0]
         await member.put(b"key", b"right")
@@ -173,7 +172,7 @@ async def test_a_member_with_wrong_data_answers_no_reads(
 async def test_a_member_with_wrong_data_answers_not_even_the_first_read_after_a_restart(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(config, "REPAIR_CHECK_S", 3600.0)
+    monkeypatch.setattr("raftd.duties.corruption_check.INTERVAL_S", 3600.0)
     async with serving(tmp_path, 3) as members:
         member = (await members.followers())[0]
         await member.put(b"key", b"right")
@@ -235,10 +234,10 @@ async def test_an_older_release_raises_no_alarm(tmp_path: Path, monkeypatch: pyt
 async def test_the_leader_compares_by_itself(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, options: dict[str, float]
 ) -> None:
-    monkeypatch.setattr(config, "REPAIR_CHECK_S", 0.02)
+    monkeypatch.setattr("raftd.duties.corruption_check.INTERVAL_S", 0.02)
     if not options:
-        monkeypatch.setattr(config, "RECOMPARE_INTERVAL_S", 0.1)
-        monkeypatch.setattr(config, "RECONNECT_COMPARE_INTERVAL_S", 0.2)
+        monkeypatch.setattr("raftd.duties.corruption_check.HOUSEKEEPING_S", 0.1)
+        monkeypatch.setattr("raftd.duties.corruption_check.RECONNECT_COMPARE_INTERVAL_S", 0.2)
     async with serving(tmp_path, 3, **options) as members:
         member = (await members.followers())[0]
         await member.put(b"key", b"right")

@@ -77,7 +77,7 @@ async def test_a_node_stays_while_another_one_is_away(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The log may be trimmed meanwhile."""
-    monkeypatch.setattr(config, "PEERS_STABLE_TIMEOUT_S", 0.1)
+    monkeypatch.setattr("raftd.snapshots.defragmenter.STALL_S", 0.1)
     monkeypatch.setattr(config, "DEFRAGMENT_GAIN_BYTES", -(1 << 40))
     async with serving(tmp_path, 3) as members:
         leader = await members.leader()

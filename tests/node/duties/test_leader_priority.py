@@ -7,19 +7,27 @@ import pytest
 import structlog
 import trio
 
-from raftd import config
 from raftd.core.messages import AppendEntriesReply
-from raftd.duties.leader_priority import Health, LeaderPriority
+from raftd.duties.leader_priority import (
+    FLAPPING_FAILURES,
+    FLAPPING_S,
+    PRIORITY_STABLE_S,
+    Health,
+    LeaderPriority,
+)
 from raftd.duties.timer_advice import TimerAdvice
+from raftd.shared.limits import CHECK_S
 from raftd.shared.process.histogram import Histogram
 from tests.node.serving import serving, until
 
 
 @pytest.fixture
 def quick(monkeypatch):
-    monkeypatch.setattr(config, "PRIORITY_CHECK_S", 0.02)
-    monkeypatch.setattr(config, "PRIORITY_STABLE_S", 0.1)
-    monkeypatch.setattr(config, "FLAPPING_FAILURES", 1000)  # a busy machine makes members look unhealthy
+    monkeypatch.setattr("raftd.duties.leader_priority.CHECK_S", 0.02)
+    monkeypatch.setattr("raftd.duties.leader_priority.PRIORITY_STABLE_S", 0.1)
+    monkeypatch.setattr(
+        "raftd.duties.leader_priority.FLAPPING_FAILURES", 1000
+    )  # a busy machine makes members look unhealthy
 
 
 async def start(members, *priorities):
@@ -47,7 +55,7 @@ async def test_the_highest_healthy_priority_leads_and_the_arbiter_comes_last(tmp
 
 
 async def test_a_member_that_lags_is_not_handed_over_to(tmp_path, quick, monkeypatch):
-    monkeypatch.setattr(config, "PRIORITY_STABLE_S", 3600.0)
+    monkeypatch.setattr("raftd.duties.leader_priority.PRIORITY_STABLE_S", 3600.0)
     async with serving(tmp_path, 3) as members:
         leader, (lagging, other) = await members.leader(), await members.followers()
         lagging.kept_back.add(AppendEntriesReply)
@@ -58,7 +66,7 @@ async def test_a_member_that_lags_is_not_handed_over_to(tmp_path, quick, monkeyp
             duty._links, "priorities", lambda: {lagging.node.raft.node_id: 9, other.node.raft.node_id: 1}
         )
         await until(lambda: not duty._health[lagging.node.raft.node_id].is_stable(trio.current_time() + 3600))
-        monkeypatch.setattr(config, "PRIORITY_STABLE_S", 0.0)
+        monkeypatch.setattr("raftd.duties.leader_priority.PRIORITY_STABLE_S", 0.0)
         with structlog.testing.capture_logs() as log:
             await until(lambda: other.node.leads)
         handed_to = {line["member"] for line in log if line["event"].startswith("handing over")}
@@ -67,16 +75,16 @@ async def test_a_member_that_lags_is_not_handed_over_to(tmp_path, quick, monkeyp
 
 def test_a_member_that_flaps_is_not_stable_until_its_failures_are_old():
     health, now = Health(), 0.0
-    for _ in range(config.FLAPPING_FAILURES):
+    for _ in range(FLAPPING_FAILURES):
         health.note(now, is_healthy=True)
-        assert not health.is_stable(now + config.PRIORITY_STABLE_S - 1)
+        assert not health.is_stable(now + PRIORITY_STABLE_S - 1)
         now += 60
         assert health.is_stable(now)
         for _ in range(5):  # one outage
             health.note(now, is_healthy=False)
     health.note(now, is_healthy=True)
     assert not health.is_stable(now + 600)
-    assert health.is_stable(now + config.FLAPPING_S)
+    assert health.is_stable(now + FLAPPING_S)
 
 
 async def test_the_leader_logs_once_why_it_passes_over_a_flapping_member(autojump_clock):
@@ -85,13 +93,13 @@ async def test_the_leader_logs_once_why_it_passes_over_a_flapping_member(autojum
     duty._check_health = lambda: [2, 3]
     for member in (2, 3):
         duty._health[member] = health = Health(healthy_since=trio.current_time())
-        health.failures.extend([trio.current_time()] * config.FLAPPING_FAILURES)
+        health.failures.extend([trio.current_time()] * FLAPPING_FAILURES)
     with structlog.testing.capture_logs() as log, trio.move_on_after(60):
         await duty.run()
     (line,) = log
     assert "flapping" in line["event"]
     assert line["name"] == "n2"
-    assert line["retry_in_s"] == pytest.approx(config.FLAPPING_S, abs=config.PRIORITY_CHECK_S + 1)
+    assert line["retry_in_s"] == pytest.approx(FLAPPING_S, abs=CHECK_S + 1)
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ from clientctl.errors import NotDone
 from raftd import config
 from raftd.core.ready import Role, SoftState
 from raftd.duties.alarms import Alarms
-from raftd.duties.space_alarm import SpaceAlarm
+from raftd.duties.space_alarm import SPACE_CHECK_S, SpaceAlarm
 from raftd.kv.schema.log_entry import Command, Group
 from raftd.node.node import void
 from raftd.services.request_decoding import adds_data, without_new_data
@@ -22,6 +22,7 @@ from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.peer_pb2 import AlarmReply, AlarmRequest
 from raftd.shared.session.messages import Kind, Outcome
 from raftd.store import Space, Store
+from raftd.store.limits import MAP_SIZE_BYTES
 from tests.node.serving import KV, Member, Members, serving, until
 from tests.node.test_monitoring import metrics, pages
 from tests.shared.http import get
@@ -133,7 +134,7 @@ def disks(monkeypatch: pytest.MonkeyPatch) -> dict[str, Space]:
     """The space that members have, by name; the others have plenty."""
     spaces: dict[str, Space] = {}
     monkeypatch.setattr(Store, "space", lambda store: spaces.get(store.directory.name, PLENTY))
-    monkeypatch.setattr(config, "SPACE_CHECK_S", 0.02)
+    monkeypatch.setattr("raftd.duties.space_alarm.SPACE_CHECK_S", 0.02)
     return spaces
 
 
@@ -326,7 +327,7 @@ async def test_monitoring_shows_the_alarm(tmp_path: Path, disks: dict[str, Space
             await until_known(members, lacks_space=True)
             found = await metrics(address)
             assert found["raftd_nospace"] == 1
-            assert found["etcd_server_quota_backend_bytes"] == config.QUOTA_BYTES
+            assert found["etcd_server_quota_backend_bytes"] == MAP_SIZE_BYTES
             assert found["etcd_mvcc_db_total_size_in_use_in_bytes"] == FULL.used_bytes
             health = await get(address, "/health")
             assert (health.status, health.text) == (503, '{"health":"false","reason":"ALARM NOSPACE"}')
@@ -344,9 +345,8 @@ async def test_deleting_and_compacting_ends_the_alarm(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With the real size of the data."""
-    monkeypatch.setattr(config, "SPACE_CHECK_S", 0.02)
-    monkeypatch.setattr(config, "QUOTA_BYTES", 4 * MIB)
-    async with serving(tmp_path, 1) as members:
+    monkeypatch.setattr("raftd.duties.space_alarm.SPACE_CHECK_S", 0.02)
+    async with serving(tmp_path, 1, quota_backend_bytes=4 * MIB) as members:
         member = members.all[0]
         with pytest.raises(Status, match="database space exceeded"):
             await fill(member)
@@ -374,7 +374,7 @@ def test_a_larger_disk_takes_more_data() -> None:
     def taken(disk: int) -> int:
         """The data in MiB that it takes until the alarm."""
         for used in range(disk):
-            alarm = SpaceAlarm(config.QUOTA_BYTES)
+            alarm = SpaceAlarm(MAP_SIZE_BYTES)
             alarm.update(Space(used * MIB, used * MIB, (disk - used) * MIB, disk * MIB))
             if alarm.is_raised:
                 return used
@@ -389,9 +389,9 @@ def test_a_larger_disk_takes_more_data() -> None:
 def test_low_space_is_checked_more_often() -> None:
     """At the write rate that the default interval assumes, at most half of the free space is used between
     checks."""
-    alarm = SpaceAlarm(config.QUOTA_BYTES)
-    speed = config.RESERVED_BYTES / config.SPACE_CHECK_S
+    alarm = SpaceAlarm(MAP_SIZE_BYTES)
+    speed = config.RESERVED_BYTES / SPACE_CHECK_S
     for free in (40, 200, 512, 1024, 5000):
         after_s = alarm.check_after_s(mib(10, free))
         assert after_s * speed <= free * MIB / 2
-    assert after_s == config.SPACE_CHECK_S
+    assert after_s == SPACE_CHECK_S

@@ -7,7 +7,7 @@ import trio
 from structlog.testing import capture_logs
 
 from raftd import config
-from raftd.duties.space_alarm import SpaceAlarm
+from raftd.duties.space_alarm import WRITE_STALL_S, SpaceAlarm
 from raftd.duties.space_reclamation import is_fragmented
 from raftd.shared import errors
 from raftd.shared.errors import Status
@@ -80,7 +80,7 @@ def test_writes_are_stalled_only_briefly_and_only_if_compaction_may_help():
     for now, space in (
         (10, full),
         (11, full),
-        (10 + config.WRITE_STALL_S, full),
+        (10 + WRITE_STALL_S, full),
         (20, mib(1, 50_000)),
         (21, full),
     ):

@@ -25,7 +25,7 @@ def contents(directory):
 async def test_a_node_stops_and_leaves_a_volume_that_was_mounted_late_alone(
     tmp_path, monkeypatch, noticed_by
 ):
-    monkeypatch.setattr(config, "DIRECTORY_CHECK_S", 0.01 if noticed_by == "check" else BOUND_S)
+    monkeypatch.setattr("raftd.lifecycle.startup.CHECK_S", 0.01 if noticed_by == "check" else BOUND_S)
     monkeypatch.setattr(config, "DEFRAGMENT_GAIN_BYTES", 0)
     async with serving(tmp_path, 1) as members:
         (only,) = members.all

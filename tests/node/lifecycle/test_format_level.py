@@ -2,7 +2,6 @@
 
 import pytest
 
-from raftd import config
 from raftd.kv.schema.log_entry import PAYLOAD_FORMAT, USERS_FORMAT, WRITE_SETS_FORMAT
 from raftd.peers import bootstrap, links
 from raftd.shared.errors import Status
@@ -17,7 +16,7 @@ def levels(members):
 @pytest.mark.parametrize("founded_with", [PAYLOAD_FORMAT, 0], ids=["this release", "an earlier release"])
 async def test_a_stopped_member_does_not_count_as_old(tmp_path, monkeypatch, founded_with):
     monkeypatch.setattr(bootstrap, "PAYLOAD_FORMAT", founded_with)
-    monkeypatch.setattr(config, "FORMAT_CHECK_S", 0.01)
+    monkeypatch.setattr("raftd.duties.member_changes.INTERVAL_S", 0.01)
     async with serving(tmp_path, 3) as members:
         await until(lambda: levels(members) == {PAYLOAD_FORMAT})
         await crash(*members.all)
@@ -28,7 +27,7 @@ async def test_a_stopped_member_does_not_count_as_old(tmp_path, monkeypatch, fou
 
 
 async def test_the_level_falls_with_a_member_that_goes_back_to_an_older_release(tmp_path, monkeypatch):
-    monkeypatch.setattr(config, "FORMAT_CHECK_S", 0.01)
+    monkeypatch.setattr("raftd.duties.member_changes.INTERVAL_S", 0.01)
     async with serving(tmp_path, 3) as members:
         older = (await members.followers())[0]
         announce = links.PeerLinks._metadata

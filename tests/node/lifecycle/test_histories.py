@@ -12,7 +12,6 @@ from clientctl.client import Client
 from clientctl.connection.link import SESSION_STREAM, WATCH
 from clientctl.errors import Compacted, HistoryForked, OutcomeUnknown
 from clientctl.internal import pagination
-from raftd import config
 from raftd.backup import revision_bump
 from raftd.core.messages import AppendEntries
 from raftd.kv import TABLES
@@ -301,6 +300,6 @@ async def test_a_refused_force_flag_acts_only_if_it_is_retried_soon(tmp_path, mo
         if since == "a reboot":
             monkeypatch.setattr(force_new_cluster, "boot_id", lambda: "another")
         if since == "hours":
-            monkeypatch.setattr(config, "FORCE_RETRY_S", 0.0)
+            monkeypatch.setattr("raftd.lifecycle.force_new_cluster.FORCE_RETRY_S", 0.0)
         await start(members, first)
         assert len(first.node.raft.voters) == voters

@@ -60,7 +60,7 @@ async def before_a_new_password(member):
 
 @pytest.mark.parametrize("prepare", [before_enabling, before_revoking, before_a_new_password])
 async def test_a_restart_undoes_no_change_of_users(tmp_path, monkeypatch, prepare):
-    monkeypatch.setattr(clocks, "QUORUM_LOST_TIMEOUTS", 1)
+    monkeypatch.setattr(clocks, "LEADERLESS_TIMEOUTS", 1)
     async with serving(tmp_path, 3, **FAST) as members:
         leader = await members.leader()
         await leader.put(b"secret", b"value")
@@ -104,7 +104,7 @@ def test_a_replay_ends_when_the_change_is_applied_or_overwritten(index, term, is
 
 @pytest.mark.parametrize("way", ["node", "proxy"])
 async def test_a_snapshot_without_a_quorum_says_what_it_lacks(tmp_path, monkeypatch, way):
-    monkeypatch.setattr(clocks, "QUORUM_LOST_TIMEOUTS", 1)
+    monkeypatch.setattr(clocks, "LEADERLESS_TIMEOUTS", 1)
     async with serving(tmp_path, 2, **FAST) as members, proxy_of(members) as proxy:
         first = members.all[0]
         async with Client([proxy if way == "proxy" else first.address]) as client:

@@ -12,7 +12,7 @@ import lmdb
 import pytest
 import trio
 
-from raftd import config, main
+from raftd import main
 from raftd.core.messages import EntryKind
 from raftd.kv import TABLES
 from raftd.kv.schema.log_entry import NewerFormat
@@ -288,7 +288,7 @@ async def test_a_lone_member_of_three_is_alive(tmp_path: Path, monkeypatch: pyte
         await until(lambda: last.node.soft_state.leader is None)
         assert last.process.why_not_alive() == ""
         # Both bounds can trip.
-        monkeypatch.setattr(config, "TURN_OVERDUE_S", -1.0)
+        monkeypatch.setattr("raftd.monitoring.liveness.TURN_OVERDUE_S", -1.0)
         assert "has made no turn" in last.process.why_not_alive()
 
 
@@ -311,7 +311,7 @@ async def test_a_sync_that_hangs_stops_the_watchdog_pings(tmp_path: Path) -> Non
             member.node.await_flush(2)
             await until(is_hanging.is_set)
             assert member.process.why_not_alive() == ""
-            patch.setattr(config, "SYNC_OVERDUE_S", 0.0)
+            patch.setattr("raftd.monitoring.liveness.SYNC_OVERDUE_S", 0.0)
             assert "the disk hangs: a sync has been running" in member.process.why_not_alive()
             proceed.set()
             await until(lambda: store.commit_began_s is None)

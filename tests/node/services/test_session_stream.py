@@ -17,9 +17,11 @@ from raftd.node.node import Node
 from raftd.services.response_header import Headers
 from raftd.services.session_stream import SessionStream, SessionStreams
 from raftd.services.writes import Writes
-from raftd.shared import errors, limits
+from raftd.shared import budgets, errors, limits
+from raftd.shared.admission.admission import FairAdmission
 from raftd.shared.frontend import session_replies as replies
 from raftd.shared.pb import rpc_pb2, session_pb2
+from raftd.shared.session.limits import SERVER_LIMITS, PipelineLimits
 from raftd.shared.session.messages import (
     Batch,
     Command,
@@ -34,7 +36,7 @@ from raftd.shared.transport.options import STREAM_MESSAGES
 from raftd.store import ClusterIdentity, Member
 from tests.node.harness import Nodes, running_nodes
 from tests.support.session_messages import answered
-from tests.support.streams import InMemoryStream, in_memory_pair
+from tests.support.streams import InMemoryStream, admit, in_memory_pair
 
 
 class Client:
@@ -90,7 +92,7 @@ class NoLinks:
 
 
 @asynccontextmanager
-async def stream_to(node: Node) -> AsyncIterator[Client]:
+async def stream_to(node: Node, admission=None) -> AsyncIterator[Client]:
     cluster = ClusterIdentity(
         5,
         tuple(
@@ -107,7 +109,7 @@ async def stream_to(node: Node) -> AsyncIterator[Client]:
     )
     ours, theirs = in_memory_pair()
     async with trio.open_nursery() as nursery:
-        served = SessionStream(service, theirs)
+        served = SessionStream(service, admit(theirs, admission) if admission else theirs)
         nursery.start_soon(served.serve)
         yield Client(ours, served)
         ours.close()
@@ -261,7 +263,7 @@ async def test_large_values_read_together_come_in_messages_of_their_own(tmp_path
     """Hazard 90: one message of 32 of the largest would hold up heartbeats for a quarter of a second."""
     async with running_nodes(tmp_path, 1, threads=True) as nodes, stream_to(await nodes.leader()) as client:
         session = await client.register()
-        value = bytes(replies.REPLY_BYTES_MAX * 2 // 3)
+        value = bytes(SERVER_LIMITS.message_bytes_max * 2 // 3)
         await client.send(session, 1, put(1, b"k", value))
         await client.result(session, 1)
         request = rpc_pb2.RangeRequest(key=b"k").SerializeToString()
@@ -279,8 +281,9 @@ async def test_nothing_is_read_for_a_client_that_takes_no_replies(
     """Hazard 93: a thousand gets of a large value would be more than a gigabyte."""
     value, many = bytes(1000), 2 * STREAM_MESSAGES
     monkeypatch.setattr(config, "MAX_READ_BATCH_BYTES", len(value) // 2)
-    monkeypatch.setattr(replies, "REPLY_BYTES_MAX", len(value) // 2)
+    monkeypatch.setattr(replies, "SERVER_LIMITS", PipelineLimits(message_bytes_max=len(value) // 2))
     monkeypatch.setattr(config, "GETS_PER_BATCH", 1)
+    monkeypatch.setattr(budgets, "CACHE_BYTES", 4 * 5 * len(value))
     async with running_nodes(tmp_path, 1, threads=True) as nodes:
         leader = await nodes.leader()
         async with stream_to(leader) as client:
@@ -288,8 +291,6 @@ async def test_nothing_is_read_for_a_client_that_takes_no_replies(
             await client.send(session, 1, put(1, b"k", value))
             await client.result(session, 1)
             served = leader.reads.served
-            budget = client.served._service.memory_budget
-            budget.each_bytes_min, budget.each_bytes_max = len(value) // 2, 5 * len(value)
             request = rpc_pb2.RangeRequest(key=b"k").SerializeToString()
             await client.stream.send(encode_request(reads=[Read(number, request) for number in range(many)]))
             await nodes.until(lambda: leader.reads._held)
@@ -300,35 +301,30 @@ async def test_nothing_is_read_for_a_client_that_takes_no_replies(
             assert len(leader.reads) == 0
 
 
-async def test_blocked_reads_resume_when_other_streams_free_memory(
+async def test_a_stream_advances_while_others_hold_all_the_memory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Reads that one stream holds up continue when another stream has ended."""
     value, many = bytes(1000), 2 * STREAM_MESSAGES
     monkeypatch.setattr(config, "MAX_READ_BATCH_BYTES", len(value) // 2)
-    monkeypatch.setattr(replies, "REPLY_BYTES_MAX", len(value) // 2)
+    monkeypatch.setattr(replies, "SERVER_LIMITS", PipelineLimits(message_bytes_max=len(value) // 2))
     monkeypatch.setattr(config, "GETS_PER_BATCH", 1)
     # Each read changes threads by itself: on a busy machine that takes longer than a client waits.
     monkeypatch.setattr(Writes, "deadline", lambda self, deadline: math.inf)
     async with running_nodes(tmp_path, 1, threads=True) as nodes:
         leader = await nodes.leader()
-        async with stream_to(leader) as client:
+        admission = FairAdmission()
+        async with stream_to(leader, admission) as client:
             session = await client.register()
             await client.send(session, 1, put(1, b"k", value))
             await client.result(session, 1)
-            budget = client.served._service.memory_budget
-            budget.each_bytes_min = len(value) // 2
-            budget.used_bytes = budget.all_bytes_max  # by others
+            admission.unsent.total_bytes += 2 * budgets.BUFFER_BYTES  # by others
             request = rpc_pb2.RangeRequest(key=b"k").SerializeToString()
             await client.stream.send(encode_request(reads=[Read(number, request) for number in range(many)]))
             stream = client.served._stream
             await nodes.until(lambda: leader.reads._held and not stream.takes_now())
-            budget.used_bytes -= budget.all_bytes_max
-            served = leader.reads.served
-            await client.stream.send(encode_request(reads=[Read(many, request)]))
-            await nodes.until(lambda: leader.reads.served > served)
+            assert client.served._replies.backlog.size_bytes < 2 * budgets.SMALL_BYTES
             with trio.fail_after(60):
-                while len(client.reads) <= many:
+                while len(client.reads) < many:
                     await client.receive()
             assert {result.code for result in client.reads.values()} == {errors.OK}
 
@@ -349,7 +345,7 @@ async def test_a_large_batch_becomes_entries_that_links_carry(
                 assert (await client.result(session, number)).code == errors.OK
             assert leader.raft.last_index - before == 4, "three in each"
             client.results.clear()
-            many = config.MAX_ENTRY_COMMANDS + 1
+            many = limits.COMMANDS_AT_ONCE + 1
             await client.send(session, 11, *(put(10 + number, b"k", b"") for number in range(1, many)))
             await client.result(session, 10 + many - 1)
 
@@ -367,7 +363,7 @@ async def test_a_large_transaction_is_checked_off_the_trio_thread(tmp_path, monk
     writes = rpc_pb2.TxnRequest(success=[operation] * 127)
     writes.success.add(request_put=rpc_pb2.PutRequest(key=b"k"))
     writes.compare.add(key=b"a", range_end=b"b")  # or `check_txn` has nothing to check
-    monkeypatch.setattr(limits, "CHECKED_AT_ONCE_BYTES", 512)
+    monkeypatch.setattr("raftd.shared.frontend.parsing.SMALL_BYTES", 1024)
     async with running_nodes(tmp_path, 1, threads=True) as nodes, stream_to(await nodes.leader()) as client:
         session = await client.register()
         await client.send(session, 1, Command(1, Kind.TXN, writes.SerializeToString()))
@@ -412,11 +408,10 @@ async def test_a_client_that_takes_no_replies_waits(
     tmp_path: Path, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Hazard 93: the memory held for it is bounded, however small each result is, and nothing is lost."""
-    monkeypatch.setattr(replies, "REPLY_BYTES_MAX", 1_000)
+    total, bound_bytes = 2_000, 10_000
+    monkeypatch.setattr(replies, "SERVER_LIMITS", PipelineLimits(message_bytes_max=1_000))
+    monkeypatch.setattr(budgets, "CACHE_BYTES", 4 * bound_bytes)
     async with running_nodes(tmp_path) as nodes, stream_to(await nodes.leader()) as client:
-        total, bound_bytes = 2_000, 10_000
-        budget = client.served._service.memory_budget
-        budget.each_bytes_min = budget.each_bytes_max = bound_bytes
         async with trio.open_nursery() as nursery:
 
             async def send_all() -> None:
@@ -426,19 +421,19 @@ async def test_a_client_that_takes_no_replies_waits(
             nursery.start_soon(send_all)
             await wait_all_tasks_blocked()
             served = client.served
-            assert served._replies.size_bytes > bound_bytes
-            assert served._replies.size_bytes < 2 * bound_bytes
+            assert served._replies.backlog.size_bytes > bound_bytes
+            assert served._replies.backlog.size_bytes < 2 * bound_bytes
             with trio.fail_after(60):
                 while len(client.results) < total:
                     await client.receive()
-        await nodes.until(lambda: served._replies.size_bytes == 0)
+        await nodes.until(lambda: served._replies.backlog.size_bytes == 0)
 
 
 async def test_a_message_of_very_many_batches_lets_others_run(
     tmp_path: Path, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Including heartbeats: a leader that handled such a message without yielding would be deposed."""
-    monkeypatch.setattr(limits, "BATCHES_AT_ONCE", 10)
+    monkeypatch.setattr("raftd.shared.frontend.session_stream.COMMANDS_AT_ONCE", 640)
     async with running_nodes(tmp_path) as nodes, stream_to(await nodes.leader()) as client:
         at_turns: list[int] = []
         submit = client.served._submit
@@ -469,7 +464,7 @@ async def test_reads_of_one_stream_are_bounded_and_forgotten(
     tmp_path: Path, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Also those that wait for a leader: the rest stays on the stream. They end with it (hazard 92)."""
-    monkeypatch.setattr(config, "MAX_STREAM_READS", 4)
+    monkeypatch.setattr("raftd.services.session_stream.OPERATIONS", 4 * 4)
     async with running_nodes(tmp_path) as nodes:
         await nodes.leader()
         node = nodes.all[0]

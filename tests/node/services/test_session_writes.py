@@ -9,7 +9,7 @@ from raftd.peers import links
 from raftd.services.peer import PeerService
 from raftd.shared import errors
 from raftd.shared.errors import Status
-from raftd.shared.frontend import limits as unary_limits
+from raftd.shared.frontend import unary_writes
 from raftd.shared.pb import rpc_pb2
 from tests.auth.conftest import cheap_hashes  # noqa: F401
 from tests.auth.test_authentication import error_of, with_users
@@ -66,7 +66,7 @@ async def test_concurrent_calls_share_entries_and_name_their_own_node(tmp_path):
 
 @pytest.mark.parametrize("users_max", [1, 100])
 async def test_users_that_share_a_batch_keep_their_permissions(tmp_path, monkeypatch, users_max):
-    monkeypatch.setattr(unary_limits, "MAX_SESSION_USERS", users_max)
+    monkeypatch.setattr(unary_writes, "MAX_SESSIONS", users_max)
     async with with_users(tmp_path, "node", 3) as (call, channel, _):
 
         async def denied(request):

@@ -21,6 +21,8 @@ from pathlib import Path
 
 import trio
 
+from raftd.config import WATCH_OUTBOX_BYTES
+from raftd.shared.admission.unsent import Backlog
 from raftd.shared.pb import kv_pb2, rpc_pb2, table_pb2
 from raftd.shared.transport.client.channel import Channel, connect
 from raftd.watch.hub import Change, EventBatch, Hub, Watcher, WatchersOutbox
@@ -41,7 +43,10 @@ TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 
 def measure_hub(title: str, watchers: int, range_of: Callable[[int], tuple[bytes, bytes]]) -> None:
     hub = Hub(1, LIMITS, lambda: 1, lambda: -1)
-    outboxes = [WatchersOutbox(lambda: None) for _ in range(max(1, watchers // 10))]
+    outboxes = [
+        WatchersOutbox(lambda: None, lambda _: False, Backlog(None, WATCH_OUTBOX_BYTES))
+        for _ in range(max(1, watchers // 10))
+    ]
     tracemalloc.start()
     before, _ = tracemalloc.get_traced_memory()
     for number in range(watchers):

@@ -6,12 +6,14 @@ from collections.abc import Iterator, Sequence
 import pytest
 
 from raftd.kv.mvcc.events import EventFilter
+from raftd.shared.admission.unsent import Backlog
 from raftd.shared.frontend.watch_rules import EventOptions
 from raftd.shared.pb import kv_pb2, rpc_pb2
 from raftd.watch.hub import Change, EventBatch, Hub, Limits, Watcher, WatchersOutbox
 from raftd.watch.range_index import key_range
 
-LIMITS = Limits(outbox_bytes=400, fragment_bytes=100, slice_watchers=2, catch_up_watchers=3)
+OUTBOX_BYTES = 400
+LIMITS = Limits(fragment_bytes=100, slice_watchers=2, catch_up_watchers=3)
 
 
 def change(revision: int, key: bytes, *, delete: bool = False, value: bytes = b"v") -> Change:
@@ -25,7 +27,8 @@ def change(revision: int, key: bytes, *, delete: bool = False, value: bytes = b"
 class Bench:
     """A hub, the history it would read, and the clients of its outboxes."""
 
-    def __init__(self, limits: Limits = LIMITS) -> None:
+    def __init__(self, limits: Limits = LIMITS, outbox_bytes=OUTBOX_BYTES) -> None:
+        self.outbox_bytes = outbox_bytes
         self.history: list[Change] = []
         self.revision = 1
         self.compacted_revision = -1
@@ -74,7 +77,7 @@ class Client:
     def __init__(self, bench: Bench) -> None:
         self.bench = bench
         self.rings = 0
-        self.outbox = WatchersOutbox(self.ring)
+        self.outbox = WatchersOutbox(self.ring, lambda _: False, Backlog(None, bench.outbox_bytes))
         self.replies: list[rpc_pb2.WatchResponse] = []
 
     def ring(self) -> None:
@@ -207,7 +210,7 @@ def test_a_watcher_of_the_future_waits_for_it() -> None:
 
 
 def test_a_revision_is_never_split() -> None:
-    bench = Bench(Limits(10_000, 10, 2, 3))
+    bench = Bench(Limits(10, 2, 3), 10_000)
     client = Client(bench)
     client.watch(b"a", b"z")
     bench.write(*(b"k%d" % number for number in range(20)))
@@ -217,7 +220,7 @@ def test_a_revision_is_never_split() -> None:
 
 
 def test_fragments_when_they_are_asked_for() -> None:
-    bench = Bench(Limits(10_000, 60, 2, 3))
+    bench = Bench(Limits(60, 2, 3), 10_000)
     client = Client(bench)
     client.watch(b"a", b"z", fragment=True)
     bench.write(*(b"k%d" % number for number in range(6)))
@@ -255,7 +258,7 @@ def test_a_slow_watcher_is_bounded_and_slows_nobody() -> None:
         bench.publish_all()
         bench.catch_up_all()
         quick.receive()
-    assert slow.outbox.size_bytes < LIMITS.outbox_bytes + 100
+    assert slow.outbox.backlog.size_bytes < OUTBOX_BYTES + 100
     assert bench.hub.counts == (1, 1)
     assert quick.events() == [(revision, b"k") for revision in range(2, 102)]
     while slow.receive(1) or bench.catch_up():
@@ -455,7 +458,7 @@ def test_nothing_is_lost_doubled_or_out_of_order(seed: int) -> None:
     each has seen exactly the history of its range from its start on.
     """
     dice = random.Random(seed)
-    bench = Bench(Limits(dice.choice([50, 400]), 60, dice.choice([1, 3]), dice.choice([1, 3])))
+    bench = Bench(Limits(60, dice.choice([1, 3]), dice.choice([1, 3])), dice.choice([50, 400]))
     clients = [Client(bench) for _ in range(4)]
     watched: dict[tuple[Client, int], tuple[bytes, bytes, int]] = {}
     running: list[Iterator[None]] = []

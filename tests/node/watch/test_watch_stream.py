@@ -10,11 +10,14 @@ import trio
 from trio.testing import MockClock
 
 from raftd import config
+from raftd.config import WATCH_OUTBOX_BYTES
 from raftd.node.node import Node
 from raftd.node.proposals import Refusal
 from raftd.services.response_header import Headers
-from raftd.services.watch import STALLED_TEXT, Watch, WatchStream
+from raftd.services.watch import Watch, WatchStream
 from raftd.shared import errors, limits
+from raftd.shared.admission.admission import FairAdmission
+from raftd.shared.admission.unsent import Backlog
 from raftd.shared.errors import Status
 from raftd.shared.frontend.send_pacing import SendPacing, send_at_once
 from raftd.shared.frontend.watch_rules import DUPLICATE_ID_TEXT, EMPTY_RANGE_TEXT, EventOptions
@@ -25,7 +28,7 @@ from raftd.watch.hub import CatchUp, EventBatch, Hub, Watcher, WatchersOutbox
 from raftd.watch.publisher import Publisher
 from raftd.watch.range_index import key_range
 from tests.node.harness import Nodes, running_nodes, submit
-from tests.support.streams import InMemoryStream, in_memory_pair
+from tests.support.streams import InMemoryStream, admit, in_memory_pair
 
 CLUSTER_ID = 5
 ELECTION_TIMEOUT_MS = 300
@@ -247,7 +250,7 @@ async def test_a_watch_that_begins_too_early_takes_nothing_from_those_beside_it(
             await put(nodes, b"k")
         await compact(nodes, 5)
         publisher = Publisher(node, nodes.stores[node.raft.node_id])
-        outbox = WatchersOutbox(lambda: None)
+        outbox = WatchersOutbox(lambda: None, lambda _: False, Backlog(None, WATCH_OUTBOX_BYTES))
         for watch_id, start in enumerate((3, 5, 6)):
             publisher.hub.add(Watcher(outbox, watch_id, key_range(b"k", b""), start))
         nodes.start_soon(publisher.run)
@@ -274,7 +277,7 @@ async def test_a_compaction_does_not_affect_a_synced_watcher(
     async with running_nodes(tmp_path) as nodes:
         node = await nodes.leader()
         publisher = Publisher(node, nodes.stores[node.raft.node_id])
-        outbox = WatchersOutbox(lambda: None)
+        outbox = WatchersOutbox(lambda: None, lambda _: False, Backlog(None, WATCH_OUTBOX_BYTES))
         publisher.hub.add(Watcher(outbox, 0, key_range(b"k", b""), 2, EventOptions(prev_kv=True)))
         done = 1
         for revision in compactions:
@@ -420,28 +423,23 @@ async def test_a_stream_that_wants_a_leader_ends_without_one(
                 await WatchStream(service, in_memory_pair({"hasleader": "true"})[1]).serve()
 
 
-async def test_a_stalled_client_is_disconnected(tmp_path: Path, autojump_clock: MockClock) -> None:
+async def test_a_stream_that_is_cut_off_holds_nothing(tmp_path, autojump_clock):
     """Hazard 93."""
     async with running_nodes(tmp_path) as nodes, watching(nodes, await nodes.leader()) as service:
         ours, theirs = in_memory_pair(message_limit=3)
-        client = Client(ours)
+        admission = FairAdmission()
         async with trio.open_nursery() as nursery:
-
-            async def serve() -> None:
-                with pytest.RaisesGroup(Status, flatten_subgroups=True) as raised:
-                    await WatchStream(service, theirs).serve()
-                assert raised.value.exceptions[0].args[:2] == (errors.RESOURCE_EXHAUSTED, STALLED_TEXT)
-
-            async def put_and_show() -> None:
-                """Those that are committed together could come in one message."""
-                revision = await put(nodes, b"k")
-                await nodes.until(lambda: service.publisher.hub.complete_revision >= revision)
-
-            nursery.start_soon(serve)
-            await client.create(b"k")
-            for _ in range(5):
-                await put_and_show()
-        assert service.publisher.hub.counts == (0, 0)
+            nursery.start_soon(WatchStream(service, admit(theirs, admission)).serve)
+            await Client(ours).create(b"k")
+            while not admission.unsent.total_bytes:
+                await put(nodes, b"k")
+            assert admission.watches == 1
+            nursery.cancel_scope.cancel()
+        assert (service.publisher.hub.counts, admission.watches, admission.unsent.total_bytes) == (
+            (0, 0),
+            0,
+            0,
+        )
 
 
 async def test_periodic_progress(tmp_path: Path, autojump_clock: MockClock) -> None:

@@ -3,19 +3,20 @@
 import math
 import time
 from collections import deque
+from types import SimpleNamespace
 
 import pytest
-import trio
 from trio.testing import wait_all_tasks_blocked
 
 from raftd.shared import budgets as memory
 from raftd.shared.admission.eviction import Candidate, choose_victims
-from raftd.shared.admission.lanes import Lanes, Waiter
+from raftd.shared.admission.lanes import Lanes, Ticket
 from raftd.shared.admission.shares import has_share
+from raftd.shared.budgets import LATENCY_GOAL_S
+from raftd.shared.limits import LOG_LINES, REQUEST_TIMEOUT_S, SLOW_INTERVAL_S
 from raftd.shared.pb.rpc_pb2 import PutRequest
-from raftd.shared.usage import limits
 from raftd.shared.usage.client import Client
-from raftd.shared.usage.samples import PrefixSamples
+from raftd.shared.usage.samples import SAMPLES_MAX, PrefixSamples
 from raftd.shared.usage.slow_log import SlowLog
 
 
@@ -36,17 +37,42 @@ def clock(monkeypatch):
     return now
 
 
+class Put(Ticket):
+    """Is appended to `started` when it starts."""
+
+    refusal = None
+
+    def __init__(self, lanes, client, size_bytes, started, patience_s=0.0):
+        super().__init__(client, lanes.of_method["Put"], 1, size_bytes)
+        self.lanes, self.started, self.patience_s = lanes, started, patience_s
+        lanes.admit(self)
+
+    def start(self):
+        self.started.append(self)
+
+    def refuse(self, status):
+        self.refusal = status
+        self.release()
+
+    def release(self):
+        self.lanes.release(self, time.monotonic())
+
+    def remaining_s(self):
+        return self.patience_s
+
+
 async def test_large_requests_take_turns_by_bytes(clock):
-    lane, started = Lanes().large, []
-    assert lane.try_enter(10**6, clock[0])
+    lanes, started = Lanes(), []
+    Put(lanes, Client("first"), 10**6, started)
     for name, size, count in (("flood", 500_000, 3), ("other", 100_000, 6)):
         client = Client(name)
         for _ in range(count):
-            lane.enqueue(Waiter(client, size, size, lambda name=name: started.append(name)))
-    while len(started) < 9:
-        lane.leave(lane.in_flight, math.nan, clock[0])
+            Put(lanes, client, size, started)
+    for put in started:
+        put.release()
         await wait_all_tasks_blocked()
-    assert started == ["other"] * 4 + ["flood"] + ["other"] * 2 + ["flood"] * 2
+    names = [put.client.name for put in started[1:]]
+    assert names == ["other"] * 4 + ["flood"] + ["other"] * 2 + ["flood"] * 2
 
 
 @pytest.mark.parametrize("network_s", [0.001, 0.1])
@@ -57,46 +83,42 @@ async def test_the_window_keeps_the_server_busy_and_its_queue_short(clock, netwo
     lanes.contended_until = math.inf if is_contended else -math.inf
     lane, free_at, latencies = lanes.of_method["Put"], [0.0], []
 
-    def start():
+    flood.in_flight = 2000
+
+    def start(put):
         free_at[0] = max(free_at[0], clock[0]) + 0.001
-        in_server.append((clock[0], free_at[0] + network_s))
+        in_server.append((put, free_at[0] + network_s))
 
-    def call():
-        if lane.try_enter(1, clock[0]):
-            start()
-        else:
-            lane.enqueue(Waiter(flood, 1, 1, start))
-
+    started = SimpleNamespace(append=start)
     for _ in range(2000):
-        call()
+        Put(lanes, flood, 1, started)
     while len(latencies) < 4000:
-        entered_at, clock[0] = in_server.popleft()
-        latencies.append(clock[0] - entered_at)
-        lane.leave(1, entered_at, clock[0])
+        put, clock[0] = in_server.popleft()
+        latencies.append(clock[0] - put.admitted_at)
+        put.release()
         lane._start_waiting()
-        call()
+        Put(lanes, flood, 1, started)
     assert clock[0] - 1000 < 4.1 + 15 * network_s, "all but the rounds of the probe and the slow start"
     if is_contended:
-        assert max(latencies[-1000:]) < network_s + 3 * limits.QUEUING_DELAY_S
+        assert max(latencies[-1000:]) < network_s + 3 * LATENCY_GOAL_S
     else:
         assert not lanes.delayed, "a client alone may use everything"
 
 
-async def test_a_wait_ends_and_leaves_nothing_behind(clock):
-    lanes, client = Lanes(), Client("c")
-    assert lanes.large.try_enter(10**6, clock[0])
-    refused = Waiter(client, 1, 7, pytest.fail, lambda: lanes.large.withdraw(refused))
-    lanes.large.enqueue(refused)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(lanes.large.enter, client, 5, 5)
-        await wait_all_tasks_blocked()
-        assert (client.queued_bytes, lanes.queued_bytes) == (12, 12)
-        lanes.expire(clock[0] + limits.QUEUED_S + 1)
-    assert (client.queued_bytes, lanes.queued_bytes, lanes.large.in_flight) == (0, 0, 10**6 + 5)
+async def test_a_wait_ends_unless_its_caller_is_patient_and_leaves_nothing_behind(clock):
+    lanes, client, started = Lanes(), Client("c"), []
+    first, refused, patient = (Put(lanes, client, 10**6, started, it) for it in (0, 0, 60))
+    assert client.queued_bytes == lanes.queued_bytes > 2 * 10**6
+    lanes.expire(clock[0] + REQUEST_TIMEOUT_S + 1)
+    assert (refused.refusal.outcome, patient.refusal) == ("not-done", None)
+    first.release()
+    await wait_all_tasks_blocked()
+    assert started == [first, patient]
+    assert (client.queued_bytes, lanes.queued_bytes, lanes.large.in_flight) == (0, 0, 10**6)
 
 
 def connections(owner, count, *, has_calls):
-    return [Candidate(None, owner, has_calls, float(number)) for number in range(count)]
+    return [Candidate(SimpleNamespace(has_calls=has_calls), owner, float(number)) for number in range(count)]
 
 
 def test_the_client_with_the_most_connections_loses_its_idle_ones_first():
@@ -119,16 +141,16 @@ def test_samples_estimate_a_periodic_load_in_bounded_memory():
             key = b"/hot/%d" % number if number % 4 == 0 else b"/cold/%d/k" % number
             samples.add("c", "Put", PutRequest(key=key).SerializeToString(), 0, False)
     assert samples.current[b"/hot/", "c"][0] == pytest.approx(calls / 4, rel=0.15)
-    assert len(samples.current) <= limits.MAX_SAMPLED_PREFIXES
+    assert len(samples.current) <= SAMPLES_MAX
     assert samples._taken < calls / 50
 
 
 def test_no_client_uses_up_the_slow_log(clock):
     log = SlowLog("slow", 1.0)
-    assert sum(log.is_due("flood") for _ in range(1000)) == limits.SLOW_LINES_PER_CLIENT
+    assert sum(log.is_due("flood") for _ in range(1000)) == 3
     assert log.is_due("other")
-    assert sum(log.is_due(str(number)) for number in range(1000)) < limits.SLOW_LINES
-    clock[0] += limits.SLOW_WINDOW_S
+    assert sum(log.is_due(str(number)) for number in range(1000)) < LOG_LINES
+    clock[0] += SLOW_INTERVAL_S
     assert log.is_due("flood")
 
 

@@ -1,14 +1,21 @@
 """One bad client and a good one, at a real node and through a proxy."""
 
-from contextlib import asynccontextmanager
+import base64
+import json
+import math
+from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
+from types import SimpleNamespace
 
 import pytest
 import trio
 
 from clientctl import Client
-from proxyd import config as proxy_config
-from raftd import config
-from raftd.shared import errors
+from clientctl.errors import NotDone
+from proxyd.watch.stream import FEED_WATCHES
+from raftd.shared import budgets, errors
+from raftd.shared.admission import lanes, unsent
+from raftd.shared.admission.admission import FairAdmission
 from raftd.shared.errors import Status
 from raftd.shared.http2.client import ClientConnection
 from raftd.shared.http2.grpc import request_block
@@ -16,9 +23,9 @@ from raftd.shared.pb import rpc_pb2 as rpc
 from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.server import listener
 from raftd.shared.transport.service import path_of
-from raftd.shared.usage import limits, registry
 from tests.auth.test_authentication import a_server
 from tests.node.serving import BOUND_S, KV, until
+from tests.shared import http
 
 WATCH = rpc.DESCRIPTOR.services_by_name["Watch"].methods_by_name["Watch"]
 LIST = rpc.RangeRequest(key=b"/d/", range_end=b"/d0")
@@ -27,14 +34,14 @@ pytestmark = pytest.mark.parametrize("via", ["node", "proxy"])
 
 @pytest.fixture
 def server(tmp_path, via, monkeypatch):
-    """Return a context that yields the address, its server's `Clients`, and the good client's channel."""
-    made, init = [], registry.Clients.__init__
+    """Return a context that yields the address, its server's admission, and the good client's channel."""
+    made, init = [], FairAdmission.__init__
 
     def remember(self, *arguments):
         init(self, *arguments)
         made.append(self)
 
-    monkeypatch.setattr(registry.Clients, "__init__", remember)
+    monkeypatch.setattr(FairAdmission, "__init__", remember)
 
     @asynccontextmanager
     async def serve():
@@ -66,34 +73,35 @@ async def frozen_lister(address, count):
 
 
 async def test_a_frozen_lister_holds_only_its_share(server, monkeypatch):
-    monkeypatch.setattr(limits, "REPLIES_BYTES", 2_000_000)
-    async with server() as (address, clients, good):
+    monkeypatch.setattr(unsent, "BUFFER_BYTES", 1_000_000)
+    monkeypatch.setattr(unsent, "PRESSED_STALL_S", BOUND_S)
+    async with server() as (address, admission, good):
         await fill(good)
         async with await frozen_lister(address, 12):
-            await until(lambda: sum(map(len, clients.replies.deferred.values())) >= 8)
-            (frozen,) = clients.replies.deferred
-            assert frozen.held_bytes < 1_500_000
+            await until(lambda: sum(map(len, admission.unsent.deferred.values())) >= 8)
+            (frozen,) = admission.unsent.deferred
+            assert frozen.unsent_bytes < 1_500_000
             assert len((await good.unary(KV["Range"], LIST)).kvs) == 4
-        await until(lambda: not clients.replies.deferred)
-        await until(lambda: not any(client.in_flight for client in clients.by_name.values()))
+        await until(lambda: not admission.unsent.deferred)
+        await until(lambda: not any(client.in_flight for client in admission.clients.by_name.values()))
 
 
 async def test_many_frozen_listers_are_evicted(server, monkeypatch):
-    monkeypatch.setattr(limits, "REPLIES_BYTES", 1_000_000)
-    monkeypatch.setattr(limits, "STALLED_S", 0.05)
-    async with server() as (address, clients, good):
+    monkeypatch.setattr(unsent, "BUFFER_BYTES", 1_000_000)
+    monkeypatch.setattr(unsent, "PRESSED_STALL_S", 0.05)
+    async with server() as (address, admission, good):
         await fill(good)
         frozen = [await frozen_lister(address, 1) for _ in range(8)]
-        await until(lambda: clients.refusals >= 4)
-        monkeypatch.setattr(limits, "STALLED_S", 0.5)  # the good client must not look stalled
+        await until(lambda: admission.clients.refusals >= 4)
+        monkeypatch.setattr(unsent, "PRESSED_STALL_S", 0.5)  # the good client must not look stalled
         assert len((await good.unary(KV["Range"], LIST)).kvs) == 4
         for raw in frozen:
             await raw.aclose()
 
 
 async def test_a_client_that_reads_gets_all_replies_however_small_the_budget(server, monkeypatch):
-    monkeypatch.setattr(limits, "REPLIES_BYTES", 100_000)
-    monkeypatch.setattr(limits, "STALLED_S", BOUND_S)
+    monkeypatch.setattr(unsent, "BUFFER_BYTES", 100_000)
+    monkeypatch.setattr(unsent, "PRESSED_STALL_S", BOUND_S)
     counts = []
     async with server() as (_, _, good):
         await fill(good)
@@ -113,24 +121,86 @@ async def test_a_client_that_reads_gets_all_replies_however_small_the_budget(ser
         assert pair.version == 9, "a write is never executed again"
 
 
+async def json_put(address, value):
+    body = json.dumps({"key": "Zg==", "value": base64.b64encode(value).decode()}).encode()
+    answer = await http.get(address, "/v3/kv/put", method="POST", body=body)
+    if answer.status != 200:
+        error = json.loads(answer.text)
+        raise Status(error["code"], error["message"], errors.NOT_DONE_OUTCOME)
+
+
+@pytest.mark.parametrize("sender", ["stock", "library", "json"])
+@pytest.mark.parametrize("cause", ["memory", "time"])
+async def test_every_protocol_is_refused_by_the_same_rules(server, monkeypatch, sender, cause):
+    async with server() as (address, admission, good), Client([address], timeout=4) as library:
+        await library.put("k", "")
+        assert admission.lanes.large.try_enter(SimpleNamespace(cost=1 << 40, began_at=0.0))
+        if cause == "memory":
+            monkeypatch.setattr(lanes, "BUFFER_BYTES", 0)
+        value, texts = bytes(100_000), []
+        send = {
+            "stock": partial(good.unary, KV["Put"], rpc.PutRequest(key=b"f", value=value)),
+            "library": partial(library.put, "f", value),
+            "json": partial(json_put, address, value),
+        }[sender]
+
+        async def refused():
+            with pytest.raises((Status, NotDone)) as raised:
+                await send()
+            texts.append((raised.value.code, raised.value.text.rpartition("limit of ")[2]))
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(refused)
+            if cause == "time":
+                await until(lambda: admission.lanes.delayed)
+                admission.lanes.expire(math.inf)
+        limit = "0 MiB" if cause == "memory" else "5 s"
+        assert texts == [(errors.RESOURCE_EXHAUSTED, f"{limit} of queued requests")]
+        assert not (await good.unary(KV["Range"], rpc.RangeRequest(key=b"f"))).kvs
+        assert not admission.lanes.queued_bytes
+        assert not any(client.in_flight for client in admission.clients.by_name.values())
+
+
+async def test_json_watches_count_as_streams_and_hold_up_no_request(server, monkeypatch):
+    monkeypatch.setattr(budgets, "STREAMS", 20)
+    body = b'{"create_request": {"key": "aw=="}}'
+    async with server() as (address, admission, _), AsyncExitStack() as stack:
+        statuses = []
+        for _ in range(30):
+            stream = await stack.enter_async_context(await http.open_stream(address, None))
+            statuses.append(
+                (await http.ask(stream, address, "/v3/watch", method="POST", body=body, enough=bool)).status
+            )
+        assert statuses[:20] == [200] * 20
+        assert statuses[-1] == 429
+        assert not any(client.in_flight for client in admission.clients.by_name.values())
+        await json_put(address, b"v")
+
+
+@pytest.mark.slow
+async def test_a_lone_client_may_watch_any_number_of_keys_on_one_stream(server):
+    async with server() as (_, _, good), good.stream(WATCH) as stream:
+        assert await watches(stream, 12_000) == [""] * 12_000
+
+
 @pytest.mark.parametrize("sender", ["stock", "library"])
 async def test_a_put_overtakes_a_flood_of_large_ones(server, sender):
-    async with server() as (address, clients, good), connect(address, isolated=True) as stock:
+    async with server() as (address, admission, good), connect(address, isolated=True) as stock:
         async with Client([address], timeout=BOUND_S) as library, trio.open_nursery() as nursery:
             for _ in range(40):
                 if sender == "stock":
                     nursery.start_soon(stock.unary, KV["Put"], rpc.PutRequest(key=b"f", value=bytes(300_000)))
                 else:
                     nursery.start_soon(library.put, "f", bytes(300_000))
-            await until(lambda: clients.lanes.delayed)
+            await until(lambda: admission.lanes.delayed)
             revision = (await good.unary(KV["Put"], rpc.PutRequest(key=b"k"))).header.revision
         assert revision < 30
         assert (await good.unary(KV["Range"], rpc.RangeRequest(key=b"f"))).kvs[0].version == 40
-        assert (clients.lanes.large.in_flight, clients.lanes.queued_bytes) == (0, 0)
+        assert (admission.lanes.large.in_flight, admission.lanes.queued_bytes) == (0, 0)
 
 
 async def test_a_flood_beyond_the_queue_is_refused_by_name_and_not_done(server, monkeypatch):
-    monkeypatch.setattr(limits, "QUEUED_BYTES", 1 << 20)
+    monkeypatch.setattr(lanes, "BUFFER_BYTES", 1 << 20)
     refusals = []
     async with server() as (_, _, good):
 
@@ -159,21 +229,20 @@ async def watches(stream, count):
     return reasons
 
 
-async def test_leaked_watches_leave_some_for_others(server, monkeypatch):
-    monkeypatch.setattr(config, "MAX_WATCHES", 50)
-    monkeypatch.setattr(proxy_config, "MAX_FEEDS", 50)
-    async with server() as (address, clients, good), connect(address, isolated=True) as bad:
+async def test_leaked_watches_leave_some_for_others(server, via, monkeypatch):
+    monkeypatch.setattr(budgets, "WATCHES", 50 if via == "node" else 50 * (1 + FEED_WATCHES))
+    async with server() as (address, admission, good), connect(address, isolated=True) as bad:
         async with bad.stream(WATCH) as leak, good.stream(WATCH) as stream:
             reasons = await watches(leak, 70)
             assert reasons[:50] == [""] * 50
             assert all("this client holds too much of the limit" in reason for reason in reasons[50:])
             assert await watches(stream, 3) == [""] * 3
-            assert sorted(client.watches for client in clients.by_name.values())[-2:] == [3, 50]
-        await until(lambda: not any(client.watches for client in clients.by_name.values()))
+            assert sorted(client.watches for client in admission.clients.by_name.values())[-2:] == [3, 50]
+        await until(lambda: not any(client.watches for client in admission.clients.by_name.values()))
 
 
 async def test_leaked_streams_leave_some_for_others(server, monkeypatch):
-    monkeypatch.setattr(limits, "MAX_STREAMS", 20)
+    monkeypatch.setattr(budgets, "STREAMS", 20)
     refusals = []
 
     async def leak(bad):
@@ -195,17 +264,17 @@ async def test_leaked_streams_leave_some_for_others(server, monkeypatch):
 
 
 async def test_leaked_connections_make_room_for_a_new_client(server, monkeypatch):
-    async with server() as (address, clients, good):
-        before = len(clients.open_connections())
+    async with server() as (address, admission, good):
+        before = len(admission.accounts)
         leaked = [await frozen_lister(address, 0) for _ in range(32)]
-        await until(lambda: len(clients.open_connections()) == before + 32)
+        await until(lambda: len(admission.accounts) == before + 32)
         highest = max(raw.socket.fileno() for raw in leaked)
         bounds = iter([highest])
         monkeypatch.setattr(listener, "first_reserved", lambda _: next(bounds, float("inf")))
         async with connect(address, isolated=True) as new:
             await new.unary(KV["Put"], rpc.PutRequest(key=b"k"))
-        assert clients.evicted == 2
-        assert any(it.used_at > 0 and not it.has_calls for it in clients.open_connections())
+        assert admission.evicted == 2
+        assert any(it.used_at > 0 and not it.connection.has_calls for it in admission.accounts)
         await good.unary(KV["Put"], rpc.PutRequest(key=b"k"))
         for raw in leaked:
             await raw.aclose()

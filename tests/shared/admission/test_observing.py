@@ -23,7 +23,6 @@ from raftd.shared.pb.table_pb2 import ReportRequest
 from raftd.shared.pb.usage_pb2 import ClientUsage, TopResponse
 from raftd.shared.settings.configuration import ConfigurationError
 from raftd.shared.transport.client.channel import connect
-from raftd.shared.usage import limits
 from raftd.shared.usage.audit_log import AuditLog, Caller
 from raftd.shared.usage.options import check_audit_log
 from raftd.shared.usage.top import _merge
@@ -117,7 +116,7 @@ async def test_the_age_of_the_backup_reaches_a_node_without_the_method(tmp_path,
 
 
 async def test_a_node_learns_whom_a_proxy_serves(tmp_path, monkeypatch):
-    monkeypatch.setattr(limits, "REPORT_INTERVAL_S", 0.1)
+    monkeypatch.setattr("proxyd.services.usage.WINDOW_S", 0.1)
     async with serving(tmp_path, 1) as members, address_of(members, "proxy") as address:
         async with Client([address], timeout=BOUND_S) as client:
             with trio.fail_after(BOUND_S):

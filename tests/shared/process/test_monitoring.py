@@ -14,7 +14,6 @@ from raftd.shared.errors import Status
 from raftd.shared.process.histogram import Histogram
 from raftd.shared.process.metrics import counter, counters, gauge, histogram
 from raftd.shared.process.monitoring import Check, Monitoring
-from raftd.shared.transport import options
 from raftd.shared.transport.server.listener import AddressInUse
 from tests.shared.http import get
 
@@ -86,7 +85,7 @@ async def test_health_matches_etcd() -> None:
 
 
 async def test_a_check_that_does_not_end_fails(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(options, "CHECK_TIMEOUT_S", 0.01)
+    monkeypatch.setattr("raftd.shared.process.monitoring.CHECK_TIMEOUT_S", 0.01)
     async with serving({"one": slow}, {}) as address:
         answer = await get(address, "/livez")
         assert (answer.status, answer.text) == (503, "[-]one failed: no answer within 0.01 s\n")
@@ -112,7 +111,7 @@ async def test_metrics_are_given_in_the_format_that_is_asked_for() -> None:
 
 
 async def test_too_many_at_once_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(options, "MAX_MONITORING_REQUESTS", 0)
+    monkeypatch.setattr("raftd.shared.process.monitoring.MAX_MONITORING_REQUESTS", 0)
     async with serving({}, {}) as address:
         assert (await get(address, "/metrics")).status == 503
 

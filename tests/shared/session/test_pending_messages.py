@@ -178,17 +178,3 @@ def test_sessions_take_turns() -> None:
     while (request := pending.next_request(0.0)) is not None:
         sent.append([(session, len(numbers)) for session, numbers in sequences(request)])
     assert sent == [[(7, 10)], [(8, 1), (9, 1), (7, 8)], [(7, 7)]]
-
-
-def test_commands_are_batched_while_more_are_in_flight() -> None:
-    pending, results = operations(), list[Result]()
-    add(pending, 1, results)
-    assert pending.should_send()
-    for sequence in range(2, 5):
-        add(pending, sequence, results)
-    pending.next_request(0.0)
-    for sequence in range(5, 8):
-        add(pending, sequence, results)
-        assert not pending.should_send()
-    add(pending, 8, results)
-    assert pending.should_send()

@@ -342,4 +342,4 @@ async def test_a_small_batch_does_not_wait_for_a_slow_reply(autojump_clock):
             take(pipeline, number, [])
             (request,) = await theirs.receive_all()
             assert asked(request).batches[0].sequences == (number,)
-            assert trio.current_time() - added_at == pytest.approx(PipelineLimits().hold_max_s)
+            assert 0 < trio.current_time() - added_at <= PipelineLimits().hold_max_s

@@ -251,13 +251,12 @@ async def test_what_begins_together_fits_the_window(autojump_clock: MockClock) -
     async with running(Cluster().serve, limits) as (session, _):
         await session.execute(Kind.PUT, b"", 5.0)
 
-        def begin(count: int, size: int) -> int:
-            withdrawals = session.begin_all([(Kind.PUT, bytes(size), 5.0, lambda _: None)] * count)
-            for withdraw in withdrawals:
-                withdraw()
-            return len(withdrawals)
+        async def begin(count: int, size: int) -> int:
+            begun = session.begin_all([(Kind.PUT, bytes(size), 5.0, lambda _: None)] * count)
+            await trio.sleep(0.1)
+            return begun
 
-        assert [begin(1, 5000), begin(2, 5000), begin(4, 300), begin(9, 1)] == [1, 1, 3, 4]
+        assert [await begin(*it) for it in ((1, 5000), (2, 5000), (4, 300), (9, 1))] == [1, 1, 3, 4]
 
 
 async def test_a_full_window_ends_at_the_deadline_as_not_done(autojump_clock: MockClock) -> None:

@@ -16,6 +16,7 @@ from clientctl.internal.certificate_authority import Authority
 from raftd.shared import errors
 from raftd.shared.errors import NOT_DONE_OUTCOME, Status
 from raftd.shared.http2.client import ClientConnection
+from raftd.shared.limits import LOG_LINES, SLOW_INTERVAL_S
 from raftd.shared.pb import (
     auth_pb2,
     election_pb2,
@@ -36,12 +37,10 @@ from raftd.shared.tls.access_control import Guard
 from raftd.shared.tls.contexts import client_context
 from raftd.shared.tls.credentials import TlsCredentials
 from raftd.shared.tls.identity import CLIENT_ROLES, IDENTITY_METADATA, Identity, Role
-from raftd.shared.tls.limits import REFUSAL_LINES, REFUSAL_WINDOW_S
 from raftd.shared.tls.loader import Usage
 from raftd.shared.tls.method_roles import ALLOWED_ROLES
 from raftd.shared.tls.refusal_log import RefusalLog
 from raftd.shared.tls.reloader import Certificates
-from raftd.shared.transport import options
 from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.transport.service import path_of
@@ -182,7 +181,7 @@ async def test_a_revoked_client_keeps_no_connection(
     listener: Listener, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its address is in the log, even if it never calls anything."""
-    monkeypatch.setattr(options, "CLIENT_PING_S", 0.01)
+    monkeypatch.setattr("raftd.shared.transport.server.grpc_server.STALL_S", 6 * 0.01)
     revoked = issue(listener.callers)
     assert listener.files.revoked is not None
     listener.files.revoked.write_bytes(list_pem(listener.callers, revoked))
@@ -441,12 +440,12 @@ def test_refusals_are_logged_in_bounded_number(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr("raftd.shared.tls.refusal_log.time.monotonic", lambda: now)
     refusals = RefusalLog()
     with structlog.testing.capture_logs() as logs:
-        for number in range(REFUSAL_LINES + 5):
+        for number in range(LOG_LINES + 5):
             refusals.report("call refused", number=number)
-        assert len(logs) == REFUSAL_LINES
-        now += REFUSAL_WINDOW_S
+        assert len(logs) == LOG_LINES
+        now += SLOW_INTERVAL_S
         refusals.report("call refused", number=0)
         refusals.report("call refused", number=0)
     assert logs[-1]["not_logged_before"] == 5
-    assert len(logs) == REFUSAL_LINES + 1
-    assert refusals.count == REFUSAL_LINES + 7
+    assert len(logs) == LOG_LINES + 1
+    assert refusals.count == LOG_LINES + 7

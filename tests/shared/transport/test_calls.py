@@ -26,14 +26,12 @@ from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.transport.server.listener import AddressInUse, CannotListen
 from raftd.shared.transport.service import Service
-from raftd.shared.transport.stream import StreamEnded
 from tests.shared.service import (
     BIDIRECTIONAL,
     BOUND_S,
     CLIENT_STREAM,
     KINDS,
     KV,
-    PEER,
     REFUSAL,
     SERVER_STREAM,
     UNARY,
@@ -43,7 +41,6 @@ from tests.shared.service import (
     counted,
     hosting,
     hosting_and_calling,
-    receive_into,
 )
 
 every_kind = pytest.mark.parametrize("method", KINDS.values(), ids=KINDS)
@@ -306,71 +303,6 @@ async def test_raw_methods_pass_bytes() -> None:
                     await channel.unary("/etcdserverpb.KV/Put", request.SerializeToString()),
                 ):
                     assert raw == reply.SerializeToString()
-            nursery.cancel_scope.cancel()
-
-
-@pytest.mark.parametrize("more", [[b"more"], []], ids=["more messages", "the end of requests"])
-async def test_a_streams_messages_need_a_task_only_if_they_come_together(more: list[bytes]) -> None:
-    held, withdrawn = trio.Event(), trio.Event()
-    handled: list[bytes] = []
-
-    def start(request: peer_pb2.Batch, call: Call) -> bool:
-        if request.messages == b"hold":
-            call.withdraw = withdrawn.set
-            held.set()
-        else:
-            call.answer_message(request)
-        return True
-
-    async def handler(call: Call) -> None:
-        while True:
-            for request in await call.receive_all():
-                handled.append(request.messages)
-                await call.send(request)
-
-    with trio.fail_after(BOUND_S):
-        async with trio.open_nursery() as nursery:
-            services = [Service(PEER, {"Control": handler}, starts={"Control": start})]
-            [port] = await nursery.start(serve, ["127.0.0.1:0"], services)
-            async with connect(f"127.0.0.1:{port}", isolated=True) as channel:
-                async with channel.stream(BIDIRECTIONAL) as stream:
-                    for wish in (b"1", b"2"):
-                        await stream.send(batch(wish))
-                        assert await stream.receive_all() == [batch(wish)]
-                    await stream.send(batch(b"hold"))
-                    await held.wait()
-                    assert not handled
-                    for wish in more:
-                        await stream.send(batch(wish))
-                    stream.close_sending()
-                    got: list[Any] = []
-                    with pytest.raises(StreamEnded):
-                        await receive_into(got, stream)
-                    assert [it.messages for it in got] == handled == [b"hold", *more]
-                    assert withdrawn.is_set()
-            nursery.cancel_scope.cancel()
-
-
-async def test_a_client_that_leaves_withdraws_a_message_without_a_task() -> None:
-    held, withdrawn = trio.Event(), trio.Event()
-
-    def start(request: peer_pb2.Batch, call: Call) -> bool:
-        call.withdraw = withdrawn.set
-        held.set()
-        return True
-
-    async def handler(call: Call) -> None:
-        raise Bug
-
-    with trio.fail_after(BOUND_S):
-        async with trio.open_nursery() as nursery:
-            services = [Service(PEER, {"Control": handler}, starts={"Control": start})]
-            [port] = await nursery.start(serve, ["127.0.0.1:0"], services)
-            async with connect(f"127.0.0.1:{port}", isolated=True) as channel:
-                async with channel.stream(BIDIRECTIONAL) as stream:
-                    await stream.send(batch())
-                    await held.wait()
-                await withdrawn.wait()
             nursery.cancel_scope.cancel()
 
 

@@ -16,7 +16,6 @@ from google.protobuf.descriptor import MethodDescriptor
 
 from raftd.shared.errors import UNAVAILABLE, Status
 from raftd.shared.pb import rpc_pb2
-from raftd.shared.transport import options
 from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.options import LINK_OPTIONS
 from raftd.shared.transport.server.grpc_server import serve
@@ -139,7 +138,7 @@ async def test_a_client_that_does_not_read_cannot_keep_a_server_from_stopping() 
 
 async def test_a_client_that_says_nothing_cannot_keep_a_server_from_stopping(monkeypatch) -> None:
     """Browsers connect before they have anything to ask."""
-    monkeypatch.setattr(options, "STREAM_OPENING_S", math.inf)
+    monkeypatch.setattr("raftd.shared.transport.server.grpc_server.SLOW_INTERVAL_S", math.inf)
     async with hosting() as host, await trio.open_tcp_stream("127.0.0.1", host.port) as silent:
         async with connect(host.address, isolated=True) as channel:
             await call(channel, UNARY, b"do")  # so the first connection has been accepted, too

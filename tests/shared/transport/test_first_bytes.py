@@ -11,7 +11,6 @@ import trio
 from raftd.shared.errors import UNAVAILABLE, Status
 from raftd.shared.tls.access_control import Guard
 from raftd.shared.tls.refusal_log import RefusalLog
-from raftd.shared.transport import options
 from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.server import grpc_server
 from tests.shared.http import get
@@ -88,7 +87,7 @@ async def test_a_page_that_is_no_http():
 
 async def test_a_silent_client_is_cut_off(monkeypatch):
     """Likewise a client that sends its first bytes too slowly, or only some of them."""
-    monkeypatch.setattr(options, "STREAM_OPENING_S", 0.05)
+    monkeypatch.setattr("raftd.shared.transport.server.grpc_server.SLOW_INTERVAL_S", 0.05)
     async with hosting() as host:
         for said in (b"", b"P", b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", b"GE"):
             stream = await trio.open_tcp_stream("127.0.0.1", host.port)

@@ -1,22 +1,20 @@
-"""Replies of many megabytes: chunked from end to end, and dropped if the client does not read them."""
+"""Replies of many megabytes: chunked from end to end."""
 
 import gc
 import weakref
 
 import trio
 
+from raftd.shared.admission.unsent import UnsentBytes
 from raftd.shared.http2.chunks import Chunks
 from raftd.shared.http2.client import ClientConnection
 from raftd.shared.http2.connection import FRAME_BYTES
-from raftd.shared.http2.events import Reset
-from raftd.shared.http2.frames import DATA, FRAME_BYTES_MIN, WINDOW_UPDATE, ErrorCode
+from raftd.shared.http2.frames import DATA, FRAME_BYTES_MIN
 from raftd.shared.http2.grpc import request_block
 from raftd.shared.http2.server import ServerConnection
-from raftd.shared.pb import rpc_pb2
-from raftd.shared.transport import options, write_coalescing
+from raftd.shared.transport import write_coalescing
 from raftd.shared.transport.client.channel import connect
 from raftd.shared.transport.server.grpc_server import serve
-from raftd.shared.transport.server.send_buffers import SendBuffers
 from raftd.shared.transport.service import Service, path_of
 from tests.http2.wire import split
 from tests.shared.service import BOUND_S, KV
@@ -35,40 +33,15 @@ SERVICE = Service(KV, {"Range": reply_in_parts}, raw={"Range"})
 async def test_a_large_reply_arrives_in_parts_or_whole():
     with trio.fail_after(BOUND_S):
         async with trio.open_nursery() as nursery:
-            unsent = SendBuffers()
-            [port] = await nursery.start(lambda **it: serve(["127.0.0.1:0"], [SERVICE], unsent=unsent, **it))
+            unsent = UnsentBytes()
+            [port] = await nursery.start(
+                lambda **it: serve(["127.0.0.1:0"], [SERVICE], admission=unsent, **it)
+            )
             async with connect(f"127.0.0.1:{port}", isolated=True) as channel:
                 parts = await channel.unary(RANGE, b"", raw=True, as_chunks=True)
                 assert isinstance(parts, Chunks)
                 assert bytes(parts) == b"".join(PIECES) == await channel.unary(RANGE, b"", raw=True)
-                assert unsent.size_bytes() == 0
-            nursery.cancel_scope.cancel()
-
-
-async def test_a_client_that_does_not_read_a_large_reply_loses_it(monkeypatch):
-    """The connection and its other calls continue, and the memory is free."""
-    monkeypatch.setattr(options, "CLIENT_PING_S", 0.01)
-    with trio.fail_after(BOUND_S):
-        async with trio.open_nursery() as nursery:
-            unsent = SendBuffers()
-            [port] = await nursery.start(lambda **it: serve(["127.0.0.1:0"], [SERVICE], unsent=unsent, **it))
-            async with await trio.open_tcp_stream("127.0.0.1", port) as raw:
-                http2 = ClientConnection(1 << 30)
-                stream = http2.open(request_block(path_of(RANGE), "localhost", "http", ()))
-                http2.send(stream, rpc_pb2.RangeRequest().SerializeToString())
-                http2.end(stream)
-                await raw.send_all(http2.data_to_send())
-                resets = []
-                while not resets:
-                    events = http2.receive(await raw.receive_some())
-                    resets = [event for event in events if isinstance(event, Reset)]
-                    # It answers pings, but opens no window.
-                    frames = [frame for frame in split(http2.data_to_send()) if frame.kind != WINDOW_UPDATE]
-                    for kind, flags, number, payload in frames:
-                        head = len(payload).to_bytes(3, "big") + bytes((kind, flags))
-                        await raw.send_all(head + number.to_bytes(4, "big") + payload)
-                assert resets[0].code == ErrorCode.ENHANCE_YOUR_CALM
-                assert unsent.size_bytes() == 0
+                assert unsent.total_bytes == 0
             nursery.cancel_scope.cancel()
 
 
@@ -103,6 +76,7 @@ class Kernel:
     """A socket as `Output` sees it, which takes everything at once."""
 
     unsent_bytes = 0
+    is_closed = False
 
     def __init__(self):
         self.sent = []

@@ -1,5 +1,6 @@
 """How a client detects a hung server."""
 
+import math
 from struct import pack
 from types import SimpleNamespace
 from unittest.mock import Mock
@@ -26,7 +27,9 @@ async def pinged_at(monkeypatch: pytest.MonkeyPatch, address: str, answers: int)
     """When an idle connection pings a server that stops to answer; the last one is when it gives up."""
     began = trio.current_time()
     liveness = Liveness(after_s=2.0, timeout_s=1.0, without_calls=True, pause_s=6.0)
-    connection = DialedConnection(Mock(), address, "http", 1, liveness)
+    connection = DialedConnection(
+        Mock(progress_at=lambda: -math.inf, unsent_bytes=0, is_closed=False), address, "http", 1, liveness
+    )
     asked: list[float] = []
 
     def ping() -> None:
@@ -60,7 +63,9 @@ async def test_a_server_that_complains_is_asked_less_often(
         frames.GOAWAY, 0, 0, pack(">II", 0, ErrorCode.ENHANCE_YOUR_CALM) + b"too_many_pings"
     )
     for pause_s in (330, 660):
-        connection = DialedConnection(Mock(), "127.0.0.1:1", "http", 1, Liveness(2, 1, without_calls=True))
+        connection = DialedConnection(
+            Mock(unsent_bytes=0), "127.0.0.1:1", "http", 1, Liveness(2, 1, without_calls=True)
+        )
         connection._arrived(frames.frame(frames.SETTINGS, 0, 0, b"") + complaint)
         asked = await pinged_at(monkeypatch, "127.0.0.1:1", 2)
         assert asked == pytest.approx([2, 2 + pause_s, 2 + 2 * pause_s, 3 + 2 * pause_s])

@@ -6,6 +6,7 @@ import pytest
 import trio
 import trio.testing
 
+from raftd.shared.admission.unsent import Backlog
 from raftd.shared.errors import Status
 from raftd.shared.frontend.outbox import Outbox
 from raftd.shared.limits import WATCH_SEND_BYTES
@@ -69,7 +70,7 @@ async def test_a_batch_waits_for_capacity_for_one_message(autojump_clock: trio.t
 
 
 def sent_together(messages):
-    outbox = Outbox(lambda: None)
+    outbox = Outbox(lambda: None, lambda _: False, Backlog(None, 1))
     outbox.put(*messages)
     return outbox.next_batch()
 

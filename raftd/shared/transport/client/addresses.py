@@ -9,8 +9,14 @@ from typing import Final
 import trio
 
 from raftd.shared.errors import NOT_DONE_OUTCOME, UNAVAILABLE, Status
+from raftd.shared.limits import CACHE_ENTRIES
 from raftd.shared.transport.call import NOT_RESOLVED_TEXT
-from raftd.shared.transport.options import NEXT_ADDRESS_S, RESOLVE_S, SLOW_DNS_S, SLOW_NAMES_LOGGED
+from raftd.shared.transport.options import CONNECT_S_MAX
+
+SLOW_DNS_S: Final = 0.9
+"""A server logs a lookup that takes this long, once for each name."""
+NEXT_ADDRESS_S: Final = 0.25
+"""If a name has several addresses, the next one is tried too after this time."""
 
 _logged: Final[set[str]] = set()
 
@@ -18,8 +24,8 @@ _logged: Final[set[str]] = set()
 async def resolve(address: str, logs_slow_dns: bool) -> list[str]:
     """Return the IP addresses for "host:port". Raises Status."""
     host, _, port = address.rpartition(":")
-    reason, began_at = f"no DNS answer within {RESOLVE_S:g} s", trio.current_time()
-    with trio.move_on_after(RESOLVE_S):
+    reason, began_at = f"no DNS answer within {CONNECT_S_MAX:g} s", trio.current_time()
+    with trio.move_on_after(CONNECT_S_MAX):
         try:
             found = await trio.socket.getaddrinfo(host.strip("[]"), int(port), type=socket.SOCK_STREAM)
         except OSError as error:
@@ -38,7 +44,7 @@ def _host_of(sockaddr: tuple[object, ...]) -> str:
 
 def _log_slow_lookup(host: str, took_s: float) -> None:
     """Warn once for each name."""
-    if host not in _logged and len(_logged) < SLOW_NAMES_LOGGED:
+    if host not in _logged and len(_logged) < CACHE_ENTRIES:
         _logged.add(host)
         # Imported lazily: structlog costs a command-line client 60 ms.
         from raftd.shared.log import get_logger

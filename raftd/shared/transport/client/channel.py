@@ -11,6 +11,7 @@ import trio
 from google.protobuf.descriptor import MethodDescriptor
 
 from raftd.shared.errors import DEADLINE_EXCEEDED, NOT_DONE_OUTCOME, UNAVAILABLE, Status
+from raftd.shared.limits import RETRY_S
 from raftd.shared.settings.unix_urls import server_name, socket_path
 from raftd.shared.tls.contexts import client_context
 from raftd.shared.tls.credentials import TlsCredentials
@@ -19,16 +20,12 @@ from raftd.shared.transport.call import NOT_CONNECTED_TEXT
 from raftd.shared.transport.client.addresses import connect_to_any, resolve
 from raftd.shared.transport.client.connection import DialedConnection, DialedStream, NotTaken
 from raftd.shared.transport.http2_stream import decoded
-from raftd.shared.transport.options import (
-    CALL_ATTEMPTS,
-    CLIENT_OPTIONS,
-    CONNECT_S,
-    CONNECT_S_MAX,
-    RECONNECT_PAUSE_S,
-    ClientOptions,
-)
+from raftd.shared.transport.options import CLIENT_OPTIONS, CONNECT_S, CONNECT_S_MAX, ClientOptions
 from raftd.shared.transport.service import Method
 from raftd.shared.transport.sockets import Socket, detach_socket, handshake
+
+CALL_ATTEMPTS: Final = 3
+"""The number of attempts for a call that the server has certainly not processed."""
 
 _Result = TypeVar("_Result")
 CredentialsSource = TlsCredentials | Callable[[], Awaitable[TlsCredentials]] | None
@@ -70,7 +67,7 @@ class Server:
             except Status:
                 if not wait_for_ready or self._is_closed:
                     raise
-                await trio.sleep(RECONNECT_PAUSE_S)
+                await trio.sleep(RETRY_S)
 
     def close(self) -> None:
         """Close the connection and fail its calls."""

@@ -16,11 +16,12 @@ from raftd.shared.http2.flow_control import Stream
 from raftd.shared.http2.frames import ErrorCode
 from raftd.shared.http2.grpc import Metadata, request_block, timeout_header
 from raftd.shared.http2.header_blocks import encoded
+from raftd.shared.limits import CACHE_ENTRIES
 from raftd.shared.tasks.interrupts import uninterrupted
 from raftd.shared.transport.call import OUTCOME_TRAILER, text_metadata
 from raftd.shared.transport.client.ping_backoff import COMPLAINT, complained, ping_pause_s
 from raftd.shared.transport.http2_stream import StreamMessages
-from raftd.shared.transport.options import CALL_BLOCK_CACHE_SIZE, Liveness
+from raftd.shared.transport.options import Liveness
 from raftd.shared.transport.service import Method
 from raftd.shared.transport.sockets import REPLIES_READ_BYTES, Socket
 from raftd.shared.transport.stream import StreamEnded
@@ -195,7 +196,7 @@ class DialedConnection:
     def _block(self, path: str, metadata: tuple[tuple[str, str], ...]) -> bytes:
         block = self._blocks.get((path, metadata))
         if block is None:
-            if len(self._blocks) >= CALL_BLOCK_CACHE_SIZE:
+            if len(self._blocks) >= CACHE_ENTRIES:
                 self._blocks.clear()
             block = request_block(path, self._authority, self._scheme, metadata)
             self._blocks[path, metadata] = block
@@ -264,8 +265,8 @@ class DialedConnection:
             self._slots.unpark_all()
 
     async def _keep_alive(self) -> None:
-        """Ping the server, and close the connection if it does not answer. Its process may be hung even
-        though its machine is up."""
+        """Ping the server, and close the connection if it neither answers nor takes the output behind which
+        the ping waits. Its process may be hung even though its machine is up."""
         after_s, timeout_s, without_calls, pause_s = self._liveness
         pause_s = ping_pause_s(self._authority, pause_s)
         asked_at = -math.inf
@@ -276,10 +277,14 @@ class DialedConnection:
                 continue
             if self._http2.streams or without_calls:
                 asked_at = time.monotonic()
+                self._socket.progress_at()  # the first sample
                 self.ping()
                 await trio.sleep(timeout_s)
-                if self._received_at < asked_at:
-                    self.close(Status(UNAVAILABLE, "the server does not answer"))
+                while self._received_at < asked_at:
+                    due_at = self._socket.progress_at() + timeout_s
+                    if due_at <= trio.current_time():
+                        self.close(Status(UNAVAILABLE, "the server does not answer"))
+                    await trio.sleep_until(due_at)
             else:
                 await trio.sleep(max(after_s, pause_s))
 

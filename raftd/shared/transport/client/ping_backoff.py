@@ -8,7 +8,14 @@ from typing import Final
 
 import trio
 
-from raftd.shared.transport.options import PING_PAUSE_MAX_S, PING_PAUSE_S, PINGED_SERVERS
+from raftd.shared.limits import CACHE_ENTRIES
+
+PING_PAUSE_S: Final = 330.0
+"""The ping interval for a server that has complained of too many pings. gRPC servers allow one every five
+minutes, unless configured otherwise, as etcd is."""
+PING_PAUSE_MAX_S: Final = 7200.0
+"""The interval doubles after each further complaint, up to this."""
+
 
 COMPLAINT: Final = "too_many_pings"
 """The GOAWAY text that all gRPC implementations use for this."""
@@ -25,6 +32,6 @@ def complained(address: str) -> None:
     """Ping a server less often from its next connection on."""
     pauses = _pauses.get({})
     longer_s = 2 * pauses.pop(address, PING_PAUSE_S / 2)
-    while len(pauses) >= PINGED_SERVERS:
+    while len(pauses) >= CACHE_ENTRIES:
         del pauses[next(iter(pauses))]
     _pauses.set({**pauses, address: min(longer_s, PING_PAUSE_MAX_S)})

@@ -3,11 +3,17 @@
 from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from typing import Final
 
 import trio
 
 from raftd.shared.errors import Status
-from raftd.shared.transport.options import FIRST_PINGS, FIRST_PINGS_PAUSE_S, PING_INTERVAL_S, PINGS_KEPT
+from raftd.shared.limits import INTERVAL_S, POLL_S
+
+PINGS_KEPT: Final = 300
+"""Servers measure the round trip of a link as the minimum of this many pings."""
+FIRST_PINGS: Final = 8
+"""The first measurement takes this many pings, with a shorter pause."""
 
 
 async def measure_round_trips(ping: Callable[[], Awaitable[None]], measured: Callable[[float], None]) -> None:
@@ -24,4 +30,4 @@ async def measure_round_trips(ping: Callable[[], Awaitable[None]], measured: Cal
             samples.append(trio.current_time() - sent_at)
             if len(samples) >= FIRST_PINGS:
                 measured(min(samples))
-            await trio.sleep(PING_INTERVAL_S if len(samples) >= FIRST_PINGS else FIRST_PINGS_PAUSE_S)
+            await trio.sleep(INTERVAL_S if len(samples) >= FIRST_PINGS else POLL_S)

@@ -2,11 +2,11 @@
 because every call updates them; `raftd.shared.process.metrics` turns them into etcd's metrics."""
 
 from collections.abc import Iterator
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from raftd.shared.errors import CODE_NAMES
+from raftd.shared.transport.call import Start
 from raftd.shared.transport.service import Method
-from raftd.shared.usage.registry import Clients
 
 
 class MethodCalls:
@@ -17,6 +17,14 @@ class MethodCalls:
     def __init__(self) -> None:
         self.started = 0
         self.ended = [0] * len(CODE_NAMES)
+
+
+class Route(NamedTuple):
+    """A method, its implementation and its counters."""
+
+    method: Method
+    start: Start
+    calls: MethodCalls
 
 
 class Counted(Protocol):
@@ -33,8 +41,6 @@ class Traffic:
     """The counters of one server. A connection's bytes are added to the totals when it closes."""
 
     def __init__(self) -> None:
-        self.clients: Clients | None = None
-        """Set for a port whose clients are told apart and isolated."""
         self._calls: dict[str, tuple[Method, MethodCalls]] = {}
         self._open: set[Counted] = set()
         self._received_bytes = self._sent_bytes = 0

@@ -9,34 +9,31 @@ import socket
 import ssl
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
-from raftd.shared.admission.eviction import Candidate
-from raftd.shared.admission.lanes import Lane
-from raftd.shared.budgets import scaled
+from raftd.shared import budgets
+from raftd.shared.budgets import STALL_S
 from raftd.shared.http2.frames import PREFACE
-from raftd.shared.log import get_logger
+from raftd.shared.limits import SHUTDOWN_STEP_S, SLOW_INTERVAL_S
 from raftd.shared.tls.contexts import server_context
 from raftd.shared.tls.handshake_errors import explained
 from raftd.shared.tls.identity import Identity
 from raftd.shared.tls.limits import CERTIFICATES_POLL_S
 from raftd.shared.transport import options
+from raftd.shared.transport.admission import Admission
 from raftd.shared.transport.call import LogFailure
+from raftd.shared.transport.local_calls import log_unexpected
 from raftd.shared.transport.server.active_calls import Calls
 from raftd.shared.transport.server.asgi import Application
-from raftd.shared.transport.server.call_counters import MethodCalls, Traffic
+from raftd.shared.transport.server.call_counters import Route, Traffic
 from raftd.shared.transport.server.connection import ServedConnection
 from raftd.shared.transport.server.descriptors import Priority
 from raftd.shared.transport.server.http1 import Http1Connection, answer_in_text, is_http1, may_become_http1
-from raftd.shared.transport.server.http2_asgi import page_method
 from raftd.shared.transport.server.listener import Listener, listen
-from raftd.shared.transport.server.send_buffers import SendBuffers
-from raftd.shared.transport.service import Handler, Method, Service, Start
+from raftd.shared.transport.service import Service
 from raftd.shared.transport.sockets import Socket, detach_socket, handshake
-from raftd.shared.usage.client import HOST, address_of, host_of
-from raftd.shared.usage.registry import is_long, name_of
 
 if TYPE_CHECKING:  # it imports the certificate library, which a plaintext client does not need
     from raftd.shared.tls.access_control import Guard
@@ -52,8 +49,8 @@ async def serve(
     application: Application | None = None,
     guard: "Guard | None" = None,
     grace_s: float = 1.0,
-    log_failure: LogFailure | None = None,
-    unsent: SendBuffers | None = None,
+    log_failure: LogFailure = log_unexpected,
+    admission: Admission | None = None,
     receive_bytes: int = options.RECEIVE_BYTES,
     traffic: Traffic | None = None,
     priority: Priority = Priority.CLIENTS,
@@ -65,28 +62,23 @@ async def serve(
     `addresses` are "host:port" or "[ipv6]:port", with port 0 for any; `task_status` receives the ports. A
     handler that raises `Status` ends its call with it. Any other exception is sent as INTERNAL and passed to
     `log_failure`, which logs it by default. `application` serves plain HTTP on the same ports. `guard`
-    provides TLS, if it has certificates, and access control; without one, all calls are served. `unsent`
-    tracks the bytes queued for gRPC clients, and `traffic` counts calls and bytes, and may isolate clients.
+    provides TLS, if it has certificates, and access control; without one, all calls are served. `admission`
+    decides when each call runs, by default at once. `traffic` counts calls and bytes.
     Messages are limited to `receive_bytes`, and connections by `priority`. Raises `AddressInUse` or
     `CannotListen`.
     """
+    admission = admission or Admission()
     listeners: list[Listener] = []
     ports: dict[int, int] = {}
     try:
         # 0.0.0.0 goes last: it takes IPv6 only if no other address of the same port does.
         for number, address in sorted(enumerate(addresses), key=lambda it: it[1].startswith("0.0.0.0:")):
-            opened = await listen(address, priority)
+            opened = await listen(address, priority, admission.evict_connections)
             listeners += opened
             ports[number] = opened[0].port
-        server = Server(
-            services, application, guard, log_failure or log_unexpected, receive_bytes, traffic or Traffic()
+        server = GrpcServer(
+            services, application, guard, log_failure, receive_bytes, traffic or Traffic(), admission
         )
-        if (clients := server.clients) is not None:
-            clients.connections.append(server.candidates)
-            for listener in listeners:
-                listener.evict = clients.evict_connections
-        if unsent is not None:
-            unsent.add(server.connections)
         async with trio.open_nursery() as server.tasks:
             try:
                 async with trio.open_nursery() as accepting:
@@ -104,19 +96,7 @@ async def serve(
             listener.close()
 
 
-class Route(NamedTuple):
-    """A method with its handler, or None if it is unimplemented."""
-
-    method: Method
-    handler: Handler | None
-    start: Start | None
-    calls: MethodCalls
-    lane: Lane | None = None
-    is_long: bool = False
-    """See `Call`."""
-
-
-class Server:
+class GrpcServer:
     """One listening server, its connections and its calls."""
 
     def __init__(
@@ -127,24 +107,16 @@ class Server:
         log_failure: LogFailure,
         receive_bytes: int,
         traffic: Traffic,
+        admission: Admission,
     ) -> None:
-        self.clients = clients = traffic.clients
-        self.unsent_bytes_max = scaled(options.CONNECTION_UNSENT_BYTES)
-        lanes = {} if clients is None else clients.lanes.of_method
+        self.admission = admission
         self._numbers = itertools.count(1)
         self.traffic = traffic
         self.receive_bytes = receive_bytes
         self.routes = {
-            method.path: Route(
-                method,
-                handler,
-                service.starts.get(name),
-                traffic.calls_of(method),
-                lanes.get(name),
-                is_long(method),
-            )
+            method.path: Route(method, start, traffic.calls_of(method))
             for service in services
-            for name, (method, handler) in service.methods.items()
+            for method, start in service.methods.values()
         }
         self.guard = guard
         self.log_failure = log_failure
@@ -159,25 +131,20 @@ class Server:
         """One scope for each connection that has not sent anything yet. Browsers open such connections in
         advance."""
 
-    @staticmethod
-    def page_route(path: str, answer: Handler) -> Route:
-        """Return the route of a request that is not gRPC."""
-        return Route(page_method(path), answer, None, MethodCalls())
-
     async def welcome(self, accepted: trio.SocketStream) -> None:
         """Serve a new connection. Never raises an Exception."""
         try:
             is_unix = accepted.socket.family == socket.AF_UNIX
             # A Unix socket's client has no address, so its connection is numbered.
             host, port = ("localhost", next(self._numbers)) if is_unix else accepted.socket.getpeername()[:2]
-            connected = detach_socket(accepted, options.DEAD_CLIENT_S)
+            connected = detach_socket(accepted, budgets.STALL_S)
         except OSError:
             return  # reset before it was served
         peer = f"ipv6:[{host}]:{port}" if ":" in host else f"{'unix' if is_unix else 'ipv4'}:{host}:{port}"
         # Shielded, so that requests in flight are still answered when the server stops.
         with trio.CancelScope(shield=True):
             try:
-                with trio.fail_after(options.STREAM_OPENING_S) as opening:
+                with trio.fail_after(SLOW_INTERVAL_S) as opening:
                     self._silent.add(opening)
                     certificate = b""
                     if self.guard is not None and self.guard.certificates is not None:
@@ -242,8 +209,8 @@ class Server:
                 return  # the poller serves the connection from here on
             if is_http1(data) and self.application is not None:
                 opening.deadline = float("inf")
-                connection = Http1Connection(wrapped, self.application, self.scope_of(peer, certificate))
-                connection.peer = peer
+                scope, identity = self.scope_of(peer, certificate), self.identity_in(certificate)
+                connection = Http1Connection(wrapped, self.application, scope, self.admission, peer, identity)
                 self._web_connections[connection] = certificate
                 await connection.run(data)
                 del self._web_connections[connection]
@@ -260,17 +227,6 @@ class Server:
 
     def identity_in(self, certificate: bytes) -> Identity | None:
         return None if self.guard is None else self.guard.identity_in(certificate)
-
-    def owner_of(self, peer: str, certificate: bytes) -> str:
-        """Return whom a connection without a user is counted for: its certificate, or else its host."""
-        return name_of(self.identity_in(certificate)) or HOST + host_of(address_of(peer))
-
-    def candidates(self) -> list[Candidate]:
-        """Return the open connections."""
-        return [connection.as_candidate() for connection in self.connections] + [
-            Candidate(it, self.owner_of(it.peer, certificate), not it.is_idle, it.used_at)
-            for it, certificate in self._web_connections.items()
-        ]
 
     def _why_not(self, certificate: bytes) -> str:
         """Return why this certificate is no longer allowed although TLS accepts it; empty if it is
@@ -289,14 +245,13 @@ class Server:
         return {"client": (host.strip("[]"), int(port)), "admit": admit, "scheme": scheme}
 
     async def ping_silent_clients(self) -> None:
-        """Until cancelled: ping silent clients, and clean up after revoked certificates and stuck replies."""
+        """Until cancelled: ping silent clients, and dismiss those with revoked certificates."""
         while True:
-            await trio.sleep(options.CLIENT_PING_S)
+            await trio.sleep(STALL_S / 6)
             for connection in list(self.connections):
                 connection.ping_if_silent()
                 if self._why_not(connection.certificate):
                     connection.send_goaway()
-                connection.drop_stuck_replies()
 
     async def close_before_expiry(self) -> None:
         """Until cancelled: close connections gracefully before their clients' certificates expire."""
@@ -339,13 +294,8 @@ class Server:
         for opening in self._silent:
             opening.cancel()
         self.calls.stop()
-        with trio.move_on_after(options.STREAM_LINGER_S):
+        with trio.move_on_after(SHUTDOWN_STEP_S):
             for connection in connections:
                 await connection.has_ended.wait()
         for connection in connections:
             connection.close()
-
-
-def log_unexpected(path: str, error: BaseException) -> None:
-    """Log the unexpected exception of a method's handler."""
-    get_logger().error("unexpected error in a handler", method=path, exc_info=error)

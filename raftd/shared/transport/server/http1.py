@@ -4,15 +4,18 @@ Requests are answered one at a time; a pipelined request waits.
 """
 
 import math
-import time
 from collections.abc import Mapping
 from typing import Any, Final
 
 import h11
 import trio
 
+from raftd.shared.budgets import SMALL_BYTES, STALL_S
+from raftd.shared.errors import Status
 from raftd.shared.http2.header_blocks import Headers
-from raftd.shared.transport.options import HTTP_HEADERS_BYTES, HTTP_IDLE_S, STREAM_BYTES
+from raftd.shared.tls.identity import Identity
+from raftd.shared.transport.admission import Admission
+from raftd.shared.transport.options import STREAM_BYTES
 from raftd.shared.transport.server import asgi
 from raftd.shared.transport.sockets import Socket
 
@@ -47,14 +50,25 @@ def answer_in_text(reason: str) -> bytes:
 
 
 class Http1Connection:
-    """One HTTP/1.1 connection. `scope` is added to the ASGI scope of each request."""
+    """One HTTP/1.1 connection; see `raftd.shared.transport.admission.Connection`. `scope` is added to the
+    ASGI scope of each request. Between requests it stays open, as with etcd, or a client that pools it would
+    lose its next request."""
 
-    def __init__(self, connected: Socket, application: asgi.Application, scope: asgi.Scope) -> None:
+    def __init__(
+        self,
+        connected: Socket,
+        application: asgi.Application,
+        scope: asgi.Scope,
+        admission: Admission,
+        peer: str,
+        identity: Identity | None = None,
+    ) -> None:
         self._idle: trio.CancelScope | None = None
         """Set while waiting for the next request."""
-        self.peer = ""
-        self.used_at = -math.inf
-        """When its last request arrived, on `time.monotonic`."""
+        self.peer = peer
+        self.identity = identity
+        self._account = admission.open(self)
+        self._counted_bytes = 0
         self._is_stopping = False
         self._has_served = False
         self._serving = trio.CancelScope()
@@ -63,8 +77,8 @@ class Http1Connection:
         self.has_ended = trio.Event()
         self._socket = connected
         self._application = application
-        self._scope = scope
-        self._http = h11.Connection(h11.SERVER, HTTP_HEADERS_BYTES)
+        self._scope = {**scope, "account": self._account}
+        self._http = h11.Connection(h11.SERVER, SMALL_BYTES)
         self._writable = trio.Event()
 
     async def run(self, data: bytes = b"") -> None:
@@ -76,6 +90,7 @@ class Http1Connection:
                 while await self._answer_next():
                     self._http.start_next_cycle()
         finally:
+            self._account.close()
             self.has_ended.set()
 
     def close(self) -> None:
@@ -83,11 +98,16 @@ class Http1Connection:
         self._serving.cancel()
 
     @property
-    def is_idle(self) -> bool:
-        return self._idle is not None
+    def has_calls(self) -> bool:
+        return self._idle is None
+
+    def drop_stalled(self, stall_s: float, status: Status) -> bool:
+        is_stalled = trio.current_time() - self._socket.progress_at() >= stall_s and self._counted_bytes > 0
+        if is_stalled:
+            self.evict()
+        return is_stalled
 
     def evict(self) -> None:
-        """See `raftd.shared.admission.eviction.Closable`."""
         self.close()
         self._socket.close()  # the descriptor is needed now
 
@@ -106,7 +126,13 @@ class Http1Connection:
 
     def on_writable(self) -> None:
         """Called when the socket accepts more data."""
+        self._recount()
         self._writable.set()
+
+    def _recount(self) -> None:
+        if change_bytes := self._socket.unsent_bytes - self._counted_bytes:
+            self._counted_bytes += change_bytes
+            self._account.count_unsent(change_bytes)
 
     async def _answer_next(self) -> bool:
         """Return True if another request may follow."""
@@ -115,9 +141,9 @@ class Http1Connection:
             with trio.CancelScope() as self._idle:
                 while not self._is_stopping and (event := self._http.next_event()) is h11.NEED_DATA:
                     if math.isinf(self._idle.deadline) and self._has_request_begun():
-                        self._idle.deadline = trio.current_time() + HTTP_IDLE_S
+                        self._idle.deadline = trio.current_time() + STALL_S
                     self._http.receive_data(await self._socket.receive())
-                self._has_served, self.used_at = True, time.monotonic()
+                self._has_served = True
             self._idle = None
             if not isinstance(event, h11.Request):
                 return False
@@ -156,7 +182,7 @@ class Http1Connection:
                 return {"type": "http.request", "body": bytes(event.data), "more_body": True}
             if isinstance(event, h11.EndOfMessage):
                 return {"type": "http.request", "body": b"", "more_body": False}
-            if event is h11.PAUSED and len(self._http.trailing_data[0]) >= HTTP_HEADERS_BYTES:
+            if event is h11.PAUSED and len(self._http.trailing_data[0]) >= SMALL_BYTES:
                 await trio.sleep_forever()
             data = await self._socket.receive()
             if not data:
@@ -176,6 +202,7 @@ class Http1Connection:
     def _write(self, event: Any) -> None:
         if data := self._http.send(event):
             self._socket.send(data)
+            self._recount()
 
     async def _drained(self, max_bytes: int) -> None:
         while self._socket.unsent_bytes > max_bytes:

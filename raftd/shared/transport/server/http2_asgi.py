@@ -23,7 +23,7 @@ def page_method(path: str) -> Method:
     return Method(path, False, False, bytes, bytes, lambda reply: b"", bytes)
 
 
-class Page:
+class Http2Responder:
     """Implements `asgi.Responder`. The messages of `call` are the chunks of the request body."""
 
     def __init__(self, http2: ServerConnection, output: Output, stream: Stream, call: Call) -> None:

@@ -11,15 +11,13 @@ from typing import Final
 
 import trio
 
+from raftd.shared.limits import RETRY_S, SLOW_INTERVAL_S
 from raftd.shared.log import get_logger
 from raftd.shared.settings.unix_urls import socket_path
-from raftd.shared.tls.limits import REFUSAL_WINDOW_S
 from raftd.shared.transport.server.descriptors import Priority, first_reserved
 
 ACCEPTS_PER_ROUND: Final = 16
 """Connections accepted before yielding to other tasks; their TLS handshakes take about 20 ms in total."""
-EVICTION_RETRY_S: Final = 0.1
-"""The pause after a search of all connections has found none to evict."""
 
 
 class Listener(trio.abc.Listener[trio.SocketStream]):
@@ -28,16 +26,19 @@ class Listener(trio.abc.Listener[trio.SocketStream]):
     descriptor replaces those that `evict` closes, or else is closed."""
 
     def __init__(
-        self, listening: trio.socket.SocketType, priority: Priority, path: str | None = None
+        self,
+        listening: trio.socket.SocketType,
+        priority: Priority,
+        evict: Callable[[], bool],
+        path: str | None = None,
     ) -> None:
-        """`path` is the file of a Unix socket."""
+        """`evict` returns False if it has closed none. `path` is the file of a Unix socket."""
         self._path = path
         self.socket = listening
         self._waiting = trio.SocketListener(listening)
         self._in_this_round = ACCEPTS_PER_ROUND
         self._priority = priority
-        self.evict: Callable[[], bool] = lambda: False
-        """Closes some connections of a client that has too many. Returns False if there is none."""
+        self._evict = evict
         self._next_eviction_at = -math.inf
         self._next_warning_at = -math.inf
 
@@ -55,8 +56,8 @@ class Listener(trio.abc.Listener[trio.SocketStream]):
         """Evict other connections, and return a duplicate of this one with one of their descriptors."""
         if trio.current_time() < self._next_eviction_at:
             return None
-        if not self.evict():
-            self._next_eviction_at = trio.current_time() + EVICTION_RETRY_S
+        if not self._evict():
+            self._next_eviction_at = trio.current_time() + RETRY_S
             return None
         with suppress(OSError):
             moved = accepted.dup()
@@ -74,7 +75,7 @@ class Listener(trio.abc.Listener[trio.SocketStream]):
                     open_files=int(limit),
                     advice="look for a client that leaks connections, or raise LimitNOFILE (ulimit -Hn)",
                 )
-                self._next_warning_at = trio.current_time() + REFUSAL_WINDOW_S
+                self._next_warning_at = trio.current_time() + SLOW_INTERVAL_S
 
     async def _accept_any(self) -> trio.SocketStream:
         if self._in_this_round < ACCEPTS_PER_ROUND:
@@ -126,14 +127,16 @@ async def check_free(address: str) -> None:
         listener.close()
 
 
-async def listen(address: str, priority: Priority = Priority.CLIENTS) -> list[Listener]:
+async def listen(
+    address: str, priority: Priority = Priority.CLIENTS, evict: Callable[[], bool] = bool
+) -> list[Listener]:
     """Listen on a Unix socket's URL, or on "host:port" or "[ipv6]:port": on all the host's addresses with the
     same port, where 0 picks a free one. Raises AddressInUse or CannotListen."""
     listeners: list[Listener] = []
     try:
         if path := socket_path(address):
             _remove_stale_socket(path)
-            return [Listener(await _bind(socket.AF_UNIX, path), priority, path)]
+            return [Listener(await _bind(socket.AF_UNIX, path), priority, evict, path)]
         host, _, port_text = address.rpartition(":")
         if not host or not port_text.isdecimal() or int(port_text) > 65535:
             raise OSError(errno.EINVAL, "not of the form host:port")
@@ -142,11 +145,11 @@ async def listen(address: str, priority: Priority = Priority.CLIENTS) -> list[Li
         for family, _, _, _, (ip, _, *rest) in found:
             # As in etcd, "[::]" also accepts IPv4, and "0.0.0.0" also IPv6.
             bound = await _bind(family, (ip, port, *rest), is_dual_stack=host == "::")
-            listeners.append(Listener(bound, priority))
+            listeners.append(Listener(bound, priority, evict))
             port = listeners[-1].port
         if host == "0.0.0.0":
             with suppress(OSError):  # this machine has no IPv6, or another listener has that side
-                listeners.append(Listener(await _bind(socket.AF_INET6, ("::", port)), priority))
+                listeners.append(Listener(await _bind(socket.AF_INET6, ("::", port)), priority, evict))
     except OSError as error:
         for opened in listeners:
             opened.close()

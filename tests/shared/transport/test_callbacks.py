@@ -21,7 +21,7 @@ from tests.shared.service import BOUND_S, KV, REFUSAL, UNARY, Bug, Host
 
 
 class Starting(Host):
-    """Its `start` does what the key says; the handler answers with the value `handler`."""
+    """Its `start` does what the key says; its task answers with the value `handler`."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -29,30 +29,32 @@ class Starting(Host):
         self.withdrawn = trio.Event()
 
     def services(self) -> list[Service]:
-        return [Service(KV, {"Put": self.handle}, starts={"Put": self.start})]
+        return [Service(KV, {}, starts={"Put": self.start})]
 
     async def handle(self, request: rpc_pb2.PutRequest, call: Call) -> rpc_pb2.PutResponse:
-        if request.key == b"hand over and hang":
+        if request.key == b"spawn and hang":
             await self.act(b"hang", call)
         return reply(b"handler")
 
-    def start(self, request: rpc_pb2.PutRequest, call: Call) -> bool:
+    def start(self, request: rpc_pb2.PutRequest, call: Call) -> None:
         self.taken = call
         call.withdraw = self.withdrawn.set
         self.started.set()
         match request.key:
-            case b"decline":
-                call.withdraw = None
-                return False
+            case b"wait first":
+                call.spawn(trio.lowlevel.checkpoint, lambda _: call.finish(reply(b"then")))
+            case b"bug after a wait":
+                call.spawn(
+                    trio.lowlevel.checkpoint, lambda _: self.start(rpc_pb2.PutRequest(key=b"bug"), call)
+                )
             case b"refuse":
                 call.finish(Status(*REFUSAL, "not-done"))
             case b"bug":
                 raise Bug("on purpose")
             case b"now":
                 call.finish(reply(b"now"))
-            case b"hand over" | b"hand over and hang":
-                call.run_handler()
-        return True
+            case b"spawn" | b"spawn and hang":
+                call.spawn(partial(self.handle, request, call))
 
 
 def reply(value: bytes) -> rpc_pb2.PutResponse:
@@ -78,9 +80,9 @@ async def put(channel: Channel, key: bytes, timeout: float | None = None) -> byt
 
 
 @pytest.mark.parametrize(
-    ("key", "answer"), [(b"now", b"now"), (b"decline", b"handler"), (b"hand over", b"handler")]
+    ("key", "answer"), [(b"now", b"now"), (b"wait first", b"then"), (b"spawn", b"handler")]
 )
-async def test_a_call_is_answered_at_once_or_by_the_handler(
+async def test_a_call_is_answered_at_once_or_by_a_task(
     monkeypatch: pytest.MonkeyPatch, key: bytes, answer: bytes
 ) -> None:
     async with starting(monkeypatch) as (host, channel):
@@ -100,7 +102,6 @@ async def test_a_call_is_answered_once_and_later(monkeypatch: pytest.MonkeyPatch
             await host.started.wait()
             host.taken.finish(reply(b"first"))
             host.taken.finish(reply(b"second"))
-            host.taken.run_handler()
         assert answers == [b"first"]
 
 
@@ -108,11 +109,10 @@ async def test_an_answered_call_is_not_kept(monkeypatch: pytest.MonkeyPatch) -> 
     """Garbage collections would cost as much as the calls, and each call would begin in cold memory."""
     kept: list[weakref.ref[Call]] = []
 
-    def start(self: Starting, request: rpc_pb2.PutRequest, call: Call) -> bool:
+    def start(self: Starting, request: rpc_pb2.PutRequest, call: Call) -> None:
         kept.append(weakref.ref(call))
         call.withdraw = partial(call.finish, None)
         call.finish(reply(b"now"))
-        return True
 
     monkeypatch.setattr(Starting, "start", start)
     async with starting(monkeypatch) as (_, channel):
@@ -132,10 +132,11 @@ async def test_a_refusal_travels_with_its_outcome(monkeypatch: pytest.MonkeyPatc
         assert (refused.value.code, refused.value.text, refused.value.outcome) == (*REFUSAL, "not-done")
 
 
-async def test_a_bug_ends_its_call_alone(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("key", [b"bug", b"bug after a wait"])
+async def test_a_bug_ends_its_call_alone(monkeypatch: pytest.MonkeyPatch, key: bytes) -> None:
     async with starting(monkeypatch) as (host, channel):
         with pytest.raises(Status) as failed:
-            await put(channel, b"bug")
+            await put(channel, key)
         assert failed.value.code == errors.INTERNAL
         assert [type(error) for _, error in host.failures] == [Bug]
         assert await put(channel, b"now") == b"now"
@@ -152,12 +153,12 @@ async def test_a_client_that_leaves_withdraws_its_call(monkeypatch: pytest.Monke
         assert await put(channel, b"now") == b"now"
 
 
-async def test_a_client_that_leaves_cancels_the_handler_that_took_over(
+async def test_a_client_that_leaves_cancels_the_task_of_its_call(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async with starting(monkeypatch) as (host, channel):
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(put, channel, b"hand over and hang")
+            nursery.start_soon(put, channel, b"spawn and hang")
             await host.started.wait()
             while not host.calls:
                 await trio.lowlevel.checkpoint()

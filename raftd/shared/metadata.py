@@ -1,0 +1,16 @@
+"""The keys of the metadata that proxies send to nodes."""
+
+from typing import Final
+
+MIN_REVISION: Final = "raftd-min-revision"
+"""Metadata key on a proxy's serializable read: the node responds only once it has reached this revision."""
+RANGE_PARTS: Final = "raftd-range-parts"
+"""Metadata key on a proxy's range read: into how many parts it would split a large range, to read them from
+several nodes. The node then responds with the split points (`raftd.kv.requests.split_points`)."""
+SMALL_REPLIES: Final = "raftd-small-replies"
+"""Metadata key on a session stream, set to "true" by proxies. Reads with large replies are rejected on that
+stream, where they would block other replies, and are retried as unary calls."""
+PROXY_METADATA: Final = "raftd-proxy"
+"""Metadata key on a proxy's calls to nodes, set to "true": they are for many clients, which the proxy has
+already scheduled. A proxy's certificate says the same. With LeaderTable.Watch the value is the proxy's random
+process id, to detect forwarding loops."""
