@@ -66,6 +66,6 @@ LATENCY_GOAL_S: Final = 0.015
 """The latency that busy clients may add to a modest client's."""
 STALL_S: Final = 60
 """A peer that makes no progress for this long is stalled: it takes none of the output that waits for it,
-sends no more of a request, or answers no ping. One that is merely slow is never cut off."""
+sends no more of an HTTP request, or answers no ping. One that is merely slow is never cut off."""
 SMALL_BYTES: Final = 16 * 1024
 """A request or reply of up to this size is limited by number, and a larger one by its bytes."""

@@ -42,7 +42,7 @@ def test_invalid_durations(text):
 
 
 def test_sizes():
-    sizes = {"7": 7, "7B": 7, "2kB": 2000, "2 KB": 2000, "1.5MiB": 3 << 19, "8Gi": 8 << 30, "8g": 8 * 10**9}
+    sizes = {"7": 7, "7B": 7, "2kB": 2000, "2 KB": 2000, ".5MiB": 1 << 19, "8Gi": 8 << 30, "8g": 8 * 10**9}
     assert {text: parse_size(text) for text in sizes} == sizes
     assert parse_size(format_size(1250)) == 1300
 

@@ -136,7 +136,7 @@ class ClientAccount(Holder):
         elif call.reply is not None and (size_bytes := len(call.reply)) > budgets.SMALL_BYTES:
             client.demanding_at = now
             if (
-                not self.has_capacity
+                not self.has_capacity(size_bytes)
                 and call.ended_by is None
                 and is_read(call.method.name, call.request or b"")
             ):

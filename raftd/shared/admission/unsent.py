@@ -32,11 +32,11 @@ class Holder(Account):
         self.client: Client = NOBODY
         self.unsent_bytes = 0
 
-    @property
-    def has_capacity(self) -> bool:
-        """True if more may be queued for this connection. A proxy's carries the replies of many."""
+    def has_capacity(self, size_bytes: int = 0) -> bool:
+        """True if more may be queued for this connection. A proxy's carries the replies of many. A reply of
+        known size must leave at least as much of the reserve as it takes."""
         held_bytes = 0 if self.client.is_proxy else self.client.unsent_bytes
-        return has_share(held_bytes, self.unsent.total_bytes, BUFFER_BYTES)
+        return has_share(held_bytes + 2 * size_bytes, self.unsent.counted_bytes, BUFFER_BYTES)
 
     def count_unsent(self, change_bytes: int) -> None:
         self.unsent_bytes += change_bytes
@@ -65,7 +65,7 @@ class Backlog:
     def free_bytes(self) -> int:
         """How much more it may hold now. This is positive if it is empty, so a producer that waits for it to
         shrink is always woken."""
-        has_capacity = self._holder is None or self._holder.has_capacity
+        has_capacity = self._holder is None or self._holder.has_capacity()
         return (self._limit_bytes if has_capacity else min(self._limit_bytes, SMALL_BYTES)) - self.size_bytes
 
     def add(self, change_bytes: int) -> None:
@@ -85,6 +85,7 @@ class UnsentBytes(Admission):
 
     def __init__(self) -> None:
         self.total_bytes = 0
+        self._overshoot_bytes = 0
         self.deferred: OrderedDict[Holder, dict[Ticket, int]] = OrderedDict()
         """The reads that wait for capacity, with the sizes of their replies; in the order of the turns."""
         self._reserved: dict[Ticket, int] = {}
@@ -98,8 +99,19 @@ class UnsentBytes(Admission):
     def open(self, connection: Connection) -> Account:
         return Holder(self, connection)
 
+    @property
+    def counted_bytes(self) -> int:
+        """The total, without the excess of the reply that crossed the budget. A slow client may take minutes
+        to read that, and meanwhile the others need the reserve."""
+        return self.total_bytes - self._overshoot_bytes
+
     def changed(self, holder: Holder, change_bytes: int) -> None:
+        was_within_budget = self.total_bytes < BUFFER_BYTES
         self.total_bytes += change_bytes
+        excess_bytes = max(0, self.total_bytes - BUFFER_BYTES)
+        self._overshoot_bytes = (
+            excess_bytes if was_within_budget else min(self._overshoot_bytes, excess_bytes)
+        )
         if holder.unsent_bytes:
             self._holders[holder] = None
             self._has_holders.set()
@@ -123,8 +135,8 @@ class UnsentBytes(Admission):
                 del self.deferred[holder]
 
     async def wait_for_capacity(self) -> None:
-        """Wait until a large reply would fit for some client. This saves building one that is discarded."""
-        while not has_share(0, self.total_bytes - sum(self._reserved.values()), BUFFER_BYTES):
+        """Wait until some client has capacity. Large replies on session streams cannot be discarded."""
+        while not has_share(0, self.counted_bytes - sum(self._reserved.values()), BUFFER_BYTES):
             await self._builders.park()
 
     async def run(self) -> None:
@@ -161,9 +173,11 @@ class UnsentBytes(Admission):
 
     def _restart_one(self, holder: Holder) -> bool:
         reads = self.deferred.get(holder)
-        if not reads or not holder.has_capacity:
+        if not reads:
             return False
         read, size_bytes = next(iter(reads.items()))
+        if not holder.has_capacity(size_bytes):
+            return False
         self.deferred.move_to_end(holder)
         self.forget(holder, read)
         self._reserved[read] = size_bytes

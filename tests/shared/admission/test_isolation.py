@@ -73,17 +73,33 @@ async def frozen_lister(address, count):
 
 
 async def test_a_frozen_lister_holds_only_its_share(server, monkeypatch):
-    monkeypatch.setattr(unsent, "BUFFER_BYTES", 1_000_000)
+    monkeypatch.setattr(unsent, "BUFFER_BYTES", 5_000_000)
     monkeypatch.setattr(unsent, "PRESSED_STALL_S", BOUND_S)
     async with server() as (address, admission, good):
         await fill(good)
-        async with await frozen_lister(address, 12):
+        async with await frozen_lister(address, 22):
             await until(lambda: sum(map(len, admission.unsent.deferred.values())) >= 8)
             (frozen,) = admission.unsent.deferred
-            assert frozen.unsent_bytes < 1_500_000
+            assert frozen.unsent_bytes < 5_500_000
             assert len((await good.unary(KV["Range"], LIST)).kvs) == 4
         await until(lambda: not admission.unsent.deferred)
         await until(lambda: not any(client.in_flight for client in admission.clients.by_name.values()))
+
+
+async def test_a_reply_beyond_the_budget_leaves_the_reserve_to_others(server, monkeypatch):
+    """Its reader may be slow, and is not cut off then."""
+    monkeypatch.setattr(unsent, "BUFFER_BYTES", 250_000)
+    monkeypatch.setattr(unsent, "PRESSED_STALL_S", 2 * BOUND_S)
+    async with server() as (address, admission, good):
+        await fill(good)
+        await good.unary(KV["Put"], rpc.PutRequest(key=b"k", value=bytes(20_000)))
+        async with await frozen_lister(address, 1):
+            await until(lambda: admission.unsent.total_bytes > 300_000)
+            for _ in range(5):
+                assert (await good.unary(KV["Range"], rpc.RangeRequest(key=b"k"))).count == 1
+            async with await frozen_lister(address, 1):
+                await until(lambda: admission.unsent.deferred)  # too large for the reserve
+        await until(lambda: not admission.unsent.total_bytes)
 
 
 async def test_many_frozen_listers_are_evicted(server, monkeypatch):
