@@ -7,6 +7,7 @@ import click
 
 from clientctl.cli.auth.certs import print_changes, run_in_directory
 from clientctl.cli.command import subcommand
+from clientctl.cli.options import DAYS
 from clientctl.cli.output.streams import NOT_DONE, say, say_error, write_line
 from clientctl.cli.settings import Settings, parse_interval
 
@@ -46,8 +47,8 @@ def add_commands(group: click.Group) -> None:
 @_DIRECTORY
 @click.option(
     "--days",
-    type=click.FloatRange(min=0, min_open=True),
-    default=30.0,
+    type=DAYS,
+    default="30d",
     show_default=True,
     help="Lifetime of new certificates.",
 )
