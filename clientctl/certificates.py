@@ -14,6 +14,7 @@ Used by `clientctl setup`, `clientctl certs` and `bench cluster --tls`.
 import fcntl
 import json
 import os
+import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -252,10 +253,24 @@ class CertificateDirectory:
         changed = [
             self._write_crl(kind, self.authority(kind), revoked[kind]) for kind in kinds if kind in REVOCABLE
         ]
-        for other, holder in register["holders"].items():
-            if (self.directory / other).is_dir():  # a deleted folder must not keep the lists from the others
-                self._distribute(other, Role(holder["role"]))
+        self._distribute_to_all()
         return changed
+
+    def has_incomplete_lists(self) -> bool:
+        """True if an authority's or a valid server's list lacks a revocation, as after an interrupted one."""
+        revoked = self._load()["revoked"]
+        lists = [(kind, self._authority_path(kind, "crl")) for kind in REVOCABLE]
+        for holder in self.holders():
+            if (folder := self.directory / holder.name).is_dir():
+                lists += [(it, folder / f"{it}.crl") for it in _TRUSTS[holder.role] if it in REVOCABLE]
+        return not all(_lists_all(path, revoked[kind]) for kind, path in lists)
+
+    def complete_lists(self) -> None:
+        """Bring all revocation lists up to date with the register."""
+        for kind, serials in self._load()["revoked"].items():
+            if not _lists_all(self._authority_path(kind, "crl"), serials):
+                self._write_crl(kind, self.authority(kind), serials)
+        self._distribute_to_all()
 
     def show(self) -> list[tuple[str, str, Identity, datetime, str]]:
         """Return the folder, kind, identity, expiry and state of every certificate."""
@@ -374,6 +389,11 @@ class CertificateDirectory:
                 listed = self._authority_path(authority, "crl").read_bytes()
                 write_output(self.directory / name / f"{authority}.crl", listed, 0o644)
 
+    def _distribute_to_all(self) -> None:
+        for name, holder in self._load()["holders"].items():
+            if (self.directory / name).is_dir():  # a deleted folder must not keep the lists from the others
+                self._distribute(name, Role(holder["role"]))
+
     def _write_crl(self, name: str, authority: Authority, serials: Iterable[int]) -> Path:
         path = self._authority_path(name, "crl")
         listed = authority.revoke(serials, datetime.now(UTC).replace(microsecond=0))
@@ -448,6 +468,16 @@ def _is_listed(certificate: x509.Certificate, path: Path) -> bool:
     except ValueError:
         raise CertificatesRefused(f"{path} is damaged; restore it from a backup") from None
     return listed.get_revoked_certificate_by_serial_number(certificate.serial_number) is not None
+
+
+def _lists_all(path: Path, serials: Iterable[int]) -> bool:
+    """True if a file revokes all of `serials`. While authorities are being replaced, it has several lists."""
+    try:
+        parts = re.findall(b"-----BEGIN.+?-----END X509 CRL-----", path.read_bytes(), re.DOTALL)
+        listed = {it.serial_number for part in parts for it in x509.load_pem_x509_crl(part)}
+    except (FileNotFoundError, ValueError):
+        return False
+    return bool(parts) and listed.issuperset(serials)
 
 
 def _has_own_operator(folder: Path) -> bool:

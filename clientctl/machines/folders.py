@@ -103,6 +103,8 @@ class Folders:
         return Machine(holder.name, holder.role, holder.hosts, ssh.strip())
 
     def _revocations(self) -> Iterator[Change]:
+        if self.certificates.has_incomplete_lists():
+            yield Change("authorities", "completed the revocation lists", self.certificates.complete_lists)
         listed = {OPERATOR, *(it.name for it in self.description.holders)}
         for holder in self.certificates.holders():
             if holder.name not in listed and holder.role is not Role.NODE:

@@ -240,3 +240,17 @@ def test_a_person_is_exported_for_a_browser(made, tmp_path, capsys):
     assert setup(made, "--remove=ann") == 0
     for name in ("ann", "p1", "nobody"):
         assert run(["certs", "export", f"--dir={made}", name, str(file)]) == 3
+
+
+@pytest.mark.parametrize("command", ["setup --remove app", "certs revoke app"])
+@pytest.mark.parametrize("obstacle", ["authorities/client-ca.key", "n1/client-ca.crt"])
+def test_an_interrupted_revocation_is_completed(made, tmp_path, command, obstacle):
+    issued = certificate(made / "app/client.crt")
+    (made / obstacle).rename(tmp_path / "aside")
+    (made / obstacle).mkdir()
+    assert run([*command.split(), f"--dir={made}"]) == 3
+    (made / obstacle).rmdir()
+    (tmp_path / "aside").rename(made / obstacle)
+    assert setup(made, "--remove=app") == 0
+    assert is_revoked(made, issued)
+    assert len({it.read_bytes() for it in made.glob("*/client.crl")}) == 1
