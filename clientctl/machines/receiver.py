@@ -171,13 +171,19 @@ class Receiver:
         is_certificate = "/" not in name and name.endswith((".key", ".crt", ".crl"))
         return self._configuration / "tls" / name if is_certificate else self._configuration / name
 
+    def _differs(self, name: str) -> bool:
+        return _read(self._target(name)) != self._files[name]
+
     def _install_certificates(self) -> None:
+        # An authority's successor has the same name, and a server refuses the list of one it does not trust.
+        authorities = (it for it in self._files if it.endswith("-ca.crt"))
+        replaced = {it.replace("-ca.crt", ".crl") for it in authorities if self._differs(it)}
         # Each key precedes its certificate. A program that reads between the two retries.
         for name in sorted(self._files, key=lambda it: (Path(it).with_suffix(""), not it.endswith(".key"))):
             target, text = self._target(name), self._files[name]
             if not name.endswith((".key", ".crt", ".crl")) or (installed := _read(target)) == text:
                 continue
-            if installed is not None and _is_newer(name, installed, text):
+            if installed is not None and name not in replaced and _is_newer(name, installed, text):
                 self.changes.append(f"kept {target}, which is newer")
                 continue
             is_key = name.endswith(".key")

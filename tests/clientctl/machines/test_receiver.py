@@ -100,3 +100,15 @@ def test_a_retired_node_keeps_its_data_and_can_be_used_again(ask, etc, tmp_path)
 def test_no_reply_is_a_failure(ask, monkeypatch, script, words):
     monkeypatch.setenv("RAFTD_SSH", f"sh -c '{script}'")
     assert words in ask("n1").error
+
+
+def test_the_list_of_a_replaced_authority_leaves_with_it(ask, made, etc, tmp_path):
+    assert run(["setup", f"--dir={made}", "--remove=app"]) == 0
+    (new := tmp_path / "new").mkdir()
+    (new / "cluster.toml").write_text((made / "cluster.toml").read_text())
+    assert run(["setup", f"--dir={new}"]) == 0
+    files = receiver.read_folder(new / "n1")
+    both = {it: (made / "n1" / it).read_text() + files[it] for it in ("client-ca.crt", "client.crl")}
+    for delivered in (files | both, files):
+        assert not remote.ask("there", "install", "n1", delivered).error
+        assert {it: (etc / "tls" / it).read_text() for it in both} == {it: delivered[it] for it in both}
