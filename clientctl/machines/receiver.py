@@ -30,6 +30,9 @@ EMPTY, FORMING, JOINING, MEMBER = "empty", "forming", "joining", "member"
 """The states of a node. The middle ones begin its status text in systemd."""
 _LISTS: Final = ("initial-cluster", "endpoints")
 _BACKUP_URL: Final = re.compile(r"""^[ \t]*BACKUP_URL[ \t]*=[ \t]*["']?([^\s"']*).*$""", re.MULTILINE)
+_VARIABLE: Final = re.compile(
+    r"""^[ \t]*(\w+)[ \t]*=[ \t]*(?:"(?:[^"\\]|\\.)*"|'[^']*')?(?:\\.|[^\n])*\n?""", re.MULTILINE | re.DOTALL
+)
 _SERVICE_CHECK: Final = "clientctl.backup.service_check"
 
 
@@ -280,8 +283,7 @@ def _merged(name: str, installed: str, delivered: str, wanted: str) -> str:
     """Return the installed text with the folder's lists of machines, and with what else has changed in the
     folder since the last delivery. Raises ValueError."""
     if name == BACKUP_FILE:
-        url = backup_url(wanted)
-        return installed if backup_url(delivered) == url else with_backup_url(installed, url)
+        return wanted if installed == delivered else _merged_variables(installed, delivered, wanted)
     before, after = tomllib.loads(delivered), tomllib.loads(wanted)
     spellings = {key.replace("_", "-"): key for key in tomllib.loads(installed)}
     for key in {**before, **after}:
@@ -291,6 +293,21 @@ def _merged(name: str, installed: str, delivered: str, wanted: str) -> str:
     if key in after and (own := merged.get(key, merged.get("listen-peer-urls"))) != after[key]:
         raise ValueError(f"its peer URL is {own}, but the other nodes are told {after[key]}")
     return installed
+
+
+def _merged_variables(installed: str, delivered: str, wanted: str) -> str:
+    """Like `_merged`, for an environment file."""
+    present, before, after = (
+        {it[1]: it[0].rstrip() for it in _VARIABLE.finditer(text)} for text in (installed, delivered, wanted)
+    )
+    changed = {
+        name: f"{after[name]}\n" if name in after else ""
+        for name in before | after
+        if before.get(name) != after.get(name)
+    }
+    text = _VARIABLE.sub(lambda it: changed.get(it[1], it[0]), installed)
+    added = "".join(line for name, line in changed.items() if name not in present)
+    return text + ("\n" if added and not text.endswith("\n") else "") + added
 
 
 def _is_newer(name: str, installed: str, text: str) -> bool:

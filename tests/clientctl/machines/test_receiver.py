@@ -112,3 +112,15 @@ def test_the_list_of_a_replaced_authority_leaves_with_it(ask, made, etc, tmp_pat
     for delivered in (files | both, files):
         assert not remote.ask("there", "install", "n1", delivered).error
         assert {it: (etc / "tls" / it).read_text() for it in both} == {it: delivered[it] for it in both}
+
+
+@pytest.mark.parametrize("own", ["", "# ours\nAWS_REGION='eu\nwest'\n"])
+def test_credentials_that_are_added_to_the_folder_later_are_delivered(ask, made, etc, own):
+    ask("p1")
+    url = (made / "p1/backup.env").read_text()
+    (etc / "backup.env").write_text(url + own)
+    for lines in ("AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=b\\1\n", 'AWS_ACCESS_KEY_ID="c d"\n', ""):
+        (made / "p1/backup.env").write_text(url + lines)
+        assert ask("p1").changes == ["updated backup.env"]
+        assert (etc / "backup.env").read_text() == url + own + lines
+    assert (etc / "backup.env").stat().st_mode & 0o077 == 0
