@@ -128,6 +128,9 @@ class Folders:
                 raise CertificatesRefused(f"{name} was issued as {roles[name]}; choose another name")
             is_server = holder.role in _SERVERS
             has_moved = is_server and name in valid and valid[name].hosts != holder.hosts
+            if has_moved and holder.role is Role.PROXY and set(valid[name].hosts).isdisjoint(holder.hosts):
+                # The former machine may still run, and it gets no more revocation lists.
+                yield Change(name, "revoked its former certificates", partial(certificates.revoke, name))
             if name not in valid or has_moved or not _has_keys(folder, *HOLDINGS[holder.role]):
                 yield Change(name, "issued certificates", partial(certificates.issue, holder, self._days))
             elif certificates.is_due(name, holder.role):

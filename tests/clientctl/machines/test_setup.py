@@ -254,3 +254,12 @@ def test_an_interrupted_revocation_is_completed(made, tmp_path, command, obstacl
     assert setup(made, "--remove=app") == 0
     assert is_revoked(made, issued)
     assert len({it.read_bytes() for it in made.glob("*/client.crl")}) == 1
+
+
+@pytest.mark.parametrize(("hosts", "has_left"), [("10.0.0.8", True), ("p1.example.org,10.0.0.4", False)])
+def test_a_proxy_leaves_no_valid_keys_at_its_former_address(made, hosts, has_left):
+    paths = [made / f"p1/{it}.crt" for it in ("client", "operator/client")]
+    before = [certificate(it) for it in paths]
+    assert setup(made, f"--proxy=p1={hosts}") == 0
+    assert [is_revoked(made, it) for it in before] == [has_left, has_left]
+    assert not any(is_revoked(made, certificate(it)) for it in paths)
