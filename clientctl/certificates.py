@@ -231,8 +231,12 @@ class CertificateDirectory:
         return True
 
     def folders(self) -> list[Path]:
-        """Return the folders of all holders."""
-        return [self.directory / name for name in self._load()["holders"]]
+        """Return the folders of all holders, but for those that were revoked and then deleted."""
+        return [
+            self.directory / name
+            for name, known in self._load()["holders"].items()
+            if not known["revoked"] or (self.directory / name).is_dir()
+        ]
 
     def revoke(self, name: str) -> list[Path]:
         """Revoke all certificates that `name` ever had. Returns the paths of the new revocation lists."""
@@ -276,7 +280,8 @@ class CertificateDirectory:
         """Return the folder, kind, identity, expiry and state of every certificate."""
         register = self._load()
         rows = []
-        for name, known in register["holders"].items():
+        for name in (folder.name for folder in self.folders()):
+            known = register["holders"][name]
             role = Role(known["role"])
             for kind in HOLDINGS[role]:
                 certificate = self._certificate(name, kind)

@@ -263,3 +263,12 @@ def test_a_proxy_leaves_no_valid_keys_at_its_former_address(made, hosts, has_lef
     assert setup(made, f"--proxy=p1={hosts}") == 0
     assert [is_revoked(made, it) for it in before] == [has_left, has_left]
     assert not any(is_revoked(made, certificate(it)) for it in paths)
+
+
+@pytest.mark.parametrize("command", ["extend", "show"])
+def test_the_folder_of_a_revoked_holder_may_be_deleted(made, capsys, command):
+    assert setup(made, "--remove=p1") == 0
+    shutil.rmtree(made / "p1")
+    capsys.readouterr()
+    assert run(["certs", command, f"--dir={made}"]) == 0
+    assert "app" in capsys.readouterr().out
