@@ -89,7 +89,9 @@ class Delivery:
             gone = [it.name for it in self._folders.retiring() if it.name in failed]
             hint = f"; if {gone[0]} has no data, run `clientctl certs revoke {gone[0]}`" if gone else ""
             raise Blocked(f"not started, because a new cluster needs {', '.join(failed)}{hint}")
-        self._retire_nodes(members=())
+        # So may one that is served by other means.
+        if all(it.ssh for it in self._folders.in_service().of(Role.NODE)):
+            self._retire_nodes(members=())
         self._ask_all("stop", [it for it in self._description.of(Role.NODE) if self._outcomes[it.name].stale])
 
     def _change_members(self) -> None:

@@ -12,6 +12,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import pkcs12
 
 from clientctl.main import run
+from clientctl.members.survey import Survey
 from proxyd.options import ProxyConfiguration
 from raftd.options import NodeConfiguration
 from raftd.shared.settings.configuration import load
@@ -272,3 +273,16 @@ def test_the_folder_of_a_revoked_holder_may_be_deleted(made, capsys, command):
     capsys.readouterr()
     assert run(["certs", command, f"--dir={made}"]) == 0
     assert "app" in capsys.readouterr().out
+
+
+def test_a_member_is_not_revoked_because_nodes_without_ssh_are_silent(tmp_path, monkeypatch):
+    async def nobody_answers(client):
+        return Survey()
+
+    for module in ("machines.delivery", "members.reconciliation"):
+        monkeypatch.setattr(f"clientctl.{module}.survey", nobody_answers)
+    certs = tmp_path / "certs"
+    assert run(["certs", "init", f"--dir={certs}", *NODES]) == 0
+    assert setup(certs, "--remove=n3") == 0
+    assert run(["deliver", f"--dir={certs}", "--wait=1ms"]) == 3
+    assert not is_revoked(certs, certificate(certs / "n3/peer.crt"), "peer")
