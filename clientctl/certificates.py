@@ -30,6 +30,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from clientctl.internal.certificate_authority import Authority, CertificatesRefused, Period, general_name
 from clientctl.internal.output_file import write_output
+from clientctl.machines.receiver import revoked_by
 from raftd.shared.tls.identity import Identity, Role
 from raftd.shared.tls.limits import RENEWAL_DUE
 from raftd.shared.tls.loader import identity_of
@@ -275,6 +276,28 @@ class CertificateDirectory:
             if not _lists_all(self._authority_path(kind, "crl"), serials):
                 self._write_crl(kind, self.authority(kind), serials)
         self._distribute_to_all()
+
+    def recover_revocations(self, lists: str) -> bool:
+        """Add what these PEM lists revoke to the register and all lists, as an older copy of the directory
+        needs. Only lists that its authorities have signed count. Returns False if nothing was missing."""
+        register = self._load()
+        before = sum(map(len, register["revoked"].values()))
+        for kind, serials in register["revoked"].items():
+            serials += sorted(revoked_by(self._authority_path(kind, "crt").read_text(), lists) - set(serials))
+        if sum(map(len, register["revoked"].values())) == before:
+            return False
+        self._save(register)
+        self.complete_lists()
+        return True
+
+    def revoked_elsewhere(self) -> list[str]:
+        """Return the valid holders whose certificates are among the recovered revocations."""
+        register = self._load()
+        return [
+            name
+            for name, known in register["holders"].items()
+            if any(set(it) <= set(register["revoked"].get(kind, ())) for kind, it in known["serials"].items())
+        ]
 
     def show(self) -> list[tuple[str, str, Identity, datetime, str]]:
         """Return the folder, kind, identity, expiry and state of every certificate."""

@@ -7,7 +7,7 @@
 #   renew-certificates.sh receive [DIRECTORY]      on a machine: install the archive on standard input below DIRECTORY, by
 #                                                  default /etc/raftd. It can be the forced command of an SSH key.
 #
-# RAFTD_SSH replaces the command ssh. The exit status is 1 if a machine was not reached; the others are still served.
+# RAFTD_SSH replaces the command ssh. The exit status is 1 if a machine was not reached or refused a file; the others are still served.
 set -Eeuo pipefail
 shopt -s nullglob
 readonly clientctl=${CLIENTCTL:-/opt/raftd/venv/bin/clientctl}
@@ -43,9 +43,22 @@ send() {
     return "$status"
 }
 
+# Runs the program on standard input. With -I, it imports nothing from the unpacked archive.
+python() { "$(dirname "$(realpath "$clientctl")")/python" -I - "$@"; }
+
+# Succeeds if the lists $3 keep all that the lists $2 revoke by the authorities $1.
+keeps_revocations() {
+    python "$@" <<'END'
+import pathlib, sys
+from clientctl.machines.receiver import drops_revocations
+
+sys.exit(drops_revocations(*(pathlib.Path(it).read_text(errors="replace") for it in sys.argv[1:])))
+END
+}
+
 # Succeeds if the certificate $1 belongs to the key $2.
 fits() {
-    "$(dirname "$(realpath "$clientctl")")/python" - "$1" "$2" <<'END'
+    python "$1" "$2" <<'END'
 import pathlib, sys
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
@@ -59,11 +72,20 @@ END
 target_of() { [[ $1 == operator/* ]] && echo "$2/$1" || echo "$2/tls/$1"; }
 
 receive() {
-    local configuration=$1 file key status=0 unit
+    local configuration=$1 file key list status=0 unit
     new=$(mktemp -d "$configuration/renewal.XXXXXX")
     trap 'rm -rf "$new"' EXIT
     tar --extract --no-same-owner --no-same-permissions --directory "$new"
     cd "$new"
+    for file in *.crl; do
+        list=$(target_of "$file" "$configuration")
+        if [[ -e $list ]] && ! cmp -s -- "$list" "$file" && ! keeps_revocations "${file%.crl}-ca.crt" "$list" "$file"; then
+            echo "renew-certificates.sh: $list has revocations that the new list lacks; run clientctl deliver, which recovers them" >&2
+            status=1
+            # A server needs its lists and their authorities to match.
+            rm -f -- "$file" "${file%.crl}-ca.crt"
+        fi
+    done
     for file in *.cr[tl] operator/*.crt; do
         [[ -f $file && ! -L $file && ! -L operator ]] || continue
         key=$(target_of "${file%.*}.key" "$configuration")

@@ -40,6 +40,7 @@ class Outcome:
     error: str = ""
     node: str = ""
     stale: list[str] = field(default_factory=list)
+    lists: list[str] = field(default_factory=list)
 
 
 class Delivery:
@@ -54,6 +55,10 @@ class Delivery:
 
     def run(self) -> dict[str, Outcome]:
         """Deliver, and return the outcomes by machine. Raises CertificatesRefused or OSError."""
+        certificates = self._folders.certificates
+        # The operator may have added the lists of a machine without SSH to its folder.
+        lists = (it.read_text(errors="replace") for it in certificates.directory.glob("*/*.crl"))
+        certificates.recover_revocations("".join(lists))
         if changes := self._folders.changes():
             names = ", ".join(dict.fromkeys(it.name for it in changes))
             raise CertificatesRefused(f"the folders of {names} are out of date; run `clientctl setup` first")
@@ -65,7 +70,7 @@ class Delivery:
         revoked = self._folders.revoked()
         self._stop_revoked(it for it in revoked if it.role is not Role.NODE and it.hosts[0] in in_use)
         # Early, so that revocations take effect whatever the state of the cluster.
-        self._ask_all("install", self._folders.in_service().machines)
+        self._install()
         self._stop_revoked(it for it in self._folders.revoked() if it.role is not Role.NODE)
         try:
             if not self._cluster_exists():
@@ -77,6 +82,28 @@ class Delivery:
             self._outcomes[CLUSTER].error = str(blocked)
         self._restart_others()
         return dict(self._outcomes)
+
+    def _install(self) -> None:
+        """Install the folders. If machines know of more revocations, recover those and install again."""
+        certificates, machines = self._folders.certificates, self._folders.in_service().machines
+        self._fail_revoked_holders()
+        self._ask_all("install", machines)
+        ahead = [it for it in self._outcomes.values() if it.lists]
+        if certificates.recover_revocations("".join(text for it in ahead for text in it.lists)):
+            for outcome in ahead:
+                outcome.error = ""
+                outcome.changes.append("recovered its revocations, which this directory lacked")
+            self._fail_revoked_holders()
+            self._ask_all("install", machines)
+
+    def _fail_revoked_holders(self) -> None:
+        """Only the operator knows whether such a holder has left, or has newer keys."""
+        listed = {OPERATOR, *(it.name for it in self._description.holders)}
+        for name in sorted(listed.intersection(self._folders.certificates.revoked_elsewhere())):
+            self._outcomes[name].error = (
+                f"revoked after this directory was copied; run `clientctl setup --remove {name}`, "
+                f"or `clientctl certs renew {name}` for new keys"
+            )
 
     def _cluster_exists(self) -> bool:
         has_data = any(it.node in (JOINING, MEMBER) for it in self._outcomes.values())
@@ -202,3 +229,4 @@ class Delivery:
         reply = remote.ask(machine.ssh, action, f"{machine.name} of {self._description.cluster}", files)
         outcome.changes += [it for it in reply.changes if it not in outcome.changes]
         outcome.error, outcome.node, outcome.stale = reply.error, reply.node, list(reply.stale)
+        outcome.lists = list(reply.lists)

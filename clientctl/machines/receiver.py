@@ -17,6 +17,7 @@ import tomllib
 from collections.abc import Mapping
 from contextlib import suppress
 from importlib.util import find_spec
+from itertools import product
 from pathlib import Path
 from typing import Any, Final
 
@@ -33,6 +34,7 @@ _BACKUP_URL: Final = re.compile(r"""^[ \t]*BACKUP_URL[ \t]*=[ \t]*["']?([^\s"']*
 _VARIABLE: Final = re.compile(
     r"""^[ \t]*(\w+)[ \t]*=[ \t]*(?:"(?:[^"\\]|\\.)*"|'[^']*')?(?:\\.|[^\n])*\n?""", re.MULTILINE | re.DOTALL
 )
+_PEM: Final = re.compile("-----BEGIN [^-]+-----[^-]+-----END [^-]+-----")
 _SERVICE_CHECK: Final = "clientctl.backup.service_check"
 
 
@@ -59,6 +61,27 @@ def with_backup_url(text: str, url: str) -> str:
     return changed if count else f"BACKUP_URL={url}\n{text}"
 
 
+def lists_by(authorities: str, text: str) -> list[x509.CertificateRevocationList]:
+    """Return the revocation lists in a PEM text that one of the authorities has signed."""
+    lists = []
+    for pem, part in product(_PEM.findall(authorities), _PEM.findall(text)):
+        with suppress(ValueError, TypeError):  # a damaged part revokes nothing
+            key: Any = x509.load_pem_x509_certificate(pem.encode()).public_key()
+            if (listed := x509.load_pem_x509_crl(part.encode())).is_signature_valid(key):
+                lists.append(listed)
+    return lists
+
+
+def revoked_by(authorities: str, text: str) -> set[int]:
+    """Return the serial numbers in `lists_by`."""
+    return {revoked.serial_number for it in lists_by(authorities, text) for revoked in it}
+
+
+def drops_revocations(authorities: str, installed: str, text: str) -> bool:
+    """True if the lists `text` lack a revocation of `installed` by an authority that remains trusted."""
+    return not revoked_by(authorities, installed) <= revoked_by(authorities, text)
+
+
 class Receiver:
     """This machine. Below a `root` other than "", only files change. `changes` says what has been done.
 
@@ -67,6 +90,8 @@ class Receiver:
 
     def __init__(self, files: Mapping[str, str], root: str = "") -> None:
         self.changes: list[str] = []
+        self.lists: dict[str, str] = {}
+        """The installed revocation lists that have entries which the folder's lack, by file name."""
         self._files = files
         self._root = root
         self._configuration = Path(f"{root}/etc/raftd")
@@ -97,6 +122,7 @@ class Receiver:
 
     def install(self, *, updates: bool) -> None:
         """Install the certificates and the missing settings. With `updates`, also change existing ones."""
+        self._check_lists(updates=updates)
         self._install_certificates()
         for name in (it for it in self._files if it.endswith((".toml", ".env"))):
             self._install_settings(name, updates=updates)
@@ -174,19 +200,29 @@ class Receiver:
         is_certificate = "/" not in name and name.endswith((".key", ".crt", ".crl"))
         return self._configuration / "tls" / name if is_certificate else self._configuration / name
 
-    def _differs(self, name: str) -> bool:
-        return _read(self._target(name)) != self._files[name]
+    def _check_lists(self, *, updates: bool) -> None:
+        """Fill `lists`, and refuse the folder if there are any. Without `updates`, it may be merely older."""
+        is_older = not updates
+        for name in (it for it in self._files if it.endswith(".crl")):
+            trusted = name.replace(".crl", "-ca.crt")
+            authorities, installed = self._files.get(trusted, ""), _read(self._target(name)) or ""
+            if drops_revocations(authorities, installed, self._files[name]):
+                self.lists[name] = installed
+                is_older &= _read(self._target(trusted)) == authorities
+                is_older &= not drops_revocations(authorities, self._files[name], installed)
+        if self.lists and not is_older:
+            raise Refused(
+                f"{self._target(min(self.lists))} has revocations that the folder lacks; append it to the "
+                "folder's list in the authorities' directory, and run `clientctl deliver`"
+            )
 
     def _install_certificates(self) -> None:
-        # An authority's successor has the same name, and a server refuses the list of one it does not trust.
-        authorities = (it for it in self._files if it.endswith("-ca.crt"))
-        replaced = {it.replace("-ca.crt", ".crl") for it in authorities if self._differs(it)}
         # Each key precedes its certificate. A program that reads between the two retries.
         for name in sorted(self._files, key=lambda it: (Path(it).with_suffix(""), not it.endswith(".key"))):
             target, text = self._target(name), self._files[name]
             if not name.endswith((".key", ".crt", ".crl")) or (installed := _read(target)) == text:
                 continue
-            if installed is not None and name not in replaced and _is_newer(name, installed, text):
+            if name in self.lists or (installed is not None and _is_newer(name, installed, text)):
                 self.changes.append(f"kept {target}, which is newer")
                 continue
             is_key = name.endswith(".key")
@@ -311,21 +347,12 @@ def _merged_variables(installed: str, delivered: str, wanted: str) -> str:
 
 
 def _is_newer(name: str, installed: str, text: str) -> bool:
-    """True if the installed file is a later version of the same certificate or revocation list."""
+    """True if the installed file is a later version of the same certificate."""
     with suppress(ValueError):
-        if name.endswith(".crl"):
-            (issuers, serials), (new_issuers, new_serials) = map(_revocations, (installed, text))
-            return issuers == new_issuers and serials > new_serials
         if name.endswith(".crt") and not name.endswith("-ca.crt"):
             old, new = (x509.load_pem_x509_certificate(it.encode()) for it in (installed, text))
             return old.public_key() == new.public_key() and old.not_valid_after_utc > new.not_valid_after_utc
     return False
-
-
-def _revocations(text: str) -> tuple[set[x509.Name], set[int]]:
-    parts = re.findall("-----BEGIN.+?-----END X509 CRL-----", text, re.DOTALL)
-    lists = [x509.load_pem_x509_crl(part.encode()) for part in parts]
-    return {it.issuer for it in lists}, {revoked.serial_number for it in lists for revoked in it}
 
 
 def _hand_over(directory: Path) -> None:
@@ -382,7 +409,7 @@ def serve(action: str, identity: str, files: Mapping[str, str], root: str = "") 
     try:
         reply = receiver.answer(action, identity)
     except (Refused, OSError) as error:
-        reply = {"changes": receiver.changes, "error": str(error)}
+        reply = {"changes": receiver.changes, "error": str(error), "lists": list(receiver.lists.values())}
     print(json.dumps(reply))
 
 

@@ -26,12 +26,13 @@ module.serve(*{request!a}, *sys.argv[1:])
 
 class Reply(NamedTuple):
     """What a machine did, its node's state, and its services that run with outdated settings. If there is an
-    `error`, only `changes` is known."""
+    `error`, only `changes` is known, and `lists`: its revocation lists with entries that the folder lacks."""
 
     changes: Sequence[str] = ()
     node: str = ""
     stale: Sequence[str] = ()
     error: str = ""
+    lists: Sequence[str] = ()
 
 
 def ask(destination: str, action: str, identity: str, files: Mapping[str, str]) -> Reply:

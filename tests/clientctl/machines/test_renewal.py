@@ -90,6 +90,22 @@ def test_delivery_reaches_every_machine_that_it_can(made: Path, tmp_path: Path) 
     assert (p1 / "tls/server.crt").read_bytes() == before
 
 
+@pytest.mark.processes
+def test_a_renewal_from_an_older_directory_drops_no_revocation(made: Path, tmp_path: Path) -> None:
+    copy, n1 = shutil.copytree(made, tmp_path / "copy"), tmp_path / "root@10.0.0.1"
+    assert run(["setup", f"--dir={made}", "--remove=app"]) == 0
+    shutil.copytree(made / "n1", n1 / "tls")
+    shutil.copytree(made / "n1/operator", n1 / "operator")
+    errors = send(copy).stderr
+    assert "client.crl has revocations that the new list lacks; run clientctl deliver" in errors
+    assert f"could not deliver {copy}/n1" in errors
+    assert (n1 / "tls/client.crl").read_bytes() == (made / "n1/client.crl").read_bytes()
+    assert certificate(n1 / "tls/peer.crt") == certificate(copy / "n1/peer.crt")
+    assert run(["setup", f"--dir={made}", "--remove=p1"]) == 0
+    assert f"delivered {made}/n1" in send(made).stdout
+    assert (n1 / "tls/client.crl").read_bytes() == (made / "n1/client.crl").read_bytes()
+
+
 def node_certificates(folder: Path) -> reloader.Certificates:
     files = CertificateFiles(
         folder / "peer.crt", folder / "peer.key", folder / "peer-ca.crt", None, flags=PEER_TLS

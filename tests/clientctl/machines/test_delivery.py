@@ -1,0 +1,81 @@
+"""`clientctl deliver` to machines that are directories. No cluster runs."""
+
+import shutil
+import sys
+
+import pytest
+from cryptography import x509
+
+from clientctl.machines import delivery, receiver
+from clientctl.main import run
+from tests.clientctl.machines.conftest import certificate
+
+
+@pytest.fixture
+def deliver(made, tmp_path, monkeypatch, capsys):
+    """Returns the exit status, and the lines by machine."""
+    monkeypatch.setenv("RAFTD_SSH", f"sh -c 'exec {sys.executable} -I - {tmp_path}/$1'")
+    monkeypatch.setattr(delivery.Delivery, "_cluster_exists", lambda _: True)
+    for stage in ("_change_members", "_restart_nodes"):
+        monkeypatch.setattr(delivery.Delivery, stage, lambda _: None)
+
+    def deliver():
+        capsys.readouterr()
+        status = run(["deliver", f"--dir={made}"])
+        return status, dict(it.split(": ", 1) for it in capsys.readouterr().out.splitlines())
+
+    return deliver
+
+
+def revoke_newcomer(directory, name):
+    assert run(["setup", f"--dir={directory}", f"--admin={name}"]) == 0
+    serial = certificate(directory / name / "client.crt").serial_number
+    assert run(["setup", f"--dir={directory}", f"--remove={name}"]) == 0
+    return serial
+
+
+def serials(path):
+    return {it.serial_number for it in x509.load_pem_x509_crl(path.read_bytes())}
+
+
+def restore(copy, directory):
+    shutil.rmtree(directory)
+    copy.rename(directory)
+
+
+@pytest.mark.parametrize("later", [[], ["dave"]])
+def test_an_older_directory_recovers_the_servers_revocations(made, tmp_path, deliver, later):
+    copy = shutil.copytree(made, tmp_path / "copy")
+    revoked = {revoke_newcomer(made, "carol")}
+    assert deliver()[0] == 0
+    restore(copy, made)
+    revoked |= {revoke_newcomer(made, it) for it in later}
+    status, said = deliver()
+    assert (status, "recovered its revocations" in said["n1"]) == (0, True)
+    lists = [*tmp_path.glob("root@*/etc/raftd/tls/client.crl"), made / "authorities/client.crl"]
+    assert [serials(it) for it in lists] == [revoked] * 5
+
+
+def test_an_older_directory_does_not_serve_a_revoked_machine(made, tmp_path, deliver):
+    copy = shutil.copytree(made, tmp_path / "copy")
+    assert run(["setup", f"--dir={made}", "--remove=p1"]) == deliver()[0] == 0
+    restore(copy, made)
+    for _ in range(2):
+        status, said = deliver()
+        assert (status, [name for name in said if "FAILED" in said[name]]) == (3, ["p1"])
+        assert "setup --remove p1" in said["p1"]
+    assert run(["setup", f"--dir={made}", "--remove=p1"]) == deliver()[0] == 0
+
+
+def test_a_machine_that_is_served_by_hand_loses_no_revocation(made, tmp_path, deliver):
+    copy, root = shutil.copytree(made, tmp_path / "copy"), tmp_path / "by-hand"
+    installed = root / "etc/raftd/tls/client.crl"
+    carol = revoke_newcomer(made, "carol")
+    assert receiver.main(str(root), str(made / "n1")) == 0
+    restore(copy, made)
+    dave = revoke_newcomer(made, "dave")
+    assert (receiver.main(str(root), str(made / "n1")), serials(installed)) == (1, {carol})
+    with (made / "n1/client.crl").open("a") as file:
+        file.write(installed.read_text())
+    assert deliver()[0] == 0
+    assert (receiver.main(str(root), str(made / "n1")), serials(installed)) == (0, {carol, dave})
