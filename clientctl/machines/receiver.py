@@ -247,6 +247,9 @@ class Receiver:
             self._note_restart(name, installed, text)
             _write(target, text, mode if installed is None else None)
             self.changes.append(f"{'wrote' if installed is None else 'updated'} {name}")
+        # Before the first delivery, an edit of the folder cannot be told from one on this machine.
+        if delivered is None and (kept := ", ".join(_differences(name, text, wanted))):
+            self.changes.append(f"kept its own {kept}; to take the folder's, edit {target} there")
         if wanted != delivered:
             _write(self._delivered / name, wanted, 0o600)
 
@@ -333,9 +336,7 @@ def _merged(name: str, installed: str, delivered: str, wanted: str) -> str:
 
 def _merged_variables(installed: str, delivered: str, wanted: str) -> str:
     """Like `_merged`, for an environment file."""
-    present, before, after = (
-        {it[1]: it[0].rstrip() for it in _VARIABLE.finditer(text)} for text in (installed, delivered, wanted)
-    )
+    present, before, after = map(_variables, (installed, delivered, wanted))
     changed = {
         name: f"{after[name]}\n" if name in after else ""
         for name in before | after
@@ -344,6 +345,23 @@ def _merged_variables(installed: str, delivered: str, wanted: str) -> str:
     text = _VARIABLE.sub(lambda it: changed.get(it[1], it[0]), installed)
     added = "".join(line for name, line in changed.items() if name not in present)
     return text + ("\n" if added and not text.endswith("\n") else "") + added
+
+
+def _variables(text: str) -> dict[str, str]:
+    return {it[1]: it[0].rstrip() for it in _VARIABLE.finditer(text)}
+
+
+def _differences(name: str, installed: str, wanted: str) -> list[str]:
+    """Return the settings of `wanted` that the installed text lacks, or has with another value."""
+    if installed == wanted:
+        return []
+    own, given = (
+        _variables(text)
+        if name == BACKUP_FILE
+        else {key.replace("_", "-"): value for key, value in tomllib.loads(text).items()}
+        for text in (installed, wanted)
+    )
+    return [key for key in given if own.get(key) != given[key]]
 
 
 def _is_newer(name: str, installed: str, text: str) -> bool:

@@ -1,5 +1,6 @@
 """What a delivery does to a machine's files. Each machine is a directory; `tests/machines` has real ones."""
 
+import shutil
 import sys
 import tomllib
 
@@ -124,3 +125,19 @@ def test_credentials_that_are_added_to_the_folder_later_are_delivered(ask, made,
         assert ask("p1").changes == ["updated backup.env"]
         assert (etc / "backup.env").read_text() == url + own + lines
     assert (etc / "backup.env").stat().st_mode & 0o077 == 0
+
+
+@pytest.mark.parametrize(
+    ("file", "old", "new", "setting"),
+    [
+        ("backup.env", "bucket/one", "bucket/two", "BACKUP_URL"),
+        ("backup.env", "\n", "\nAWS_PROFILE=ours\n", "AWS_PROFILE"),
+        ("proxyd.toml", ":5381", ":5382", "listen-metrics-urls"),
+    ],
+)
+def test_a_first_delivery_names_the_settings_that_it_does_not_apply(ask, made, etc, file, old, new, setting):
+    ask("p1")
+    shutil.rmtree(etc / "delivered")  # earlier releases wrote none
+    edit(made / "p1" / file, old, new)
+    assert ask("p1").changes == [f"kept its own {setting}; to take the folder's, edit {etc / file} there"]
+    assert ask("p1").changes == []
