@@ -30,10 +30,10 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from clientctl.internal.certificate_authority import Authority, CertificatesRefused, Period, general_name
 from clientctl.internal.output_file import write_output
-from clientctl.machines.receiver import revoked_by
+from clientctl.machines.receiver import lists_by, revoked_by
 from raftd.shared.tls.identity import Identity, Role
 from raftd.shared.tls.limits import RENEWAL_DUE
-from raftd.shared.tls.loader import identity_of
+from raftd.shared.tls.loader import ListVersion, identity_of, version_of
 
 CERTIFICATE_DAYS: Final = 30
 AUTHORITY_DAYS: Final = 5 * 365
@@ -298,6 +298,17 @@ class CertificateDirectory:
             for name, known in register["holders"].items()
             if any(set(it) <= set(register["revoked"].get(kind, ())) for kind, it in known["serials"].items())
         ]
+
+    def list_versions(self) -> list[ListVersion]:
+        """Return the versions of the authorities' revocation lists, as servers report them."""
+        versions = []
+        for kind in REVOCABLE:
+            authority, listed = (self._authority_path(kind, it) for it in ("crt", "crl"))
+            certificate = _read_certificate(authority, "restore it from a backup")
+            versions += [
+                version_of(it, certificate) for it in lists_by(authority.read_text(), listed.read_text())
+            ]
+        return versions
 
     def show(self) -> list[tuple[str, str, Identity, datetime, str]]:
         """Return the folder, kind, identity, expiry and state of every certificate."""

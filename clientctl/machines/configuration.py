@@ -39,6 +39,10 @@ def peer_url(node: Machine) -> str:
     return _url(node.hosts[0], PEER_PORT)
 
 
+def proxy_url(proxy: Machine) -> str:
+    return _url(proxy.hosts[0], PROXY_PORT)
+
+
 def _node(description: Description, node: Machine) -> dict[str, str]:
     return {
         "listen-client-urls": _url(_listening_host(node), CLIENT_PORT),

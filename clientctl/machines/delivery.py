@@ -16,7 +16,7 @@ from clientctl.certificates import OPERATOR
 from clientctl.connection.administration import Administration
 from clientctl.internal.certificate_authority import CertificatesRefused
 from clientctl.machines import remote
-from clientctl.machines.configuration import operator_settings, peer_url
+from clientctl.machines.configuration import operator_settings, peer_url, proxy_url
 from clientctl.machines.description import Machine
 from clientctl.machines.folders import Folders
 from clientctl.machines.receiver import BACKUP_UNIT, JOINING, MEMBER, read_folder
@@ -81,6 +81,8 @@ class Delivery:
         except Blocked as blocked:
             self._outcomes[CLUSTER].error = str(blocked)
         self._restart_others()
+        with suppress(Blocked):  # the cluster's outcome has it already
+            self._check_undelivered_lists()
         return dict(self._outcomes)
 
     def _install(self) -> None:
@@ -203,6 +205,29 @@ class Delivery:
                 self._ask("restart", machine)
                 if outcome.error and not had_failed:
                     return
+
+    def _check_undelivered_lists(self) -> None:
+        """Fail the servers without SSH that report another revocation list than the directory's."""
+        machines = self._folders.in_service().machines
+        if not (servers := [it for it in machines if not it.ssh and it.role is not Role.CLIENT]):
+            return
+        found = trio.run(survey, self._client())
+        reports = {found.name_of(member): it for member, it in found.nodes.items()}
+        own = {it.issuer: it for it in self._folders.certificates.list_versions()}
+        for server in servers:
+            is_node, outcome = server.role is Role.NODE, self._outcomes[server.name]
+            report = reports.get(server.name) if is_node else found.proxies.get(proxy_url(server))
+            for listed in report.revocation_lists if report else ():
+                if outcome.error or (current := own.get(listed.issuer)) is None:
+                    continue
+                if listed.entries > current.entries:
+                    outcome.error = (
+                        "it has more revocations; append its .crl files to its folder's, and deliver again"
+                    )
+                elif (listed.issued_s, listed.entries) < (current.issued_s, current.entries):
+                    outcome.error = (
+                        "its revocation list is out of date, so it may accept revoked certificates"
+                    )
 
     def _failed_nodes(self) -> list[str]:
         return [it.name for it in self._folders.in_service().of(Role.NODE) if self._outcomes[it.name].error]

@@ -8,6 +8,9 @@ from cryptography import x509
 
 from clientctl.machines import delivery, receiver
 from clientctl.main import run
+from clientctl.members.survey import Survey
+from raftd.shared.pb.table_pb2 import ServerReport
+from raftd.shared.tls.loader import version_of
 from tests.clientctl.machines.conftest import certificate
 
 
@@ -79,3 +82,31 @@ def test_a_machine_that_is_served_by_hand_loses_no_revocation(made, tmp_path, de
         file.write(installed.read_text())
     assert deliver()[0] == 0
     assert (receiver.main(str(root), str(made / "n1")), serials(installed)) == (0, {carol, dave})
+
+
+@pytest.mark.parametrize(("name", "host"), [("n1", "10.0.0.1"), ("p1", "10.0.0.4")])
+def test_a_server_without_ssh_fails_while_it_has_another_list(made, deliver, monkeypatch, name, host):
+    def version():
+        listed = x509.load_pem_x509_crl((made / name / "client.crl").read_bytes())
+        return version_of(listed, certificate(made / name / "client-ca.crt"))
+
+    def line_with(reported):
+        async def survey(client):
+            report, found = ServerReport(revocation_lists=[reported._asdict()]), Survey()
+            report.table.members.add(id=1, name="n1")
+            report.table.member_id = int(name == "n1")
+            found.add(next(it for it in client.endpoints if host in it), [report])
+            return found
+
+        monkeypatch.setattr(delivery, "survey", survey)
+        status, said = deliver()
+        assert status == (3 if "FAILED" in said[name] else 0)
+        return said[name]
+
+    text = (made / "cluster.toml").read_text()
+    (made / "cluster.toml").write_text(text.replace(f'"{host}"', f'{{ hosts = "{host}", ssh = "" }}'))
+    before = version()
+    revoke_newcomer(made, "carol")
+    assert "FAILED: its revocation list is out of date" in line_with(before)
+    assert "FAILED: it has more revocations" in line_with(version()._replace(entries=2))
+    assert "FAILED" not in line_with(version())
