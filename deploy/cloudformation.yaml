@@ -543,6 +543,7 @@ Resources:
             set -euo pipefail
             trap '[ $? = 0 ] || systemd-run --on-active=5m /var/lib/cloud/instance/scripts/part-001' EXIT
             export AWS_DEFAULT_REGION=${AWS::Region}
+            export AWS_METADATA_SERVICE_TIMEOUT=60 AWS_METADATA_SERVICE_NUM_ATTEMPTS=5
             aws s3 cp --only-show-errors s3://${Bucket}/raftd/release.tar.gz /root/release.tar.gz
             mkdir -p /opt/raftd-release
             tar -xzf /root/release.tar.gz -C /opt/raftd-release
@@ -599,6 +600,7 @@ Resources:
             set -euo pipefail
             trap '[ $? = 0 ] || systemd-run --on-active=5m /var/lib/cloud/instance/scripts/part-001' EXIT
             export AWS_DEFAULT_REGION=${AWS::Region}
+            export AWS_METADATA_SERVICE_TIMEOUT=60 AWS_METADATA_SERVICE_NUM_ATTEMPTS=5
             aws s3 cp --only-show-errors s3://${Bucket}/raftd/release.tar.gz /root/release.tar.gz
             mkdir -p /opt/raftd-release
             tar -xzf /root/release.tar.gz -C /opt/raftd-release
@@ -655,6 +657,7 @@ Resources:
             set -euo pipefail
             trap '[ $? = 0 ] || systemd-run --on-active=5m /var/lib/cloud/instance/scripts/part-001' EXIT
             export AWS_DEFAULT_REGION=${AWS::Region}
+            export AWS_METADATA_SERVICE_TIMEOUT=60 AWS_METADATA_SERVICE_NUM_ATTEMPTS=5
             aws s3 cp --only-show-errors s3://${Bucket}/raftd/release.tar.gz /root/release.tar.gz
             mkdir -p /opt/raftd-release
             tar -xzf /root/release.tar.gz -C /opt/raftd-release
@@ -702,6 +705,7 @@ Resources:
             set -euo pipefail
             trap '[ $? = 0 ] || systemd-run --on-active=5m /var/lib/cloud/instance/scripts/part-001' EXIT
             export AWS_DEFAULT_REGION=${AWS::Region}
+            export AWS_METADATA_SERVICE_TIMEOUT=60 AWS_METADATA_SERVICE_NUM_ATTEMPTS=5
             aws s3 cp --only-show-errors s3://${Bucket}/raftd/release.tar.gz /root/release.tar.gz
             mkdir -p /opt/raftd-release
             tar -xzf /root/release.tar.gz -C /opt/raftd-release
@@ -747,6 +751,7 @@ Resources:
             set -euo pipefail
             trap '[ $? = 0 ] || systemd-run --on-active=5m /var/lib/cloud/instance/scripts/part-001' EXIT
             export AWS_DEFAULT_REGION=${AWS::Region}
+            export AWS_METADATA_SERVICE_TIMEOUT=60 AWS_METADATA_SERVICE_NUM_ATTEMPTS=5
             aws s3 cp --only-show-errors s3://${Bucket}/raftd/release.tar.gz /root/release.tar.gz
             mkdir -p /opt/raftd-release
             tar -xzf /root/release.tar.gz -C /opt/raftd-release
@@ -792,6 +797,7 @@ Resources:
                 set -euo pipefail
                 trap '[ $? = 0 ] || systemd-run --on-active=5m /var/lib/cloud/instance/scripts/part-001' EXIT
                 export AWS_DEFAULT_REGION=${AWS::Region}
+                export AWS_METADATA_SERVICE_TIMEOUT=60 AWS_METADATA_SERVICE_NUM_ATTEMPTS=5
                 aws s3 cp --only-show-errors s3://${Bucket}/raftd/release.tar.gz /root/release.tar.gz
                 mkdir -p /opt/raftd-release
                 tar -xzf /root/release.tar.gz -C /opt/raftd-release

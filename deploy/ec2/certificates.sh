@@ -6,6 +6,8 @@
 #   certificates.sh fetch SECRET           download them now; running services are reloaded if there are new ones
 #   certificates.sh renew PREFIX           extend the certificates in the secrets of all instances, with PREFIX/authorities
 set -Eeuo pipefail
+# By default, the AWS CLI asks for the instance's credentials once, and waits one second.
+export AWS_METADATA_SERVICE_TIMEOUT=60 AWS_METADATA_SERVICE_NUM_ATTEMPTS=5
 readonly tls=/etc/raftd/tls
 readonly instances=(n1 n2 n3 p1 p2 client)
 # A first boot that fails renews every five minutes, and that would exhaust a secret's quota of versions.

@@ -12,6 +12,8 @@
 # --priority NUMBER: the node's --leader-priority.
 # --renew yes: the client renews all certificates.
 set -Eeuo pipefail
+# By default, the AWS CLI asks for the instance's credentials once, and waits one second.
+export AWS_METADATA_SERVICE_TIMEOUT=60 AWS_METADATA_SERVICE_NUM_ATTEMPTS=5
 release=$(cd "$(dirname "$0")/../.." && pwd)
 readonly release
 readonly configuration=/etc/raftd

@@ -54,6 +54,7 @@ done < <(aws cloudformation describe-stack-resources --stack-name "$stack" --out
 for name in "${!instances[@]}"; do
     echo "upgrade.sh: installing on $name; its services keep running"
     on "${instances[$name]}" "export AWS_DEFAULT_REGION=$region; cd /opt/raftd-release; rm -rf raftd-*.whl wheels; \
+export AWS_METADATA_SERVICE_TIMEOUT=60 AWS_METADATA_SERVICE_NUM_ATTEMPTS=5; \
 aws s3 cp --only-show-errors s3://$bucket/raftd/release.tar.gz /root/release.tar.gz; \
 tar -xzf /root/release.tar.gz; deploy/ec2/install-release.sh"
 done
