@@ -145,6 +145,10 @@ class DescriptionFile:
             if key not in (*_SETTINGS, *tables):
                 known = ", ".join((*_SETTINGS, *(f"[{it}]" for it in tables)))
                 raise CertificatesRefused(f"{self.path}: {key!r} is unknown; there are {known}")
+            if key in tables and isinstance(value, dict) and "backup-on" in value:
+                raise CertificatesRefused(
+                    f"{self.path}: backup-on is in [{key}]; move it above the first table"
+                )
             if not isinstance(value, dict if key in tables else str):
                 form = f"a table, [{key}]" if key in tables else "a string in quotes"
                 raise CertificatesRefused(f"{self.path}: {key} must be {form}")
@@ -167,6 +171,11 @@ def is_address(host: str) -> bool:
     except ValueError:
         return False
     return True
+
+
+def canonical(host: str) -> str:
+    """Return the same text for all spellings of an address or host name."""
+    return str(ipaddress.ip_address(host)) if is_address(host) else host.lower()
 
 
 def _default_ssh(hosts: Sequence[str]) -> str:
@@ -223,7 +232,7 @@ def _checked(description: Description) -> Description:
         if not re.fullmatch(r"[!-~]*", machine.ssh):
             raise CertificatesRefused(f"{machine.ssh!r} is no SSH destination; write root@HOST")
         # Each would overwrite the other's certificates in /etc/raftd/tls.
-        if (other := seen.setdefault(host.lower(), machine.name)) != machine.name:
+        if (other := seen.setdefault(canonical(host), machine.name)) != machine.name:
             raise CertificatesRefused(
                 f"{other} and {machine.name} are both at {host}; give each its own machine"
             )

@@ -24,7 +24,7 @@ from clientctl.certificates import HOLDINGS, OPERATOR, OPERATOR_FOLDER, Certific
 from clientctl.internal.certificate_authority import CertificatesRefused
 from clientctl.internal.output_file import write_output
 from clientctl.machines.configuration import ADDRESS_SETTINGS, operator_settings, settings_of
-from clientctl.machines.description import Description, DescriptionFile, Machine
+from clientctl.machines.description import Description, DescriptionFile, Machine, canonical
 from clientctl.machines.receiver import BACKUP_FILE, backup_url, with_backup_url
 from clientctl.machines.toml_text import as_toml, with_value
 from raftd.shared.encoding.text_files import decode_text
@@ -88,7 +88,7 @@ class Folders:
         retiring = self.retiring()
         for node in retiring:
             for machine in self.description.machines:
-                if machine.hosts[0].lower() == node.hosts[0].lower():
+                if canonical(machine.hosts[0]) == canonical(node.hosts[0]):
                     raise CertificatesRefused(
                         f"{node.name} may still be a member at {node.hosts[0]}; remove it and run "
                         f"`clientctl deliver` before you add {machine.name} there"
