@@ -219,6 +219,8 @@ SERVES_ALL = {
     "raftd.services.keepalive_forwarding.KeepAliveForwarder._next_batch",
     "raftd.services.auth.authentication.Authenticator._applied",
     "proxyd.watch.upstream.Upstream.ask_progress",
+    "proxyd.routing.keepalives._Renewal.settle",
+    "proxyd.routing.keepalives._Waiter.answered",
     # These catch what goes wrong in the functions that they call.
     "raftd.watch.event_buffer.EventBuffer.add",
     "raftd.watch.event_buffer.EventBuffer.keep_before",

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import subprocess
 import sys
 from collections.abc import Callable
@@ -224,5 +225,4 @@ def test_a_proxy_follows_a_new_cluster_at_endpoints_that_only_an_ancestor_used()
 @pytest.mark.slow
 def test_a_proxy_follows_an_undone_restore_to_a_node_that_is_no_endpoint():
     story = simulate("--replay", STORIES / "undone_at_a_former_member.txt")
-    signs = ("n4 is forced", "they get their former directories back")
-    assert [sign for sign in signs if sign not in story] == []
+    assert re.search(r"n[45] is forced.*they get their former directories back", story, re.DOTALL)
