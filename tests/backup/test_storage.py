@@ -60,6 +60,16 @@ def test_an_outage_of_the_storage_does_not_make_other_uploaders_look_dead(tmp_pa
         assert sum(it.is_live for it in repository.marks()) == live
 
 
+def test_an_uploader_that_has_stopped_does_not_look_alive_again(tmp_path):
+    repository = Repository(open_storage(str(tmp_path / "backup")))
+    presence = Presence(repository)
+    presence.confirm(TimelineId(1, 1), 1, 1)
+    presence.leave()
+    presence.confirm(TimelineId(1, 1), 1, 2)
+    presence.renew(True, 0)
+    assert [it.is_live for it in repository.marks()] == [False]
+
+
 def test_parents_are_not_created(volume):
     with pytest.raises(StorageError, match="backups is not a directory"):
         open_storage(str(volume / "backups" / "raftd")).write("0001/a", io.BytesIO())

@@ -18,6 +18,7 @@ class Presence:
         self._repository = repository
         self._lock = threading.Lock()
         self._mark: Mark | None = None
+        self._has_left = False
         self._revision = 0
         """The newest revision that was confirmed on the mark's timeline."""
         self._first_seen_s: dict[Mark, float] = {}
@@ -27,6 +28,8 @@ class Presence:
         """Make sure that the storage has this uploader's mark on the timeline, which has this revision.
         Return the newest revision that the mark tells of, or will."""
         with self._lock:
+            if self._has_left:  # the thread of a cancelled call may run after `leave`
+                return revision
             old = self._mark
             if old and (old.timeline, old.origin) != (timeline, origin):
                 self._retire(old, self._revision)
@@ -57,9 +60,9 @@ class Presence:
                     self._retire(mark, mark.revision)
 
     def leave(self) -> None:
-        """Record that the uploader no longer writes its timeline."""
+        """Record that the uploader has stopped for good."""
         with self._lock:
-            old, self._mark = self._mark, None
+            old, self._mark, self._has_left = self._mark, None, True
             if old:
                 self._retire(old, self._revision)
 
