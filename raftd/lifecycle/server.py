@@ -231,7 +231,9 @@ class Server:
         self._members = Cluster(node, self.membership, self._links, self._changes, writes, headers)
         self._streams = SessionStreams(node, writes, self._state_machine, headers, self.membership)
         self._session_writes = SessionWrites(node, self._links, writes, self._streams, headers)
-        self._gets = UnaryGets(node, writes, headers, self._quorum_round_trip_s)
+        self._gets = UnaryGets(
+            node, writes, headers, self._quorum_round_trip_s, lambda: self._session_writes.revision
+        )
         self._unary = Unary(node, writes, self._session_writes, headers)
         self._authenticator = Authenticator(
             node,

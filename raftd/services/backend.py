@@ -58,11 +58,13 @@ class NodeBackend(Backend):
         self._session_writes.write(kind, request, call)
 
     def get(self, request: bytes, key: bytes, serializable: bool, call: Call) -> None:
-        if serializable:
+        self._unary.check_leader_wanted(call)
+        if not serializable:
+            self._gets.add(key, call, False)
+        elif MIN_REVISION in call.metadata:
             self.read(request, parse(rpc_pb2.RangeRequest, request), call)
         else:
-            self._unary.check_leader_wanted(call)
-            self._gets.add(key, call, False)
+            self._gets.add_serializable(key, call)
 
     def read(self, request: bytes, parsed: rpc_pb2.RangeRequest | rpc_pb2.TxnRequest, call: Call) -> None:
         self._unary.check_leader_wanted(call)

@@ -16,31 +16,61 @@ from raftd.shared.transport.call import Call
 
 
 class UnaryGets(ReadBatches):
-    """Linearizable gets of one key's latest version. `add` takes the key as the request."""
+    """Gets of one key's latest version. `add` takes the key of a linearizable one as the request.
+
+    `written_revision` returns the highest revision of the writes made through this node.
+    """
 
     def __init__(
-        self, node: Node, writes: Writes, headers: Headers, quorum_round_trip_s: Callable[[], float]
+        self,
+        node: Node,
+        writes: Writes,
+        headers: Headers,
+        quorum_round_trip_s: Callable[[], float],
+        written_revision: Callable[[], int],
     ) -> None:
         super().__init__()
         self._quorum_round_trip_s = quorum_round_trip_s
         self._node = node
         self._writes = writes
         self._headers = headers
+        self._written_revision = written_revision
+        self._serializable: list[BatchedRead] = []
+
+    def add_serializable(self, key: bytes, call: Call) -> None:
+        """Read a key together with those that arrive in the same round. There is no round trip to wait
+        for."""
+        self._serializable.append((call, key, False))
+        if len(self._serializable) == 1:
+            self._poller.call_soon(self._execute_serializable)
+
+    def _execute_serializable(self) -> None:
+        batch, self._serializable = self._serializable, []
+        try:
+            reads = self._reads(batch, [])
+            for read in reads:
+                read.linearizable, read.min_revision = False, self._written_revision()
+            self._node.read(*reads)
+        except Exception as error:
+            end_all([call for call, _, _ in batch], error)
 
     def _network_s(self) -> float:
         return self._quorum_round_trip_s()
 
     def _execute(self, batch: Sequence[BatchedRead], now: float, answered: Callable[[], None]) -> None:
+        self._node.read(*self._reads(batch, [answered]))
+
+    def _reads(
+        self, batch: Sequence[BatchedRead], unanswered: list[Callable[[], None]]
+    ) -> list[Read[list[bytes]]]:
         by_user: dict[str, list[BatchedRead]] = {}
         for get in batch:
             by_user.setdefault(get[0].user, []).append(get)
-        unanswered = [answered]
-        reads = [
+        return [
             self._read(user, gets[first : first + config.GETS_PER_BATCH], unanswered)
             for user, gets in by_user.items()
             for first in range(0, len(gets), config.GETS_PER_BATCH)
         ]
-        self._node.read(*reads)
 
     def _read(
         self, user: str, gets: list[BatchedRead], unanswered: list[Callable[[], None]]

@@ -228,6 +228,7 @@ SERVES_ALL = {
     "proxyd.routing.reads.Reads._answered",
     "raftd.services.unary.Unary._finish_read",
     "raftd.services.unary_gets.UnaryGets._finish",
+    "raftd.services.unary_gets.UnaryGets._execute_serializable",
     "raftd.shared.frontend.unary_reads.ReadBatches._release",
     "raftd.shared.frontend.unary_reads.ReadBatches._send",
     # These clean up after a call. What one of them leaves behind stays.
