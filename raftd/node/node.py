@@ -229,9 +229,9 @@ class Node:
 
     def stall_writes(self, is_stalled: bool) -> None:
         """Begin or end a write stall."""
-        if is_stalled:
-            self.write_stall = self.write_stall or trio.Event()
-        elif self.write_stall is not None:
+        if is_stalled and self.write_stall is None:
+            self.write_stall = trio.Event()
+        elif not is_stalled and self.write_stall is not None:
             self.write_stall.set()
             self.write_stall = None
 

@@ -346,7 +346,7 @@ async def test_deleting_and_compacting_ends_the_alarm(
 ) -> None:
     """With the real size of the data."""
     monkeypatch.setattr("raftd.duties.space_alarm.SPACE_CHECK_S", 0.02)
-    async with serving(tmp_path, 1, quota_backend_bytes=4 * MIB) as members:
+    async with serving(tmp_path, 1, quota_backend_bytes=4 * MIB, auto_compaction_retention="0") as members:
         member = members.all[0]
         with pytest.raises(Status, match="database space exceeded"):
             await fill(member)

@@ -377,6 +377,20 @@ async def test_a_large_transaction_is_checked_off_the_trio_thread(tmp_path, monk
     assert threading.current_thread() not in checked_by
 
 
+async def test_a_write_stall_may_be_announced_repeatedly(tmp_path, autojump_clock):
+    async with running_nodes(tmp_path) as nodes, stream_to(leader := await nodes.leader()) as client:
+        session = await client.register()
+        index = leader.raft.last_index
+        for number in (1, 2):
+            leader.stall_writes(True)
+            await client.send(session, 1, put(number, b"k", b"v"))
+            await trio.sleep(0.1)
+        assert leader.raft.last_index == index
+        for _ in range(2):
+            leader.stall_writes(False)
+        assert (await client.result(session, 2)).code == errors.OK
+
+
 async def test_session_0_only_registers(tmp_path: Path, autojump_clock: MockClock) -> None:
     """A write of no session would be executed once for each time it is sent."""
     async with running_nodes(tmp_path) as nodes, stream_to(await nodes.leader()) as client:
