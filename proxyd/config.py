@@ -11,9 +11,6 @@ MAX_ENDPOINTS: Final = 64
 REDIAL_JITTER: Final = (0.8, 1.2)
 """A pause is multiplied by a random factor in this range, so that retries do not swamp a recovering
 cluster."""
-FORMER_MEMBERS_S: Final = 24 * 3600.0
-"""For this long after a recovery, the replaced cluster's members are dialed whenever no node is reachable,
-since the operator may undo the recovery. Later, their addresses may have been reused."""
 
 # Reads (proxyd.cluster.node_link, proxyd.routing.reads).
 READ_LIMITS: Final = PipelineLimits(operations_max=16_384, bytes_max=32 * MIB)

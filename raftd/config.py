@@ -61,7 +61,6 @@ IDENTIFY_TIMEOUT_S: Final = 15.0
 # Members (raftd.duties.member_changes, raftd.peers.joining).
 MAX_MEMBERS: Final = 15
 """Each member costs its leader messages for every entry."""
-MAX_EXPECTED_NAME_CHARACTERS: Final = 128
 
 # Snapshots for other members (raftd.snapshots).
 COPY_SYNCED_BYTES: Final = 8 * MIB

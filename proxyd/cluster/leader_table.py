@@ -20,11 +20,13 @@ import trio
 from proxyd.cluster.dial import address_of_url
 from proxyd.cluster.nearest import AUTO, nearest
 from proxyd.cluster.node_view import NodeView as NodeView
-from proxyd.config import FORMER_MEMBERS_S
 from raftd.shared.history import History
 from raftd.shared.limits import CAUGHT_UP_ENTRIES
 from raftd.shared.pb.table_pb2 import TableAlarms, TableMember, TableUpdate
 
+FORMER_MEMBERS_S: Final = 24 * 3600.0
+"""For this long after a recovery, the replaced cluster's members are dialed whenever no node is reachable,
+since the operator may undo the recovery. Later, their addresses may have been reused."""
 DEFAULT_ELECTION_TIMEOUT_MS: Final = 300
 """Used until a node has reported its own."""
 

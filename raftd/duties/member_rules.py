@@ -2,6 +2,7 @@
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
+from typing import Final
 from urllib.parse import urlsplit
 
 from raftd import config
@@ -12,6 +13,8 @@ from raftd.shared.errors import NOT_DONE_OUTCOME, Status
 from raftd.shared.pb.peer_pb2 import MemberChange
 from raftd.shared.settings.configuration import url
 from raftd.store import ClusterIdentity, Member, MemberRole
+
+MAX_EXPECTED_NAME_CHARACTERS: Final = 128
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +71,7 @@ def _added(cluster: ClusterIdentity, change: MemberChange, new_id: int) -> tuple
         )
     urls = _free_urls(cluster, new_id, change.peer_urls)
     role = MemberRole.LEARNER if change.is_learner else MemberRole.JOINING
-    name = change.name[: config.MAX_EXPECTED_NAME_CHARACTERS]
+    name = change.name[:MAX_EXPECTED_NAME_CHARACTERS]
     return cluster.with_member(Member(new_id, "", urls, (), role, expected_name=name)), new_id
 
 

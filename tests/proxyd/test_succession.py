@@ -2,8 +2,7 @@
 
 import pytest
 
-from proxyd.cluster.leader_table import ForeignCluster, LeaderTable, Replaced
-from proxyd.config import FORMER_MEMBERS_S
+from proxyd.cluster.leader_table import FORMER_MEMBERS_S, ForeignCluster, LeaderTable, Replaced
 from raftd.shared.history import History
 from raftd.shared.pb.table_pb2 import TableMember, TableUpdate
 

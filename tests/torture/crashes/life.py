@@ -24,7 +24,6 @@ SMALL_BOUNDS = {
     "raftd.store.log.journaled_database.JOURNAL_BYTES": 48 << 10,
     "raftd.store.files.file_size.PREALLOCATE_BYTES": 32 << 10,
     "raftd.store.log.trimming.TRIM_BATCH_ENTRIES": 4,
-    "raftd.store.log.trimming.KEPT_ENTRIES": 4,
 }
 """With these a few writes do what otherwise takes thousands."""
 ENTRIES_PER_JOB_MAX = 3
@@ -113,6 +112,7 @@ def main(directory: str, trace: str, seed: str, steps: str) -> None:
     goes_on = True
     while goes_on:
         with open_member(Path(directory)) as store:
+            store.trimming.kept_entries = 4
             life = Life(store, Path(trace), random)
             life.write(int(steps))
             if goes_on := random.random() < SNAPSHOT_CHANCE:
