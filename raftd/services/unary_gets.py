@@ -35,17 +35,24 @@ class UnaryGets(ReadBatches):
         self._writes = writes
         self._headers = headers
         self._written_revision = written_revision
-        self._serializable: list[BatchedRead] = []
+        self._serializable: list[BatchedRead] | None = None
+        """The further serializable gets of this round of the poller, once it has had one."""
 
     def add_serializable(self, key: bytes, call: Call) -> None:
-        """Read a key together with those that arrive in the same round. There is no round trip to wait
-        for."""
-        self._serializable.append((call, key, False))
-        if len(self._serializable) == 1:
-            self._poller.call_soon(self._execute_serializable)
+        """Read a key at once if it is the first of its round, and otherwise with the rest of the round."""
+        if self._serializable is None:
+            self._serializable = []
+            self._poller.call_soon(self._end_round)
+            self._execute_serializable([(call, key, False)])
+        else:
+            self._serializable.append((call, key, False))
 
-    def _execute_serializable(self) -> None:
-        batch, self._serializable = self._serializable, []
+    def _end_round(self) -> None:
+        batch, self._serializable = self._serializable, None
+        if batch:
+            self._execute_serializable(batch)
+
+    def _execute_serializable(self, batch: Sequence[BatchedRead]) -> None:
         try:
             reads = self._reads(batch, [])
             for read in reads:

@@ -229,6 +229,7 @@ SERVES_ALL = {
     "raftd.services.unary.Unary._finish_read",
     "raftd.services.unary_gets.UnaryGets._finish",
     "raftd.services.unary_gets.UnaryGets._execute_serializable",
+    "raftd.services.unary_gets.UnaryGets._end_round",
     "raftd.shared.frontend.unary_reads.ReadBatches._release",
     "raftd.shared.frontend.unary_reads.ReadBatches._send",
     # These clean up after a call. What one of them leaves behind stays.

@@ -80,6 +80,8 @@ async def test_users_that_share_a_batch_keep_their_permissions(tmp_path, monkeyp
                     nursery.start_soon(denied, rpc_pb2.PutRequest(key=b"secret"))
                     nursery.start_soon(call, "root", rpc_pb2.RangeRequest(key=b"secret"))
                     nursery.start_soon(denied, rpc_pb2.RangeRequest(key=b"secret"))
+                    nursery.start_soon(call, "root", rpc_pb2.RangeRequest(key=b"secret", serializable=True))
+                    nursery.start_soon(denied, rpc_pb2.RangeRequest(key=b"secret", serializable=True))
             leader = (await channel.members.leader()).node
             led = channel.node.leads
             leader.transfer_leadership(None if led else channel.node.raft.node_id)
