@@ -24,6 +24,7 @@ from raftd.shared.tls.options import (
     CLIENT_PORT_TLS,
     CertificateFiles,
     certificate_files,
+    check_metrics_urls,
     check_urls,
     client_port_files,
     file_option,
@@ -152,6 +153,7 @@ class ProxyConfiguration(Configuration):
         serving, calling = self.server_certificates, self.client_certificates
         scheme = "http" if serving is None else "https"
         check_urls("listen-addr", [f"{scheme}://{self.listen_addr}"], serving, SERVER_TLS)
+        check_metrics_urls(self.listen_metrics_urls, serving)
         if self.listen_http_addr and not is_loopback(self.listen_http_addr.rpartition(":")[0]):
             raise ConfigurationError(
                 f"--listen-http-addr {self.listen_http_addr}: the gateway has no TLS, so it serves on "

@@ -9,7 +9,7 @@ from typing import Final
 import structlog
 import trio
 
-from proxyd.cluster.dial import Channel, address_of_url
+from proxyd.cluster.dial import Channel
 from proxyd.cluster.leader_table import LeaderTable
 from proxyd.cluster.leader_watch import Successor
 from proxyd.monitoring import ProxyMonitoring
@@ -125,9 +125,8 @@ async def _serve(
                 )
                 host, _, _ = configuration.listen_http_addr.rpartition(":")
                 log.info("serving JSON", clients=f"http://{host}:{http_port}")
-            if configuration.listen_metrics_urls:
-                urls = [address_of_url(url) for url in configuration.listen_metrics_urls]
-                log.info("serving metrics", on=await nursery.start(monitoring.serve, urls))
+            if urls := configuration.listen_metrics_urls:
+                log.info("serving metrics", on=await nursery.start(monitoring.serve, urls, security.clients))
             nursery.start_soon(monitoring.watch_lag)
             nursery.start_soon(security.run)
             nursery.start_soon(proxy.run)

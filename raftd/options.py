@@ -36,6 +36,7 @@ from raftd.shared.tls.options import (
     CLIENT_PORT_TLS,
     CertificateFiles,
     certificate_files,
+    check_metrics_urls,
     check_required,
     check_urls,
     client_port_files,
@@ -480,7 +481,8 @@ class NodeConfiguration(Configuration):
             ("--initial-advertise-peer-urls", self.peer_urls),
         ):
             for address in urls:
-                if socket_path(address):
+                # Nobody needs to be referred to a lone member, so it may advertise port 0, as in etcd.
+                if socket_path(address) or (len(self.members) == 1 and urlsplit(address).port == 0):
                     continue
                 if urlsplit(address).hostname in ("0.0.0.0", "::") or not urlsplit(address).port:
                     raise ConfigurationError(f"{flag}: nobody can reach {address}; give a host and a port")
@@ -516,6 +518,7 @@ class NodeConfiguration(Configuration):
         check_required("peer-client-cert-auth", self.peer_client_cert_auth or peers is None)
         check_urls("listen-client-urls", self.listen_client_urls, clients, CLIENT_TLS)
         check_urls("advertise-client-urls", self.client_urls, clients, CLIENT_TLS)
+        check_metrics_urls(self.listen_metrics_urls, clients)
         check_urls("listen-peer-urls", self.listen_peer_urls, peers, PEER_TLS)
         check_urls("initial-advertise-peer-urls", self.peer_urls, peers, PEER_TLS)
         check_urls("initial-cluster", self.members.values(), peers, PEER_TLS)

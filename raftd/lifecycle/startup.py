@@ -246,9 +246,10 @@ async def _serve_as_member(
     async with trio.open_nursery() as nursery:
         nursery.start_soon(security.run)
         nursery.start_soon(monitoring.pages.watch_lag)
-        if configuration.listen_metrics_urls:
-            urls = [address_of(url) for url in configuration.listen_metrics_urls]
-            log.info("serving metrics", on=await nursery.start(monitoring.pages.serve, urls))
+        if urls := configuration.listen_metrics_urls:
+            log.info(
+                "serving metrics", on=await nursery.start(monitoring.pages.serve, urls, security.clients)
+            )
         addresses = [address_of(url) for url in configuration.listen_peer_urls]
         unsent = UnsentBytes()
         nursery.start_soon(unsent.run)

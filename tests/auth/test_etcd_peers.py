@@ -1,7 +1,10 @@
 """Members with ordinary peer certificates, as kubeadm makes them, are accepted by etcd's rules."""
 
+import socket
 from dataclasses import replace
 
+import dns.resolver
+import dns.rrset
 import pytest
 
 from raftd.security import Security
@@ -20,6 +23,25 @@ IDENTIFY = peer_pb2.DESCRIPTOR.services_by_name["Peer"].methods_by_name["Identif
 @pytest.fixture
 def authority(tmp_path):
     return EtcdAuthority(tmp_path / "pki", TOOLS["cfssl"])
+
+
+@pytest.fixture(autouse=True)
+def reverse_names(monkeypatch):
+    """The PTR records of every address. As in the C library, `gethostbyaddr` returns only the first."""
+    names = []
+
+    def first(address):
+        if not names:
+            raise socket.herror
+        return names[0], [], [address]
+
+    def records(resolver, address, lifetime):
+        return dns.rrset.from_text_list("reverse.", 30, "IN", "PTR", [f"{name}." for name in names])
+
+    monkeypatch.setattr(socket, "gethostbyaddr", first)
+    monkeypatch.setattr(dns.resolver.Resolver, "read_resolv_conf", lambda resolver, file: None)
+    monkeypatch.setattr(dns.resolver.Resolver, "resolve_address", records)
+    return names
 
 
 def with_peer_certificate(configuration, authority, uris=(), **options):
@@ -92,6 +114,24 @@ async def test_the_rules(authority, rules, hosts, address, objection):
     found = await rules.objection((authority.directory / "peer.crt").read_bytes(), address)
     assert objection in found
     assert bool(objection) == bool(found)
+
+
+@pytest.mark.parametrize(
+    ("names", "is_accepted"),
+    [
+        (["n0.members.test", "10-0-0-1.clients.test"], True),
+        (["10-0-0-1.clients.test", "N0.Members.test"], True),
+        (["n0.zone.members.test"], True),
+        (["10-0-0-1.clients.test", "localhost"], True),
+        (["10-0-0-1.clients.test", "members.test", "n0.nonmembers.test"], False),
+        ([], False),
+    ],
+)
+async def test_any_reverse_name_of_the_address_may_match(authority, reverse_names, names, is_accepted):
+    reverse_names += names
+    authority.issue("peer", {"CN": "m1"}, hosts=["*.members.test", "localhost"])
+    objection = await PeerRules().objection((authority.directory / "peer.crt").read_bytes(), "10.0.0.1")
+    assert bool(objection) != is_accepted
 
 
 async def test_a_named_member_stays_strict(tmp_path, authority):

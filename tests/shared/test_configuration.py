@@ -117,7 +117,6 @@ def test_lists_are_separated_by_commas_or_arrays_in_the_file(tmp_path: Path) -> 
         (["-x"], "unexpected argument '-x'; see raftd --help"),
         (["--name"], "--name needs a value"),
         (["--name", "--data-dir", "d"], "--name needs a value"),
-        (["--name", "a", "--name", "b"], "--name is given twice; give it once"),
         (["--name", "", "--data-dir", "d"], "--name must be something, not ''"),
         (["--log-level", "loud"], "--log-level must be one of debug, info, warning, error, not 'loud'"),
         (

@@ -208,6 +208,27 @@ def ordinary_user_path() -> Iterator[Path]:
             os.seteuid(0)
 
 
+@pytest.mark.needs("root")
+@pytest.mark.parametrize(("permissions", "is_usable"), [(0o2775, True), (0o777, True), (0o755, False)])
+def test_a_writable_volume_of_root_is_used(permissions: int, is_usable: bool) -> None:
+    """As Kubernetes mounts one for a pod with fsGroup, and an emptyDir."""
+    with tempfile.TemporaryDirectory() as name:
+        volume = Path(name)
+        (volume / "lost+found").mkdir()
+        volume.chmod(permissions)
+        os.seteuid(NOBODY)
+        try:
+            if not is_usable:
+                assert "belongs to user id 0" in refusal(volume)
+                return
+            for _ in range(2):
+                with open_store(volume):
+                    assert (volume / "data.mdb").stat().st_mode & 0o777 == 0o600
+                (volume / "data.mdb").chmod(0o660)  # the kubelet does this at each mount
+        finally:
+            os.seteuid(0)
+
+
 @pytest.mark.parametrize("permissions", [0o000, 0o300, 0o500])
 def test_a_directory_that_cannot_be_used_is_refused(ordinary_user_path: Path, permissions: int) -> None:
     directory = ordinary_user_path / "data"

@@ -78,7 +78,7 @@ class Exchange:
         """Authorize the request, and return the caller's identity. Raises Status if it may not call this gRPC
         method.
 
-        A dedicated HTTP port, which listens on loopback only, is open to all callers.
+        A dedicated plaintext HTTP port is open to all callers.
         """
         return None if self._admit is None else self._admit(method_path)
 

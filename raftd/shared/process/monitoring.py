@@ -7,7 +7,8 @@ may add its own pages.
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final
+from functools import partial
+from typing import TYPE_CHECKING, Final
 from urllib.parse import parse_qs
 
 import trio
@@ -20,8 +21,13 @@ from raftd.shared.limits import CHECK_S
 from raftd.shared.process.histogram import Histogram
 from raftd.shared.process.http_server import serve_http
 from raftd.shared.process.metrics import histogram, rendered
+from raftd.shared.settings.loopback import is_loopback
 from raftd.shared.transport.server.asgi import Receive, Scope, Send
 from raftd.shared.transport.server.descriptors import Priority
+from raftd.shared.transport.server.grpc_server import serve
+
+if TYPE_CHECKING:  # it imports the certificate library, which a plaintext program does not need
+    from raftd.shared.tls.access_control import Guard
 
 MAX_MONITORING_REQUESTS: Final = 32
 """Concurrent requests; further ones are refused."""
@@ -33,6 +39,9 @@ Check = Callable[[], Awaitable[str]]
 
 SERIALIZABLE_READ = "serializable_read"
 """The check that /health?serializable=true runs besides those of /livez."""
+
+MONITORING_METHOD: Final = "/etcdserverpb.Maintenance/Status"
+"""Permission to call this method also grants access to the monitoring pages."""
 
 _TEXT = "text/plain; charset=utf-8"
 
@@ -75,18 +84,28 @@ class Monitoring:
     async def serve(
         self,
         addresses: Sequence[str],
+        guard: "Guard | None" = None,
         *,
         task_status: trio.TaskStatus[list[str]] = trio.TASK_STATUS_IGNORED,
     ) -> None:
-        """Serve on each "host:port" until cancelled; `task_status` receives the bound addresses. Raises
-        AddressInUse or CannotListen."""
+        """Serve on each "host:port" or URL until cancelled; `task_status` receives the bound addresses. An
+        https URL has the TLS and access control of `guard`. The program's own pages are served on loopback
+        only. Raises AddressInUse or CannotListen."""
         bound = []
         async with trio.open_nursery() as nursery:
-            for address in addresses:
+            for url in addresses:
+                scheme, _, address = url.rpartition("://")
                 host, _, _ = address.rpartition(":")
-                port = await nursery.start(
-                    serve_http, self, address, trio.sleep_forever, 0.0, Priority.OPERATIONS
-                )
+                application = partial(self._respond, self._pages if is_loopback(host) else {})
+                if scheme == "https":
+                    secured = partial(serve, application=application, guard=guard, grace_s=0.0)
+                    (port,) = await nursery.start(
+                        partial(secured, priority=Priority.OPERATIONS), [address], []
+                    )
+                else:
+                    port = await nursery.start(
+                        serve_http, application, address, trio.sleep_forever, 0.0, Priority.OPERATIONS
+                    )
                 bound.append(f"{host}:{port}")
             task_status.started(bound)
 
@@ -120,13 +139,17 @@ class Monitoring:
         return 503 if reason else 200, body
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        await self._respond(self._pages, scope, receive, send)
+
+    async def _respond(self, pages: Mapping[str, Page], scope: Scope, receive: Receive, send: Send) -> None:
         exchange = Exchange(scope, receive, send)
         try:
+            exchange.admit(MONITORING_METHOD)
             exchange.check_host(self._hosts)
         except Status as refusal:
             await exchange.fail(refusal)
             return
-        page = self._pages.get(scope["path"])
+        page = pages.get(scope["path"])
         self._in_flight += 1
         try:
             status, content_type, body = await self._answer(scope, page)

@@ -7,7 +7,6 @@ default. Invalid input raises a `ConfigurationError`: one line that names its so
 
 import dataclasses
 import difflib
-import ipaddress
 import textwrap
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -165,19 +164,6 @@ def client_url(value: str) -> str:
     return value if socket_path(value) else url(value)
 
 
-def local_url(value: str) -> str:
-    """Parse a loopback URL http://HOST:PORT. Plaintext is never served to other machines."""
-    parsed = url(value)
-    host = parsed.partition("://")[2].rpartition(":")[0].strip("[]")
-    try:
-        is_local = host == "localhost" or ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        is_local = False
-    if not is_local or not parsed.startswith("http://"):
-        raise ValueError("http://127.0.0.1:PORT, because it is served in plaintext, for this machine alone")
-    return parsed
-
-
 @dataclass(frozen=True, slots=True)
 class Foreign:
     """Describes the options of another program (etcd) whose configuration is also accepted.
@@ -219,9 +205,9 @@ class Configuration:
     log_level: str = option("log-level", log_level, f"{'|'.join(LOG_LEVELS)}.", default="info")
     listen_metrics_urls: tuple[str, ...] = option(
         "listen-metrics-urls",
-        listing(local_url),
-        "Addresses of this machine to serve /metrics, /livez, /readyz and /health on, over HTTP; "
-        "proxyd also serves a status page there. Port 0 picks a free one.",
+        listing(url),
+        "Addresses to serve /metrics, /livez, /readyz and /health on: http for anybody, https with the "
+        "client port's certificates. On loopback, proxyd adds its status page. Port 0 picks a free one.",
         default=(),
     )
     host_whitelist: tuple[str, ...] = option(
@@ -382,13 +368,11 @@ def _from_arguments(
             raise ConfigurationError(
                 f"unknown flag --{flag}{_suggestion(flag, fields, '--')}; see {program} --help"
             )
-        if flag in given:
-            raise ConfigurationError(f"--{flag} is given twice; give it once")
         if not equals and flag in foreign:
             value = rest.pop(0) if rest and not rest[0].startswith("-") else "true"
         elif not equals:
             value = _next_value(flag, fields[flag].metadata["parse"] is boolean, rest)
-        given[flag] = _Given(value, f"--{flag}")
+        given[flag] = _Given(value, f"--{flag}")  # as in etcd, the last one counts
     return given
 
 

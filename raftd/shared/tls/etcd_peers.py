@@ -2,14 +2,18 @@
 
 import ipaddress
 import socket
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
+from typing import Final
 
 import trio
 from cryptography import x509
 
 from raftd.shared.tls.loader import common_name_of, parse_certificate
+
+REVERSE_LOOKUP_S: Final = 2.0
+"""The timeout of a query for all reverse names of an address."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,13 +64,36 @@ def _matches(host: str, names: Iterable[str]) -> bool:
 
 
 async def _resolves_to(names: list[str], host: str) -> bool:
-    """Return True if one of the names resolves to `host`. Wildcards are matched by a reverse lookup."""
+    """Return True if one of the names resolves to `host`, or matches one of its reverse names."""
+    address = _ip(host)
     for name in names:
-        with suppress(OSError, UnicodeError):  # a name that does not resolve matches nothing
-            if name.startswith("*."):
-                reverse, _ = await trio.socket.getnameinfo((_ip(host), 0), socket.NI_NAMEREQD)
-                if _matches(reverse, [name]):
+        if not name.startswith("*."):
+            with suppress(OSError, UnicodeError):  # a name that does not resolve matches nothing
+                if address in {_ip(str(it[4][0])) for it in await trio.socket.getaddrinfo(name, None)}:
                     return True
-            elif _ip(host) in {_ip(str(it[4][0])) for it in await trio.socket.getaddrinfo(name, None)}:
-                return True
-    return False
+    return bool(names) and await trio.to_thread.run_sync(
+        _has_reverse_name, address, names, abandon_on_cancel=True
+    )
+
+
+def _has_reverse_name(address: str, names: list[str]) -> bool:
+    # As in etcd, a wildcard covers any number of labels here.
+    suffixes = tuple(name[1:] for name in names if name.startswith("*."))
+    found = (name.lower().removesuffix(".") for name in _reverse_names(address))
+    return any(name in names or name.endswith(suffixes) for name in found)
+
+
+def _reverse_names(address: str) -> Iterator[str]:
+    """Yield all names of an address. Blocks."""
+    try:
+        name, aliases, _ = socket.gethostbyaddr(address)
+    except OSError:
+        return
+    yield from (name, *aliases)
+    # The C library returns only the first PTR record, and a pod has one for each Service that selects it.
+    import dns.exception
+    import dns.resolver  # slow to import, and rarely needed
+
+    with suppress(dns.exception.DNSException):
+        for record in dns.resolver.Resolver().resolve_address(address, lifetime=REVERSE_LOOKUP_S):
+            yield record.to_text()

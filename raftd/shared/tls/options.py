@@ -110,3 +110,14 @@ def check_urls(
                 f"--{flag} has {url}: plaintext is for loopback addresses only; give {together} and an "
                 "https:// address (clientctl certs init makes the certificates)"
             )
+
+
+def check_metrics_urls(urls: Iterable[str], files: CertificateFiles | None) -> None:
+    """Raise ConfigurationError if an https URL lacks the client port's certificates. Plaintext is allowed on
+    any address, because metrics and health checks expose no keys."""
+    for url in urls:
+        if url.startswith("https://") and files is None:
+            raise ConfigurationError(
+                f"--listen-metrics-urls has {url}: client TLS key/cert (--cert-file, --key-file) must be "
+                "provided for metrics secure url"  # etcd's wording
+            )

@@ -1,8 +1,8 @@
 """The data directory at the file system level: file names, owner, permissions and lock.
 
-An unsuitable directory is refused with a one-line error (security checklist 14): it has another owner, is
-unreadable, holds etcd's data, or is in use by another raftd. `Store.open` runs these checks before LMDB
-touches the directory.
+An unsuitable directory is refused with a one-line error (security checklist 14): it belongs to another user
+than root, is unreadable, holds etcd's data, or is in use by another raftd. `Store.open` runs these checks
+before LMDB touches the directory.
 """
 
 import fcntl
@@ -153,7 +153,10 @@ def _check_directory(directory: Path) -> None:
     found = directory.lstat()
     if not stat.S_ISDIR(found.st_mode):
         raise StoreRefused(f"data directory {directory} is not a directory")
-    _check_owner(directory, found)
+    # A container's volume belongs to root, and is opened to the container's group or to everybody.
+    is_volume = found.st_uid == 0 != os.geteuid() and os.access(directory, os.W_OK, effective_ids=True)
+    if not is_volume:
+        _check_owner(directory, found)
     names = os.listdir(directory)
     foreign = sorted(set(names) - {*_OWN_FILES, *_IGNORED})
     if _ETCD_DIRECTORY in names:
@@ -165,7 +168,7 @@ def _check_directory(directory: Path) -> None:
         # It may be a home directory or the root of a disk, so leave its permissions alone.
         event = "the data directory contains unrelated files"
         log.warning(event, directory=str(directory), file=foreign[0], files=len(foreign))
-    elif found.st_mode & _PRIVATE:
+    elif found.st_mode & _PRIVATE and not is_volume:
         directory.chmod(0o700)
 
 

@@ -28,6 +28,15 @@ def test_a_node_needs_no_options() -> None:
     assert (it.heartbeat_interval_ms, it.election_timeout_ms) == (50, 300)
 
 
+def test_the_last_of_a_repeated_flag_counts() -> None:
+    it = configured(
+        *("--snapshot-count=10000", "--verify-data", "--corrupt-check-time=1h", "--auto-tls"),
+        *("--snapshot-count", "5000", "--verify-data=false", "--experimental-corrupt-check-time=1s"),
+        "--auto-tls=false",
+    )
+    assert (it.snapshot_count, it.verify_data, it.corrupt_check_s) == (5000, False, 1.0)
+
+
 def test_a_member_of_three() -> None:
     it = configured(
         *("--name", "n2", "--data-dir", "/d", "--initial-cluster", THREE),
@@ -67,7 +76,11 @@ def test_a_member_starts_with_what_member_add_has_printed() -> None:
         ("--nmae n1", "unknown flag --nmae (did you mean --name?); see raftd --help"),
         ("n1", "unexpected argument 'n1'; see raftd --help"),
         ("--name", "--name needs a value"),
-        ("--name a --name b", "--name is given twice; give it once"),
+        (
+            "--listen-metrics-urls https://0.0.0.0:2381",
+            "--listen-metrics-urls has https://0.0.0.0:2381: client TLS key/cert (--cert-file, --key-file) "
+            "must be provided for metrics secure url",
+        ),
         (
             "--election-timeout 249",
             "--election-timeout 249 is not well above --heartbeat-interval 50; give at least 250",
@@ -141,7 +154,7 @@ def test_a_member_starts_with_what_member_add_has_printed() -> None:
             "--initial-advertise-peer-urls: nobody can reach http://[::]:2380; give a host and a port",
         ),
         (
-            "--advertise-client-urls http://127.0.0.1:0",
+            f"--name n1 --initial-cluster {THREE} --advertise-client-urls http://127.0.0.1:0",
             "--advertise-client-urls: nobody can reach http://127.0.0.1:0; give a host and a port",
         ),
         (

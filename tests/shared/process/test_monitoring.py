@@ -13,7 +13,7 @@ from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.process.histogram import Histogram
 from raftd.shared.process.metrics import counter, counters, gauge, histogram
-from raftd.shared.process.monitoring import Check, Monitoring
+from raftd.shared.process.monitoring import Check, Monitoring, Page
 from raftd.shared.transport.server.listener import AddressInUse
 from tests.shared.http import get
 
@@ -108,6 +108,21 @@ async def test_metrics_are_given_in_the_format_that_is_asked_for() -> None:
         assert answer.content_type.startswith("application/openmetrics-text; version=1.0.0")
         read: Any = open_metrics
         assert {family.name for family in read(answer.text)} == families.keys()
+
+
+@pytest.mark.parametrize(("is_local", "status"), [(True, 200), (False, 404)])
+async def test_only_probes_and_metrics_are_served_beyond_loopback(monkeypatch, is_local, status) -> None:
+    async def body() -> bytes:
+        return b"a key"
+
+    monkeypatch.setattr("raftd.shared.process.monitoring.is_loopback", lambda host: is_local)
+    monitoring = Monitoring({"one": good}, {"one": good}, tuple, pages={"/status": Page("text/plain", body)})
+    async with trio.open_nursery() as nursery:
+        (address,) = await nursery.start(monitoring.serve, ["http://127.0.0.1:0"])
+        for path in ("/livez", "/readyz", "/health", "/metrics"):
+            assert (await get(address, path)).status == 200
+        assert (await get(address, "/status")).status == status
+        nursery.cancel_scope.cancel()
 
 
 async def test_too_many_at_once_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
