@@ -120,7 +120,7 @@ class Proxy:
     def _make_services(self, user: UserOf | None, notify_s: float) -> None:
         table, links = self.table, self._links
         self.kv = KV(self.backend)
-        self.lease = Lease(self.backend)
+        self.lease = Lease(self.backend, table, lambda: table.election_timeout_s)
         self.keys = KeysService(self.kv)
         warnings = list if self._security is None else self._security.warnings
         self._forwarded = Forwarded(table, links, self.nodes, warnings, self.backup_age)

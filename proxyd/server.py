@@ -97,10 +97,10 @@ async def _serve(
     log = structlog.get_logger()
     proxy, users = _proxies(configuration, security, log, successor)
     services = users.services()
-    stopping = process.shutdown_requested.is_set
+    stopping, streams_max = process.shutdown_requested.is_set, configuration.max_concurrent_streams
     watched = ProxyMonitoring(proxy, lambda: process.why_not_alive(), stopping, configuration)
     monitoring = watched.pages
-    gateway = Gateway(routes(services), monitoring.health, configuration.host_whitelist)
+    gateway = Gateway(routes(services), monitoring.health, configuration.host_whitelist, streams_max)
     async with trio.open_nursery() as nursery:
         async with trio.open_nursery() as serving:
             bind = partial(
@@ -109,6 +109,7 @@ async def _serve(
                 guard=security.clients,
                 grace_s=SHUTDOWN_DRAIN_S,
                 receive_bytes=LARGE_MESSAGE_BYTES_MAX,
+                streams_max=streams_max,
                 traffic=watched.traffic,
                 admission=proxy.admission,
             )

@@ -91,6 +91,11 @@ WATCH_OUTBOX_BYTES: Final = 256 * KIB
 history."""
 WATCH_READ_BYTES: Final = 1 * MIB
 """The size of one history read, which ends with the revision that reaches this."""
+WATCH_FIRST_READ_BYTES: Final = max(scaled(16 * MIB), WATCH_READ_BYTES)
+WATCH_FIRST_READ_REVISIONS: Final = 1000
+"""etcd answers a watch from the past with up to 1,000 revisions at once, and Go programs read a key's history
+from that one response. So their first read continues up to these limits. Other clients keep the small
+messages, because gRPC's default limit is 4 MiB."""
 WATCH_ENTRY_BYTES: Final = 4 * MIB
 """A log entry's events are delivered from memory up to this size; larger ones are read from the tables."""
 WATCH_QUEUED_BYTES: Final = max(scaled(16 * MIB), WATCH_ENTRY_BYTES)

@@ -18,7 +18,6 @@ _TLS_VERSIONS = "clients and members choose TLS 1.2 or 1.3"
 _NO_TRACING = "there is no tracing"
 _CERTIFICATES = "make certificates with `clientctl certs`, and give their files"
 _NO_DISCOVERY = "give all members with --initial-cluster"
-_BOTH_DIRECTIONS = "--peer-cert-file is for both directions; it needs both key usages"
 _NAMES_IN_CERTIFICATES = "the names in the certificates decide who may connect; remove it"
 
 _COMPARED = "the members are compared every --corrupt-check-time"
@@ -85,7 +84,6 @@ ETCD: Final = Foreign(
         "experimental-txn-mode-write-with-shared-buffer": _OWN_STORE,
         "experimental-enable-lease-checkpoint": "a new leader gives each lease its full time",
         "experimental-enable-lease-checkpoint-persist": "a new leader gives each lease its full time",
-        "max-concurrent-streams": _OWN_TRANSPORT,
         "grpc-keepalive-min-time": _OWN_TRANSPORT,
         "grpc-keepalive-interval": _OWN_TRANSPORT,
         "grpc-keepalive-timeout": _OWN_TRANSPORT,
@@ -103,7 +101,7 @@ ETCD: Final = Foreign(
         "auth-token-ttl": "tokens last 24 hours",
         "bcrypt-cost": "it is always 10",
         "enable-pprof": "use py-spy",
-        "metrics": "histograms are always there",
+        "metrics": "the same metrics are always served",
         "logger": _OWN_LOGS,
         "log-output": _OWN_LOGS,
         "log-outputs": _OWN_LOGS,
@@ -138,9 +136,6 @@ ETCD: Final = Foreign(
         "discovery-srv": _NO_DISCOVERY,
         "discovery-token": _NO_DISCOVERY,
         "discovery-endpoints": _NO_DISCOVERY,
-        "listen-client-http-urls": "--listen-client-urls serve HTTP, too; name its addresses there",
-        "peer-client-cert-file": _BOTH_DIRECTIONS,
-        "peer-client-key-file": _BOTH_DIRECTIONS,
         "proxy": _RUN_PROXYD,
         "auto-tls": _CERTIFICATES,
         "peer-auto-tls": _CERTIFICATES,

@@ -27,7 +27,6 @@ from raftd.shared.settings.configuration import (
     revision_bump,
     seconds_of,
     text,
-    url,
 )
 from raftd.shared.settings.units import format_duration, parse_duration, parse_size
 from raftd.shared.settings.unix_urls import socket_path
@@ -53,6 +52,7 @@ PRIORITY_MAX: Final = 1_000
 ANY_NUMBER: Final = 1 << 62
 CLIENT_TLS: Final = CLIENT_PORT_TLS
 PEER_TLS: Final = ("peer-cert-file", "peer-key-file", "peer-trusted-ca-file")
+PEER_CLIENT_TLS: Final = ("peer-client-cert-file", "peer-client-key-file", "peer-trusted-ca-file")
 
 
 def member_urls(value: str) -> tuple[tuple[str, str], ...]:
@@ -64,7 +64,7 @@ def member_urls(value: str) -> tuple[tuple[str, str], ...]:
     parts = [part.strip().partition("=") for part in text(value).split(",")]
     if not any(name for name, _, _ in parts) or not all(equals for _, equals, _ in parts):
         raise ValueError("NAME=http://HOST:PORT for each member, separated by commas")
-    members = [(name, url(address)) for name, _, address in parts]
+    members = [(name, client_url(address)) for name, _, address in parts]
     return tuple(member for member in members if member[0])
 
 
@@ -112,6 +112,12 @@ class NodeConfiguration(Configuration):
         "Addresses to serve clients and proxies on; unix://PATH is a Unix socket.",
         default=("http://127.0.0.1:2379",),
     )
+    listen_client_http_urls: tuple[str, ...] = option(
+        "listen-client-http-urls",
+        listing(client_url),
+        "Further client addresses, which are not advertised. Every client address serves gRPC and HTTP.",
+        default=(),
+    )
     advertise_client_urls: tuple[str, ...] = option(
         "advertise-client-urls",
         listing(client_url),
@@ -120,7 +126,7 @@ class NodeConfiguration(Configuration):
     )
     listen_peer_urls: tuple[str, ...] = option(
         "listen-peer-urls",
-        listing(url),
+        listing(client_url),
         "Addresses to serve the other members on.",
         default=("http://127.0.0.1:2380",),
     )
@@ -132,7 +138,7 @@ class NodeConfiguration(Configuration):
     )
     initial_advertise_peer_urls: tuple[str, ...] = option(
         "initial-advertise-peer-urls",
-        listing(url),
+        listing(client_url),
         "Address advertised to the other members; by default the listen address.",
         default=(),
     )
@@ -308,6 +314,12 @@ class NodeConfiguration(Configuration):
     peer_key_file: Path | None = file_option(
         "peer-key-file", "The key of --peer-cert-file, readable only by its owner."
     )
+    peer_client_cert_file: Path | None = file_option(
+        "peer-client-cert-file", "A separate certificate for calling the other members."
+    )
+    peer_client_key_file: Path | None = file_option(
+        "peer-client-key-file", "The key of --peer-client-cert-file, readable only by its owner."
+    )
     peer_trusted_ca_file: Path | None = file_option(
         "peer-trusted-ca-file", "The CAs that must have signed the other members' certificates."
     )
@@ -383,12 +395,25 @@ class NodeConfiguration(Configuration):
                 yield flag, given, taken
 
     @property
+    def served_client_urls(self) -> tuple[str, ...]:
+        """All addresses to listen on for clients."""
+        return tuple(dict.fromkeys((*self.listen_client_urls, *self.listen_client_http_urls)))
+
+    @property
     def client_urls(self) -> tuple[str, ...]:
         return self.advertise_client_urls or self.listen_client_urls
 
     @property
     def peer_urls(self) -> tuple[str, ...]:
-        return self.initial_advertise_peer_urls or self.listen_peer_urls
+        return self.overriding_peer_urls or self.initial_advertise_peer_urls or self.listen_peer_urls
+
+    @property
+    def overriding_peer_urls(self) -> tuple[str, ...]:
+        """This member's URLs in --initial-cluster, if it joins and its other flags name none of them. As in
+        etcd, the address that `member add` has registered counts."""
+        listed = tuple(address for name, address in self.initial_cluster if name == self.name)
+        is_named = not set(listed).isdisjoint(self.initial_advertise_peer_urls or self.listen_peer_urls)
+        return listed if self.initial_cluster_state == "existing" and not is_named else ()
 
     @property
     def members(self) -> Mapping[str, str]:
@@ -421,6 +446,14 @@ class NodeConfiguration(Configuration):
             self.peer_crl_file,
             revoked_flag="peer-crl-file",
         )
+
+    @property
+    def peer_client_certificates(self) -> CertificateFiles | None:
+        """The certificates for calling members; None if those of the peer port are used."""
+        certificate, key = self.peer_client_cert_file, self.peer_client_key_file
+        if certificate is None and key is None:
+            return None
+        return certificate_files(PEER_CLIENT_TLS, certificate, key, self.peer_trusted_ca_file)
 
     def check(self) -> None:
         self._check_times()
@@ -463,7 +496,7 @@ class NodeConfiguration(Configuration):
                 if urls.count(address) > 1:
                     raise ConfigurationError(f"{flag} names {address} twice; name it once")
         for for_clients, for_peers, client_urls, peer_urls in (
-            ("--listen-client-urls", "--listen-peer-urls", self.listen_client_urls, self.listen_peer_urls),
+            ("--listen-client-urls", "--listen-peer-urls", self.served_client_urls, self.listen_peer_urls),
             (
                 "--advertise-client-urls",
                 "--initial-advertise-peer-urls",
@@ -511,12 +544,14 @@ class NodeConfiguration(Configuration):
 
     def _check_certificates(self) -> None:
         clients, peers = self.client_certificates, self.peer_certificates
+        _ = self.peer_client_certificates
         if peers is None and (self.peer_allowed_names or self.peer_allowed_hostnames):
             raise ConfigurationError(
                 "--peer-cert-allowed-cn and --peer-cert-allowed-hostname need --peer-cert-file"
             )
         check_required("peer-client-cert-auth", self.peer_client_cert_auth or peers is None)
         check_urls("listen-client-urls", self.listen_client_urls, clients, CLIENT_TLS)
+        check_urls("listen-client-http-urls", self.listen_client_http_urls, clients, CLIENT_TLS)
         check_urls("advertise-client-urls", self.client_urls, clients, CLIENT_TLS)
         check_metrics_urls(self.listen_metrics_urls, clients)
         check_urls("listen-peer-urls", self.listen_peer_urls, peers, PEER_TLS)

@@ -33,10 +33,19 @@ class Security(DaemonCertificates):
         self._client = Certificates.given(
             configuration.client_certificates, [Usage.SERVING], objection, needs_identity=False
         )
-        self._peer = Certificates.given(
-            configuration.peer_certificates, [Usage.SERVING, Usage.CALLING], objection, needs_identity=False
+        calling = Certificates.given(
+            configuration.peer_client_certificates, [Usage.CALLING], objection, needs_identity=False
         )
-        super().__init__(certificate_expires_s=self._client, peer_certificate_expires_s=self._peer)
+        usages = [Usage.SERVING] if calling else [Usage.SERVING, Usage.CALLING]
+        self._peer = Certificates.given(
+            configuration.peer_certificates, usages, objection, needs_identity=False
+        )
+        self._calling = calling or self._peer
+        super().__init__(
+            certificate_expires_s=self._client,
+            peer_certificate_expires_s=self._peer,
+            peer_client_certificate_expires_s=calling,
+        )
         self.clients = Guard(
             "clients",
             self._client,
@@ -62,5 +71,5 @@ class Security(DaemonCertificates):
         self, address: str, *, options: ClientOptions = CLIENT_OPTIONS, isolated: bool = False
     ) -> AbstractAsyncContextManager[Channel]:
         """Connect to a member, using the current certificates."""
-        credentials = None if self._peer is None else self._peer.credentials
+        credentials = None if self._calling is None else self._calling.credentials
         return connect(address, credentials=credentials, options=options, isolated=isolated)

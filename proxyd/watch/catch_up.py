@@ -70,7 +70,9 @@ class _CatchUp:
                     await sources.wait_change()
                 continue
             before = self._watch.next_revision
-            if await sources.use(view, self._drive) and self._watch.next_revision == before:
+            is_large = self._watch.wants_large_read and before == self._watch.start_revision
+            is_lost = await sources.use(view, self._drive, wants_large_read=is_large)
+            if is_lost and self._watch.next_revision == before:
                 self._feed.lost_nodes.add(view.address)
                 # The range's feed may have taken down another node at the same moment.
                 await trio.sleep(redial_pause_s())

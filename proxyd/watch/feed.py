@@ -68,6 +68,8 @@ class ClientWatch:
         self.options = options
         self.progress_notify = progress_notify
         self.is_plain = options == PLAIN
+        self.wants_large_read = False
+        """True if the client expects its first events in one large response, as etcd's Go client does."""
         self.is_quiet = True
         """True if there has been no event since the last periodic progress notification."""
         self.feed: Feed | None = None

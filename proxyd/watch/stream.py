@@ -23,6 +23,7 @@ from raftd.shared.frontend.watch import WatchFrontend
 from raftd.shared.frontend.watch_rules import INVALID_WATCH_ID, control_response, event_options
 from raftd.shared.http2.chunks import joined
 from raftd.shared.limits import REQUEST_BYTES_MAX
+from raftd.shared.metadata import CLIENT_API_VERSION
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.pb.rpc_pb2 import ResponseHeader, WatchCreateRequest
 from raftd.shared.pb.table_pb2 import TableUpdate
@@ -114,6 +115,7 @@ class WatchStream(WatchFrontend):
             event_options(request),
             request.progress_notify,
         )
+        watch.wants_large_read = CLIENT_API_VERSION in self._stream.metadata
         self._watches[watch.id] = watch
         self._shared.watches += 1
         self._outbox.put(control_response(header, watch.id, created=True))

@@ -23,7 +23,9 @@ from proxyd.watch.feed import Feed
 from raftd.shared import errors
 from raftd.shared.budgets import STALL_S
 from raftd.shared.errors import Status
+from raftd.shared.etcd.version import API_VERSION
 from raftd.shared.frontend.watch_rules import INVALID_WATCH_ID, EventOptions, refusal_of
+from raftd.shared.metadata import CLIENT_API_VERSION
 from raftd.shared.pb.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 from raftd.shared.transport.server.active_calls import STOPPING_TEXT
 from raftd.shared.transport.stream import MessageStream, StreamEnded
@@ -72,11 +74,16 @@ class Sources:
         return any(view.live and view.heard_at > (began_at + trio.current_time()) / 2 for view in survivors)
 
     async def use(
-        self, view: NodeView, drive: Callable[[MessageStream], Awaitable[None]], patience_s: float = 0.0
+        self,
+        view: NodeView,
+        drive: Callable[[MessageStream], Awaitable[None]],
+        patience_s: float = 0.0,
+        *,
+        wants_large_read: bool = False,
     ) -> bool:
         """Drive a watch stream to the node until `drive` returns, the stream ends, or another node has ranked
         better for `patience_s`. Return True if the node was lost rather than stopped gracefully. Raises
-        Status for a permanent refusal."""
+        Status for a permanent refusal. For `wants_large_read`, see `ClientWatch`."""
         link = self._links.get(view.address)
         if link is None:  # it was lost since the node was chosen
             return False
@@ -84,7 +91,8 @@ class Sources:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._leave_for_better_node, view.address, nursery.cancel_scope, patience_s)
             try:
-                async with link.stream(WATCH) as stream:
+                metadata = {CLIENT_API_VERSION: API_VERSION} if wants_large_read else None
+                async with link.stream(WATCH, metadata=metadata) as stream:
                     await drive(stream)
             except Status as status:
                 failure = status

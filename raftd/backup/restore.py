@@ -1,5 +1,7 @@
 """Restores a snapshot into a new data directory."""
 
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 from raftd.backup.snapshot_reader import (
@@ -7,6 +9,7 @@ from raftd.backup.snapshot_reader import (
     NotRestorable,
     bumped_digest,
     checked_digest,
+    content_digest,
     restored_rows,
 )
 from raftd.kv.schema.metadata import STATE
@@ -14,6 +17,8 @@ from raftd.shared.log import get_logger
 from raftd.snapshots.compact_copy import missing_bytes
 from raftd.store import Store, StoreRefused
 from raftd.store.bulk_load import fill
+from raftd.store.files.directory import refused_on_error, sync_directory
+from raftd.store.files.etcd_directory import ETCD_DATABASE, ETCD_DIRECTORY, IMPORTED_DIRECTORY
 
 log = get_logger()
 
@@ -26,12 +31,35 @@ def restore(store: Store, path: Path, bump_revision: int = 0) -> None:
         log.info("restored", snapshot=str(path))
 
 
+def import_etcd_restore(store: Store) -> None:
+    """Fill the tables from what `etcdutl snapshot restore` has written into the data directory, if anything.
+    Raises StoreRefused."""
+    member = store.files / ETCD_DIRECTORY
+    if not member.exists():
+        return
+    if store.identity.cluster_id is not None:
+        raise StoreRefused(
+            f"data directory {store.directory} holds both a member's data and a snapshot restored by etcd's "
+            f"tools: restore into an empty directory, or remove {ETCD_DIRECTORY} to keep the member's data"
+        )
+    # Each member's file was written separately, so only their contents are sure to be equal.
+    _fill(store, member / ETCD_DATABASE, content_digest, 0)
+    with refused_on_error(store.directory):
+        member.rename(store.files / IMPORTED_DIRECTORY)
+        sync_directory(store.files)
+    log.info("restored", snapshot=str(store.directory / IMPORTED_DIRECTORY), advice="it may now be deleted")
+
+
 def fill_from(store: Store, path: Path, *, has_digest: bool = True, bump_revision: int = 0) -> bool:
     """Restore a snapshot into the tables of a member that has no cluster yet. Return False if it was restored
     before. With `has_digest` False, the file's digest is not checked; for `bump_revision` see
     `restored_rows`. Raises StoreRefused."""
+    return _fill(store, path, partial(checked_digest, is_stored=has_digest), bump_revision)
+
+
+def _fill(store: Store, path: Path, digest_of: Callable[[Path], bytes], bump_revision: int) -> bool:
     try:
-        digest = bumped_digest(checked_digest(path, is_stored=has_digest), bump_revision)
+        digest = bumped_digest(digest_of(path), bump_revision)
         with store.read() as reader:
             present = reader.get(STATE, RESTORED_KEY)
         if present == digest:

@@ -43,6 +43,8 @@ BATCH_BYTES: Final = 16 << 20
 """The size limits of one batch of rows."""
 RESTORED_KEY: Final = b"restored"
 """The row of the table `state` that holds the digest of the restored snapshot."""
+_COMPACTION_KEYS: Final = (b"scheduledCompactRev", b"finishedCompactRev")
+_DATA_BUCKETS: Final = (b"key", b"lease", b"auth", b"authUsers", b"authRoles")
 _READ_BYTES: Final = 1 << 20
 _DIGEST_BYTES: Final = 32
 _REVISION_BYTES: Final = 17
@@ -74,6 +76,24 @@ def checked_digest(path: Path, *, is_stored: bool = True) -> bytes:
         raise NotRestorable(f"cannot read {path}: {error.strerror}") from None
     if is_stored and stored != digest.digest():
         raise NotRestorable(f"{path} is not a complete snapshot: its digest does not match; save it again")
+    return digest.digest()
+
+
+def content_digest(path: Path) -> bytes:
+    """Return a digest of the data in a database of etcd, whatever the layout of its pages. Raises
+    NotRestorable."""
+    digest = hashlib.sha256()
+    try:
+        with BoltFile(path) as file:
+            compactions = [row for row in file.rows(b"meta") if row[0] in _COMPACTION_KEYS]
+            for rows in (compactions, *map(file.rows, _DATA_BUCKETS)):
+                for key, value in rows:
+                    digest.update(b"%d %d %b%b" % (len(key), len(value), key, value))
+                digest.update(b"\n")
+    except OSError as error:
+        raise NotRestorable(f"cannot read {path}: {error.strerror}") from None
+    except NotBolt as error:
+        raise NotRestorable(f"{path} is damaged: {error}") from None
     return digest.digest()
 
 
@@ -188,7 +208,7 @@ class _Restoration:
 
     def _compacted_revision(self) -> int:
         meta = self._meta
-        found = [meta[name][:8] for name in (b"scheduledCompactRev", b"finishedCompactRev") if name in meta]
+        found = [meta[name][:8] for name in _COMPACTION_KEYS if name in meta]
         return max((int.from_bytes(revision, "big") for revision in found), default=-1)
 
 

@@ -16,6 +16,7 @@ from typing import Final
 import trio
 
 from raftd import config
+from raftd.duties.compactor import has_old_versions
 from raftd.duties.corrupt_alarm import CorruptAlarm
 from raftd.duties.space_alarm import SpaceAlarm
 from raftd.kv.schema.log_entry import Applied
@@ -208,8 +209,9 @@ class Alarms:
 
     async def order(self, *, raised: bool) -> None:
         """Raise or clear this member's NOSPACE alarm for an operator, and report that to the leader if it is
-        reachable. The alarm stays raised while space is low."""
+        reachable. The alarm stays raised while the disk is full."""
         space = await trio.to_thread.run_sync(self._store.space)
+        self.own.used_bytes = space.used_bytes
         self.own.set_manually(raised=raised)
         self._check_space(space)
         await self.exchange()
@@ -241,12 +243,18 @@ class Alarms:
         self._others_cluster_wide.clear()
         self._others.pop(CLUSTER_WIDE, None)
 
+    def can_compact(self, space: Space) -> bool:
+        """True if automatic compaction may still free some of this member's space."""
+        is_running = not self._node.tables.is_compaction_flushed
+        return self._compacts and (is_running or has_old_versions(self._node, self._store, space))
+
+    def write_refused(self, space: Space) -> None:
+        """See `SpaceAlarm.write_refused`."""
+        self.own.write_refused(space, trio.current_time())
+        self._check_space(space)
+
     def _check_space(self, space: Space) -> None:
-        tables = self._node.tables
-        has_history = (
-            max(tables.compacted_revision, 1) < self._node.revision or not tables.is_compaction_flushed
-        )
-        self.own.update(space, trio.current_time(), can_compact=self._compacts and has_history)
+        self.own.update(space, trio.current_time(), can_compact=self.can_compact(space))
         self._publish()
         if self.own.is_raised is not self._was_raised:
             self._was_raised = self.own.is_raised

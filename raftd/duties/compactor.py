@@ -8,13 +8,16 @@ import trio
 from raftd.core.messages import Entry
 from raftd.duties.retention import Retention
 from raftd.kv.auth.policy import ROOT
+from raftd.kv.schema.key_encoding import KEYS, LINKS
 from raftd.kv.schema.log_entry import Applied, Kind, Result, single
+from raftd.kv.schema.version_rows import REVISIONS
 from raftd.node.node import Node
 from raftd.node.proposals import Refusal, execute
 from raftd.shared import errors
-from raftd.shared.limits import HOUSEKEEPING_S
+from raftd.shared.limits import HOUSEKEEPING_S, MIB
 from raftd.shared.log import get_logger
 from raftd.shared.pb import rpc_pb2
+from raftd.store import Space, Store
 
 log = get_logger()
 
@@ -24,6 +27,19 @@ COMPACTION_STEP_S: Final = 0.02
 """One more step is proposed concurrently for each multiple of this that the last round took. So 25,000 old
 versions per second are removed, however slow the replies."""
 MAX_CONCURRENT_COMPACTION_STEPS: Final = 4
+COMPACTED_BYTES_MIN: Final = 1 * MIB
+"""Less data than this is never compacted for space: so small a quota is meant to provoke the alarm."""
+
+
+def has_old_versions(node: Node, store: Store, space: Space) -> bool:
+    """True if compacting more history would free space in the flushed tables."""
+    rows = store.state.checksums
+    live_keys = rows[KEYS].keys - rows[LINKS].keys  # the links of long keys are in both tables
+    return (
+        max(node.tables.compacted_revision, 1) < node.revision
+        and rows[REVISIONS].keys > live_keys
+        and space.used_bytes >= COMPACTED_BYTES_MIN
+    )
 
 
 class Compactor:
@@ -34,6 +50,7 @@ class Compactor:
         self._retention = retention
         self._wakeup = trio.Event()
         self._halving = trio.Lock()
+        self._halved_at = 0
         node.applied.append(self._on_applied)
 
     async def run(self) -> None:
@@ -99,13 +116,21 @@ class Compactor:
         if self._halving.locked() or compacted_revision != tables.compacted_revision:
             return
         async with self._halving:
-            revision = (max(compacted_revision, 0) + self._node.revision + 1) // 2
+            self._halved_at = revision = (max(compacted_revision, 0) + self._node.revision + 1) // 2
             if revision > compacted_revision and await self._compact(revision):
                 log.warning(
                     "compacted the oldest history, because a member would run out of space",
                     revision=revision,
                     member=f"{member:x}",
                 )
+
+    def has_preempted(self, revision: int) -> bool:
+        """True if the history was compacted at exactly this revision for lack of space. etcd's recovery
+        procedure compacts at the current revision, and must not fail because that was done already."""
+        node = self._node
+        return revision == node.tables.compacted_revision and (
+            revision == self._halved_at or node.lacks_space
+        )
 
     async def _compact(self, revision: int) -> bool:
         request = rpc_pb2.CompactionRequest(revision=revision).SerializeToString()

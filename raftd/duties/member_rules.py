@@ -11,7 +11,8 @@ from raftd.peers.links import removed_text
 from raftd.shared import errors
 from raftd.shared.errors import NOT_DONE_OUTCOME, Status
 from raftd.shared.pb.peer_pb2 import MemberChange
-from raftd.shared.settings.configuration import url
+from raftd.shared.settings.configuration import client_url
+from raftd.shared.settings.unix_urls import socket_path
 from raftd.store import ClusterIdentity, Member, MemberRole
 
 MAX_EXPECTED_NAME_CHARACTERS: Final = 128
@@ -41,6 +42,8 @@ def changed(
     """Return the cluster after the change, and the id of the affected member. Raises Status."""
     match change.action:
         case MemberChange.ADD:
+            if change.is_learner:
+                _check_room_for_learner(cluster, situation)
             return _added(cluster, change, situation.new_id)
         case MemberChange.JOIN:
             return _joined(cluster, change, situation)
@@ -174,7 +177,7 @@ def _free_urls(cluster: ClusterIdentity, member_id: int, urls: Collection[str]) 
     """Return the peer URLs, normalized as in the node's flags. Raises Status if one is invalid or belongs to
     another member."""
     try:
-        normalized = tuple(url(each) for each in urls if urlsplit(each).port)
+        normalized = tuple(client_url(each) for each in urls if socket_path(each) or urlsplit(each).port)
     except ValueError:
         normalized = ()
     if not normalized or len(normalized) < len(urls):
@@ -190,6 +193,14 @@ def _check_majority(after: ClusterIdentity, situation: Situation) -> None:
     reachable = set(after.voters) & set(situation.reachable)
     if not after.voters or len(reachable) < majority(len(after.voters)):
         raise _refused(*errors.MEMBER_NOT_ENOUGH_STARTED)
+
+
+def _check_room_for_learner(cluster: ClusterIdentity, situation: Situation) -> None:
+    """Refuse a learner unless the reachable voters would be a quorum without it after its promotion. Tools
+    such as kubeadm rely on this check of etcd's, and wait until the cluster is healthy."""
+    voters = set(cluster.voters)
+    if len(voters) > 1 and len(voters & set(situation.reachable)) < majority(len(voters) + 1):
+        raise _refused(*errors.UNHEALTHY)
 
 
 def _refused(code: int, text: str) -> Status:

@@ -1,5 +1,6 @@
 """etcd's NOSPACE alarm: decides whether this member is out of space."""
 
+import math
 from typing import Final
 
 from raftd import config
@@ -24,6 +25,8 @@ COMPACT_GROWTH_SHARE: Final = 0.1
 """It is compacted again only after the data has grown by this share, or by less when close to NOSPACE."""
 WRITE_STALL_S: Final = 4.0
 """How long writes wait for a compaction to make room, before NOSPACE is raised. Less than their timeout."""
+QUOTA_ALARM_MIN_S: Final = 5.0
+"""An alarm for the quota lasts at least this long, unless an operator clears it, so that it does not flap."""
 
 
 class SpaceAlarm:
@@ -36,14 +39,22 @@ class SpaceAlarm:
 
     def __init__(self, quota_bytes: int) -> None:
         self.quota_bytes = quota_bytes
+        self.used_bytes = 0
+        """The size of the data at the last `update`."""
+        self.wanted_bytes = 0
+        """The size of the writes that wait for room within the quota."""
         self.is_reclaiming = False
+        self._tolerated_bytes = 0
+        """The size at which an operator has cleared the alarm. Only more data raise it again."""
+        self._held_until = -math.inf
+        self._is_held = False
         self._lacking_since = 0.0
         self._is_raised_manually = False
         self._lacks_space = False
 
     @property
     def is_raised(self) -> bool:
-        return self._is_raised_manually or (self._lacks_space and not self.is_reclaiming)
+        return self._is_raised_manually or self._is_held or (self._lacks_space and not self.is_reclaiming)
 
     def update(self, space: Space, now: float = 0.0, *, can_compact: bool = False) -> None:
         """Update the alarm from the disk usage at the time `now`. `can_compact` means that there is history
@@ -52,13 +63,25 @@ class SpaceAlarm:
         if not self._lacks_space:
             self._lacking_since = now
         share = SPACE_REGAINED_SHARE if self._lacks_space else 1.0
+        self.used_bytes = space.used_bytes
+        is_over_quota = space.used_bytes > max(share * self.quota_bytes, self._tolerated_bytes)
+        self._tolerated_bytes = 0 if is_over_quota else min(self._tolerated_bytes, space.used_bytes)
         self._lacks_space = (
-            space.used_bytes > share * self.quota_bytes
+            is_over_quota
             or share * space.available_bytes < _reserved_bytes(space)
             or share * space.free_bytes < _spare_disk_bytes(space)
         )
         may_help = can_compact and not was_raised and space.free_bytes >= _spare_disk_bytes(space)
         self.is_reclaiming = self._lacks_space and may_help and now < self._lacking_since + WRITE_STALL_S
+        if is_over_quota and not (was_raised or self.is_reclaiming):
+            self._held_until = now + QUOTA_ALARM_MIN_S
+        self._is_held = now < self._held_until
+
+    def write_refused(self, space: Space, now: float) -> None:
+        """Raise the alarm after a write did not fit into the quota, unless smaller ones have ample room."""
+        if space.used_bytes > SPACE_REGAINED_SHARE * self.quota_bytes:
+            self._lacks_space, self.is_reclaiming = True, False
+            self._tolerated_bytes, self._held_until = 0, now + QUOTA_ALARM_MIN_S
 
     def headroom_bytes(self, space: Space) -> int:
         """Return how much the data can grow before the alarm is raised; negative beyond that."""
@@ -73,6 +96,8 @@ class SpaceAlarm:
         """
         if space.free_bytes < _spare_disk_bytes(space):
             return False  # freed pages do not return to the disk, so compacting would not help
+        if self.wanted_bytes and space.used_bytes + self.wanted_bytes > self.quota_bytes:
+            return True
         is_short = (
             space.used_bytes > COMPACT_AT_SHARE * self.quota_bytes
             or space.used_bytes > COMPACT_AT_SHARE * (space.available_bytes - _reserved_bytes(space))
@@ -89,10 +114,11 @@ class SpaceAlarm:
 
     def set_manually(self, *, raised: bool) -> None:
         """Raise or clear the alarm for an operator. After it is cleared, the next `update` raises it again
-        only if a limit is still exceeded."""
+        if the disk is still full, or if the data have grown beyond the quota."""
         self._is_raised_manually = raised
         if not raised:
-            self._lacks_space = self.is_reclaiming = False
+            self._lacks_space = self.is_reclaiming = self._is_held = False
+            self._tolerated_bytes, self._held_until = self.used_bytes, -math.inf
 
 
 def _reserved_bytes(space: Space) -> int:

@@ -6,15 +6,14 @@ defragment at a time, because that ends with a restart.
 """
 
 import math
-from contextlib import suppress
 
 import trio
 
 from raftd import config
-from raftd.duties.compactor import Compactor
+from raftd.duties.compactor import Compactor, has_old_versions
+from raftd.duties.quota import flush_tables
 from raftd.duties.space_alarm import SpaceAlarm
 from raftd.node.node import Node
-from raftd.node.read import Cost, Read, read_nothing, run_read
 from raftd.peers.links import PeerLinks
 from raftd.shared.errors import Status
 from raftd.shared.limits import ATTEMPT_S, SLOW_INTERVAL_S
@@ -86,22 +85,15 @@ class SpaceReclamation:
             compacted, is_pending = tables.compacted_revision, tables.compaction_pending
             is_fresh = compacted != measured_at and not is_pending
             if is_fresh:
-                await self._flush()
+                await flush_tables(self._node)
             space = await trio.to_thread.run_sync(self._store.space)
             if is_fresh:
                 measured_at, least_bytes = compacted, space.used_bytes
             least_bytes = min(least_bytes, space.used_bytes)
-            has_history = max(compacted, 1) < self._node.revision
+            has_history = has_old_versions(self._node, self._store, space)
             if has_history and not is_pending and self._alarm.needs_compaction(space, least_bytes):
                 await self._ask(ReclaimRequest(compact=True, compacted_revision=compacted))
             await trio.sleep(self._alarm.check_after_s(space))
-
-    async def _flush(self) -> None:
-        """Wait until the pages that a compaction has freed show in the store's space."""
-        index = self._node.tables.applied_index
-        read = Read(read_nothing, linearizable=False, min_applied_index=index, internal=True, cost=Cost.SCAN)
-        with suppress(Status):
-            await run_read(self._node.read, read)
 
     async def _defragment_when_fragmented(self) -> None:
         since = math.inf

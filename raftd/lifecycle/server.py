@@ -14,6 +14,7 @@ from raftd.duties.corruption_check import CorruptionCheck
 from raftd.duties.leader_priority import LeaderPriority
 from raftd.duties.leases import Leases
 from raftd.duties.member_changes import MemberChanges
+from raftd.duties.quota import Quota
 from raftd.duties.space_alarm import SpaceAlarm
 from raftd.duties.space_reclamation import SpaceReclamation
 from raftd.duties.timer_advice import TimerAdvice
@@ -64,7 +65,7 @@ from raftd.shared.frontend.send_pacing import SendPacing
 from raftd.shared.gateway.application import Gateway
 from raftd.shared.gateway.client_port import ClientPort
 from raftd.shared.gateway.routes import routes
-from raftd.shared.limits import MIB, REQUEST_TIMEOUT_S, SHUTDOWN_STEP_S
+from raftd.shared.limits import LARGE_MESSAGE_BYTES_MAX, MIB, REQUEST_TIMEOUT_S, SHUTDOWN_STEP_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
 from raftd.shared.process.daemon import Daemon
@@ -118,6 +119,12 @@ def _raft_config(configuration: NodeConfiguration, node_id: int, cluster: Cluste
     )
 
 
+def _receive_bytes(configuration: NodeConfiguration) -> int:
+    """Return the largest message that clients may send. A request that only just exceeds --max-request-bytes
+    must arrive, to get etcd's error."""
+    return max(RECEIVE_BYTES, min(configuration.max_request_bytes, LARGE_MESSAGE_BYTES_MAX) + MIB)
+
+
 class Server:
     """A node and its services, created once the cluster is known."""
 
@@ -151,6 +158,7 @@ class Server:
                 self._load,
             )
         )
+        self._slow_work = SlowWork(configuration.slow_apply_s)
         self.node: Node = Node(
             _raft_config(configuration, node_id, cluster),
             recovered,
@@ -159,7 +167,7 @@ class Server:
             self._state_machine,
             self._links,
             random.Random(),
-            SlowWork(configuration.slow_apply_s),
+            self._slow_work,
             self.admission.unsent,
             self.membership.name_of,
         )
@@ -225,11 +233,16 @@ class Server:
             self._fetcher,
             self._alarms,
             self.admission,
+            self._copies,
+            self._slow_work,
         )
         self._pacing = SendPacing(limits.WATCH_SENDS_PER_TURN, trio.lowlevel.checkpoint)
         self._headers = headers = Headers(node, self.membership.cluster_id, node.raft.node_id)
         self._members = Cluster(node, self.membership, self._links, self._changes, writes, headers)
-        self._streams = SessionStreams(node, writes, self._state_machine, headers, self.membership)
+        quota = Quota(node, self._store, self._alarms)
+        self._streams = SessionStreams(
+            node, writes, self._state_machine, headers, self.membership, quota, self._compactor
+        )
         self._session_writes = SessionWrites(node, self._links, writes, self._streams, headers)
         self._gets = UnaryGets(
             node, writes, headers, self._quorum_round_trip_s, lambda: self._session_writes.revision
@@ -267,7 +280,8 @@ class Server:
     async def run(self, daemon: Daemon, monitoring: Monitoring) -> None:
         """Serve until asked to stop, then shut down gracefully."""
         services = self._services()
-        gateway = Gateway(routes(services), monitoring.health, self._config.host_whitelist)
+        streams_max = self._config.max_concurrent_streams
+        gateway = Gateway(routes(services), monitoring.health, self._config.host_whitelist, streams_max)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.node.run)
             daemon.why_not_alive = lambda: why_not_alive(self._store, self.node)
@@ -295,7 +309,7 @@ class Server:
             nursery.start_soon(self._publish_urls)
             nursery.start_soon(self._report_status, daemon)
             async with trio.open_nursery() as serving:
-                addresses = [address_of(url) for url in self._config.listen_client_urls]
+                addresses = [address_of(url) for url in self._config.served_client_urls]
                 drained = partial(
                     serve,
                     application=ClientPort(gateway, monitoring),
@@ -303,7 +317,8 @@ class Server:
                     admission=self.admission,
                     grace_s=2 * SHUTDOWN_STEP_S,
                     traffic=self.metrics.traffic,
-                    receive_bytes=max(RECEIVE_BYTES, self._config.limits.max_request_bytes + MIB),
+                    receive_bytes=_receive_bytes(self._config),
+                    streams_max=streams_max,
                 )
                 await serving.start(drained, addresses, services)
                 log.info("serving", name=self._config.name, clients=addresses)
@@ -388,7 +403,7 @@ class Server:
         table = self._leader_table(alarms, backup_age)
         services = [
             KV(backend).service(),
-            Lease(backend).service(),
+            Lease(backend, node, lambda: self._config.election_timeout_ms / 1000).service(),
             Lock(queues).service(),
             Election(queues).service(),
             self._watch.service(),

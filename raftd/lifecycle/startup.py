@@ -8,12 +8,13 @@ directory closed.
 
 import time
 from contextlib import closing, suppress
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
 import trio
 
-from raftd.backup.restore import restore, restored_from
+from raftd.backup.restore import import_etcd_restore, restore, restored_from
 from raftd.backup.revision_bump import bump_as_adopted, proposed_revision
 from raftd.kv import TABLES
 from raftd.kv.schema.migration import link_step, upgrade_step
@@ -63,6 +64,10 @@ async def run(configuration: NodeConfiguration, daemon: Daemon) -> int:
     security.clients.warn_if_unrestricted()
     for flag, given, taken in configuration.lowered():
         log.warning("an option exceeds the supported maximum", option=flag, given=given, taken=taken)
+    if urls := configuration.overriding_peer_urls:
+        log.warning("--initial-cluster overrides --initial-advertise-peer-urls", advertised=",".join(urls))
+        # --name may be what is wrong, so this node must not replace the member of that name.
+        configuration = replace(configuration, auto_replace_after_s=0.0)
     daemon.on_reload.append(security.reload)
     with closing(await trio.to_thread.run_sync(PinnedDirectory, configuration.directory)) as directory:
         trio.lowlevel.spawn_system_task(_stop_if_replaced, directory, daemon, watching := trio.CancelScope())
@@ -119,7 +124,7 @@ async def _run_once(
     try:
         # Check the client addresses now. They are bound only after the cluster has formed, and by then the
         # other members have stored them.
-        for url in configuration.listen_client_urls:
+        for url in configuration.served_client_urls:
             await check_free(address_of(url))
     except OSError:
         await trio.to_thread.run_sync(store.close)
@@ -160,6 +165,7 @@ def _open_store(configuration: NodeConfiguration) -> Store:
         if configuration.verify_data and (problems := verify(store).problems):
             raise StoreRefused("; ".join(problem.text for problem in problems[:MAX_NAMED_PROBLEMS]))
         _upgrade(store)
+        import_etcd_restore(store)
         if configuration.restore is not None:
             restore(store, configuration.restore, configuration.bump_revision)
         if not configuration.force_new_cluster:

@@ -9,17 +9,30 @@ from collections.abc import Iterator
 from importlib import metadata
 
 from prometheus_client import Metric
+from prometheus_client.core import GaugeMetricFamily
 
 from raftd.core.ready import Role
 from raftd.duties.alarms import Alarms
 from raftd.node.membership import Membership
 from raftd.node.node import Node
+from raftd.node.slow_work import SlowWork
 from raftd.peers.links import PeerLinks
 from raftd.security import Security
 from raftd.shared.admission.admission import FairAdmission
-from raftd.shared.process.metrics import counter, counters, gauge, gauges, histogram, of_security, of_traffic
+from raftd.shared.etcd.version import API_VERSION
+from raftd.shared.process.metrics import (
+    counter,
+    counters,
+    gauge,
+    gauges,
+    histogram,
+    histograms,
+    of_security,
+    of_traffic,
+)
 from raftd.shared.transport.server.call_counters import Traffic
 from raftd.snapshots.fetcher import SnapshotFetcher
+from raftd.snapshots.sender import CopySender
 from raftd.store import Store
 from raftd.watch.hub import Hub
 
@@ -57,7 +70,11 @@ class NodeMetrics:
         fetcher: SnapshotFetcher,
         alarms: Alarms,
         admission: FairAdmission,
+        copies: CopySender,
+        slow_work: SlowWork,
     ) -> None:
+        self._copies = copies
+        self._slow_work = slow_work
         self._admission = admission
         self.traffic = Traffic()
         """Updated by the client port's server."""
@@ -74,6 +91,7 @@ class NodeMetrics:
         yield from self._server()
         yield from self._raft()
         yield from self._peers()
+        yield from self._network()
         yield from self._data()
         yield from self._clients()
         yield from of_security(self._security.counters())
@@ -90,6 +108,12 @@ class NodeMetrics:
         yield gauges("etcd_server_version", "1, for this program's version.", "server_version", version)
         own_id = {f"{self._node.raft.node_id:x}": 1.0}
         yield gauges("etcd_server_id", "1, for this member's id.", "server_id", own_id)
+        version = {API_VERSION: 1.0}
+        yield gauges("etcd_cluster_version", "1, for the version of etcd's API.", "cluster_version", version)
+        is_learner = self._node.raft.node_id not in self._node.raft.voters
+        yield gauge("etcd_server_is_learner", "Whether this member does not vote.", is_learner)
+        about = "Entries and reads that took longer than --warning-apply-duration."
+        yield counter("etcd_server_slow_apply_total", about, self._slow_work.log.count)
 
     def _raft(self) -> Iterator[Metric]:
         node, status, position = self._node, self._node.raft.status(), self._store.position
@@ -135,6 +159,30 @@ class NodeMetrics:
         yield counter("raftd_peer_streams_refused_total", about, counted["peer_streams_refused"])
         about = "Peers' refusals of this node."
         yield counter("raftd_peer_refusals_received_total", about, counted["peer_refusals_received"])
+
+    def _network(self) -> Iterator[Metric]:
+        """Yield etcd's metrics of peers, which name them by id."""
+        peers = {f"{peer:x}": traffic for peer, traffic in self._links.traffic().items()}
+        sent = {peer: it.sent_bytes for peer, it in peers.items()}
+        yield counters("etcd_network_peer_sent_bytes_total", "Bytes of Raft messages sent.", "To", sent)
+        received = {peer: it.received_bytes for peer, it in peers.items()}
+        about = "Bytes of Raft messages received."
+        yield counters("etcd_network_peer_received_bytes_total", about, "From", received)
+        failures = {peer: it.failures for peer, it in peers.items()}
+        about = "Raft messages that could not be sent."
+        yield counters("etcd_network_peer_sent_failures_total", about, "To", failures)
+        trips = {peer: it.round_trips for peer, it in peers.items()}
+        yield histograms("etcd_network_peer_round_trip_time_seconds", "Round trips of pings.", "To", trips)
+        about = "Whether both of a peer's streams are open."
+        active = GaugeMetricFamily("etcd_network_active_peers", about, labels=["Local", "Remote"])
+        for peer, is_up in self._links.connected().items():
+            active.add_metric([f"{self._node.raft.node_id:x}", f"{peer:x}"], is_up)
+        yield active
+        about = "Snapshots that are being sent."
+        yield gauge("etcd_network_snapshot_send_inflights_total", about, self._copies.readers)
+        is_receiving = self._fetcher.received_bytes < self._fetcher.size_bytes
+        about = "Snapshots that are being received."
+        yield gauge("etcd_network_snapshot_receive_inflights_total", about, is_receiving)
 
     def _data(self) -> Iterator[Metric]:
         node, checksums = self._node, self._store.state.checksums

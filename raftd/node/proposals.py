@@ -127,6 +127,11 @@ class Proposals:
         """Return the number of pending commands."""
         return self._commands
 
+    @property
+    def size_bytes(self) -> int:
+        """The size of the pending commands."""
+        return self._bytes
+
     def add(self, submission: Submission) -> None:
         """Queue a submission for the next entry, or refuse it at once if too much is pending."""
         count = len(submission.group.kinds)

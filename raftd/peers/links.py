@@ -29,6 +29,7 @@ from raftd.shared.errors import Status
 from raftd.shared.limits import CHECK_S, POLL_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
+from raftd.shared.process.histogram import ROUND_TRIP_BOUNDS_S, Histogram
 from raftd.shared.tls.handshake_errors import is_refusal
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.client.channel import Channel, connect, stream_alone
@@ -79,6 +80,17 @@ class PeerIdentity:
 
 
 @dataclass(slots=True)
+class PeerTraffic:
+    """Counts the Raft messages exchanged with one peer."""
+
+    sent_bytes: int = 0
+    received_bytes: int = 0
+    failures: int = 0
+    """Messages that could not be sent."""
+    round_trips: Histogram = field(default_factory=lambda: Histogram(ROUND_TRIP_BOUNDS_S))
+
+
+@dataclass(slots=True)
 class _Peer:
     """The streams to and from one peer. A stream is None while it is down."""
 
@@ -109,6 +121,7 @@ class _Peer:
     """False if the peer's release does not support membership changes."""
     round_trip_s: float | None = None
     """None until it has been measured."""
+    traffic: PeerTraffic = field(default_factory=PeerTraffic)
     priority: int = 0
     arrivals: int = 0
     """The number of times that it has connected."""
@@ -200,7 +213,10 @@ class PeerLinks:
             is_sent = stream is not None and stream.offer(encoded)
         except (StreamEnded, Status):  # the stream's own task will notice too
             is_sent = False
-        if not is_sent:
+        if is_sent:
+            peer.traffic.sent_bytes += len(encoded)
+        else:
+            peer.traffic.failures += count
             self.counters["peer_messages_dropped"] += count
 
     def connected(self) -> Mapping[int, bool]:
@@ -210,6 +226,9 @@ class PeerLinks:
             for peer in self._peers.values()
             if peer.address
         }
+
+    def traffic(self) -> dict[int, PeerTraffic]:
+        return {peer.node_id: peer.traffic for peer in self._peers.values()}
 
     def round_trips_s(self) -> dict[int, float]:
         """Return the round trip to each peer that is connected and has been measured."""
@@ -332,7 +351,8 @@ class PeerLinks:
         ended: Exception = StreamEnded()
         async with trio.open_nursery() as nursery:
             if measured is not None:
-                nursery.start_soon(measure_round_trips, measured.ping, partial(setattr, peer, "round_trip_s"))
+                keep = partial(setattr, peer, "round_trip_s")
+                nursery.start_soon(measure_round_trips, measured.ping, keep, peer.traffic.round_trips.observe)
             try:
                 await stream.pass_all(partial(self._deliver_replies, peer))
             except (Status, StreamEnded) as error:
@@ -465,6 +485,7 @@ class PeerLinks:
 
     def _deliver(self, peer: _Peer, batches: Sequence[bytes]) -> None:
         for batch in batches:
+            peer.traffic.received_bytes += len(batch)
             try:
                 messages = decode(batch)
             except MalformedMessage as malformed:

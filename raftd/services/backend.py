@@ -1,6 +1,7 @@
 """The node's backend for the frontend's unary calls, on leaders and followers alike. Keepalives and TTL
 queries go to the leader."""
 
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -19,16 +20,20 @@ from raftd.services.unary import Unary
 from raftd.services.unary_gets import UnaryGets
 from raftd.services.writes import Writes
 from raftd.shared.admission.admission import client_of
+from raftd.shared.errors import Status
 from raftd.shared.etcd.token_format import CALLER_METADATA
 from raftd.shared.frontend.backend import Backend
 from raftd.shared.frontend.parsing import is_slow_to_check, parse
 from raftd.shared.http2.chunks import Serialized
+from raftd.shared.limits import ATTEMPT_S, COMMANDS_AT_ONCE, KIB
 from raftd.shared.metadata import MIN_REVISION, RANGE_PARTS
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.session.messages import Kind
 from raftd.shared.transport.call import Call
 
 DIGITS_MAX: Final = 19
+SORTED_LEASES_BYTES: Final = 128 * KIB
+"""A longer list, of about 10,000 leases, is not sorted by expiry: that would block the event loop."""
 
 
 class NodeBackend(Backend):
@@ -141,7 +146,24 @@ class NodeBackend(Backend):
             ).SerializeToString(),
             cost=Cost.SCAN,
         )
-        return await self._unary.read(read, call.deadline)
+        reply = await self._unary.read(read, call.deadline)
+        if len(reply) > SORTED_LEASES_BYTES:
+            return reply
+        listed = parse(rpc_pb2.LeaseLeasesResponse, reply)
+        with suppress(Status):  # the list is still correct without the leader's countdown
+            ids = await self._by_expiry([lease.ID for lease in listed.leases], call.deadline)
+            del listed.leases[:]
+            listed.leases.extend([rpc_pb2.LeaseStatus(ID=lease_id) for lease_id in ids])
+        return listed.SerializeToString()
+
+    async def _by_expiry(self, ids: list[int], deadline: float) -> list[int]:
+        """Sort leases by their remaining whole seconds; ties keep their order. Raises Status."""
+        deadline = min(self._writes.deadline(deadline), trio.current_time() + ATTEMPT_S)
+        left_s: dict[int, int] = {}
+        for first in range(0, len(ids), COMMANDS_AT_ONCE):
+            some = ids[first : first + COMMANDS_AT_ONCE]
+            left_s.update(zip(some, await self._ttl_queries.ask(some, deadline), strict=True))
+        return sorted(ids, key=lambda lease_id: left_s[lease_id])
 
 
 def _metadata_number(call: Call, name: str) -> int:

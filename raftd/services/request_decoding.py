@@ -2,9 +2,10 @@
 and the session stream."""
 
 import random
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
+from raftd.duties.quota import WRITE_OVERHEAD_BYTES
 from raftd.kv.evaluate.parser import parse_single_key_write
 from raftd.kv.limits import ADMITTED, Limits
 from raftd.kv.requests.validation import (
@@ -116,32 +117,39 @@ def adds_data(kind: int, serialized: bytes) -> bool:
     return kind in (Kind.PUT, Kind.LEASE_GRANT)
 
 
-def changes_data(kind: int, serialized: bytes) -> bool:
+def changes_data(kind: int) -> bool:
     """True if a command is refused while it is unknown which members' data is correct."""
     return kind not in (Kind.REGISTER, Kind.CLOSE)
 
 
+def costs_of(group: Group) -> list[int]:
+    """Return what each command counts against the quota."""
+    return [
+        WRITE_OVERHEAD_BYTES + len(key) + len(request) if adds_data(kind, request) else 0
+        for kind, key, request in zip(group.kinds, group.keys, group.requests, strict=True)
+    ]
+
+
 def without_new_data(group: Group) -> tuple[Group, Sequence[Result]]:
     """Return the commands of a group that add no data, and error results for the rest."""
-    return _without(group, adds_data, errors.NO_SPACE)
+    return selected(group, [not cost for cost in costs_of(group)], errors.NO_SPACE)
 
 
 def without_changes(group: Group) -> tuple[Group, Sequence[Result]]:
     """Return the commands of a group that change no data, and error results for the rest."""
-    return _without(group, changes_data, errors.CORRUPT)
+    return selected(group, [not changes_data(kind) for kind in group.kinds], errors.CORRUPT)
 
 
-def _without(
-    group: Group, is_refused: Callable[[int, bytes], bool], error: errors.Error
-) -> tuple[Group, Sequence[Result]]:
+def selected(group: Group, allowed: Sequence[bool], error: errors.Error) -> tuple[Group, Sequence[Result]]:
+    """Return the allowed commands of a group, and results with `error` for the rest."""
     accepted, refused = [], []
-    for sequence, kind, key, request in zip(
-        group.sequences, group.kinds, group.keys, group.requests, strict=True
+    for is_allowed, sequence, kind, key, request in zip(
+        allowed, group.sequences, group.kinds, group.keys, group.requests, strict=True
     ):
-        if is_refused(kind, request):
-            refused.append(Result(group.session, sequence, *error, outcome=Outcome.NOT_DONE))
-        else:
+        if is_allowed:
             accepted.append(Command(kind, sequence, request, key))
+        else:
+            refused.append(Result(group.session, sequence, *error, outcome=Outcome.NOT_DONE))
     return Group.of(group.session, group.first_outstanding, accepted), refused
 
 

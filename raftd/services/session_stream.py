@@ -7,14 +7,17 @@ client retries them at the leader with the same sequence numbers.
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 import trio
 
 from raftd import config
+from raftd.duties.compactor import Compactor
+from raftd.duties.quota import WRITE_OVERHEAD_BYTES, Quota
 from raftd.kv import StateMachine
 from raftd.kv.schema.log_entry import Group, GroupResults, Written
 from raftd.kv.schema.tables import Reader
+from raftd.kv.schema.write_set import ResultFields
 from raftd.node.membership import Membership
 from raftd.node.node import Node
 from raftd.node.proposals import Refusal, Submission, in_entries, refusal_status
@@ -24,7 +27,9 @@ from raftd.services.request_decoding import (
     Get,
     ReadGroup,
     check_batch,
+    costs_of,
     plain_gets,
+    selected,
     without_changes,
     without_new_data,
 )
@@ -32,13 +37,14 @@ from raftd.services.response_header import Headers
 from raftd.services.writes import Writes
 from raftd.shared.admission.admission import client_of
 from raftd.shared.budgets import OPERATIONS
-from raftd.shared.errors import OK, PERMISSION_DENIED_ERROR, Status
+from raftd.shared.errors import COMPACTED, NO_SPACE, OK, PERMISSION_DENIED_ERROR, Status
 from raftd.shared.frontend.parsing import is_slow_to_check, off_trio_if_large, parse
 from raftd.shared.frontend.session_stream import SessionFrontend
 from raftd.shared.history import check_history
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.metadata import SMALL_REPLIES
 from raftd.shared.pb import rpc_pb2, session_pb2
+from raftd.shared.session.fast_codec import header_only
 from raftd.shared.session.messages import (
     Batch,
     Kind,
@@ -53,6 +59,8 @@ from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
 from raftd.shared.transport.stream import ServedStream, ends_its_call
 
+_COMPACT: Final = int(Kind.COMPACT)
+
 
 class SessionStreams:
     """Handler of raftd.session.Session."""
@@ -64,7 +72,11 @@ class SessionStreams:
         state_machine: StateMachine,
         headers: Headers,
         membership: Membership,
+        quota: Quota | None = None,
+        compactor: Compactor | None = None,
     ) -> None:
+        self.quota = quota
+        self.compactor = compactor
         self.node = node
         self.writes = writes
         self.state_machine = state_machine
@@ -135,7 +147,7 @@ class SessionStream(SessionFrontend):
         is_large = Kind.TXN in batch.kinds and any(map(is_slow_to_check, batch.requests))
         if not self._node.leads:
             self._redirect_to_leader()
-        elif is_large or self._has_alarm() or self._node.write_stall is not None:
+        elif is_large or self._has_alarm() or self._node.write_stall is not None or not self._fits(batch):
             self._slow_step = partial(self._check_and_submit, batch)
         else:
             self._submit(self._checked(*check_batch(batch, self._service.writes.limits)))
@@ -145,7 +157,20 @@ class SessionStream(SessionFrontend):
             await self._node.write_stall.wait()
         bounds = self._service.writes.limits
         group = self._checked(*await off_trio_if_large(batch.requests, check_batch, batch, bounds))
-        self._submit(await self._allowed(group) if self._has_alarm() else group)
+        quota = self._service.quota
+        if self._has_alarm():
+            group = await self._allowed(group)
+        elif quota is not None and quota.is_near:
+            fits = await quota.admit(await off_trio_if_large(group.requests, costs_of, group))
+            group = self._checked(*selected(group, fits, NO_SPACE))
+        self._submit(group)
+
+    def _fits(self, batch: Batch) -> bool:
+        """True if the batch is certainly within the quota."""
+        quota = self._service.quota
+        if quota is None or not quota.is_near:
+            return True
+        return quota.take(sum([WRITE_OVERHEAD_BYTES + len(request) for request in batch.requests]))
 
     def _has_alarm(self) -> bool:
         return self._node.lacks_space or self._node.is_corrupt
@@ -268,6 +293,8 @@ class SessionStream(SessionFrontend):
         if epoch != self._epoch:
             return
         self._pending_commands -= 1
+        if _COMPACT in group.kinds and not isinstance(answer, (Refusal, Written)):
+            answer = [self._unless_preempted(group, number, it) for number, it in enumerate(answer)]
         if answer is Refusal.OVERLOADED:
             refused = refusal_status(answer)
             self._reply(
@@ -289,6 +316,16 @@ class SessionStream(SessionFrontend):
             self._reply(named(Result, results))
         else:
             self._reply(named(Result, answer))
+
+    def _unless_preempted(self, group: Group, number: int, result: ResultFields) -> ResultFields:
+        """Turn the error of a compaction into success, if it was done already for lack of space."""
+        session, sequence, code, text, _, _ = result
+        compactor = self._service.compactor
+        if compactor is None or group.kinds[number] != _COMPACT or (code, text) != COMPACTED:
+            return result
+        if not compactor.has_preempted(rpc_pb2.CompactionRequest.FromString(group.requests[number]).revision):
+            return result
+        return session, sequence, OK, "", header_only(self._node.revision), int(Outcome.DEFINITE)
 
     def _reply(self, results: Sequence[Result]) -> None:
         self._replies.add_results(results)

@@ -9,9 +9,10 @@ from functools import partial
 import trio
 
 from raftd import config
+from raftd.duties.quota import WRITE_OVERHEAD_BYTES
 from raftd.node.node import Node
 from raftd.peers.links import COMMANDS, PeerLinks
-from raftd.services.request_decoding import assign_lease_id, check_command
+from raftd.services.request_decoding import adds_data, assign_lease_id, check_command
 from raftd.services.response_header import Headers
 from raftd.services.session_stream import SessionStreams
 from raftd.services.writes import Writes
@@ -55,9 +56,9 @@ class SessionWrites(UnaryWrites):
         """Execute a write, and finish its call. Raises Status."""
         if not self._links.all_take_commands:
             call.spawn(partial(self._write_for_old_members, kind, request, call))
-        elif self._node.has_leader and len(request) <= REQUEST_BYTES_MAX:
+        elif self._node.has_leader and len(request) <= REQUEST_BYTES_MAX and self._may_fit(request):
             self.add(kind, request, call)  # the leader validates it
-        else:  # an invalid one need not wait for a leader, and the size limit is this node's
+        else:  # an invalid one need not wait for a leader, and the limits are this node's
             call.spawn(partial(self._validate, kind, request), lambda _: self.add(kind, request, call))
 
     async def write_without_session(self, kind: Kind, request: bytes, deadline: float, user: str) -> bytes:
@@ -72,6 +73,18 @@ class SessionWrites(UnaryWrites):
             await off_trio_if_large((request,), check_command, kind, request, self._writes.limits)
         except Status as refused:
             raise Status(refused.code, refused.text, errors.NOT_DONE_OUTCOME) from None
+        quota = self._streams.quota
+        if quota is None or self._may_fit(request):
+            return
+        is_new = await off_trio_if_large((request,), adds_data, kind, request)
+        if is_new and not all(await quota.admit([WRITE_OVERHEAD_BYTES + len(request)])):
+            raise Status(*errors.NO_SPACE, errors.NOT_DONE_OUTCOME)
+
+    def _may_fit(self, request: bytes) -> bool:
+        """False if a write exceeds a follower's quota, which may be lower than the one that the leader
+        enforces."""
+        quota = self._streams.quota
+        return quota is None or len(request) <= quota.left_bytes or self._node.leads
 
     async def _write_for_old_members(self, kind: Kind, request: bytes, call: Call) -> bytes:
         await self._validate(kind, request)

@@ -22,6 +22,7 @@ from raftd.shared.frontend.watch_rules import PERMISSION_DENIED_REASON, event_op
 from raftd.shared.history import check_history
 from raftd.shared.http2.chunks import Serialized
 from raftd.shared.limits import ATTEMPT_S
+from raftd.shared.metadata import CLIENT_API_VERSION
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
@@ -180,6 +181,7 @@ class WatchStream(WatchFrontend):
             request.start_revision or next_revision,
             event_options(request),
             request.progress_notify,
+            wants_large_read=CLIENT_API_VERSION in self._stream.metadata,
         )
         self._hub.add(watcher)
         if self._service.is_restored and self._is_caught_up and request.start_revision > next_revision:

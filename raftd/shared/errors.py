@@ -141,6 +141,8 @@ MEMBER_NOT_ENOUGH_STARTED: Final = Error(
     FAILED_PRECONDITION,
     "etcdserver: re-configuration failed due to not enough started members",
 )
+UNHEALTHY: Final = Error(FAILED_PRECONDITION, "etcdserver: unhealthy cluster")
+"""etcd's code is UNAVAILABLE, which members and proxies would retry until the caller's deadline."""
 MEMBER_BAD_URLS: Final = Error(INVALID_ARGUMENT, "etcdserver: given member URLs are invalid")
 MEMBER_NOT_FOUND: Final = Error(NOT_FOUND, "etcdserver: member not found")
 MEMBER_NOT_LEARNER: Final = Error(

@@ -58,7 +58,7 @@ COMMANDS_AT_ONCE: Final = 4_096
 """The most commands in one log entry, and in one step of a session stream."""
 
 LEADERLESS_TIMEOUTS: Final = 3
-"""After this many election timeouts without a leader, the quorum counts as lost. As in etcd, a watch stream
+"""After this many election timeouts without a leader, the quorum counts as lost. As in etcd, a stream
 that requires a leader then ends. A node signs users in and saves snapshots from its own state, so that an
 operator can recover the cluster."""
 

@@ -14,3 +14,6 @@ PROXY_METADATA: Final = "raftd-proxy"
 """Metadata key on a proxy's calls to nodes, set to "true": they are for many clients, which the proxy has
 already scheduled. A proxy's certificate says the same. With LeaderTable.Watch the value is the proxy's random
 process id, to detect forwarding loops."""
+CLIENT_API_VERSION: Final = "client-api-version"
+"""Metadata key that etcd's Go client sets on each call, with a value such as "3.5". A proxy sets it when it
+fetches the history for such a client's new watch."""

@@ -52,6 +52,11 @@ class CopySender:
         self._making = trio.Lock()
         self._offered: _Offered | None = None
 
+    @property
+    def readers(self) -> int:
+        """The number of followers that are fetching the current copy."""
+        return 0 if self._offered is None else self._offered.readers
+
     async def run(self) -> None:
         """Delete the copy when it is no longer needed, until cancelled."""
         try:

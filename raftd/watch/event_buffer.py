@@ -214,15 +214,26 @@ def size_bytes(change: Change) -> int:
 
 
 def read_batch(
-    reader: Reader, first: int, last: int, wants_prev: bool, only: EventFilter | None = None
+    reader: Reader,
+    first: int,
+    last: int,
+    wants_prev: bool,
+    only: EventFilter | None = None,
+    *,
+    is_large: bool = False,
 ) -> EventBatch:
     """Read the events from `first` on, in whole revisions, up to `last` or the size limit. Compacted
-    revisions are skipped. Changes that do not match `only` may be omitted."""
+    revisions are skipped. Changes that do not match `only` may be omitted. With `is_large`, the limits of a
+    first read apply."""
+    large_before = first + config.WATCH_FIRST_READ_REVISIONS if is_large else 0
     changes: list[Change] = []
     batch_bytes = 0
     try:
         for change in read_changes(reader, first, last, wants_prev=wants_prev, wanted=only):
-            if batch_bytes >= config.WATCH_READ_BYTES and change.revision > changes[-1].revision:
+            limit_bytes = (
+                config.WATCH_FIRST_READ_BYTES if change.revision < large_before else config.WATCH_READ_BYTES
+            )
+            if batch_bytes >= limit_bytes and change.revision > changes[-1].revision:
                 return EventBatch(first, changes[-1].revision, changes)
             changes.append(change)
             batch_bytes += size_bytes(change)

@@ -80,6 +80,8 @@ class Watcher:
     was_synced: bool = False
     start_revision: int = 0
     """Its first `next_revision`. A client that has seen no event resumes from there."""
+    wants_large_read: bool = False
+    """True until the first events are sent, if the client expects them in one large response."""
 
     def has_all_through(self, revision: int) -> bool:
         """True if a progress notification for `revision`, which all synced watchers have reached, may be sent
@@ -192,7 +194,7 @@ class Hub:
     def _sync(self, watcher: Watcher) -> None:
         assert watcher.next_revision > self.revision, (watcher.next_revision, self.revision)
         watcher.group = self._synced.add(watcher.key_range, watcher)
-        watcher.was_synced = True
+        watcher.was_synced, watcher.wants_large_read = True, False
         self._synced_count += 1
 
     def _unsync(self, watcher: Watcher) -> None:
@@ -255,7 +257,8 @@ class Hub:
         """Choose lagging watchers whose outbox has capacity, and the revisions to read for them."""
         chosen: list[Watcher] = []
         for watcher in self._isolated or self._lagging:
-            if watcher.outbox.backlog.free_bytes > 0:
+            is_alike = not chosen or watcher.wants_large_read == chosen[0].wants_large_read
+            if is_alike and watcher.outbox.backlog.free_bytes > 0:
                 chosen.append(watcher)
                 if self._isolated or len(chosen) == self._limits.catch_up_watchers:
                     break
@@ -372,7 +375,7 @@ class Hub:
             more = number < len(parts)
             outbox.put(events_response(outbox.shown_revision, watcher.id, part, more=more))
         watcher.next_revision = last + 1
-        watcher.is_quiet = False
+        watcher.is_quiet = watcher.wants_large_read = False
 
     # Progress
 

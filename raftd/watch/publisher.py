@@ -10,6 +10,7 @@ from typing import Final, Protocol
 
 import trio
 
+from raftd import config
 from raftd.core.messages import Entry
 from raftd.kv.mvcc.events import EventFilter
 from raftd.kv.schema.log_entry import Applied
@@ -145,8 +146,14 @@ class Publisher:
                 try:
                     batch = self._recent_from(wanted.first, wanted.wants_prev)
                     if batch is None:
+                        is_large = wanted.watchers[0].wants_large_read
                         batch = await self._read(
-                            wanted.first, wanted.last, wanted.wants_prev, limiter, wanted.only
+                            wanted.first,
+                            wanted.last,
+                            wanted.wants_prev,
+                            limiter,
+                            wanted.only,
+                            is_large=is_large,
                         )
                     await _in_slices(hub.caught_up(wanted, batch))
                 except FATAL_STORE_ERRORS:
@@ -179,18 +186,21 @@ class Publisher:
         wants_prev: bool,
         limiter: trio.CapacityLimiter,
         only: EventFilter | None = None,
+        *,
+        is_large: bool = False,
     ) -> EventBatch:
         """Read events from the tables, from `first` up to `last` or the flushed revision. Changes that do not
-        match `only` may be omitted."""
+        match `only` may be omitted. For `is_large`, see `read_batch`."""
         tables = self._node.tables
-        while (flushed := tables.flushed_revision) < first:
+        needed = max(first, min(last, first + config.WATCH_FIRST_READ_REVISIONS - 1)) if is_large else first
+        while (flushed := tables.flushed_revision) < needed:
             changed = tables.revision_flushed
-            self._node.await_flush(first)
+            self._node.await_flush(needed)
             await changed.wait()
 
         def read() -> EventBatch:
             with self._store.read() as reader:
-                return read_batch(reader, first, min(last, flushed), wants_prev, only)
+                return read_batch(reader, first, min(last, flushed), wants_prev, only, is_large=is_large)
 
         return await trio.to_thread.run_sync(read, limiter=limiter)
 

@@ -1,6 +1,7 @@
 """Members with ordinary peer certificates, as kubeadm makes them, are accepted by etcd's rules."""
 
 import socket
+from contextlib import nullcontext
 from dataclasses import replace
 
 import dns.resolver
@@ -146,3 +147,46 @@ async def test_a_named_member_stays_strict(tmp_path, authority):
         )
     with pytest.raises(CertificateRefused, match="remove --peer-cert-allowed-cn"):
         Security(replace(named, peer_allowed_names=("n2",)))
+
+
+async def test_members_may_have_one_certificate_for_each_direction(tmp_path, authority):
+    async with serving(tmp_path, 2, started=0) as members:
+        for member in members.all:
+            name = member.configuration.name
+            both = with_peer_certificate(member.configuration, authority)
+            authority.issue(name, {"CN": "server"}, hosts=["127.0.0.1"], purposes=(SERVING,))
+            with pytest.raises(CertificateRefused, match="not made for the client's side"):
+                Security(both)
+            authority.issue(f"{name}-client", {"CN": "client"}, hosts=["127.0.0.1"], purposes=(CALLING,))
+            member.configuration = replace(
+                both,
+                peer_client_cert_file=authority.directory / f"{name}-client.crt",
+                peer_client_key_file=authority.directory / f"{name}-client.key",
+            )
+            members.start(member)
+        await until(lambda: all(member.process.is_ready.is_set() for member in members.all))
+        await members.all[0].put(b"k", b"v")
+        for member in members.all:
+            member.process.shutdown_requested.set()
+
+
+@pytest.mark.parametrize(
+    ("directory_mode", "uris", "has_link", "is_accepted"),
+    [
+        (0o700, [], False, True),
+        (0o711, [], False, False),
+        (0o700, [], True, False),
+        (0o700, ["raftd://raftd-cluster/node/n1"], False, False),
+    ],
+)
+async def test_an_ordinary_key_may_be_protected_by_its_directory(
+    tmp_path, authority, directory_mode, uris, has_link, is_accepted
+):
+    async with serving(tmp_path, 1, started=0) as members:
+        configuration = with_peer_certificate(members.all[0].configuration, authority, uris)
+    configuration.peer_key_file.chmod(0o644)
+    authority.directory.chmod(directory_mode)
+    if has_link:
+        (tmp_path / "link").hardlink_to(configuration.peer_key_file)
+    with nullcontext() if is_accepted else pytest.raises(CertificateRefused, match="accessible to others"):
+        Security(configuration)

@@ -84,7 +84,7 @@ async def test_a_client_with_a_certificate_is_served(tmp_path: Path, program: st
         version = json.loads((await port.get("/version")).text)["etcdserver"]
         assert version == json.loads((await port.post("/v3/maintenance/status", {})).text)["version"]
         assert (
-            f"{'etcd_server' if program == 'raftd' else 'proxyd'}_has_leader 1.0"
+            f"{'etcd_server' if program == 'raftd' else 'proxyd'}_has_leader 1"
             in (await port.get("/metrics")).text
         )
         assert "[+]linearizable_read ok" in (await port.get("/readyz?verbose")).text

@@ -108,7 +108,9 @@ def random_compaction(random: Random, revision: int, compacted: int) -> rpc_pb2.
 def random_hash_kv(random: Random, revision: int, compacted: int) -> rpc_pb2.HashKVRequest:
     wrong = (compacted, compacted - 1, -1, -5, revision + 1, 1 << 60)
     kept = (0, 0, revision, max(compacted, 0) + 1, random.randint(max(compacted, 0), revision))
-    return rpc_pb2.HashKVRequest(revision=random.choice(wrong if _maybe(random, 0.2) else kept))
+    chosen = random.choice(wrong if _maybe(random, 0.2) else kept)
+    # etcd 3.4 refuses the compacted revision itself, and later releases do not.
+    return rpc_pb2.HashKVRequest(revision=0 if chosen == compacted else chosen)
 
 
 def random_watch(random: Random, revision: int, compacted: int) -> rpc_pb2.WatchCreateRequest:

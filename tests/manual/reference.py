@@ -39,7 +39,7 @@ PYTHON_API = {
 METRIC_TYPES = {
     **dict.fromkeys(("gauge", "gauges", "GaugeMetricFamily"), "gauge"),
     **dict.fromkeys(("counter", "counters", "CounterMetricFamily"), "counter"),
-    "histogram": "histogram",
+    **dict.fromkeys(("histogram", "histograms"), "histogram"),
 }
 METRIC_SOURCES = {
     "Nodes": "raftd/monitoring",
@@ -134,7 +134,7 @@ def metrics_in(path):
         ):
             name = node.args[0].value
             labels = [value_of(it.value) for it in node.keywords if it.arg == "labels"]
-            labels += [value_of(node.args[2])] if function in ("gauges", "counters") else []
+            labels += [value_of(node.args[2])] if function in ("gauges", "counters", "histograms") else []
             if kind == "counter" and not name.endswith("_total"):
                 name += "_total"
             yield [

@@ -90,7 +90,7 @@ class HistoryHash:
         """Determine which versions up to the compacted revision etcd hashes: those still live at `_revision`
         or, if no key is, those live at the compacted revision. This follows etcd's code, not its
         documentation."""
-        if 0 < self._revision <= state.compacted_revision:
+        if 0 < self._revision < state.compacted_revision:
             raise Status(*COMPACTED)
         if self._revision > state.revision:
             raise Status(*FUTURE_REVISION)

@@ -85,8 +85,9 @@ def execute_time_to_live(
 
 
 def execute_leases(view: View) -> rpc_pb2.LeaseLeasesResponse:
-    """Return all leases, in no particular order, with `header.revision`."""
+    """Return all leases, in the order of their grants, with `header.revision`."""
     response = rpc_pb2.LeaseLeasesResponse()
     response.header.revision = view.revision
-    response.leases.extend(rpc_pb2.LeaseStatus(ID=lease.id) for lease in view.all_leases())
+    granted = sorted([(lease.grant, lease.id) for lease in view.all_leases()])
+    response.leases.extend(rpc_pb2.LeaseStatus(ID=lease_id) for _, lease_id in granted)
     return response

@@ -37,27 +37,29 @@ class AlarmCalls:
         ]
 
     async def answer(self, request: Request, call: Call) -> list[rpc_pb2.AlarmMember]:
-        """Return the active alarms, or those that the request raised or cleared. NOSPACE without a member id
-        is a separate, cluster-wide alarm. Raises Status."""
+        """Return the active alarms, or those that the request raised or cleared. NOSPACE without a member's
+        id is a separate, cluster-wide alarm. Raises Status."""
         await self._alarms.exchange()
         if request.action == _GET:
             return [it for it in self.raised() if request.alarm in (rpc_pb2.NONE, it.alarm)]
         if call.identity is not None and call.identity.role not in ADMIN_ROLES:
             raise admin_needed(call.identity.role)
         member = request.memberID
+        is_member = self._membership.cluster.member(member) is not None or member in self._alarms.raised()
+        holder = member if is_member else CLUSTER_WIDE
         deadline = self._writes.deadline(call.deadline)
         if request.action == _ACTIVATE and request.alarm == rpc_pb2.NOSPACE:
-            await self._set_no_space(member, deadline, raised=True)
+            await self._set_no_space(holder, deadline, raised=True)
             return [_alarm_member(member, rpc_pb2.NOSPACE)]
         if request.action != _DEACTIVATE:
             text = "raftd: the only alarm that can be raised is NOSPACE"
             raise Status(errors.UNIMPLEMENTED, text, NOT_DONE_OUTCOME)
         if request.alarm == rpc_pb2.CORRUPT:
             return await self._clear_corrupt(member or self._own_id, deadline)
-        if member not in self._alarms.raised():
+        if holder not in self._alarms.raised():
             return []
-        await self._set_no_space(member, deadline, raised=False)
-        return [_alarm_member(member, rpc_pb2.NOSPACE)] if member not in self._alarms.raised() else []
+        await self._set_no_space(holder, deadline, raised=False)
+        return [_alarm_member(member, rpc_pb2.NOSPACE)] if holder not in self._alarms.raised() else []
 
     async def _clear_corrupt(self, member: int, deadline: float) -> list[rpc_pb2.AlarmMember]:
         """Clear a member's CORRUPT alarm."""

@@ -1,10 +1,12 @@
 """etcd's Maintenance service."""
 
 from collections.abc import Awaitable, Callable
+from typing import Final
 
 import trio
 
 from raftd.kv import StateMachine
+from raftd.kv.schema.tables import Reader
 from raftd.node.node import Node
 from raftd.node.read import Cost, Read
 from raftd.services.admin.alarm import AlarmCalls
@@ -22,6 +24,9 @@ from raftd.shared.pb import rpc_pb2
 from raftd.shared.transport.call import Call
 from raftd.shared.transport.service import Service
 from raftd.store import Store
+
+RECENT_HASHES: Final = 10
+"""How many results of HashKV are remembered, as in etcd."""
 
 
 class Maintenance:
@@ -49,6 +54,7 @@ class Maintenance:
         self._defragment = defragment
         self._warnings = warnings
         self._snapshots = Snapshots(unary, headers, store, lambda: node.revision)
+        self._recent_hashes: dict[int, rpc_pb2.HashKVResponse] = {}
         self._hashing = trio.Lock()
         """One hash at a time: each reads the whole store, and several would leave no threads for range
         reads."""
@@ -109,8 +115,21 @@ class Maintenance:
 
     async def hash_kv(self, request: bytes, call: Call) -> bytes:
         parsed = parse(rpc_pb2.HashKVRequest, request)
-        read = Read(lambda reader, _: self._state_machine.hash_kv(reader, parsed).SerializeToString())
-        return await self._compute_hash(read, call)
+        return await self._compute_hash(Read(lambda reader, _: self._hash_kv(reader, parsed)), call)
+
+    def _hash_kv(self, reader: Reader, request: rpc_pb2.HashKVRequest) -> bytes:
+        """As in etcd, a recent hash is still answered after its revision is compacted."""
+        machine = self._state_machine
+        known = self._recent_hashes.get(request.revision)
+        if known is not None and request.revision <= machine.compacted_revision(reader):
+            known.header.revision = machine.current_revision(reader)
+            return known.SerializeToString()
+        response = machine.hash_kv(reader, request)
+        if response.hash_revision > 0:
+            self._recent_hashes[response.hash_revision] = response
+            if len(self._recent_hashes) > RECENT_HASHES:
+                del self._recent_hashes[next(iter(self._recent_hashes))]
+        return response.SerializeToString()
 
     async def _compute_hash(self, read: Read[bytes], call: Call) -> bytes:
         """Compute a hash of this node's own state, for comparison with other nodes, as in etcd."""

@@ -4,7 +4,10 @@ from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from typing import Protocol
 
+import trio
+
 from raftd.shared import errors
+from raftd.shared.limits import LEADERLESS_TIMEOUTS
 from raftd.shared.pb.rpc_pb2 import LeaseKeepAliveResponse, RangeRequest, TxnRequest
 from raftd.shared.session.messages import Kind
 from raftd.shared.transport.call import Call
@@ -63,3 +66,16 @@ def check_leader_wanted(leadership: Leadership, metadata: Mapping[str, str]) -> 
     """Raise Status if no leader is known and the client does not want to wait for one."""
     if not leadership.has_leader and wants_leader(metadata):
         raise errors.Status(*errors.NO_LEADER, outcome=errors.NOT_DONE_OUTCOME)
+
+
+async def fail_without_leader(leadership: Leadership, election_timeout_s: float) -> None:
+    """Raise Status once no leader has been known for a few election timeouts. This ends a stream whose client
+    wants a leader, so that it can continue at another server."""
+    while True:
+        while leadership.has_leader:
+            await leadership.wait_change()
+        with trio.move_on_after(LEADERLESS_TIMEOUTS * election_timeout_s):
+            while not leadership.has_leader:
+                await leadership.wait_change()
+        if not leadership.has_leader:
+            raise errors.Status(*errors.NO_LEADER)

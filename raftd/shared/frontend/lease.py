@@ -1,9 +1,18 @@
 """etcd's Lease service. Grants and revocations go through the log; only the leader tracks expiry."""
 
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
-from raftd.shared.frontend.backend import Backend
+import trio
+
+from raftd.shared.frontend.backend import (
+    Backend,
+    Leadership,
+    check_leader_wanted,
+    fail_without_leader,
+    wants_leader,
+)
 from raftd.shared.limits import COMMANDS_AT_ONCE
 from raftd.shared.pb import rpc_pb2
 from raftd.shared.session.messages import Kind
@@ -15,7 +24,11 @@ from raftd.shared.transport.stream import StreamEnded
 class Lease:
     """The methods of etcdserverpb.Lease."""
 
-    def __init__(self, backend: Backend) -> None:
+    def __init__(
+        self, backend: Backend, leadership: Leadership, election_timeout_s: Callable[[], float]
+    ) -> None:
+        self._leadership = leadership
+        self._election_timeout_s = election_timeout_s
         self._backend = backend
 
     def service(self) -> Service:
@@ -33,6 +46,16 @@ class Lease:
     async def keep_alive(self, call: Call) -> None:
         """Answer keepalives in order until the client half-closes. A lease that the caller may not renew ends
         the stream, after all earlier responses are sent."""
+        if not wants_leader(call.metadata):
+            await self._renew_all(call)
+            return
+        check_leader_wanted(self._leadership, call.metadata)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(fail_without_leader, self._leadership, self._election_timeout_s())
+            await self._renew_all(call)
+            nursery.cancel_scope.cancel()
+
+    async def _renew_all(self, call: Call) -> None:
         with suppress(StreamEnded):
             while True:
                 leases = [request.ID for request in await call.receive_all()]

@@ -10,12 +10,12 @@ from contextlib import suppress
 
 import trio
 
-from raftd.shared import budgets, errors, limits
+from raftd.shared import budgets, errors
 from raftd.shared.admission.admission import account_of, client_of, record_refusal, ticket_of
 from raftd.shared.admission.shares import has_share
 from raftd.shared.admission.unsent import Backlog
 from raftd.shared.errors import Status
-from raftd.shared.frontend.backend import Leadership, wants_leader
+from raftd.shared.frontend.backend import Leadership, fail_without_leader, wants_leader
 from raftd.shared.frontend.outbox import Outbox
 from raftd.shared.frontend.parsing import parse
 from raftd.shared.frontend.send_pacing import SendPacing, send_at_once
@@ -41,7 +41,7 @@ class WatchFrontend(ABC):
         self._stream = stream
         self._ticket = ticket_of(stream)
         self._leadership = leadership
-        self._leaderless_s = limits.LEADERLESS_TIMEOUTS * election_timeout_s
+        self._election_timeout_s = election_timeout_s
         self._pacing = pacing
         self._ids = WatchIds()
         self._watch_ids: Collection[int] = ()
@@ -85,7 +85,7 @@ class WatchFrontend(ABC):
         async with trio.open_nursery() as self._nursery:
             self._nursery.start_soon(self._write, outbox)
             if wants_leader(self._stream.metadata):
-                self._nursery.start_soon(self._end_without_leader)
+                self._nursery.start_soon(fail_without_leader, self._leadership, self._election_timeout_s)
             # As in etcd, a client that half-closes keeps receiving events until it ends the call.
             with suppress(StreamEnded):
                 while True:
@@ -137,17 +137,6 @@ class WatchFrontend(ABC):
         if has_share(self._ticket.client.watches, total, budgets.WATCHES):
             return ""
         return f"raftd: too many watches: this client holds too much of the limit of {budgets.WATCHES}"
-
-    async def _end_without_leader(self) -> None:
-        leadership = self._leadership
-        while True:
-            while leadership.has_leader:
-                await leadership.wait_change()
-            with trio.move_on_after(self._leaderless_s):
-                while not leadership.has_leader:
-                    await leadership.wait_change()
-            if not leadership.has_leader:
-                raise Status(*errors.NO_LEADER)
 
     def _wake_writer(self) -> None:
         self._filled.set()

@@ -5,7 +5,7 @@ line.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import partial
 from typing import Final
 
@@ -35,9 +35,13 @@ _STOPPING: Final = (errors.UNAVAILABLE, "the server is stopping")
 
 
 class Gateway:
-    """An ASGI application. `hosts` are the names from --host-whitelist."""
+    """An ASGI application. `hosts` are the names from --host-whitelist. At most `calls_max` calls
+    run at once, unless that is 0; as in etcd, the others wait."""
 
-    def __init__(self, routes: Mapping[str, Route], health: HealthPage, hosts: Collection[str] = ()) -> None:
+    def __init__(
+        self, routes: Mapping[str, Route], health: HealthPage, hosts: Collection[str] = (), calls_max: int = 0
+    ) -> None:
+        self._slots = trio.CapacityLimiter(calls_max) if calls_max else nullcontext()
         self._hosts = hosts
         self._routes = routes
         self._health = health
@@ -111,10 +115,11 @@ class Gateway:
             nursery.start_soon(self._end_on_shutdown, route)
             if call.identity is not None:
                 nursery.start_soon(_end_when_unauthorized, exchange, route)
-            if route.method.is_stream:
-                await call_stream(route, requests, call, exchange.account, exchange.send_results)
-            else:
-                reply = await call_unary(route, requests[0], call, exchange.account)
+            async with self._slots:
+                if route.method.is_stream:
+                    await call_stream(route, requests, call, exchange.account, exchange.send_results)
+                else:
+                    reply = await call_unary(route, requests[0], call, exchange.account)
             nursery.cancel_scope.cancel()
         return reply
 

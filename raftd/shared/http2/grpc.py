@@ -17,6 +17,7 @@ Metadata = tuple[tuple[str, str | bytes], ...]
 _UNITS_S: Final = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 _GRPC: Final = re.compile(rb"application/grpc(?:[+;]|\Z)")
 """Matches gRPC's content type, but not `application/grpc-web`."""
+_API_VERSION: Final = re.compile(rb"3\.\d\d?")
 _HTTP_STATUS: Final = re.compile(rb"[1-9][0-9]{2}")
 _CODE: Final = re.compile(rb"[0-9]|1[0-6]")
 _RESERVED: Final = frozenset((b"te", b"content-type", b"grpc-encoding", b"grpc-accept-encoding"))
@@ -143,7 +144,8 @@ class Request(NamedTuple):
     is True if there are no pseudo-headers.
 
     For a request that is not gRPC, `http_status` is the status to answer with if there is no application.
-    Only then are `http_method` and `headers` set.
+    Only then are `http_method` and `headers` set. `api_version` is what etcd's Go client reports, such as
+    "3.5".
     """
 
     path: str = ""
@@ -154,6 +156,7 @@ class Request(NamedTuple):
     is_trailers: bool = False
     http_method: str = ""
     headers: tuple[tuple[bytes, bytes], ...] = ()
+    api_version: str = ""
 
 
 class Response(NamedTuple):
@@ -188,7 +191,9 @@ def parse_request(headers: Headers) -> Request:
         others = [header for header in headers if not header[0].startswith(b":")]
         method = values[b":method"].decode("latin-1")
         return Request(path, http_status=http_status, http_method=method, headers=(*host, *others))
-    return Request(path, _metadata(headers), compression=compression)
+    version = values.get(b"client-api-version", b"")
+    api_version = version.decode() if _API_VERSION.fullmatch(version) else ""
+    return Request(path, _metadata(headers), compression=compression, api_version=api_version)
 
 
 def parse_response(headers: Headers) -> Response:

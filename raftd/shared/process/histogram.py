@@ -12,6 +12,8 @@ DISK_BOUNDS_S: Final = tuple(0.001 * 2**power for power in range(14))
 """etcd's buckets for disk durations: 1 ms to 8 s."""
 CALL_BOUNDS_S: Final = tuple(round(digit * 10.0**power, 4) for power in range(-4, 1) for digit in (1, 2, 5))
 """Buckets for call durations: 0.1 ms to 5 s."""
+ROUND_TRIP_BOUNDS_S: Final = tuple(0.0001 * 2**power for power in range(16))
+"""etcd's buckets for round trips: 0.1 ms to 3 s."""
 
 
 class Histogram:

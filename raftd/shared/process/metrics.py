@@ -4,6 +4,7 @@ Programs supply their metric families, and the standard process metrics (CPU, me
 collection) are added here. Metrics that have an etcd equivalent use etcd's name.
 """
 
+import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
@@ -19,6 +20,8 @@ from raftd.shared.process.log_output import LogOutput
 from raftd.shared.transport.server.call_counters import Traffic
 
 OF_EVERY_PROCESS: Final[tuple[Collector, ...]] = (PROCESS_COLLECTOR, PLATFORM_COLLECTOR, GC_COLLECTOR)
+_WHOLE_NUMBER: Final = re.compile(rb"^((?:etcd|grpc)_.* -?\d+)\.0$", re.MULTILINE)
+"""A sample of one of etcd's metrics. Scripts compare these as integers, so they are written as etcd does."""
 
 
 def gauge(name: str, about: str, value: float) -> Metric:
@@ -49,6 +52,14 @@ def gauges(name: str, about: str, label: str, values: Mapping[str, float]) -> Me
 def histogram(name: str, about: str, durations: Histogram) -> Metric:
     """Return a histogram. `name` must end in "_seconds"."""
     return HistogramMetricFamily(name, about, buckets=list(durations.cumulative()), sum_value=durations.sum_s)
+
+
+def histograms(name: str, about: str, label: str, values: Mapping[str, Histogram]) -> Metric:
+    """Return one histogram for each value of the label."""
+    family = HistogramMetricFamily(name, about, labels=[label])
+    for of, durations in values.items():
+        family.add_metric([of], list(durations.cumulative()), durations.sum_s)
+    return family
 
 
 def of_security(counted: Mapping[str, int]) -> Iterator[Metric]:
@@ -91,7 +102,20 @@ def of_traffic(traffic: Traffic, admission: FairAdmission) -> Iterator[Metric]:
     yield counter("etcd_network_client_grpc_received_bytes_total", about, traffic.received_bytes)
     about = "Bytes sent to gRPC clients."
     yield counter("etcd_network_client_grpc_sent_bytes_total", about, traffic.sent_bytes)
+    yield _by_api_version(traffic)
     yield from _of_clients(admission)
+
+
+def _by_api_version(traffic: Traffic) -> Metric:
+    about = "Calls started, by the API version that etcd's Go client reports."
+    family = CounterMetricFamily("etcd_server_client_requests", about, labels=["type", "client_api_version"])
+    for kind, known in (("unary", traffic.unary_versions), ("stream", traffic.stream_versions)):
+        total = sum(
+            calls.started for method, calls in traffic.methods() if method.is_stream == (kind == "stream")
+        )
+        for version, count in {**known, "unknown": total - sum(known.values())}.items():
+            family.add_metric([kind, version], count)
+    return family
 
 
 def _of_clients(admission: FairAdmission) -> Iterator[Metric]:
@@ -142,4 +166,4 @@ def rendered(families: Iterable[Metric], accept: str) -> tuple[bytes, str]:
     """Render the families and the process metrics in the format that the `accept` header prefers. Returns the
     body and its content type. Reads files in /proc."""
     encode, content_type = choose_encoder(accept)
-    return encode(_Families(families)), content_type
+    return _WHOLE_NUMBER.sub(rb"\1", encode(_Families(families))), content_type

@@ -1,11 +1,12 @@
 """Serves /metrics, /livez, /readyz and /health over HTTP, as etcd does.
 
 /livez fails if the process should be restarted, and /readyz if it cannot serve right now. Each is a set of
-named checks: `?verbose` lists them, /readyz/NAME runs one, and a failure always gives its reason. A program
-may add its own pages.
+named checks: `?verbose` lists them, `?exclude=NAME` skips one, /readyz/NAME runs one, and a failure always
+gives its reason. A program may add its own pages.
 """
 
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from collections import Counter
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -13,6 +14,7 @@ from urllib.parse import parse_qs
 
 import trio
 from prometheus_client import Metric
+from prometheus_client.core import CounterMetricFamily
 
 from raftd.shared.errors import NO_LEADER, Status
 from raftd.shared.gateway.encoding import compact
@@ -20,7 +22,7 @@ from raftd.shared.gateway.exchange import Exchange
 from raftd.shared.limits import CHECK_S
 from raftd.shared.process.histogram import Histogram
 from raftd.shared.process.http_server import serve_http
-from raftd.shared.process.metrics import histogram, rendered
+from raftd.shared.process.metrics import gauge, histogram, rendered
 from raftd.shared.settings.loopback import is_loopback
 from raftd.shared.transport.server.asgi import Receive, Scope, Send
 from raftd.shared.transport.server.descriptors import Priority
@@ -80,6 +82,8 @@ class Monitoring:
         self._in_flight = 0
         self._rendering = trio.CapacityLimiter(1)
         self._lag = Histogram()
+        self._health_successes = self._health_failures = 0
+        self._check_results: Counter[tuple[str, str, str]] = Counter()
 
     async def serve(
         self,
@@ -135,6 +139,8 @@ class Monitoring:
             reason = "RAFT NO LEADER"
         else:
             reason = "; ".join(f"{name}: {why}" for name, why in failures.items())
+        self._health_successes += not reason
+        self._health_failures += bool(reason)
         body = compact({"health": "false" if reason else "true", "reason": reason})
         return 503 if reason else 200, body
 
@@ -183,7 +189,10 @@ class Monitoring:
             checks = {name[0]: checks[name[0]]} if name[0] in checks else {}
         if not checks:
             return 404, _TEXT, b"Not Found\n"
+        excluded = () if name else parse_qs(parameters.decode("latin-1")).get("exclude", ())
+        checks = {it: check for it, check in checks.items() if it not in excluded}
         failures = await _failures(checks)
+        self._check_results.update((kind, it, "error" if it in failures else "success") for it in checks)
         lines = [f"[-]{it} failed: {failures[it]}" if it in failures else f"[+]{it} ok" for it in checks]
         if failures:
             return 503, _TEXT, "\n".join([*lines, ""]).encode()
@@ -191,12 +200,25 @@ class Monitoring:
 
     async def _metrics(self, scope: Scope) -> tuple[int, str, bytes]:
         accept = next((value.decode("latin-1") for name, value in scope["headers"] if name == b"accept"), "")
-        about = "How late the event loop runs its timers; a measure of overload."
-        families = [*self._collect(), histogram("raftd_loop_lag_seconds", about, self._lag)]
+        families = [*self._collect(), *self._own_metrics()]
         body, content_type = await trio.to_thread.run_sync(
             lambda: rendered([*families, *self._collect_in_thread()], accept), limiter=self._rendering
         )
         return 200, content_type, body
+
+    def _own_metrics(self) -> Iterator[Metric]:
+        about = "How late the event loop runs its timers; a measure of overload."
+        yield histogram("raftd_loop_lag_seconds", about, self._lag)
+        # These two are gauges only because a counter's name would get the suffix "_total".
+        yield gauge(
+            "etcd_server_health_success", "Requests for /health that succeeded.", self._health_successes
+        )
+        yield gauge("etcd_server_health_failures", "Requests for /health that failed.", self._health_failures)
+        about = "Checks of /livez and /readyz, by their result."
+        checks = CounterMetricFamily("etcd_server_healthchecks", about, labels=["type", "name", "status"])
+        for labels, count in self._check_results.items():
+            checks.add_metric(labels, count)
+        yield checks
 
 
 async def _failures(checks: Mapping[str, Check]) -> dict[str, str]:

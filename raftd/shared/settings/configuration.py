@@ -219,6 +219,15 @@ class Configuration:
         default=(),
     )
 
+    max_concurrent_streams: int = option(
+        "max-concurrent-streams",
+        integer(0, 2**32 - 1),
+        "Calls that one gRPC client connection may have open, and all JSON clients together; further ones "
+        "wait. A proxy with its own certificate is exempt. 0: only the server's own limits apply.",
+        "NUMBER",
+        default=0,
+    )
+
     def check(self) -> None:
         """Raise `ConfigurationError` when options contradict each other."""
 

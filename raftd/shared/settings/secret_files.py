@@ -2,6 +2,7 @@
 
 import os
 import stat
+from pathlib import Path
 
 
 def mode_if_exposed(file: int) -> str:
@@ -16,3 +17,10 @@ def mode_if_exposed(file: int) -> str:
     mode = stat.S_IMODE(status.st_mode)
     is_open = mode & (0o037 if status.st_uid == 0 else 0o077)
     return f"{mode:04o}" if is_open and not os.fstatvfs(file).f_flag & os.ST_RDONLY else ""
+
+
+def is_in_private_directory(path: Path) -> bool:
+    """True if only this user and root can reach a file, whatever its own mode. Raises OSError."""
+    directory = path.resolve().parent.stat()
+    is_closed = directory.st_uid in (os.geteuid(), 0) and not directory.st_mode & 0o077
+    return is_closed and path.stat().st_nlink == 1

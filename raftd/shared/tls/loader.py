@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from raftd.shared.settings.configuration import ConfigurationError
-from raftd.shared.settings.secret_files import mode_if_exposed
+from raftd.shared.settings.secret_files import is_in_private_directory, mode_if_exposed
 from raftd.shared.tls.credentials import TlsCredentials
 from raftd.shared.tls.identity import Identity, NoIdentity
 from raftd.shared.tls.options import CertificateFiles
@@ -86,7 +86,7 @@ def load(
     files: CertificateFiles, usages: Iterable[Usage], now: datetime, *, needs_identity: bool = True
 ) -> Material:
     """Load and validate the files. Raises CertificateRefused."""
-    key = _read_key(files.key)
+    key = _read_key(files.key, trusts_directory=not needs_identity and _is_ordinary(files.certificate))
     chain = _read(files.certificate)
     certificate = _certificates(files.certificate, chain)[0]
     _check_match(files.certificate, files.key, certificate, key)
@@ -181,15 +181,26 @@ def _read_authorities(path: Path | None) -> tuple[bytes | None, list[x509.Certif
     return pem, _certificates(path, pem)
 
 
-def _read_key(path: Path) -> bytes:
-    """Read a private key, refusing one that anyone but its owner can read. If we cannot read it at all,
-    systemd may have provided a copy."""
+def _is_ordinary(path: Path) -> bool:
+    """True if the file holds a certificate without a raftd identity."""
+    try:
+        identity_of(parse_certificate(path.read_bytes()))
+    except (OSError, ValueError) as error:
+        return isinstance(error, NoIdentity)
+    return False
+
+
+def _read_key(path: Path, *, trusts_directory: bool = False) -> bytes:
+    """Read a private key, refusing one that anyone but its owner can read. With `trusts_directory`, a private
+    directory is enough, as many installations of etcd have. If we cannot read the key at all, systemd may
+    have provided a copy."""
     try:
         with path.open("rb") as file:
             owner = os.fstat(file.fileno()).st_uid
             if owner not in (os.geteuid(), 0):
                 raise CertificateRefused(f"key file {path} belongs to user {owner}, not to us; chown it")
-            if mode := mode_if_exposed(file.fileno()):
+            mode = mode_if_exposed(file.fileno())
+            if mode and not (trusts_directory and is_in_private_directory(path)):
                 raise CertificateRefused(
                     f"key file {path} is accessible to others (mode {mode}); chmod 600 it, or take a "
                     "new key if others had access"

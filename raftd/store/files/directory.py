@@ -15,6 +15,7 @@ from typing import Final
 
 from raftd.shared.log import get_logger
 from raftd.store.errors import StoreRefused
+from raftd.store.files.etcd_directory import ETCD_DIRECTORY, IMPORTED_DIRECTORY, is_fresh_restore
 
 log = get_logger()
 
@@ -50,8 +51,8 @@ _OWN_FILES = (
         for suffix in (READERS_SUFFIX, SIZE_SUFFIX)
     ),
 )
-_IGNORED = ("lost+found",)
-"""Entries that the root of an empty file system contains."""
+_IGNORED = ("lost+found", ETCD_DIRECTORY, IMPORTED_DIRECTORY)
+"""Entries that the root of an empty file system contains, and those of a restore by etcd's tools."""
 
 _PRIVATE = 0o077
 
@@ -146,9 +147,6 @@ def sync_directory(directory: Path) -> None:
         os.close(descriptor)
 
 
-_ETCD_DIRECTORY = "member"
-
-
 def _check_directory(directory: Path) -> None:
     found = directory.lstat()
     if not stat.S_ISDIR(found.st_mode):
@@ -159,7 +157,7 @@ def _check_directory(directory: Path) -> None:
         _check_owner(directory, found)
     names = os.listdir(directory)
     foreign = sorted(set(names) - {*_OWN_FILES, *_IGNORED})
-    if _ETCD_DIRECTORY in names:
+    if ETCD_DIRECTORY in names and not is_fresh_restore(directory / ETCD_DIRECTORY):
         raise StoreRefused(
             f"data directory {directory} holds the data of an etcd: name an empty directory, "
             "and import the data with --restore and a file from `etcdctl snapshot save`"

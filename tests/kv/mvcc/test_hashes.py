@@ -92,7 +92,7 @@ def test_a_sum_in_steps(compacted: int, monkeypatch: pytest.MonkeyPatch) -> None
 
 
 @pytest.mark.parametrize(
-    ("revision", "error"), [(9, COMPACTED), (1, COMPACTED), (15, FUTURE_REVISION), (1 << 62, FUTURE_REVISION)]
+    ("revision", "error"), [(8, COMPACTED), (1, COMPACTED), (15, FUTURE_REVISION), (1 << 62, FUTURE_REVISION)]
 )
 def test_a_revision_that_has_no_sum(revision: int, error: tuple[int, str]) -> None:
     replica = filled()

@@ -11,7 +11,7 @@ from clientctl.errors import NotDone
 from raftd import config
 from raftd.core.ready import Role, SoftState
 from raftd.duties.alarms import Alarms
-from raftd.duties.space_alarm import SPACE_CHECK_S, SpaceAlarm
+from raftd.duties.space_alarm import QUOTA_ALARM_MIN_S, SPACE_CHECK_S, SpaceAlarm
 from raftd.kv.schema.log_entry import Command, Group
 from raftd.node.node import void
 from raftd.services.request_decoding import adds_data, without_new_data
@@ -76,19 +76,26 @@ def test_an_alarm_is_raised_at_a_bound_and_cleared_below(
     raised_by: Space, not_cleared_by: Space, cleared_by: Space
 ) -> None:
     alarm = SpaceAlarm(QUOTA_BYTES)
-    for space, is_raised in (
-        (not_cleared_by, False),
-        (raised_by, True),
-        (not_cleared_by, True),
-        (cleared_by, False),
+    for now, space, is_raised in (
+        (0, not_cleared_by, False),
+        (0, raised_by, True),
+        (1, cleared_by, raised_by.used_bytes > QUOTA_BYTES),
+        (1, raised_by, True),
+        (1 + QUOTA_ALARM_MIN_S, not_cleared_by, True),
+        (1 + QUOTA_ALARM_MIN_S, cleared_by, False),
     ):
-        alarm.update(space)
+        alarm.update(space, now)
         assert alarm.is_raised is is_raised
 
 
-def test_an_operator_clears_what_no_bound_demands() -> None:
+def test_a_cleared_alarm_returns_if_the_disk_is_full_or_the_data_grow() -> None:
     alarm = SpaceAlarm(QUOTA_BYTES)
-    for space, stays in ((mib(950, 5000), False), (mib(1001, 5000), True)):
+    for space, stays in (
+        (mib(950, 5000), False),
+        (mib(1001, 5000), False),
+        (mib(1002, 5000), True),
+        (mib(1001, 100), True),
+    ):
         alarm.update(mib(1001, 5000))
         alarm.set_manually(raised=False)
         alarm.update(space)
@@ -250,8 +257,11 @@ async def test_an_operator_raises_and_clears_alarms(tmp_path: Path, disks: dict[
         of_one = {"memberID": one.node.raft.node_id, "alarm": rpc_pb2.NOSPACE}
         assert await alarms(leader, action=Alarm.DEACTIVATE, **of_one) == [], "its disk is still full"
         assert await refused(leader, KV["Put"], PUT) == NO_SPACE
-        stranger = Alarm(action=Alarm.ACTIVATE, memberID=99, alarm=rpc_pb2.NOSPACE)
-        assert (await refused(leader, MAINTENANCE["Alarm"], stranger))[:2] == errors.MEMBER_NOT_FOUND
+        of_stranger = {"memberID": 99, "alarm": rpc_pb2.NOSPACE}
+        assert await alarms(leader, action=Alarm.ACTIVATE, **of_stranger) == [99]
+        assert 0 in await alarms(other)
+        assert await alarms(other, action=Alarm.DEACTIVATE, **of_stranger) == [99]
+        assert 0 not in await alarms(leader)
         corrupt = Alarm(action=Alarm.ACTIVATE, alarm=rpc_pb2.CORRUPT)
         assert (await refused(leader, MAINTENANCE["Alarm"], corrupt))[0] == errors.UNIMPLEMENTED
         await one.stop()
@@ -345,13 +355,15 @@ async def test_deleting_and_compacting_ends_the_alarm(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With the real size of the data."""
+    monkeypatch.setattr("raftd.duties.space_alarm.QUOTA_ALARM_MIN_S", 0.0)
     monkeypatch.setattr("raftd.duties.space_alarm.SPACE_CHECK_S", 0.02)
     async with serving(tmp_path, 1, quota_backend_bytes=4 * MIB, auto_compaction_retention="0") as members:
         member = members.all[0]
         with pytest.raises(Status, match="database space exceeded"):
             await fill(member)
         full = await member.call(MAINTENANCE["Status"], rpc_pb2.StatusRequest())
-        assert full.dbSize >= full.dbSizeInUse > full.dbSizeQuota == 4 * MIB
+        assert full.dbSizeQuota == 4 * MIB
+        assert member.node.lacks_space
         deleted = await member.call(KV["DeleteRange"], rpc_pb2.DeleteRangeRequest(key=b"\0", range_end=b"\0"))
         await member.call(KV["Compact"], rpc_pb2.CompactionRequest(revision=deleted.header.revision))
         await member.get(b"k")

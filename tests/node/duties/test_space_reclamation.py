@@ -42,6 +42,14 @@ def test_when_history_must_go(space: Space, quota: int, least: int, needs: bool)
     assert alarm.needs_compaction(space, least * MIB) is needs
 
 
+def test_no_more_history_goes_once_there_is_space_although_the_alarm_lasts() -> None:
+    alarm = SpaceAlarm(1000 * MIB)
+    for space in (mib(1001, 50_000), mib(500, 50_000)):
+        alarm.update(space)
+    assert alarm.is_raised
+    assert not alarm.needs_compaction(space, 500 * MIB)
+
+
 def test_only_a_file_of_mostly_free_pages_is_fragmented() -> None:
     assert is_fragmented(mib(100, 9000, size=201))
     assert not is_fragmented(mib(100, 9000, size=199))
@@ -95,14 +103,14 @@ def test_writes_are_stalled_only_briefly_and_only_if_compaction_may_help():
 async def test_only_an_explicit_retention_lets_history_stop_writes(tmp_path: Path, retention: str) -> None:
     async with serving(tmp_path, 1, auto_compaction_retention=retention, **QUOTA) as members:
         (member,) = members.all
-        for _ in range(5):
-            await member.put(b"key", bytes(MIB))
-        await member.flush_tables()
+        for _ in range(3):
+            await member.put(b"key", bytes(MIB * 5 // 4))
         if retention is None:
-            await until(lambda: member.node.tables.compacted_revision > 0 and not member.node.lacks_space)
-            await member.put(b"key", b"value")
+            await member.put(b"key", bytes(MIB))
+            assert member.node.tables.compacted_revision > 0
             return
-        await until(lambda: member.node.lacks_space)
+        with pytest.raises(Status, match=errors.NO_SPACE.text):
+            await member.put(b"key", bytes(MIB))
         await member.server._reclamation.answer(ReclaimRequest(compact=True, compacted_revision=-1))
         assert member.node.tables.compacted_revision == -1
         with pytest.raises(Status, match=errors.NO_SPACE.text):

@@ -8,12 +8,15 @@ import trio
 
 from clientctl import Client
 from raftd.lifecycle import startup
+from raftd.shared.pb import rpc_pb2
 from raftd.shared.process.ports import PortGuard
+from raftd.shared.transport.client.channel import connect
+from tests.cluster.test_etcd_clients import WATCH
 from tests.node.lifecycle.test_options import configured
-from tests.node.serving import BOUND_S, Process
+from tests.node.serving import BOUND_S, KV, Process
 from tests.shared.certificates import CALLING, SERVING
 from tests.shared.etcd_certificates import TOOLS, EtcdAuthority
-from tests.shared.http import get
+from tests.shared.http import ask, get, open_stream
 
 
 @pytest.fixture
@@ -67,3 +70,42 @@ async def test_only_https_metrics_need_a_client_certificate(tmp_path, addresses)
             await get(secure, "/metrics", tls=tls)
         tls.load_cert_chain(certificate, key)
         assert "etcd_server_has_leader" in (await get(secure, "/metrics", tls=tls)).text
+
+
+async def test_http_may_have_an_address_of_its_own(tmp_path, addresses):
+    clients, http, _ = addresses
+    async with lone_node(
+        tmp_path, f"--listen-client-urls=http://{clients}", f"--listen-client-http-urls=http://{http}"
+    ):
+        listed = await get(http, "/v3/cluster/member/list", method="POST", body=b"{}")
+        assert (clients in listed.text, http in listed.text) == (True, False)
+
+
+async def test_calls_beyond_max_concurrent_streams_wait(tmp_path, addresses):
+    address, answered = addresses[0], []
+
+    async def by_grpc():
+        answered.append(await channel.unary(KV["Range"], rpc_pb2.RangeRequest(key=b"k"), timeout=BOUND_S))
+
+    async def by_json():
+        answered.append(await get(address, "/v3/kv/range", method="POST", body=b'{"key":"aw=="}'))
+
+    async with (
+        lone_node(tmp_path, f"--listen-client-urls=http://{address}", "--max-concurrent-streams=1"),
+        connect(address) as channel,
+        trio.open_nursery() as nursery,
+    ):
+        async with channel.stream(WATCH) as watch, await open_stream(address, None) as http:
+            await watch.send(rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(key=b"k")))
+            await watch.receive_all()
+            create = b'{"create_request":{"key":"aw=="}}'
+            await ask(
+                http, address, "/v3/watch", method="POST", body=create, enough=lambda text: "created" in text
+            )
+            nursery.start_soon(by_grpc)
+            nursery.start_soon(by_json)
+            async with Client([address], timeout=BOUND_S) as other:  # its connection has a limit of its own
+                await other.status(address)
+            assert (await get(address, "/health")).status == 200
+            assert not answered
+    assert len(answered) == 2

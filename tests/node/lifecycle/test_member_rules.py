@@ -160,3 +160,18 @@ def test_an_expected_name_is_replicated_until_the_member_joins() -> None:
     join = MemberChange(action=MemberChange.JOIN, peer_urls=urls, name="other", directory_id=9)
     joined, _ = changed(added, join, situation)
     assert (joined.members[1].name, joined.members[1].expected_name) == ("other", "")
+
+
+@pytest.mark.parametrize(
+    ("voters", "reachable", "is_added"),
+    [(1, 1, True), (3, 3, True), (3, 2, False), (4, 3, True), (5, 4, True), (5, 3, False)],
+)
+def test_a_learner_is_added_only_if_the_quorum_would_not_need_it(voters, reachable, is_added) -> None:
+    cluster = ClusterIdentity(1, tuple(member(number) for number in range(1, voters + 1)))
+    situation = Situation(range(1, reachable + 1), (), NEW_ID)
+    urls = ["http://10.0.0.9:2380"]
+    assert change("ADD", cluster, situation, peer_urls=urls).member(NEW_ID), "it may replace a dead member"
+    if is_added:
+        assert change("ADD", cluster, situation, peer_urls=urls, is_learner=True).member(NEW_ID)
+    else:
+        assert refusal("ADD", cluster, situation, peer_urls=urls, is_learner=True) == errors.UNHEALTHY

@@ -100,6 +100,33 @@ async def test_a_new_member_need_not_know_the_token_with_which_the_cluster_was_f
         await join(members, second)
 
 
+async def test_a_new_member_has_the_address_that_was_added(tmp_path: Path) -> None:
+    """As in etcd. It replaces nobody then, because its name may be the mistyped flag."""
+    async with growing(tmp_path, 2) as members:
+        second = members.all[1]
+        added = second.configuration.peer_urls
+        second.configuration = replace(
+            second.configuration, initial_advertise_peer_urls=("http://127.0.0.1:1",)
+        )
+        second.configuration.check()
+        await join(members, second)
+        assert second.server.membership.cluster.member(second.node.raft.node_id).peer_urls == added
+        assert second.server._config.auto_replace_after_s == 0
+
+
+async def test_members_may_use_unix_sockets(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    async with growing(tmp_path, 2) as members:
+        first, second = members.all
+        listed = (*first.configuration.initial_cluster, ("n2", "unix://n2:1"))
+        second.configuration = replace(
+            second.configuration, listen_peer_urls=("unix://n2:1",), initial_cluster=listed
+        )
+        second.configuration.check()
+        await join(members, second)
+        await second.put(b"key", b"value")
+
+
 async def test_a_learner_stays_one_until_it_is_promoted(tmp_path: Path) -> None:
     async with growing(tmp_path, 2) as members:
         first, second = members.all

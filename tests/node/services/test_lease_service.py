@@ -4,13 +4,15 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import trio
 
 from raftd.kv.limits import LIMITS
 from raftd.shared import errors
 from raftd.shared.errors import Status
 from raftd.shared.pb import rpc_pb2, session_pb2
 from raftd.shared.session.messages import Batch, Command, Kind, Result, encode_request
-from tests.node.serving import Member, Members, serving
+from raftd.shared.transport.client.channel import connect
+from tests.node.serving import BOUND_S, Member, Members, proxy_of, serving
 from tests.support.session_messages import answered
 
 LEASE = rpc_pb2.DESCRIPTOR.services_by_name["Lease"].methods_by_name
@@ -176,3 +178,40 @@ async def test_compaction_and_hashes(tmp_path: Path) -> None:
                 await member.call(MAINTENANCE[method], request)
             with pytest.raises(Status, match="required revision has been compacted"):
                 await member.call(MAINTENANCE["HashKV"], rpc_pb2.HashKVRequest(revision=4))
+
+
+async def test_leases_are_listed_by_expiry(tmp_path: Path) -> None:
+    async with serving(tmp_path, 3) as members, proxy_of(members) as proxy, connect(proxy) as channel:
+        for lease, ttl_s in ((1, 300), (9, 100), (5, 100), (7, 100), (3, 200)):
+            await grant(members.all[0], ttl_s, lease)
+        for server in (*(member.channel for member in members.all), channel):
+            listed = await server.unary(LEASE["LeaseLeases"], rpc_pb2.LeaseLeasesRequest(), timeout=BOUND_S)
+            assert [lease.ID for lease in listed.leases] == [9, 5, 7, 3, 1]
+
+
+async def test_keepalives_that_require_a_leader_end_without_one(tmp_path: Path) -> None:
+    """Whether the stream is idle or a renewal waits, at a node and at a proxy."""
+
+    async def ends(server: Any, renews: bool, *, task_status: Any) -> None:
+        async with server.stream(LEASE["LeaseKeepAlive"], metadata={"hasleader": "true"}) as stream:
+            await stream.send(rpc_pb2.LeaseKeepAliveRequest(ID=1))
+            await stream.receive_all()
+            task_status.started()
+            await is_alone.wait()
+            if renews:
+                await stream.send(rpc_pb2.LeaseKeepAliveRequest(ID=1))
+            with pytest.raises(Status, match=errors.NO_LEADER.text):
+                await stream.receive_all()
+
+    is_alone = trio.Event()
+    async with serving(tmp_path, 2) as members, proxy_of(members) as proxy, connect(proxy) as channel:
+        leader, (follower,) = await members.leader(), await members.followers()
+        await grant(leader, 600, 1)
+        leader.server._writes._timeout_s = 10 * BOUND_S  # a renewal's own timeout must not be what ends it
+        with trio.fail_after(BOUND_S):
+            async with trio.open_nursery() as nursery:
+                for server in (leader.channel, channel):
+                    for renews in (False, True):
+                        await nursery.start(ends, server, renews)
+                await follower.stop()
+                is_alone.set()

@@ -66,6 +66,8 @@ async def test_checks_are_answered_as_by_etcd() -> None:
         assert answer.status == 503
         text = "[+]one ok\n[-]two failed: a reason\n[-]three failed: etcdserver: no leader\n"
         assert answer.text == text
+        assert (await get(address, "/readyz?exclude=two")).status == 503
+        assert (await get(address, "/readyz?exclude=two&exclude=three&exclude=unknown")).status == 200
         assert (await get(address, "/readyz/one")).status == 200
         assert (await get(address, "/readyz/two")).status == 503
         assert (await get(address, "/readyz/four")).status == 404

@@ -16,11 +16,15 @@ FIRST_PINGS: Final = 8
 """The first measurement takes this many pings, with a shorter pause."""
 
 
-async def measure_round_trips(ping: Callable[[], Awaitable[None]], measured: Callable[[float], None]) -> None:
+async def measure_round_trips(
+    ping: Callable[[], Awaitable[None]],
+    measured: Callable[[float], None],
+    sampled: Callable[[float], None] | None = None,
+) -> None:
     """Report the round trip in seconds after each ping, until one fails or this is cancelled.
 
     The value is the minimum of the recent samples, because a busy process at either end only ever adds to
-    them. So it falls at once, but takes minutes to rise.
+    them. So it falls at once, but takes minutes to rise. `sampled` gets each sample itself.
     """
     samples: deque[float] = deque(maxlen=PINGS_KEPT)
     with suppress(Status):  # the connection's other users notice it too
@@ -28,6 +32,8 @@ async def measure_round_trips(ping: Callable[[], Awaitable[None]], measured: Cal
             sent_at = trio.current_time()
             await ping()
             samples.append(trio.current_time() - sent_at)
+            if sampled is not None:
+                sampled(samples[-1])
             if len(samples) >= FIRST_PINGS:
                 measured(min(samples))
             await trio.sleep(INTERVAL_S if len(samples) >= FIRST_PINGS else POLL_S)

@@ -44,6 +44,13 @@ class Traffic:
         self._calls: dict[str, tuple[Method, MethodCalls]] = {}
         self._open: set[Counted] = set()
         self._received_bytes = self._sent_bytes = 0
+        self.unary_versions: dict[str, int] = {}
+        """The calls started by clients that report an API version, by that version."""
+        self.stream_versions: dict[str, int] = {}
+
+    def count_version(self, method: Method, version: str) -> None:
+        counts = self.stream_versions if method.is_stream else self.unary_versions
+        counts[version] = counts.get(version, 0) + 1
 
     def calls_of(self, method: Method) -> MethodCalls:
         _, calls = self._calls.setdefault(method.path, (method, MethodCalls()))

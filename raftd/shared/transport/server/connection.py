@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from raftd.shared import budgets
-from raftd.shared.budgets import OPERATIONS
 from raftd.shared.errors import CANCELLED, INTERNAL, OK, UNAVAILABLE, UNIMPLEMENTED, UNKNOWN_OUTCOME, Status
 from raftd.shared.http2 import grpc
 from raftd.shared.http2.chunks import Serialized
@@ -69,7 +68,9 @@ class ServedConnection:
         self.identity = server.identity_in(certificate)
         self._account = server.admission.open(self)
         self._http2 = ServerConnection(
-            server.receive_bytes, 2 * OPERATIONS, has_pages=server.application is not None
+            server.receive_bytes,
+            server.streams_max_for(self.identity),
+            has_pages=server.application is not None,
         )
         self._http2.held_bytes_max = min(self._http2.held_bytes_max, budgets.BUFFER_BYTES)
         self._socket = connected
@@ -230,6 +231,8 @@ class ServedConnection:
             self._end(stream, Status(UNIMPLEMENTED, f"Method not found: {request.path}"))
             return
         route.calls.started += 1
+        if request.api_version:
+            server.traffic.count_version(route.method, request.api_version)
         call = ServedCall(self, route, stream, request.metadata)
         try:
             if server.guard is not None:

@@ -19,7 +19,7 @@ from raftd.shared.http2.frames import PREFACE
 from raftd.shared.limits import SHUTDOWN_STEP_S, SLOW_INTERVAL_S
 from raftd.shared.tls.contexts import server_context
 from raftd.shared.tls.handshake_errors import explained
-from raftd.shared.tls.identity import Identity
+from raftd.shared.tls.identity import Identity, Role
 from raftd.shared.tls.limits import CERTIFICATES_POLL_S
 from raftd.shared.transport import options
 from raftd.shared.transport.admission import Admission
@@ -40,6 +40,8 @@ if TYPE_CHECKING:  # it imports the certificate library, which a plaintext clien
 
 TLS_RECORD: Final = b"\x16\x03"
 """The first bytes of a client that speaks TLS."""
+STREAMS_MAX: Final = 2 * budgets.OPERATIONS
+"""The most calls that one connection may have open."""
 
 
 async def serve(
@@ -52,6 +54,7 @@ async def serve(
     log_failure: LogFailure = log_unexpected,
     admission: Admission | None = None,
     receive_bytes: int = options.RECEIVE_BYTES,
+    streams_max: int = 0,
     traffic: Traffic | None = None,
     priority: Priority = Priority.CLIENTS,
     task_status: trio.TaskStatus[list[int]] = trio.TASK_STATUS_IGNORED,
@@ -64,8 +67,8 @@ async def serve(
     `log_failure`, which logs it by default. `application` serves plain HTTP on the same ports. `guard`
     provides TLS, if it has certificates, and access control; without one, all calls are served. `admission`
     decides when each call runs, by default at once. `traffic` counts calls and bytes.
-    Messages are limited to `receive_bytes`, and connections by `priority`. Raises `AddressInUse` or
-    `CannotListen`.
+    Messages are limited to `receive_bytes`, connections by `priority`, and the calls of each by
+    `streams_max`, unless that is 0. Raises `AddressInUse` or `CannotListen`.
     """
     admission = admission or Admission()
     listeners: list[Listener] = []
@@ -77,7 +80,14 @@ async def serve(
             listeners += opened
             ports[number] = opened[0].port
         server = GrpcServer(
-            services, application, guard, log_failure, receive_bytes, traffic or Traffic(), admission
+            services,
+            application,
+            guard,
+            log_failure,
+            receive_bytes,
+            traffic or Traffic(),
+            admission,
+            streams_max,
         )
         async with trio.open_nursery() as server.tasks:
             try:
@@ -108,7 +118,9 @@ class GrpcServer:
         receive_bytes: int,
         traffic: Traffic,
         admission: Admission,
+        streams_max: int,
     ) -> None:
+        self._streams_max = streams_max
         self.admission = admission
         self._numbers = itertools.count(1)
         self.traffic = traffic
@@ -227,6 +239,11 @@ class GrpcServer:
 
     def identity_in(self, certificate: bytes) -> Identity | None:
         return None if self.guard is None else self.guard.identity_in(certificate)
+
+    def streams_max_for(self, identity: Identity | None) -> int:
+        """Return how many calls one connection may have open. A proxy's carries those of many clients."""
+        is_exempt = not self._streams_max or (identity is not None and identity.role is Role.PROXY)
+        return STREAMS_MAX if is_exempt else min(self._streams_max, STREAMS_MAX)
 
     def _why_not(self, certificate: bytes) -> str:
         """Return why this certificate is no longer allowed although TLS accepts it; empty if it is
