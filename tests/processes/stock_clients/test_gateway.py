@@ -111,7 +111,7 @@ async def test_curl_at_the_client_ports(tmp_path: Path, tls: bool) -> None:
             assert (kv["key"], kv["value"]) == (b64(name), b64("1"))
             assert json.loads(await ask("/health")) == {"health": "true", "reason": ""}
             assert "etcdserver" in json.loads(await ask("/version"))
-            assert "has_leader 1.0" in await ask("/metrics")
+            assert "has_leader 1" in await ask("/metrics")
 
 
 async def test_etcd3gw(cluster: LocalCluster, tmp_path: Path) -> None:
