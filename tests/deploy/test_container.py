@@ -1,4 +1,4 @@
-"""The container files use only options that the programs know. No image is built: that needs a registry."""
+"""The container files use only options that the programs know. `make test-pods` builds and runs the image."""
 
 import re
 from pathlib import Path
@@ -30,7 +30,8 @@ def test_variables_are_known(program, kind):
     with pytest.raises(Answered) as answer:
         load(kind, program, "0", "", ["--help"], {})
     prefix = f"{program.upper()}_"
-    given = {name for it in SERVICES.values() for name in it.get("environment", {})} | set(OF_IMAGE)
+    given = {name for it in SERVICES.values() for name in it.get("environment", {})}
+    given |= {name.replace("_DEFAULT_", "_") for name in OF_IMAGE}
     assert {name for name in given if name.startswith(prefix)} <= set(
         re.findall(rf"{prefix}\w+", str(answer.value))
     )
@@ -48,6 +49,28 @@ def test_the_nodes_form_one_cluster():
         assert f"{name}:/var/lib/raftd" in SERVICES[name]["volumes"]
 
 
+@pytest.mark.parametrize("way", ["flag", "RAFTD", "ETCD", "node.toml", "etcd.yaml"])
+def test_the_images_settings_are_only_defaults(way, tmp_path):
+    given = {
+        "data-dir": "/volume",
+        "auto-compaction-retention": "1h",
+        "listen-metrics-urls": "http://127.0.0.1:9",
+    }
+    arguments, environment = [], dict(OF_IMAGE)
+    if way == "flag":
+        arguments = [f"--{flag}={value}" for flag, value in given.items()]
+    elif way.isupper():
+        environment |= {f"{way}_{flag.upper().replace('-', '_')}": value for flag, value in given.items()}
+    else:
+        separator = " =" if way.endswith("toml") else ":"
+        (tmp_path / way).write_text("".join(f'{flag}{separator} "{it}"\n' for flag, it in given.items()))
+        environment["ETCD_CONFIG_FILE"] = str(tmp_path / way)
+    node = load(NodeConfiguration, "raftd", "0", "", arguments, environment)
+    assert [str(node.data_dir), node.auto_compaction_retention, *node.listen_metrics_urls] == [
+        *given.values()
+    ]
+
+
 def test_the_proxy_knows_them():
     environment = {**OF_IMAGE, **SERVICES["proxy"]["environment"]}
     proxy = load(ProxyConfiguration, "proxyd", "0", "", [], environment)
@@ -56,4 +79,4 @@ def test_the_proxy_knows_them():
 
 def test_the_health_check_asks_where_both_programs_answer():
     (asked,) = re.findall(r"'(http://[^/]+)/livez'", IMAGE)
-    assert {OF_IMAGE["RAFTD_LISTEN_METRICS_URLS"], OF_IMAGE["PROXYD_LISTEN_METRICS_URLS"]} == {asked}
+    assert {OF_IMAGE[f"{it}_DEFAULT_LISTEN_METRICS_URLS"] for it in ("RAFTD", "PROXYD")} == {asked}

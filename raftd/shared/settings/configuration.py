@@ -269,6 +269,7 @@ def load(
     else:
         others = [*foreign.renamed, *foreign.without_effect, *foreign.refused]
         _add_from_environment(given, foreign.prefix, (*fields, *others), foreign, environ)
+    _add_from_environment(given, f"{program}_default", fields.keys() - file_option.keys(), foreign, environ)
     for flag, it in fields.items():
         if flag not in given and _is_required(it):
             alternatives = f"set {_variable(program, flag)}, or {flag} in the --config-file"
@@ -480,6 +481,7 @@ def _help(program: str, about: str, fields: _Fields) -> str:
         "Each flag may also be an environment variable, or a key (without dashes) in the TOML file."
     )
     precedence = (
-        "A flag takes precedence over a variable, a variable over the file, the file over the default."
+        "A flag takes precedence over a variable, a variable over the file, the file over the default. "
+        f"A variable such as {_variable(program, 'default-log-level')} changes only the default."
     )
     return "\n".join([*lines, *textwrap.wrap(f"{alternatives} {precedence}", HELP_WIDTH)])
