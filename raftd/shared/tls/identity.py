@@ -1,4 +1,4 @@
-"""The identity in a certificate: a URI among its subject alternative names.
+"""The identity in a certificate: a URI among its subject alternative names, or else its common name.
 
     raftd://CLUSTER/ROLE/NAME
 

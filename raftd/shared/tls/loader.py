@@ -6,6 +6,7 @@ Any problem raises `CertificateRefused`, with one line that names the file and s
 
 import os
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from enum import StrEnum
@@ -20,7 +21,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from raftd.shared.settings.configuration import ConfigurationError
 from raftd.shared.settings.secret_files import is_in_private_directory, mode_if_exposed
 from raftd.shared.tls.credentials import TlsCredentials
-from raftd.shared.tls.identity import Identity, NoIdentity
+from raftd.shared.tls.identity import SCHEME, Identity, NoIdentity
 from raftd.shared.tls.options import CertificateFiles
 
 
@@ -129,11 +130,12 @@ def load_caller(authorities: Path | None, certificate: Path | None, key: Path | 
 
 def identity_of(certificate: x509.Certificate) -> Identity:
     """Return a certificate's identity. Raises NoIdentity, or ValueError if it is malformed."""
-    try:
+    with suppress(x509.ExtensionNotFound, NoIdentity):
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    except x509.ExtensionNotFound:
-        return Identity.of(())
-    return Identity.of(names.get_values_for_type(x509.UniformResourceIdentifier))
+        return Identity.of(names.get_values_for_type(x509.UniformResourceIdentifier))
+    # Some issuers, such as Helm, cannot write URIs.
+    name = common_name_of(certificate)
+    return Identity.of([name] if name.startswith(f"{SCHEME}://") else [])
 
 
 def common_name_of(certificate: x509.Certificate) -> str:

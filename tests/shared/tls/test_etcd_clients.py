@@ -99,6 +99,16 @@ def test_a_server_with_an_identity_wants_one_of_its_clients(made: EtcdAuthority)
         certificates(made, uri="raftd://t/node/n1", asks=False)
 
 
+def test_the_common_name_is_the_identity_of_a_certificate_without_one(made):
+    port, claim = guard(certificates(made)), "raftd://t/proxy/p1"
+    assert port.admit(PUT, shown(made, claim), tuple(forwarded(ALICE).items())) == ALICE
+    assert port.admit(PUT, shown(made, claim, "raftd://t/client/bob"), ()).role is Role.CLIENT
+    assert port.admit(PUT, shown(made, "raftd"), ()).role is Role.ETCD_CLIENT
+    for wrong in ("raftd://other/proxy/p1", "raftd://t/proxy"):
+        with pytest.raises(Status):
+            port.admit(PUT, shown(made, wrong), ())
+
+
 def test_members_need_identities(made: EtcdAuthority) -> None:
     with pytest.raises(CertificateRefused, match="it has no identity"):
         certificates(made, needs_identity=True)
