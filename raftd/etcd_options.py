@@ -44,7 +44,7 @@ ETCD: Final = Foreign(
     prefix="ETCD",
     lacks=frozenset(
         {
-            *("restore", "bump-revision", "mark-compacted", "verify-data"),
+            *("restore", "bump-revision", "mark-compacted", "verify-data", "rejoin-if-removed"),
             *("client-stream-port", "peer-stream-port"),
         }
     ),

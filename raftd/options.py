@@ -170,6 +170,13 @@ class NodeConfiguration(Configuration):
         "DURATION",
         default=30.0,
     )
+    rejoin_if_removed: bool = option(
+        "rejoin-if-removed",
+        boolean,
+        "Once the cluster has removed this member, delete its data and wait to be added again, instead of "
+        "exiting with status 3.",
+        default=False,
+    )
     force_new_cluster: bool = option(
         "force-new-cluster",
         boolean,

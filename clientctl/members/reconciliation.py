@@ -8,7 +8,7 @@ stopping the nodes is the caller's business.
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum
 from typing import Final
 
@@ -119,6 +119,17 @@ def next_step(
     return Step(Action.REMOVE, name, members[name].id)
 
 
+def next_removal(state: ClusterState, declared: Mapping[str, str]) -> Step | None:
+    """Return the next step towards a cluster in which only `declared` nodes run, or None if no other does."""
+    # A member that never started has no node to stop, and an earlier declaration may keep adding it.
+    members = [it for it in state.members if it.name or it.name_among(declared) in declared]
+    present = {it.name_among(declared): it.peer_urls[0] for it in members}
+    kept = {name: url for name, url in present.items() if name in declared}
+    if not kept:
+        raise Blocked("none of the listed nodes is a member; add one before you remove the others")
+    return None if kept == present else next_step(replace(state, members=members), kept)
+
+
 async def observe(client: Administration) -> ClusterState:
     """Return the cluster's state as its leader knows it. Raises Blocked."""
     found = await survey(client)
@@ -168,14 +179,18 @@ async def reconcile(
     *,
     timeout_s: float,
     retired: Mapping[str, str] | None = None,
+    only_remove: bool = False,
     before: Callable[[Step], Awaitable[None]] | None = None,
     after: Callable[[Step], None] | None = None,
 ) -> None:
     """Take each `next_step` until none is left. Raises Blocked if the members do not change for `timeout_s`.
 
     `before` is awaited once for each step, for example to start the node, and may raise Blocked. `after` is
-    called when the cluster has accepted a change.
+    called when the cluster has accepted a change. With `only_remove`, take each `next_removal` instead; if
+    there is nothing to remove, that needs no leader.
     """
+    if only_remove and await _has_only(client, declared):
+        return
     deadline = trio.current_time() + timeout_s
     previous: Step | None = None
     begun: set[Step] = set()
@@ -190,7 +205,8 @@ async def reconcile(
         if (members := frozenset((it.id, it.is_voter) for it in state.members)) not in seen:
             seen.add(members)
             deadline = trio.current_time() + timeout_s
-        if (step := next_step(state, declared, retired)) is None:
+        step = next_removal(state, declared) if only_remove else next_step(state, declared, retired)
+        if step is None:
             return
         reason = f"still {step}; run `clientctl doctor`"
         # A new leader has not heard from everybody yet, so a step must hold for two observations.
@@ -207,6 +223,13 @@ async def reconcile(
                     raise Blocked(reason) from None
         previous = step
         await _pause(deadline, timeout_s, reason)
+
+
+async def _has_only(client: Administration, declared: Mapping[str, str]) -> bool:
+    """True if there is no leader to ask, and the other servers know of no undeclared node."""
+    found = await survey(client)
+    names = {it.name for it in found.members if it.name}
+    return found.leader is None and bool(names) and names <= declared.keys()
 
 
 async def _take(client: Administration, endpoint: str, step: Step, declared: Mapping[str, str]) -> bool:

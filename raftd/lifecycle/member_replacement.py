@@ -3,6 +3,8 @@
 Such a member may have forgotten a vote or an acknowledged entry, so keeping its id could break a majority.
 The leader therefore removes that id permanently and, in the same change, adds a learner with the same
 address. This node becomes that learner with an empty directory, fetches all data, and is then promoted.
+
+With --rejoin-if-removed, a node also starts over once the cluster has removed its member.
 """
 
 from dataclasses import replace
@@ -16,11 +18,13 @@ from raftd.peers.joining import ask_members
 from raftd.shared.limits import REQUEST_TIMEOUT_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
+from raftd.store import Removed
 from raftd.store.salvage import member_id_of, schedule_wipe
 
 log = get_logger()
 
 EVENT = "waiting for a new place in the cluster"
+REJOINING = "this member was removed: deleting its data, and waiting to be added again"
 
 
 def has_others(configuration: NodeConfiguration) -> bool:
@@ -28,12 +32,24 @@ def has_others(configuration: NodeConfiguration) -> bool:
     return len(configuration.members) > 1 and not configuration.force_new_cluster
 
 
+def may_rejoin(configuration: NodeConfiguration) -> bool:
+    """True if this node starts over after its removal, instead of exiting."""
+    return configuration.rejoin_if_removed and has_others(configuration)
+
+
+async def started_over(configuration: NodeConfiguration, directory: Path) -> NodeConfiguration:
+    """Schedule the directory to be wiped, and return the configuration with which the node joins as a new
+    member. The store must be closed, and the cluster must have removed its member."""
+    await trio.to_thread.run_sync(schedule_wipe, directory)
+    return replace(configuration, initial_cluster_state="existing", restore=None)
+
+
 async def replaced(
     configuration: NodeConfiguration, directory: Path, dial: Dial, reason: str
 ) -> NodeConfiguration:
     """Wait until the cluster has replaced this member, and schedule the directory to be wiped. Return the
-    configuration for the next start. The store must be closed. Raises StoreRefused if this member was
-    removed."""
+    configuration for the next start. The store must be closed. Raises Removed if this member was
+    removed and may not rejoin."""
     member_id = await trio.to_thread.run_sync(member_id_of, directory)
     log.error("data are damaged: asking the cluster for a new place", reason=reason)
     request = peer_pb2.MemberChange(
@@ -44,12 +60,15 @@ async def replaced(
         cluster_token=configuration.initial_cluster_token,
     )
     others = [address_of(url) for name, url in configuration.members.items() if name != configuration.name]
-    while (reply := await ask_members(request, others, dial, EVENT)).id == member_id:
-        # A leader of an earlier release mistakes the request for a URL update.
-        log.warning(
-            EVENT, reason=f"run `clientctl member replace {configuration.name}`, or upgrade the leader"
-        )
-        await trio.sleep(REQUEST_TIMEOUT_S)
-    await trio.to_thread.run_sync(schedule_wipe, directory)
-    log.warning("this member restarts without its old data", member=f"{reply.id:x}")
-    return replace(configuration, initial_cluster_state="existing", restore=None)
+    try:
+        while (reply := await ask_members(request, others, dial, EVENT)).id == member_id:
+            # A leader of an earlier release mistakes the request for a URL update.
+            advice = f"run `clientctl member replace {configuration.name}`, or upgrade the leader"
+            log.warning(EVENT, reason=advice)
+            await trio.sleep(REQUEST_TIMEOUT_S)
+        log.warning("this member restarts without its old data", member=f"{reply.id:x}")
+    except Removed:
+        if not may_rejoin(configuration):
+            raise
+        log.warning(REJOINING)
+    return await started_over(configuration, directory)

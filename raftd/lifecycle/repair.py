@@ -21,6 +21,8 @@ class Damage:
     """Why the tables must be fetched again; empty if they need not be."""
     lost: str = ""
     """Why this member must be replaced under a new id; empty if it need not be."""
+    is_removed: bool = False
+    """The cluster has removed this member, which is to start over."""
 
     def take(self, error: Exception, store: Store) -> bool:
         """Record what the next start must do about an error. Return False if it is no damage. Raises

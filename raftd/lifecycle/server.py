@@ -80,7 +80,7 @@ from raftd.shared.usage.slow_log import milliseconds
 from raftd.snapshots.defragmenter import Defragmenter
 from raftd.snapshots.fetcher import SnapshotFetcher
 from raftd.snapshots.sender import CopySender
-from raftd.store import ClusterIdentity, Recovered, Store, StoreRefused, is_fatal_store_error
+from raftd.store import ClusterIdentity, Recovered, Removed, Store, is_fatal_store_error
 from raftd.watch.publisher import Publisher
 
 log = get_logger()
@@ -92,11 +92,11 @@ REMOVED_TEXT = (
 
 
 def _membership(store: Store, recovered: Recovered) -> Membership:
-    """Load the membership. Raises StoreRefused if this node has been removed."""
+    """Load the membership. Raises Removed if this node has been removed."""
     with store.read() as reader:
         membership = Membership(recovered.cluster, StateMachine(), reader, recovered.entries)
     if membership.cluster.member(store.identity.member_id) is None:
-        raise StoreRefused(REMOVED_TEXT)
+        raise Removed(REMOVED_TEXT)
     return membership
 
 

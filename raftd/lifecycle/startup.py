@@ -20,7 +20,7 @@ from raftd.kv import TABLES
 from raftd.kv.schema.migration import link_step, upgrade_step
 from raftd.lifecycle.first_start import check_first_start, enter_cluster, unless_stopped
 from raftd.lifecycle.force_new_cluster import allow_next_use, finish_fork, force_new_cluster
-from raftd.lifecycle.member_replacement import has_others, replaced
+from raftd.lifecycle.member_replacement import REJOINING, has_others, may_rejoin, replaced, started_over
 from raftd.lifecycle.repair import Damage, members_of, without_others
 from raftd.lifecycle.server import REMOVED_TEXT, Server
 from raftd.monitoring.endpoints import NodeMonitoring
@@ -39,7 +39,7 @@ from raftd.shared.process.daemon import EXIT_FAILURE, EXIT_OK, Daemon
 from raftd.shared.transport.server.descriptors import Priority
 from raftd.shared.transport.server.grpc_server import serve
 from raftd.shared.transport.server.listener import check_free
-from raftd.store import Damaged, DirectoryReplaced, Member, Recovered, Store, StoreRefused, verify
+from raftd.store import Damaged, DirectoryReplaced, Member, Recovered, Removed, Store, StoreRefused, verify
 from raftd.store.bulk_load import rewrite
 from raftd.store.files.pinned_directory import PinnedDirectory
 from raftd.store.limits import LOG_DISK_DIVISOR
@@ -95,7 +95,10 @@ async def _run_in(
     while status is None:
         status = await _run_once(configuration, security, daemon, damage)
         await trio.to_thread.run_sync(directory.check)
-        if status is None and damage.lost:
+        if status is None and damage.is_removed:
+            log.warning(REJOINING)
+            configuration, damage = await started_over(configuration, directory.files), Damage()
+        elif status is None and damage.lost:
             if not has_others(configuration):
                 raise without_others(damage.lost, await trio.to_thread.run_sync(members_of, directory.files))
             daemon.status("rejoining the cluster: the data is damaged")
@@ -133,7 +136,9 @@ async def _run_once(
     has_snapshot = await trio.to_thread.run_sync(is_ready, store.files)
     if has_snapshot:
         damage.reason = ""
-    restarts = has_snapshot or bool(damage.reason or damage.lost)
+    if node is not None and node.is_removed:
+        damage.is_removed = may_rejoin(configuration)
+    restarts = has_snapshot or bool(damage.reason or damage.lost or damage.is_removed)
     restarts = restarts and not daemon.shutdown_requested.is_set()
     if restarts and node is not None:
         for _ in range(int(STALL_S / 2 / POLL_S)):
@@ -142,8 +147,8 @@ async def _run_once(
             await trio.sleep(POLL_S)
     if node is None or node.has_left_store:
         await trio.to_thread.run_sync(store.close)
-        if node is not None and node.is_removed:
-            raise StoreRefused(REMOVED_TEXT)
+        if node is not None and node.is_removed and not damage.is_removed:
+            raise Removed(REMOVED_TEXT)
         return None if restarts else EXIT_OK
     if node.writer_hangs:
         log.error("the disk hangs: stopping without closing the data directory")
@@ -216,9 +221,11 @@ async def _serve_peers(
     try:
         await _serve_as_member(configuration, security, store, daemon, damage, servers)
     except Exception as error:
-        if not await trio.to_thread.run_sync(damage.take, error, store):
+        if may_rejoin(configuration) and ExceptionGroup("", [error]).split(Removed)[1] is None:
+            damage.is_removed = True
+        elif not await trio.to_thread.run_sync(damage.take, error, store):
             raise
-        if damage.reason and not damage.lost:
+        elif damage.reason and not damage.lost:
             log.error("a table is damaged: getting all data from the other members", reason=damage.reason)
     return servers[0].node if servers else None
 

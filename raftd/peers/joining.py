@@ -13,7 +13,7 @@ from raftd.shared.limits import INTERVAL_S, REQUEST_TIMEOUT_S
 from raftd.shared.log import get_logger
 from raftd.shared.pb import peer_pb2
 from raftd.shared.tls.handshake_errors import is_refusal
-from raftd.store import Member, StoreRefused
+from raftd.store import Member, Removed
 
 log = get_logger()
 
@@ -26,7 +26,7 @@ async def ask_to_join(
     me: Member, token: str, addresses: Collection[str], dial: Dial, replace_after_s: float = 0.0
 ) -> peer_pb2.MemberChangeReply:
     """Ask the members at these addresses in turn until one admits this node: as a member that was added, or
-    in place of the member of its name, once that has been silent for `replace_after_s`. Raises StoreRefused
+    in place of the member of its name, once that has been silent for `replace_after_s`. Raises Removed
     if it was removed."""
     request = peer_pb2.MemberChange(
         action=peer_pb2.MemberChange.JOIN,
@@ -44,7 +44,7 @@ async def ask_members(
     request: peer_pb2.MemberChange, addresses: Collection[str], dial: Dial, event: str
 ) -> peer_pb2.MemberChangeReply:
     """Retry a membership change until it succeeds. Each distinct refusal, and each unreachable address, is
-    logged once as `event`. Raises StoreRefused if this node was removed."""
+    logged once as `event`. Raises Removed if this node was removed."""
     request.remaining_ms = int(REQUEST_TIMEOUT_S * 1000)
     removed = removed_text(request.directory_id or request.id)
     logged: set[str] = set()
@@ -58,7 +58,7 @@ async def ask_members(
                     return reply
             except Status as failed:
                 if failed.text == removed:
-                    raise StoreRefused(failed.text) from None
+                    raise Removed(failed.text) from None
                 # Transient errors have many different texts, so deduplicate them by address.
                 what = failed.text if failed.code in _PERMANENT_CODES or is_refusal(failed) else address
                 if what not in logged:

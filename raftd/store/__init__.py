@@ -19,7 +19,7 @@ There are two kinds of fatal error, each with a one-line message and its own exi
 (wrong owner, wrong member, newer format, `Damaged`) and `Fenced`.
 """
 
-from raftd.store.errors import CorruptRecord, Damaged, DirectoryReplaced, Fenced, StoreRefused
+from raftd.store.errors import CorruptRecord, Damaged, DirectoryReplaced, Fenced, Removed, StoreRefused
 from raftd.store.files.disk_usage import Space
 from raftd.store.files.storage_errors import FATAL_STORE_ERRORS, is_fatal_store_error
 from raftd.store.jobs import AppliedEntries, Flushed, Logged, WriteJob
@@ -47,6 +47,7 @@ __all__ = [
     "MemberRole",
     "ReadTransaction",
     "Recovered",
+    "Removed",
     "Space",
     "Store",
     "StoreRefused",

@@ -12,6 +12,10 @@ class StoreRefused(Exception):
         self.text = text
 
 
+class Removed(StoreRefused):
+    """The cluster has removed this directory's member."""
+
+
 class Damaged(StoreRefused):
     """The data is corrupt or incomplete, so this member may have forgotten a vote or an acknowledged
     entry."""

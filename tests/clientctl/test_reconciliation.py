@@ -9,7 +9,15 @@ from hypothesis import strategies as st
 
 from clientctl.client import Client
 from clientctl.members import reconciliation
-from clientctl.members.reconciliation import Action, Blocked, ClusterState, MemberState, next_step, reconcile
+from clientctl.members.reconciliation import (
+    Action,
+    Blocked,
+    ClusterState,
+    MemberState,
+    next_removal,
+    next_step,
+    reconcile,
+)
 from tests.node.lifecycle.test_members import growing
 from tests.node.serving import BOUND_S
 
@@ -48,6 +56,21 @@ def test_only_retired_members_are_removed_if_the_caller_names_them():
     assert str(next_step(state, urls("a"), urls("b"))) == "removing b"
     with pytest.raises(Blocked, match="member b is unknown"):
         next_step(state, urls("a"), {})
+
+
+@pytest.mark.parametrize(
+    ("others", "declared", "step"),
+    [
+        ([member("c", **DOWN)], "abcd", "None"),
+        ([member("c")], "abd", "removing c"),
+        ([member("c", is_voter=False)], "ab", "removing c"),
+        ([replace(member("c", is_voter=False, **DOWN), name="")], "ab", "None"),
+        ([replace(member("c", is_voter=False, **DOWN), name=""), member("d")], "ab", "removing d"),
+        ([member("c", **DOWN), member("d")], "abc", "waiting for c to catch up"),
+    ],
+)
+def test_the_next_removal(others, declared, step):
+    assert str(next_removal(ClusterState([member("a"), member("b"), *others], "a"), urls(declared))) == step
 
 
 NAMES = st.sets(st.sampled_from("abcdefg"), min_size=1)

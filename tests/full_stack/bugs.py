@@ -148,6 +148,9 @@ BUGS = {
     "two-members-replace-themselves-at-once": Bug(
         "raftd.duties", "if joining and old.role is MemberRole.VOTER:", "if False:"
     ),
+    "removed-node-keeps-its-data": Bug(
+        "raftd.lifecycle", "configuration.rejoin_if_removed and has_others(configuration)", "False"
+    ),
     "session-outlives-its-history": Bug("clientctl", "session.abandon()", "pass"),
     "watch-outlives-its-history": Bug(
         "clientctl", "if not differ(position.cluster_id, cluster_id):", "if True:"

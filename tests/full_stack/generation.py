@@ -35,10 +35,11 @@ FEATURES = {
     "priorities": 0.2,
     "lost disks": 0.25,
     "recoveries": 0.25,
+    "declared members": 0.1,
 }
 """The share of the seeds that draws each, independently of the others."""
 EVENTS = {
-    ADMINISTRATOR: ({"members"}, (1, 4)),
+    ADMINISTRATOR: ({"members", "declared members"}, (1, 4)),
     USER_ADMIN: ({"users"}, (0, 5)),
     OPERATOR: ({"alarms", "defragmentation", "backups", "health"}, (2, 4)),
     TIME: ({"jumps"}, (1, 3)),
@@ -120,15 +121,23 @@ def script_of(seed: int) -> Script:
             steps += _later(plot, random.uniform(0, length_s / 2))
     if "locks" in features and random.random() < CUT_OFF_HOLDER_SHARE:
         steps += _later(_plot(random, (beliefs.CUT_OFF_HOLDER,)), random.uniform(0, length_s / 2))
-    if any(step.who == ADMINISTRATOR and not step.words.startswith("lets") for step in steps):
-        # An administrator could remove the members that a lost disk has left as the majority.
-        steps = [step for step in steps if not LOST_DISK.search(step.words)]
+    steps = _compatible(steps)
     if scale == 1:
         steps = [step._replace(words=LONG_DURATION.sub("for 0.7 s", step.words)) for step in steps]
     switches = tuple(Setting(name, 1) for name in ("users", "priorities") if name in features)
     if "recoveries" in features:
         switches += (Setting("recoveries", random.choice(RECOVERIES)),)
     return Script(seed, _settings(random, features) + switches, tuple(sorted(steps)))
+
+
+def _compatible(steps: list[Step]) -> list[Step]:
+    """Drop the steps that conflict with the administrator's changes of members."""
+    changes = [step for step in steps if step.who == ADMINISTRATOR and not step.words.startswith("lets")]
+    manual = [step for step in changes if not step.words.startswith("declares")]
+    if len(manual) < len(changes):
+        steps = [step for step in steps if step not in manual]
+    # An administrator could remove the members that a lost disk has left as the majority.
+    return [step for step in steps if not (changes and LOST_DISK.search(step.words))]
 
 
 def _steps(random: Random, features: list[str], names: list[str], times: list[float]) -> list[Step]:

@@ -71,6 +71,16 @@ def test_members_replace_themselves_one_at_a_time() -> None:
     assert "FAILED: two members are replaced at once" in story
 
 
+@pytest.mark.slow
+def test_the_members_follow_their_declaration() -> None:
+    replay = ("--replay", STORIES / "declared_members.txt")
+    story = simulate(*replay, "--log")
+    assert story.count("administrator: adding n5") >= 2
+    assert "n5: this member was removed: deleting its data" in story
+    story = simulate(*replay, "--bug", "removed-node-keeps-its-data", status=1)
+    assert "FAILED: a server has crashed" in story
+
+
 def test_clients_and_proxies_outlive_recoveries():
     story = simulate("--replay", STORIES / "recoveries.txt")
     assert story.count("all nodes are lost") == 3

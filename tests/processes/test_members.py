@@ -134,6 +134,28 @@ async def test_from_one_to_five_and_back_to_three(machines: Machines) -> None:
         await load.check(machines.address(name))
 
 
+async def test_the_members_follow_a_declaration(machines):
+    def listed(*names):
+        return ",".join(f"{name}={machines.peer_url(name)}" for name in names)
+
+    machines.start("n1", joins=False)
+    machines.start("n2", "n1")
+    await machines.start_proxy()
+    await machines.member("apply", listed("n1", "n2"))
+    await machines.member("apply", "--only-remove", listed("n2", "n3"))
+    assert await machines.end_of("n1") == 3
+    await machines.until_voters("n2")
+    for members, status, text in (
+        (listed("n2", "n3"), 3, "n3"),
+        (listed("n2", "n2"), 2, "list each member once"),
+        ("n2", 2, "is not NAME=https://HOST:PORT"),
+    ):
+        done = await run_python(
+            "clientctl", f"--endpoints={machines.proxy}", "member", "apply", "--wait=1s", members
+        )
+        assert (done.status, text in done.stderr) == (status, True), done.stderr
+
+
 async def test_a_lost_machine_is_replaced(machines: Machines) -> None:
     """Its disk comes back empty, and is let in by one command."""
     machines.start("n1", joins=False)

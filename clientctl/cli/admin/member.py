@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from clientctl.cli.admin import member_apply
 from clientctl.cli.command import subcommand, subgroup, with_client
 from clientctl.cli.options import parse_text
 from clientctl.cli.output.formats import refuse_formats, write_reply
@@ -42,6 +43,7 @@ def add_commands(group: click.Group) -> None:
     subcommand(member, "update")(_MEMBER(_PEER_URLS(_update)))
     subcommand(member, "promote")(_MEMBER(_promote))
     subcommand(member, "replace")(_MEMBER(_replace))
+    member_apply.add_commands(member)
 
 
 def _list(settings: Settings, consistency: str) -> int:

@@ -1,0 +1,73 @@
+"""The `member apply` command, which changes the members to a declared set."""
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING
+
+import click
+
+from clientctl.cli.command import subcommand, with_client
+from clientctl.cli.options import combined
+from clientctl.cli.output.formats import refuse_formats
+from clientctl.cli.output.streams import DONE, NOT_DONE, say, say_error
+from clientctl.cli.settings import Settings, is_text, parse_interval
+
+if TYPE_CHECKING:
+    from clientctl.client import Client
+    from clientctl.members.reconciliation import Step
+
+
+def add_commands(member: click.Group) -> None:
+    """Add `apply` to the group `member`."""
+    parameters = combined(
+        click.argument("members", metavar="NAME=URL,…", callback=_parse_members),
+        click.option("--only-remove", is_flag=True, help="Only remove the members that are not listed."),
+        click.option(
+            "--wait",
+            type=parse_interval,
+            default="2m",
+            show_default=True,
+            metavar="TIME",
+            help="How long to wait for each change.",
+        ),
+    )
+    subcommand(member, "apply")(parameters(_apply))
+
+
+def _parse_members(_context: click.Context, _parameter: click.Parameter, text: str) -> dict[str, str]:
+    from raftd.shared.settings.configuration import url
+
+    declared: dict[str, str] = {}
+    for part in text.split(","):
+        name, _, address = part.strip().partition("=")
+        try:
+            address = url(address if name and is_text(part) else "")
+        except ValueError:
+            raise click.BadParameter(f"{part!r} is not NAME=https://HOST:PORT") from None
+        if name in declared or address in declared.values():
+            raise click.BadParameter(f"{part!r} repeats a name or a URL; list each member once")
+        declared[name] = address
+    return declared
+
+
+def _apply(settings: Settings, members: Mapping[str, str], only_remove: bool, wait: float) -> int:
+    """Change the members to exactly these, one safe step at a time. List them as in --initial-cluster.
+
+    Start the new nodes before or while this runs, and stop the former ones after it. A listed member is never
+    removed, however long it is down. Exits with 3 if the cluster cannot get further; run it again to resume.
+    """
+    from clientctl.members.reconciliation import Blocked, reconcile
+
+    refuse_formats(settings, "json", "fields", "protobuf", "table")
+
+    async def announce(step: "Step") -> None:
+        say(str(step))
+
+    async def change(client: "Client") -> int:
+        try:
+            await reconcile(client, members, timeout_s=wait, only_remove=only_remove, before=announce)
+        except Blocked as blocked:
+            say_error(str(blocked))
+            return NOT_DONE
+        return DONE
+
+    return with_client(settings, change, writes=True)
